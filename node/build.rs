@@ -66,11 +66,7 @@ fn embed_explorer_files() -> io::Result<()> {
     for file in fs::read_dir(&folder)? {
         let file = file?;
         if file.file_type()?.is_file() {
-            names.push(
-                file.file_name()
-                    .into_string()
-                    .map_err(|name| io::Error::other(format!("{name:?}")))?,
-            );
+            names.push(file.file_name().into_string().map_err(|name| io::Error::other(format!("{name:?}")))?);
         }
     }
     names.sort_unstable();

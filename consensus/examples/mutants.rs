@@ -45,11 +45,7 @@ impl Wanted {
 
 /// Parses the options, or says what is wrong with them.
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Wanted, String> {
-    let mut wanted = Wanted {
-        name: String::new(),
-        seeds: 2000,
-        record: false,
-    };
+    let mut wanted = Wanted { name: String::new(), seeds: 2000, record: false };
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
         match word.as_str() {
@@ -104,13 +100,7 @@ fn search(chosen: &[&'static Mutant], seeds: u64) -> Vec<Killed> {
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            let first = |place: usize| {
-                found[place]
-                    .lock()
-                    .expect("no search fails")
-                    .as_ref()
-                    .map(|(seed, _)| *seed)
-            };
+            let first = |place: usize| found[place].lock().expect("no search fails").as_ref().map(|(seed, _)| *seed);
             let left = (0..chosen.len()).filter(|place| first(*place).is_none_or(|killed| seed < killed));
             let left: Vec<usize> = left.collect();
             if seed > seeds || left.is_empty() {
@@ -120,9 +110,7 @@ fn search(chosen: &[&'static Mutant], seeds: u64) -> Vec<Killed> {
             let profiles = engines.flat_map(|engine| Network::ALL.map(|network| (engine, network)));
             let differ = profiles.flat_map(|profile| {
                 let mutants = left.iter().map(|place| chosen[*place]);
-                let there: Vec<&Mutant> = mutants
-                    .filter(|mutant| (mutant.engine, mutant.network) == profile)
-                    .collect();
+                let there: Vec<&Mutant> = mutants.filter(|mutant| (mutant.engine, mutant.network) == profile).collect();
                 differing(seed, &there)
             });
             for mutant in differ {
@@ -134,11 +122,7 @@ fn search(chosen: &[&'static Mutant], seeds: u64) -> Vec<Killed> {
                 if killed.as_ref().is_none_or(|(before, _)| seed < *before) {
                     *killed = Some((seed, violation));
                     let dead = said.fetch_add(1, Ordering::Relaxed);
-                    eprintln!(
-                        "seed {seed} kills {}, {} are left",
-                        mutant.name,
-                        chosen.len().saturating_sub(dead + 1)
-                    );
+                    eprintln!("seed {seed} kills {}, {} are left", mutant.name, chosen.len().saturating_sub(dead + 1));
                 }
             }
         }
@@ -199,19 +183,12 @@ fn main() -> ExitCode {
     let scenarios = scenario::scenarios();
     let chosen: Vec<&Mutant> = mutants().filter(|mutant| wanted.names(mutant)).collect();
     let found = search(&chosen, wanted.seeds);
-    println!(
-        "  mutant, kind of network, first killing seed of {}, invariant, scenarios that break",
-        wanted.seeds
-    );
+    println!("  mutant, kind of network, first killing seed of {}, invariant, scenarios that break", wanted.seeds);
     let other = chosen
         .iter()
         .zip(found)
         .filter(|(mutant, killed)| !report(mutant, killed.clone(), &wanted, &scenarios))
         .count();
     println!("{} mutants, {other} not as recorded (!)", chosen.len());
-    if other == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if other == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -60,15 +60,9 @@ impl<B> PaxosMessage<B> {
             Self::SuffixRequest(request) => PaxosMessage::SuffixRequest(request),
             Self::Suffix(suffix) => PaxosMessage::Suffix(map(suffix)?),
             Self::RelayedHello { origin, nonce } => PaxosMessage::RelayedHello { origin, nonce },
-            Self::RelayedWelcome {
-                origin,
-                responder,
-                welcome,
-            } => PaxosMessage::RelayedWelcome {
-                origin,
-                responder,
-                welcome,
-            },
+            Self::RelayedWelcome { origin, responder, welcome } => {
+                PaxosMessage::RelayedWelcome { origin, responder, welcome }
+            }
         })
     }
 }

@@ -27,9 +27,8 @@ pub const SPKI_LENGTH: usize = 44;
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// The DER bytes that precede the 32-byte seed in a PKCS#8 version 1 document (RFC 8410, section 7).
-const PKCS8_PREFIX: [u8; 16] = [
-    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
-];
+const PKCS8_PREFIX: [u8; 16] =
+    [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
 /// The bytes that precede the 32-byte public key in SSH's encoding (RFC 8709, section 4).
 const SSH_PREFIX: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
@@ -162,9 +161,7 @@ impl PublicKey {
     /// # Errors
     /// Returns [`KeyError::NotAPoint`], [`KeyError::SmallOrder`] or [`KeyError::MixedOrder`].
     pub fn check_enrolment(&self) -> Result<(), KeyError> {
-        let point = VerifyingKey::from_bytes(&self.0)
-            .map_err(|_| KeyError::NotAPoint)?
-            .to_edwards();
+        let point = VerifyingKey::from_bytes(&self.0).map_err(|_| KeyError::NotAPoint)?.to_edwards();
         if point.is_small_order() {
             return Err(KeyError::SmallOrder);
         }

@@ -50,10 +50,7 @@ const MAX_PBKDF2_ITERATIONS: u32 = 10_000_000;
 #[non_exhaustive]
 pub enum KeyFileError {
     /// The file does not exist.
-    #[error(
-        "{}: no such key file; check the path, or create a key with `quipu key generate FILE`",
-        shown(path)
-    )]
+    #[error("{}: no such key file; check the path, or create a key with `quipu key generate FILE`", shown(path))]
     Missing {
         /// The path of the key file.
         path: PathBuf,
@@ -254,30 +251,19 @@ pub fn write(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<(
     let temporary = path.with_file_name(format!(".quipu-{}.tmp", hex::encode(random::bytes::<8>()?)));
     create_through(&temporary, path, text.as_bytes()).map_err(|source| match path.symlink_metadata() {
         Ok(_) => KeyFileError::Exists { path: path.to_owned() },
-        Err(_) => KeyFileError::Io {
-            path: path.to_owned(),
-            action: "write",
-            source,
-        },
+        Err(_) => KeyFileError::Io { path: path.to_owned(), action: "write", source },
     })
 }
 
 /// Creates `path` only once `temporary` is complete. The ledger crate's `atomic_file` is out of this crate's reach.
 fn create_through(temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(temporary)?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(temporary)?;
     // Unlike a rename, a hard link never replaces a file. FAT and some network file systems have none.
     let link = || match fs::hard_link(temporary, path) {
         Err(_) if path.symlink_metadata().is_err() => fs::rename(temporary, path),
         linked => linked,
     };
-    let created = file
-        .write_all(bytes)
-        .and_then(|()| file.sync_all())
-        .and_then(|()| link());
+    let created = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| link());
     let _best_effort = fs::remove_file(temporary);
     created?;
     sync_parent_dir(path).inspect_err(|_| drop(fs::remove_file(path)))
@@ -285,10 +271,7 @@ fn create_through(temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<()>
 
 /// Fsyncs the parent directory so that the new file's directory entry is durable.
 fn sync_parent_dir(path: &Path) -> io::Result<()> {
-    let parent = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match File::open(parent)?.sync_all() {
         // CIFS and some FUSE file systems cannot fsync a directory.
         Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => Ok(()),
@@ -327,11 +310,7 @@ fn explain_denial(error: io::Error, file: &fs::Metadata) -> io::Error {
 fn read_content(path: &Path) -> Result<(KeyFileContent, u32), KeyFileError> {
     let io = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => KeyFileError::Missing { path: path.to_owned() },
-        _ => KeyFileError::Io {
-            path: path.to_owned(),
-            action: "read",
-            source,
-        },
+        _ => KeyFileError::Io { path: path.to_owned(), action: "read", source },
     };
     let parse = |bytes: &[u8], mode| match bytes.len() {
         0..=MAX_FILE => Ok((format::parse(bytes), mode)),
@@ -363,9 +342,7 @@ fn decrypt(path: &Path, der: &[u8], passphrase: &str) -> Result<SecretDocument, 
     if !is_kdf_within_limits(&encrypted.encryption_algorithm) {
         return Err(unsupported());
     }
-    let plain = encrypted
-        .encryption_algorithm
-        .decrypt(passphrase, encrypted.encrypted_data.as_bytes());
+    let plain = encrypted.encryption_algorithm.decrypt(passphrase, encrypted.encrypted_data.as_bytes());
     let wrong_passphrase = || KeyFileError::WrongPassphrase { path: path.to_owned() };
     match plain.map(Zeroizing::new) {
         // About one wrong passphrase in 256 passes the padding check and yields bytes that are not valid DER.
@@ -379,10 +356,7 @@ fn decrypt(path: &Path, der: &[u8], passphrase: &str) -> Result<SecretDocument, 
 fn is_kdf_within_limits(scheme: &pkcs5::EncryptionScheme) -> bool {
     match scheme.pbes2().map(|parameters| &parameters.kdf) {
         Some(pbes2::Kdf::Scrypt(scrypt)) => {
-            let memory = scrypt
-                .cost_parameter
-                .saturating_mul(u64::from(scrypt.block_size))
-                .saturating_mul(128);
+            let memory = scrypt.cost_parameter.saturating_mul(u64::from(scrypt.block_size)).saturating_mul(128);
             scrypt.cost_parameter.is_power_of_two()
                 && memory <= MAX_SCRYPT_MEMORY
                 && memory.saturating_mul(u64::from(scrypt.parallelization)) <= MAX_SCRYPT_WORK
@@ -409,10 +383,7 @@ fn encode(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<Zero
         action: "write",
         source: io::Error::other(error.to_string()),
     };
-    let pair = KeypairBytes {
-        secret_key: *key.seed(),
-        public_key: None,
-    };
+    let pair = KeypairBytes { secret_key: *key.seed(), public_key: None };
     let Some(passphrase) = passphrase else {
         return pair.to_pkcs8_pem(LineEnding::LF).map_err(failed);
     };
@@ -420,9 +391,7 @@ fn encode(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<Zero
     let parameters = encryption_parameters()?.map_err(|error| failed(error.into()))?;
     let plain = PrivateKeyInfoRef::try_from(document.as_bytes()).map_err(failed)?;
     let encrypted = plain.encrypt_with_params(parameters, passphrase).map_err(failed)?;
-    encrypted
-        .to_pem(EncryptedPrivateKeyInfoRef::PEM_LABEL, LineEnding::LF)
-        .map_err(|error| failed(error.into()))
+    encrypted.to_pem(EncryptedPrivateKeyInfoRef::PEM_LABEL, LineEnding::LF).map_err(|error| failed(error.into()))
 }
 
 fn encryption_parameters() -> Result<Result<pbes2::Parameters, pkcs8::der::Error>, RandomError> {

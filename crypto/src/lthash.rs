@@ -91,9 +91,7 @@ impl LtHash {
             return self.apply_expansion(&expansion, operation);
         }
         for element in elements {
-            Hasher::new(Context::StateElement)
-                .update(element)
-                .finish_into(&mut expansion);
+            Hasher::new(Context::StateElement).update(element).finish_into(&mut expansion);
             self.apply_expansion(&expansion, &operation);
         }
     }

@@ -61,9 +61,6 @@ mod tests {
         for other in others {
             assert_ne!(tally(&key, other), all);
         }
-        assert_ne!(
-            tally(&MultisetChecksumKey::generate().unwrap(), &[b"a", b"b", b"c"]),
-            all
-        );
+        assert_ne!(tally(&MultisetChecksumKey::generate().unwrap(), &[b"a", b"b", b"c"]), all);
     }
 }

@@ -116,10 +116,7 @@ pub fn verify_batch(signatures: &[SignedHash]) -> bool {
 #[must_use]
 pub fn verify_each(signatures: &[SignedHash]) -> Vec<bool> {
     let results = Vec::with_capacity(signatures.len());
-    let mut search = BatchBisection {
-        results,
-        budget: signatures.len().saturating_mul(3),
-    };
+    let mut search = BatchBisection { results, budget: signatures.len().saturating_mul(3) };
     search.verify_slice(signatures, false);
     search.results
 }
@@ -138,17 +135,12 @@ impl BatchBisection {
     fn verify_slice(&mut self, signatures: &[SignedHash], known_bad: bool) -> bool {
         if signatures.len() <= 1 || (!known_bad && self.budget < signatures.len()) {
             let before = self.results.len();
-            self.results.extend(
-                signatures
-                    .iter()
-                    .map(|signed| verify(&signed.key, &signed.hash, &signed.signature)),
-            );
+            self.results.extend(signatures.iter().map(|signed| verify(&signed.key, &signed.hash, &signed.signature)));
             return self.results.iter().skip(before).all(|good| *good);
         }
         if !known_bad {
             if verify_batch(signatures) {
-                self.results
-                    .resize(self.results.len().saturating_add(signatures.len()), true);
+                self.results.resize(self.results.len().saturating_add(signatures.len()), true);
                 return true;
             }
             self.budget = self.budget.saturating_sub(signatures.len());

@@ -107,15 +107,7 @@ impl SignerError {
     pub fn from_message(message: &str) -> Option<Self> {
         use SignerErrorKind::{BadSignature, NotAHandshake, Other, Refused, TimedOut, UnknownKey, Unreachable};
         let (text, detail) = message.split_once(": ")?;
-        let kinds = [
-            Unreachable,
-            UnknownKey,
-            Refused,
-            TimedOut,
-            BadSignature,
-            NotAHandshake,
-            Other,
-        ];
+        let kinds = [Unreachable, UnknownKey, Refused, TimedOut, BadSignature, NotAHandshake, Other];
         let kind = kinds.into_iter().find(|kind| kind.to_string() == text)?;
         Some(Self::new(kind, detail))
     }
@@ -156,10 +148,7 @@ pub fn check_handshake(message: &[u8]) -> Result<(), SignerError> {
     if message.starts_with(&HANDSHAKE_PREFIX) {
         return Ok(());
     }
-    Err(SignerError::new(
-        SignerErrorKind::NotAHandshake,
-        "it does not start with 64 spaces",
-    ))
+    Err(SignerError::new(SignerErrorKind::NotAHandshake, "it does not start with 64 spaces"))
 }
 
 /// Signs `hash`, and verifies the signature if it comes from outside the process.
@@ -180,10 +169,8 @@ pub fn sign_verified(signer: &dyn KeySigner, hash: &Hash) -> Result<Signature, S
 pub fn verified(key: &PublicKey, message: &[u8], signature: Signature) -> Result<Signature, SignerError> {
     let is_valid = match message.try_into() {
         Ok(hash) => signature::verify(key, &Hash::from_bytes(hash), &signature),
-        Err(_) => VerifyingKey::from_bytes(key.as_bytes()).is_ok_and(|key| {
-            key.verify(message, &ed25519_dalek::Signature::from_bytes(signature.as_bytes()))
-                .is_ok()
-        }),
+        Err(_) => VerifyingKey::from_bytes(key.as_bytes())
+            .is_ok_and(|key| key.verify(message, &ed25519_dalek::Signature::from_bytes(signature.as_bytes())).is_ok()),
     };
     let invalid = || SignerError::new(SignerErrorKind::BadSignature, format!("it does not verify under {key}"));
     is_valid.then_some(signature).ok_or_else(invalid)

@@ -15,10 +15,7 @@ use crate::genesis::Genesis;
 /// Builds block 0 of the network that `genesis` defines.
 pub(crate) fn build_genesis_block(genesis: &Genesis) -> Block {
     let record = MembershipRecord::Genesis(genesis.membership().clone());
-    let body = Body {
-        items: Items::Membership(Box::new(record)),
-        certificate: None,
-    };
+    let body = Body { items: Items::Membership(Box::new(record)), certificate: None };
     let header = Header {
         version: genesis.format(),
         network: genesis.network_id(),

@@ -113,24 +113,12 @@ pub fn assemble(
         next_slot: Membership::slot_after(&nodes),
         nodes,
         outgoing: Vec::new(),
-        organisations: files
-            .iter()
-            .map(|file| Organisation {
-                name: file.name.clone(),
-                key: file.key,
-            })
-            .collect(),
+        organisations: files.iter().map(|file| Organisation { name: file.name.clone(), key: file.key }).collect(),
         members: files.iter().flat_map(|file| file.members.clone()).collect(),
         namespaces,
         parameters,
     };
-    GenesisDocument {
-        format: HEADER_VERSION,
-        name: name.into(),
-        time,
-        membership,
-        approvals: Vec::new(),
-    }
+    GenesisDocument { format: HEADER_VERSION, name: name.into(), time, membership, approvals: Vec::new() }
 }
 
 /// Returns the hash that an organisation signs to approve a genesis: the network id, hashed under its own context.
@@ -158,28 +146,15 @@ pub fn sign_with(document: &mut GenesisDocument, organisation: &str, key: &dyn K
     let organisations = &document.membership.organisations;
     let Some(entry) = organisations.iter().find(|listed| listed.name == organisation) else {
         let names: Vec<&str> = organisations.iter().map(|listed| listed.name.as_str()).collect();
-        return Err(SignError::UnknownOrganisation {
-            name: organisation.to_owned(),
-            known: names.join(", "),
-        });
+        return Err(SignError::UnknownOrganisation { name: organisation.to_owned(), known: names.join(", ") });
     };
     if entry.key != key.public() {
         let (expected, given) = (entry.key, key.public());
-        return Err(SignError::WrongKey {
-            name: organisation.to_owned(),
-            expected,
-            given,
-        });
+        return Err(SignError::WrongKey { name: organisation.to_owned(), expected, given });
     }
     let signature = sign_verified(key, &approval_hash(&network)).map_err(SignError::Signer)?;
-    document
-        .approvals
-        .retain(|approval| approval.organisation != organisation);
-    document.approvals.push(Approval {
-        organisation: organisation.to_owned(),
-        network,
-        signature,
-    });
+    document.approvals.retain(|approval| approval.organisation != organisation);
+    document.approvals.push(Approval { organisation: organisation.to_owned(), network, signature });
     Ok(())
 }
 
@@ -208,28 +183,21 @@ pub fn merge(document: &mut GenesisDocument, other: &GenesisDocument) -> Result<
     for approval in document.approvals.iter().filter(|approval| verifies(approval)) {
         to_add.remove(&approval.organisation);
     }
-    document
-        .approvals
-        .retain(|approval| !to_add.contains_key(&approval.organisation));
+    document.approvals.retain(|approval| !to_add.contains_key(&approval.organisation));
     let added = to_add.len();
     document.approvals.extend(to_add.into_values());
     Ok(added)
 }
 
 fn administrator_keys(organisations: &[Organisation]) -> BTreeMap<&str, PublicKey> {
-    organisations
-        .iter()
-        .map(|organisation| (organisation.name.as_str(), organisation.key))
-        .collect()
+    organisations.iter().map(|organisation| (organisation.name.as_str(), organisation.key)).collect()
 }
 
 /// Returns all problems in the document: those in the definition first, then those in the signatures. An empty result
 /// means that the genesis is ready to use.
 #[must_use]
 pub fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
-    require_complete(document)
-        .err()
-        .map_or_else(Vec::new, GenesisDiagnostics::into_vec)
+    require_complete(document).err().map_or_else(Vec::new, GenesisDiagnostics::into_vec)
 }
 
 /// Returns the genesis if it is valid and every organisation has signed it.
@@ -269,19 +237,13 @@ fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> V
         let location = TomlLocation::entry("approval", index, &approval.organisation);
         let Some(key) = keys.get(approval.organisation.as_str()) else {
             let missing = "there is no [[organisation]] of that name";
-            let problem = GenesisProblem::Unresolved {
-                kind: "organisation",
-                name: approval.organisation.clone(),
-                missing,
-            };
+            let problem =
+                GenesisProblem::Unresolved { kind: "organisation", name: approval.organisation.clone(), missing };
             diagnostics.push(location.field("organisation"), problem);
             continue;
         };
         if let Some(first) = signed.insert(approval.organisation.as_str(), location.field("organisation")) {
-            diagnostics.push(
-                location.field("organisation"),
-                GenesisProblem::Repeated { first: Box::new(first) },
-            );
+            diagnostics.push(location.field("organisation"), GenesisProblem::Repeated { first: Box::new(first) });
         }
         if let Some(network) = network
             && let Err(problem) = check_approval(approval, *key, network)
@@ -291,10 +253,7 @@ fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> V
     }
     for (index, organisation) in organisations.iter().enumerate() {
         if !signed.contains_key(organisation.name.as_str()) {
-            diagnostics.push(
-                TomlLocation::entry("organisation", index, &organisation.name),
-                GenesisProblem::Unsigned,
-            );
+            diagnostics.push(TomlLocation::entry("organisation", index, &organisation.name), GenesisProblem::Unsigned);
         }
     }
     diagnostics.into_vec()

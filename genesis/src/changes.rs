@@ -122,18 +122,13 @@ pub fn of_block(
     outcomes: &[Outcome],
     mut earlier: impl FnMut(Height) -> Option<Block>,
 ) -> Result<Vec<Change>, MissingBlock> {
-    let mut describer = Describer {
-        header: block.header(),
-        earlier: &mut earlier,
-    };
+    let mut describer = Describer { header: block.header(), earlier: &mut earlier };
     if let Some(record) = membership_record(block) {
         return Ok(vec![describer.record(record)?]);
     }
     let transactions = block.transactions().iter().zip(outcomes);
     let applied = transactions.filter(|(_, outcome)| **outcome == Outcome::Applied);
-    applied
-        .filter_map(|(transaction, _)| describer.transaction(transaction).transpose())
-        .collect()
+    applied.filter_map(|(transaction, _)| describer.transaction(transaction).transpose()).collect()
 }
 
 /// The change in a record `level/N` or `request/N` of the system namespace, which outlasts the pruning of its block.
@@ -180,20 +175,18 @@ struct Describer<'a> {
 impl Describer<'_> {
     fn record(&mut self, record: &MembershipRecord) -> Result<Change, MissingBlock> {
         match record {
-            MembershipRecord::Genesis(first) => Ok(Change::new(
-                self.header,
-                ChangeKind::Genesis,
-                membership::founding_lines(first),
-            )),
+            MembershipRecord::Genesis(first) => {
+                Ok(Change::new(self.header, ChangeKind::Genesis, membership::founding_lines(first)))
+            }
             MembershipRecord::Joint { request, .. } => self.membership_change(ChangeKind::Joint, request),
-            MembershipRecord::Final {
-                joint, request: hash, ..
-            } => match (self.earlier)(*joint).as_ref().and_then(membership_record) {
-                Some(MembershipRecord::Joint { request, .. }) if request.request.hash() == *hash => {
-                    self.membership_change(ChangeKind::Final, request)
+            MembershipRecord::Final { joint, request: hash, .. } => {
+                match (self.earlier)(*joint).as_ref().and_then(membership_record) {
+                    Some(MembershipRecord::Joint { request, .. }) if request.request.hash() == *hash => {
+                        self.membership_change(ChangeKind::Final, request)
+                    }
+                    _ => Err(MissingBlock { height: *joint }),
                 }
-                _ => Err(MissingBlock { height: *joint }),
-            },
+            }
             MembershipRecord::Recovery { request: signed, .. } => {
                 let request = &signed.request;
                 let before = self.membership(request.expected_height, Some(request.expected_hash))?;
@@ -246,10 +239,8 @@ impl Change {
     fn approved(mut self, request: Hash, approvals: &[(String, Signature)], before: &Membership) -> Self {
         let approvers = before.organisations.iter().filter_map(|organisation| {
             let (_, approval) = approvals.iter().find(|(name, _)| *name == organisation.name)?;
-            signature::verify(&organisation.key, &request, approval).then(|| Approver {
-                organisation: printable(&organisation.name),
-                administrator: organisation.key,
-            })
+            signature::verify(&organisation.key, &request, approval)
+                .then(|| Approver { organisation: printable(&organisation.name), administrator: organisation.key })
         });
         (self.approvers, self.request) = (approvers.collect(), Some(request));
         self

@@ -55,16 +55,10 @@ pub fn genesis_in_format(
         organisation = organisation.with_node(node.clone(), NodeRole::Voter);
     }
     let namespace = text::read_namespace(NAMESPACE).map_err(|problem| {
-        GenesisDiagnostics::from(GenesisDiagnostic {
-            place: TomlLocation::table("namespace"),
-            problem,
-        })
+        GenesisDiagnostics::from(GenesisDiagnostic { place: TomlLocation::table("namespace"), problem })
     })?;
     let writers = vec![Grant::Role(WRITER.to_owned())];
-    let rights = NamespaceRights {
-        name: namespace,
-        writers,
-    };
+    let rights = NamespaceRights { name: namespace, writers };
     let parameters = ceremony::default_parameters(1);
     let mut document = ceremony::assemble(name, time, &[organisation], vec![rights], parameters);
     document.format = format;

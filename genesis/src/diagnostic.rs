@@ -34,30 +34,20 @@ impl TomlLocation {
     /// Returns the location of the single table `[table]`.
     #[must_use]
     pub fn table(table: &'static str) -> Self {
-        Self {
-            table,
-            ..Self::default()
-        }
+        Self { table, ..Self::default() }
     }
 
     /// Returns the location of the entry called `name` in the array `[[table]]`. `index` counts from 0 but is displayed
     /// from 1.
     #[must_use]
     pub fn entry(table: &'static str, index: usize, name: &str) -> Self {
-        Self {
-            table,
-            entry: Some((index.saturating_add(1), name.to_owned())),
-            field: None,
-        }
+        Self { table, entry: Some((index.saturating_add(1), name.to_owned())), field: None }
     }
 
     /// Returns the location of `field` within this table or entry.
     #[must_use]
     pub fn field(&self, field: impl Into<String>) -> Self {
-        Self {
-            field: Some(field.into()),
-            ..self.clone()
-        }
+        Self { field: Some(field.into()), ..self.clone() }
     }
 }
 
@@ -81,12 +71,7 @@ struct QuotedValue<'a>(&'a str);
 
 impl QuotedValue<'_> {
     fn unquoted(&self) -> String {
-        let mut text: String = self
-            .0
-            .chars()
-            .take(MAX_QUOTED_CHARS)
-            .flat_map(char::escape_debug)
-            .collect();
+        let mut text: String = self.0.chars().take(MAX_QUOTED_CHARS).flat_map(char::escape_debug).collect();
         if self.0.chars().nth(MAX_QUOTED_CHARS).is_some() {
             text.push('…');
         }
@@ -295,10 +280,7 @@ pub(crate) struct DiagnosticCollector(Vec<GenesisDiagnostic>);
 impl DiagnosticCollector {
     pub(crate) fn push(&mut self, location: TomlLocation, problem: GenesisProblem) {
         if self.0.len() < MAX_DIAGNOSTICS {
-            self.0.push(GenesisDiagnostic {
-                place: location,
-                problem,
-            });
+            self.0.push(GenesisDiagnostic { place: location, problem });
         }
     }
 
@@ -332,11 +314,7 @@ impl GenesisDiagnostics {
     /// # Errors
     /// Returns the diagnostics if there are any.
     pub(crate) fn ok_if_empty<T>(diagnostics: Vec<GenesisDiagnostic>, value: T) -> Result<T, Self> {
-        if diagnostics.is_empty() {
-            Ok(value)
-        } else {
-            Err(Self(diagnostics))
-        }
+        if diagnostics.is_empty() { Ok(value) } else { Err(Self(diagnostics)) }
     }
 
     pub(crate) fn append(&mut self, mut more: Self) {

@@ -73,10 +73,7 @@ impl ReadError {
         path: &Path,
         parse: impl FnOnce(&str) -> Result<T, GenesisDiagnostics>,
     ) -> Result<T, Self> {
-        parse(&file::read(path)?).map_err(|diagnostics| Self::Content {
-            path: path.to_owned(),
-            findings: diagnostics,
-        })
+        parse(&file::read(path)?).map_err(|diagnostics| Self::Content { path: path.to_owned(), findings: diagnostics })
     }
 }
 
@@ -100,22 +97,14 @@ impl GenesisDocument {
         let mut document = Self {
             format: parse_format(&mut top)?,
             name: top
-                .string("name", "name = \"...\", the name of the network", |name| {
-                    Ok(name.to_owned())
-                })
+                .string("name", "name = \"...\", the name of the network", |name| Ok(name.to_owned()))
                 .unwrap_or_default(),
-            time: top
-                .string_or_scalar("time", "time = \"2026-11-23T12:00:00Z\"", text::read_time)
-                .unwrap_or_default(),
+            time: top.string_or_scalar("time", "time = \"2026-11-23T12:00:00Z\"", text::read_time).unwrap_or_default(),
             membership: Membership {
                 parameters: tables::parse_parameters(&mut top),
                 organisations: top.tables("organisation", tables::parse_organisation),
                 members: top.tables("member", tables::parse_member),
-                namespaces: top
-                    .tables("namespace", tables::parse_namespace)
-                    .into_iter()
-                    .flatten()
-                    .collect(),
+                namespaces: top.tables("namespace", tables::parse_namespace).into_iter().flatten().collect(),
                 nodes: top.tables("node", tables::parse_node),
                 next_slot: Slot::ZERO,
                 outgoing: Vec::new(),

@@ -76,11 +76,7 @@ pub fn read(path: &Path) -> Result<String, FileError> {
     let owned = || path.to_owned();
     let io = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => FileError::Missing { path: owned() },
-        _ => FileError::Io {
-            path: owned(),
-            action: "read",
-            source,
-        },
+        _ => FileError::Io { path: owned(), action: "read", source },
     };
     // Check the file type before opening, because opening a FIFO blocks until it has a writer.
     if !fs::metadata(path).map_err(io)?.is_file() {
@@ -88,10 +84,7 @@ pub fn read(path: &Path) -> Result<String, FileError> {
     }
     let cap = u64::try_from(MAX_FILE_BYTES).unwrap_or(u64::MAX);
     let file = File::open(path).map_err(io)?;
-    let too_long = || FileError::TooLong {
-        path: owned(),
-        cap: MAX_FILE_BYTES,
-    };
+    let too_long = || FileError::TooLong { path: owned(), cap: MAX_FILE_BYTES };
     if file.metadata().map_err(io)?.len() > cap {
         return Err(too_long());
     }
@@ -124,10 +117,6 @@ pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
 fn write_error(path: &Path, source: io::Error) -> FileError {
     match source.kind() {
         io::ErrorKind::AlreadyExists => FileError::Exists { path: path.to_owned() },
-        _ => FileError::Io {
-            path: path.to_owned(),
-            action: "write",
-            source,
-        },
+        _ => FileError::Io { path: path.to_owned(), action: "write", source },
     }
 }

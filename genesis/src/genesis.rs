@@ -45,15 +45,10 @@ impl Genesis {
         membership.members.sort_by_key(|member| member.key);
         membership.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
         membership.members.iter_mut().for_each(|member| member.roles.sort());
-        membership
-            .namespaces
-            .iter_mut()
-            .for_each(|namespace| namespace.writers.sort());
+        membership.namespaces.iter_mut().for_each(|namespace| namespace.writers.sort());
         membership.outgoing.clear();
         let length = codec::encode(&MembershipRecord::Genesis(membership.clone())).len();
-        let cap = MAX_BLOCK_BYTES
-            .saturating_sub(MAX_HEADER_BYTES)
-            .saturating_sub(BLOCK_MARGIN);
+        let cap = MAX_BLOCK_BYTES.saturating_sub(MAX_HEADER_BYTES).saturating_sub(BLOCK_MARGIN);
         if length > cap {
             return Err(GenesisDiagnostic {
                 place: TomlLocation::top(),

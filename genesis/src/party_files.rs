@@ -120,24 +120,14 @@ impl OrganisationFile {
     /// Creates an organisation with this administrator key and no members or nodes.
     #[must_use]
     pub fn new(name: impl Into<String>, key: PublicKey) -> Self {
-        Self {
-            name: name.into(),
-            key,
-            members: Vec::new(),
-            nodes: Vec::new(),
-        }
+        Self { name: name.into(), key, members: Vec::new(), nodes: Vec::new() }
     }
 
     /// Adds a member with its roles.
     #[must_use]
     pub fn with_member(mut self, name: impl Into<String>, key: PublicKey, roles: &[&str]) -> Self {
         let roles = roles.iter().map(|&role| role.to_owned()).collect();
-        self.members.push(Member {
-            key,
-            name: name.into(),
-            organisation: self.name.clone(),
-            roles,
-        });
+        self.members.push(Member { key, name: name.into(), organisation: self.name.clone(), roles });
         self
     }
 
@@ -168,9 +158,7 @@ impl OrganisationFile {
         let file = Self {
             key: tables::parse_key(&mut top),
             members: top.tables("member", |_, fields| tables::parse_member_of(&name, fields)),
-            nodes: top.tables("node", |_, fields| {
-                (NodeFile::parse_fields(fields), tables::parse_node_role(fields))
-            }),
+            nodes: top.tables("node", |_, fields| (NodeFile::parse_fields(fields), tables::parse_node_role(fields))),
             name,
         };
         top.finish();
@@ -193,11 +181,7 @@ impl OrganisationFile {
     /// Converts the nodes into membership entries with consecutive slots, starting at `first`.
     pub(crate) fn to_nodes(&self, first: Slot) -> Vec<Node> {
         let slots = std::iter::successors(Some(first), |slot| Some(slot.next()));
-        self.nodes
-            .iter()
-            .zip(slots)
-            .map(|((node, role), slot)| node.to_node(slot, &self.name, *role))
-            .collect()
+        self.nodes.iter().zip(slots).map(|((node, role), slot)| node.to_node(slot, &self.name, *role)).collect()
     }
 
     /// Formats the organisation file as TOML.

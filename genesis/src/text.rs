@@ -17,28 +17,17 @@ use crate::diagnostic::GenesisProblem;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_NAME_BYTES};
 
 /// Duration units with their length in milliseconds, largest first.
-const UNITS: [(&str, u64); 5] = [
-    ("d", 86_400_000),
-    ("h", 3_600_000),
-    ("min", 60_000),
-    ("s", 1_000),
-    ("ms", 1),
-];
+const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000), ("ms", 1)];
 
 fn parse_error(found: &str, expected: &'static str) -> GenesisProblem {
-    GenesisProblem::Unreadable {
-        found: found.to_owned(),
-        expected,
-    }
+    GenesisProblem::Unreadable { found: found.to_owned(), expected }
 }
 
 /// Formats a time as RFC 3339 in UTC with up to millisecond precision. A time too large for that is formatted as Unix
 /// milliseconds.
 #[must_use]
 pub fn write_time(time: TimeMs) -> String {
-    let timestamp = i64::try_from(time.get())
-        .ok()
-        .and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    let timestamp = i64::try_from(time.get()).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     timestamp.map_or_else(|| time.to_string(), |timestamp| timestamp.to_string())
 }
 
@@ -159,35 +148,24 @@ pub(crate) fn read_node_role(text: &str) -> Result<NodeRole, GenesisProblem> {
 
 /// Parses a public key from hex. Validation later checks that it is a usable curve point.
 pub(crate) fn read_key(text: &str) -> Result<PublicKey, GenesisProblem> {
-    text.parse().map_err(|_| {
-        parse_error(
-            text,
-            "a public key: 64 lower-case hex digits, as `quipu key show` prints it",
-        )
-    })
+    text.parse().map_err(|_| parse_error(text, "a public key: 64 lower-case hex digits, as `quipu key show` prints it"))
 }
 
 /// Reads a network id.
 pub(crate) fn read_network(text: &str) -> Result<NetworkId, GenesisProblem> {
-    let hash: Hash = text
-        .parse()
-        .map_err(|_| parse_error(text, "a network id: 64 lower-case hex digits"))?;
+    let hash: Hash = text.parse().map_err(|_| parse_error(text, "a network id: 64 lower-case hex digits"))?;
     Ok(NetworkId(hash))
 }
 
 /// Reads an incarnation.
 pub(crate) fn read_incarnation(text: &str) -> Result<Incarnation, GenesisProblem> {
-    read_hex(text)
-        .map(Incarnation)
-        .ok_or_else(|| parse_error(text, "an incarnation: 32 lower-case hex digits"))
+    read_hex(text).map(Incarnation).ok_or_else(|| parse_error(text, "an incarnation: 32 lower-case hex digits"))
 }
 
 /// Reads a signature.
 pub(crate) fn read_signature(text: &str) -> Result<Signature, GenesisProblem> {
     let bytes = read_hex::<SIGNATURE_LENGTH>(text);
-    bytes
-        .map(Signature::from_bytes)
-        .ok_or_else(|| parse_error(text, "a signature: 128 lower-case hex digits"))
+    bytes.map(Signature::from_bytes).ok_or_else(|| parse_error(text, "a signature: 128 lower-case hex digits"))
 }
 
 /// Reads the name of a namespace.
@@ -246,11 +224,7 @@ pub fn check_address(address: &str) -> Result<(), GenesisProblem> {
         }
         false
     };
-    if unspecified {
-        Err(GenesisProblem::Unreachable(address.to_owned()))
-    } else {
-        Ok(())
-    }
+    if unspecified { Err(GenesisProblem::Unreachable(address.to_owned())) } else { Ok(()) }
 }
 
 /// Returns whether `host` is a lower-case host name of at most 253 characters, with labels of 1 to 63 letters, digits
@@ -258,9 +232,7 @@ pub fn check_address(address: &str) -> Result<(), GenesisProblem> {
 fn is_domain(host: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte))
+            && label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte))
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
@@ -316,16 +288,10 @@ mod tests {
             "[fe80::1%eth0]:7400",
             &long,
         ] {
-            assert!(
-                matches!(check_address(bad), Err(GenesisProblem::Unreadable { .. })),
-                "{bad}"
-            );
+            assert!(matches!(check_address(bad), Err(GenesisProblem::Unreadable { .. })), "{bad}");
         }
         for unreachable in ["0.0.0.0:7400", "[::]:7400"] {
-            assert!(
-                matches!(check_address(unreachable), Err(GenesisProblem::Unreachable(_))),
-                "{unreachable}"
-            );
+            assert!(matches!(check_address(unreachable), Err(GenesisProblem::Unreachable(_))), "{unreachable}");
         }
     }
 
@@ -346,18 +312,8 @@ mod tests {
         assert_eq!(read_lifetime("10 min"), Ok(600_000));
         assert_eq!(read_lifetime("60000"), Ok(60_000));
         assert_eq!(write_lifetime(u64::MAX), format!("{}ms", u64::MAX));
-        for bad in [
-            "",
-            "min",
-            "-1s",
-            "1.5h",
-            "1h 30min",
-            "10m",
-            "1s ",
-            "1é",
-            "213503982335d",
-            "18446744073709551616",
-        ] {
+        for bad in ["", "min", "-1s", "1.5h", "1h 30min", "10m", "1s ", "1é", "213503982335d", "18446744073709551616"]
+        {
             assert!(read_lifetime(bad).is_err(), "{bad}");
         }
     }
@@ -394,25 +350,10 @@ mod tests {
     #[test]
     fn grants_name_whom_they_are_given_to() {
         let name = || "a".to_owned();
-        for grant in [
-            Grant::Everyone,
-            Grant::Role(name()),
-            Grant::Organisation(name()),
-            Grant::Member(name()),
-        ] {
+        for grant in [Grant::Everyone, Grant::Role(name()), Grant::Organisation(name()), Grant::Member(name())] {
             assert_eq!(read_grant(&write_grant(&grant)), Ok(grant));
         }
-        for bad in [
-            "",
-            "Everyone",
-            "everyone:a",
-            "role",
-            "role:",
-            "role:a b",
-            "role:a:b",
-            "group:a",
-            ":a",
-        ] {
+        for bad in ["", "Everyone", "everyone:a", "role", "role:", "role:a b", "role:a:b", "group:a", ":a"] {
             assert!(read_grant(bad).is_err(), "{bad}");
         }
     }

@@ -31,28 +31,20 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
     validator.check_name(&TomlLocation::top(), &document.name);
     let time = document.time.get();
     if !(1..=MAX_TIME_MS).contains(&time) {
-        let problem = GenesisProblem::OutOfRange {
-            found: time,
-            least: 1,
-            most: MAX_TIME_MS,
-        };
+        let problem = GenesisProblem::OutOfRange { found: time, least: 1, most: MAX_TIME_MS };
         validator.diagnostics.push(TomlLocation::top().field("time"), problem);
     }
     validator.check_organisations(&membership.organisations);
     validator.check_parameters(&membership.parameters, membership.organisations.len());
     if document.format == BFT_HEADER_VERSION && !membership.parameters.certificates {
         let location = TomlLocation::table("parameters").field("certificates");
-        validator
-            .diagnostics
-            .push(location, GenesisProblem::CertificatesRequired);
+        validator.diagnostics.push(location, GenesisProblem::CertificatesRequired);
     }
     validator.check_members(&membership.members);
     validator.check_namespaces(&membership.namespaces, &membership.members);
     validator.check_nodes(&membership.nodes);
     if !membership.nodes.iter().any(|node| node.role == NodeRole::Voter) {
-        validator
-            .diagnostics
-            .push(TomlLocation::top().field("node"), GenesisProblem::NoVoter);
+        validator.diagnostics.push(TomlLocation::top().field("node"), GenesisProblem::NoVoter);
     }
     validator.diagnostics.into_vec()
 }
@@ -71,10 +63,7 @@ pub(crate) struct GenesisValidator {
 impl GenesisValidator {
     /// Creates a validator for a file whose entries all belong to `organisation`.
     pub(crate) fn for_organisation(organisation: &str) -> Self {
-        Self {
-            organisations: BTreeSet::from([organisation.to_owned()]),
-            ..Self::default()
-        }
+        Self { organisations: BTreeSet::from([organisation.to_owned()]), ..Self::default() }
     }
 
     pub(crate) fn check_name(&mut self, location: &TomlLocation, name: &str) {
@@ -96,8 +85,7 @@ impl GenesisValidator {
 
     fn check_count(&mut self, table: &str, count: usize, cap: usize) {
         if count > cap {
-            self.diagnostics
-                .push(TomlLocation::top().field(table), GenesisProblem::TooMany { count, cap });
+            self.diagnostics.push(TomlLocation::top().field(table), GenesisProblem::TooMany { count, cap });
         }
     }
 
@@ -110,21 +98,14 @@ impl GenesisValidator {
     fn check_organisation_exists(&mut self, location: &TomlLocation, name: &str) {
         if self.is_unknown_organisation(name) {
             let missing = "there is no [[organisation]] of that name";
-            let problem = GenesisProblem::Unresolved {
-                kind: "organisation",
-                name: name.to_owned(),
-                missing,
-            };
+            let problem = GenesisProblem::Unresolved { kind: "organisation", name: name.to_owned(), missing };
             self.diagnostics.push(location.field("organisation"), problem);
         }
     }
 
     fn check_organisations(&mut self, organisations: &[Organisation]) {
         if organisations.is_empty() {
-            self.diagnostics.push(
-                TomlLocation::top().field("organisation"),
-                GenesisProblem::NoOrganisation,
-            );
+            self.diagnostics.push(TomlLocation::top().field("organisation"), GenesisProblem::NoOrganisation);
         }
         self.check_count("organisation", organisations.len(), MAX_MEMBERS);
         let mut names = BTreeMap::new();
@@ -149,14 +130,7 @@ impl GenesisValidator {
 
     fn check_range(&mut self, location: TomlLocation, value: u64, min: u64, max: u64) {
         if !(min..=max).contains(&value) {
-            self.diagnostics.push(
-                location,
-                GenesisProblem::OutOfRange {
-                    found: value,
-                    least: min,
-                    most: max,
-                },
-            );
+            self.diagnostics.push(location, GenesisProblem::OutOfRange { found: value, least: min, most: max });
         }
     }
 
@@ -175,13 +149,7 @@ impl GenesisValidator {
 
     fn check_roles(&mut self, location: &TomlLocation, roles: &[String]) {
         if roles.len() > MAX_ROLES {
-            self.diagnostics.push(
-                location.clone(),
-                GenesisProblem::TooMany {
-                    count: roles.len(),
-                    cap: MAX_ROLES,
-                },
-            );
+            self.diagnostics.push(location.clone(), GenesisProblem::TooMany { count: roles.len(), cap: MAX_ROLES });
         }
         let mut seen = BTreeSet::new();
         for role in roles {
@@ -189,8 +157,7 @@ impl GenesisValidator {
                 self.diagnostics.push(location.clone(), problem);
             }
             if !seen.insert(role) {
-                self.diagnostics
-                    .push(location.clone(), GenesisProblem::NamedTwice(role.clone()));
+                self.diagnostics.push(location.clone(), GenesisProblem::NamedTwice(role.clone()));
             }
         }
     }
@@ -205,17 +172,13 @@ impl GenesisValidator {
             self.check_unique(&mut names, namespace.name.as_str(), location.field("name"));
             let location = location.field("writers");
             if namespace.writers.len() > MAX_GRANTS {
-                let problem = GenesisProblem::TooMany {
-                    count: namespace.writers.len(),
-                    cap: MAX_GRANTS,
-                };
+                let problem = GenesisProblem::TooMany { count: namespace.writers.len(), cap: MAX_GRANTS };
                 self.diagnostics.push(location.clone(), problem);
             }
             let mut seen = BTreeSet::new();
             for grant in &namespace.writers {
                 if !seen.insert(grant) {
-                    self.diagnostics
-                        .push(location.clone(), GenesisProblem::NamedTwice(text::write_grant(grant)));
+                    self.diagnostics.push(location.clone(), GenesisProblem::NamedTwice(text::write_grant(grant)));
                 }
                 let (kind, name, missing) = match grant {
                     Grant::Role(name) if !roles.contains(name) => ("role", name, "no member has that role"),
@@ -227,14 +190,8 @@ impl GenesisValidator {
                     }
                     Grant::Everyone | Grant::Role(_) | Grant::Organisation(_) | Grant::Member(_) => continue,
                 };
-                self.diagnostics.push(
-                    location.clone(),
-                    GenesisProblem::Unresolved {
-                        kind,
-                        name: name.clone(),
-                        missing,
-                    },
-                );
+                self.diagnostics
+                    .push(location.clone(), GenesisProblem::Unresolved { kind, name: name.clone(), missing });
             }
         }
     }
@@ -259,8 +216,7 @@ impl GenesisValidator {
         self.check_organisation_exists(location, &node.organisation);
         self.check_key(location, node.key);
         if node.incarnation.0 == [0; 16] {
-            self.diagnostics
-                .push(location.field("incarnation"), GenesisProblem::ZeroIncarnation);
+            self.diagnostics.push(location.field("incarnation"), GenesisProblem::ZeroIncarnation);
         }
         if let Err(problem) = text::check_address(&node.address) {
             self.diagnostics.push(location.field("address"), problem);
@@ -276,12 +232,7 @@ fn check_unique<T: Ord>(
     location: TomlLocation,
 ) {
     if let Some(first) = seen.get(&value) {
-        diagnostics.push(
-            location,
-            GenesisProblem::Repeated {
-                first: Box::new(first.clone()),
-            },
-        );
+        diagnostics.push(location, GenesisProblem::Repeated { first: Box::new(first.clone()) });
     } else {
         seen.insert(value, location);
     }

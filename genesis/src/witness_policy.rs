@@ -34,9 +34,7 @@ pub fn parse(toml: &str) -> Result<WitnessPolicy, GenesisDiagnostics> {
     let witnesses = top.tables("witness", |_, fields| Witness {
         name: tables::parse_name(fields),
         key: tables::parse_key(fields),
-        address: fields.optional_string("address", |address| {
-            text::check_address(address).map(|()| address.to_owned())
-        }),
+        address: fields.optional_string("address", |address| text::check_address(address).map(|()| address.to_owned())),
     });
     top.finish();
     GenesisDiagnostics::ok_if_empty(diagnostics.into_vec(), ())?;

@@ -50,10 +50,7 @@ impl TomlWriter {
     }
 
     fn strings<T: Display>(&mut self, field: &str, values: impl IntoIterator<Item = T>) {
-        let values = values
-            .into_iter()
-            .map(|value| Value::String(value.to_string()))
-            .collect();
+        let values = values.into_iter().map(|value| Value::String(value.to_string())).collect();
         self.unquoted(field, Value::Array(values));
     }
 

@@ -4,10 +4,6 @@ pub mod atomic_file;
 #[cfg(feature = "store")]
 pub mod prover;
 #[cfg(feature = "store")]
-#[expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "the store does I/O, and decides no result"
-)]
+#[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the store does I/O, and decides no result")]
 pub mod store;
 pub mod sync;

@@ -65,12 +65,7 @@ impl BackupService {
             write_buffer_bytes: u64::try_from(config.store().write_buffers).unwrap_or(u64::MAX),
         };
         let (last, _) = watch::channel(None);
-        Self(Arc::new(BackupServiceInner {
-            store,
-            status,
-            backup_dir,
-            last_job: last,
-        }))
+        Self(Arc::new(BackupServiceInner { store, status, backup_dir, last_job: last }))
     }
 
     /// Starts the backup `id` if it is new, and responds with its state when it finishes or after a timeout. The client
@@ -137,10 +132,7 @@ impl BackupServiceInner {
     fn create_backup(&self, id: [u8; 16]) -> BackupState {
         let node = self.status.get().name;
         let progress = &mut |done, total| self.publish_state(id, BackupState::Running { done, total });
-        match self
-            .backup_dir
-            .create_backup(&self.store, &node, clock::wall(), progress)
-        {
+        match self.backup_dir.create_backup(&self.store, &node, clock::wall(), progress) {
             Ok((dir, manifest)) => {
                 let standing = manifest.standing;
                 tracing::info!(dir = %dir.display(), tip = %standing.tip, "backup created");
@@ -184,7 +176,5 @@ fn operating_organisation(store: &Store, slot: Slot) -> Result<Option<Organisati
     };
     let mut organisations = membership.organisations.iter();
     let operator = membership.node(slot).map(|node| &node.organisation);
-    Ok(operator
-        .and_then(|name| organisations.find(|other| other.name == *name))
-        .cloned())
+    Ok(operator.and_then(|name| organisations.find(|other| other.name == *name)).cloned())
 }

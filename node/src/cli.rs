@@ -191,11 +191,7 @@ impl Cli {
         match self.command {
             Command::Init(init) => init.run(),
             Command::Run { dir, passphrase, log } => run(&dir, passphrase.read(true)?.as_deref(), log.as_deref()),
-            Command::Rotate {
-                dir,
-                address,
-                passphrase,
-            } => {
+            Command::Rotate { dir, address, passphrase } => {
                 owner::check_node(&dir)?;
                 let public = node_dir::generate_next_key(&dir, address, passphrase.read(true)?.as_deref())?;
                 share_next_key(&dir);
@@ -214,15 +210,9 @@ impl Cli {
             Command::Witness(witness) => witness.run(),
             Command::Completions(completions) => completions.run(),
             Command::Man(man) => man.run(),
-            Command::Config {
-                command: ConfigCommand::Check { dir, passphrase },
-            } => {
+            Command::Config { command: ConfigCommand::Check { dir, passphrase } } => {
                 let prepared = start::prepare(&dir, passphrase.read(true)?.as_deref())?;
-                if let Some(archive) = prepared
-                    .extra
-                    .archive
-                    .as_ref()
-                    .filter(|archive| archive.ring_peers().is_none())
+                if let Some(archive) = prepared.extra.archive.as_ref().filter(|archive| archive.ring_peers().is_none())
                 {
                     archive.connect(&dir).context("the [archive] section is not usable")?;
                 }
@@ -244,15 +234,7 @@ impl Cli {
 
 impl InitArgs {
     fn run(self) -> anyhow::Result<()> {
-        let Self {
-            dir,
-            name,
-            address,
-            listen,
-            settings,
-            operations,
-            passphrase,
-        } = self;
+        let Self { dir, name, address, listen, settings, operations, passphrase } = self;
         let listen = listen
             .or_else(|| node_dir::default_listen_address(&address))
             .with_context(|| format!("--address {address}: expected host:port, for example node1.example.org:7400"))?;
@@ -262,13 +244,7 @@ impl InitArgs {
             Some(source) => NodeSettings::read(&source)?.for_node(&dir, listen, operations)?,
             None => (&config).into(),
         };
-        let options = node_dir::InitOptions {
-            dir,
-            name,
-            address,
-            listen,
-            passphrase: passphrase.read(true)?,
-        };
+        let options = node_dir::InitOptions { dir, name, address, listen, passphrase: passphrase.read(true)? };
         let public = node_dir::init_from(&options, &config)?;
         for note in &config.notes {
             logging::print_line(&format!("quipu-node: note: {note}"));

@@ -130,10 +130,7 @@ pub struct MemoryConfig {
 
 impl Default for MemoryConfig {
     fn default() -> Self {
-        Self {
-            cache_mib: 96,
-            write_buffers_mib: 128,
-        }
+        Self { cache_mib: 96, write_buffers_mib: 128 }
     }
 }
 
@@ -150,10 +147,7 @@ pub struct DiskConfig {
 
 impl Default for DiskConfig {
     fn default() -> Self {
-        Self {
-            min_free_mib: MIN_FREE_BYTES >> 20,
-            scrub_mib_per_second: 4,
-        }
+        Self { min_free_mib: MIN_FREE_BYTES >> 20, scrub_mib_per_second: 4 }
     }
 }
 
@@ -184,11 +178,7 @@ pub struct HistoryConfig {
 
 impl Default for HistoryConfig {
     fn default() -> Self {
-        Self {
-            snapshot_blocks: 10_000,
-            keep_blocks: 0,
-            keep_hours: 0,
-        }
+        Self { snapshot_blocks: 10_000, keep_blocks: 0, keep_hours: 0 }
     }
 }
 
@@ -288,10 +278,7 @@ fn parse(text: &str, path: &Path, dir: &Path) -> Result<(ConfigFile, ExtraSectio
 }
 
 fn invalid(path: &Path, message: impl std::fmt::Display) -> ConfigError {
-    ConfigError::Invalid {
-        path: path.to_owned(),
-        message: message.to_string(),
-    }
+    ConfigError::Invalid { path: path.to_owned(), message: message.to_string() }
 }
 
 impl ConfigFile {

@@ -189,11 +189,7 @@ impl EventLoop {
 
     /// Feeds `batch` to the replica, with a tick if it `may_tick` and one is due, and carries out the actions.
     fn iterate(&mut self, batch: EventBatch, may_tick: bool) {
-        let EventBatch {
-            events,
-            inputs,
-            admitted,
-        } = batch;
+        let EventBatch { events, inputs, admitted } = batch;
         self.iteration_start = Instant::now();
         let mut actions = Vec::new();
         let mut input_count = u64::try_from(events.len().saturating_add(inputs.len())).unwrap_or(u64::MAX);
@@ -222,23 +218,15 @@ impl EventLoop {
             self.publish_status();
         }
         let mut entropy = SystemEntropy;
-        let mut context = StepContext {
-            now,
-            wall: clock::wall(),
-            entropy: &mut entropy,
-        };
+        let mut context = StepContext { now, wall: clock::wall(), entropy: &mut entropy };
         self.replica.advance(&mut context, &mut actions);
         // A block with an upgrade must not be sent before the older peers are disconnected.
         self.handles.peers.require_level(self.replica.required_level());
         actions.drain(..).for_each(|action| self.perform(action));
         self.replica.sign(&mut actions);
         actions.into_iter().for_each(|action| self.perform(action));
-        self.timestamps
-            .commit_reached(self.replica.committed_height(), self.iteration_start);
-        self.handles
-            .stages
-            .replica
-            .record_batch(self.iteration_start, input_count);
+        self.timestamps.commit_reached(self.replica.committed_height(), self.iteration_start);
+        self.handles.stages.replica.record_batch(self.iteration_start, input_count);
     }
 
     /// Tells the replica which peers have not responded only because their link is slow.
@@ -264,11 +252,7 @@ impl EventLoop {
     /// Runs one step of the replica at the present time.
     fn with_context(&mut self, step: impl FnOnce(&mut Replica, &mut StepContext<'_>)) {
         let mut entropy = SystemEntropy;
-        let mut context = StepContext {
-            now: self.clock.now(),
-            wall: clock::wall(),
-            entropy: &mut entropy,
-        };
+        let mut context = StepContext { now: self.clock.now(), wall: clock::wall(), entropy: &mut entropy };
         step(&mut self.replica, &mut context);
     }
 
@@ -276,8 +260,7 @@ impl EventLoop {
         match input {
             PeerInput::Event(event) => self.on_event(event, actions),
             PeerInput::FrameV3 { from, session, frame } => {
-                self.timestamps
-                    .heard_blocks(peer_inbound::proposed_blocks(&frame), self.iteration_start);
+                self.timestamps.heard_blocks(peer_inbound::proposed_blocks(&frame), self.iteration_start);
                 self.with_context(|replica, context| replica.on_frame_v3(context, from, session, frame, actions));
             }
         }
@@ -296,9 +279,7 @@ impl EventLoop {
                 }
                 if let Event::Persisted { seq } = &event {
                     self.timestamps.persisted(*seq, self.iteration_start);
-                    self.barrier
-                        .release(*seq)
-                        .for_each(|outbound| send(&self.handles.peers, outbound));
+                    self.barrier.release(*seq).for_each(|outbound| send(&self.handles.peers, outbound));
                 }
                 self.step_replica(event, actions);
             }
@@ -372,19 +353,8 @@ impl EventLoop {
     fn perform(&mut self, action: Action) {
         match action {
             Action::Persist { seq, operations, sync } => self.persist(seq, operations, sync),
-            Action::Send {
-                to,
-                session,
-                class,
-                frame,
-                after,
-            } => {
-                let outbound = OutboundFrame {
-                    to,
-                    session,
-                    class,
-                    frame,
-                };
+            Action::Send { to, session, class, frame, after } => {
+                let outbound = OutboundFrame { to, session, class, frame };
                 if let Some(outbound) = self.barrier.pass_or_hold(after, outbound) {
                     send(&self.handles.peers, outbound);
                 }
@@ -395,18 +365,8 @@ impl EventLoop {
                 self.timestamps.committed(height, since);
                 self.send_or_halt(|handles| handles.executor.send(ExecuteRequest { height, block, since }).is_ok());
             }
-            Action::Fetch {
-                fetch,
-                first,
-                last,
-                max_bytes,
-            } => {
-                let request = FetchRequest {
-                    fetch,
-                    first,
-                    last,
-                    max_bytes,
-                };
+            Action::Fetch { fetch, first, last, max_bytes } => {
+                let request = FetchRequest { fetch, first, last, max_bytes };
                 self.send_or_halt(|handles| handles.fetcher.send(request).is_ok());
             }
             Action::Answer { ticket, receipt } => self.respond(ticket, ResponseBody::Executed(receipt)),
@@ -488,10 +448,7 @@ impl EventLoop {
             return;
         }
         tracing::error!(reason, "fatal error; halting the node");
-        self.shutdown = Some(PendingShutdown {
-            until: 0,
-            reason: Err(reason),
-        });
+        self.shutdown = Some(PendingShutdown { until: 0, reason: Err(reason) });
     }
 
     /// Returns the exit result if the loop should exit now. A failure exits at once. A graceful shutdown waits until
@@ -510,12 +467,7 @@ impl EventLoop {
 }
 
 fn send(peers: &Peers, outbound: OutboundFrame) {
-    let OutboundFrame {
-        to,
-        session,
-        class,
-        frame,
-    } = outbound;
+    let OutboundFrame { to, session, class, frame } = outbound;
     if !peers.send(to, session, class, frame) {
         tracing::trace!(%to, peer_name = peer_names::get(to),
             "dropped a message: the session has ended, its queue is full or the peer is too old");

@@ -62,12 +62,7 @@ impl EvidenceFiles {
     #[must_use]
     pub fn open(store: Store) -> Self {
         let dir = evidence_dir(&store);
-        let mut files = Self {
-            store,
-            dir,
-            proven: BTreeMap::new(),
-            pending: VecDeque::new(),
-        };
+        let mut files = Self { store, dir, proven: BTreeMap::new(), pending: VecDeque::new() };
         if let Ok(Some(genesis)) = files.store.block(Height::ZERO) {
             files.load_files(&genesis);
         }
@@ -102,11 +97,8 @@ impl EvidenceFiles {
     }
 
     fn record_offender(&mut self, verified: &VerifiedEvidence, path: &Path) {
-        let accused = MisbehavingNode {
-            slot: verified.slot,
-            lie: verified.to_string(),
-            file: path.display().to_string(),
-        };
+        let accused =
+            MisbehavingNode { slot: verified.slot, lie: verified.to_string(), file: path.display().to_string() };
         self.proven.insert((verified.slot, verified.said.code()), accused);
     }
 
@@ -174,15 +166,9 @@ impl EvidenceFiles {
         let Some((evidence, verified)) = self.store.evidence(misbehaviour)? else {
             return Ok(None);
         };
-        let path = self
-            .dir
-            .join(format!("{PREFIX}{}-{}", verified.slot, verified.said.code()));
-        atomic_file::write(&path, &evidence.encode(), WriteOptions::default()).map_err(|source| {
-            EvidenceFilesError::File {
-                path: path.clone(),
-                source,
-            }
-        })?;
+        let path = self.dir.join(format!("{PREFIX}{}-{}", verified.slot, verified.said.code()));
+        atomic_file::write(&path, &evidence.encode(), WriteOptions::default())
+            .map_err(|source| EvidenceFilesError::File { path: path.clone(), source })?;
         tracing::error!(slot = %verified.slot, peer_name = peer_names::get(verified.slot), file = %path.display(),
             "{verified}. No honest node does this; anyone with the genesis file can verify the evidence file");
         self.record_offender(&verified, &path);
@@ -262,12 +248,8 @@ fn is_evidence(path: &Path) -> bool {
 /// Saves the manifest of an invalid snapshot, signed by the node in slot `by`.
 pub(crate) fn save_invalid_snapshot(dir: &Path, by: Slot, signed: &SignedManifest) -> Result<(), EvidenceFilesError> {
     let path = dir.join(format!("{PREFIX}{by}-{INVALID_SNAPSHOT_SUFFIX}"));
-    atomic_file::write(&path, &signed.encode(), WriteOptions::default()).map_err(|source| {
-        EvidenceFilesError::File {
-            path: path.clone(),
-            source,
-        }
-    })?;
+    atomic_file::write(&path, &signed.encode(), WriteOptions::default())
+        .map_err(|source| EvidenceFilesError::File { path: path.clone(), source })?;
     tracing::error!(slot = %by, peer_name = peer_names::get(by), file = %path.display(),
         "saved evidence of an invalid snapshot; anyone with a copy of the chain can verify it");
     Ok(())
@@ -283,30 +265,19 @@ pub(crate) fn save_halt_proof(
 ) -> String {
     let path = evidence_dir(store).join(name);
     let (path, bytes, usage) = match proof {
-        Ok(Some(overruled)) => (
-            path,
-            overruled.encode(),
-            "can be checked with `quipu evidence verify`".to_owned(),
-        ),
+        Ok(Some(overruled)) => (path, overruled.encode(), "can be checked with `quipu evidence verify`".to_owned()),
         other => {
             let reason = other.err().map_or_else(
                 || "the certified branch does not extend a block that this node has".to_owned(),
                 |error| error.to_string(),
             );
             let text = format!("{conflict:#?}\n").into_bytes();
-            (
-                path.with_extension("txt"),
-                text,
-                format!("describes the conflict, but is not a proof: {reason}"),
-            )
+            (path.with_extension("txt"), text, format!("describes the conflict, but is not a proof: {reason}"))
         }
     };
     // The proof and its description share one temporary file, so that either write removes a leftover of the other.
     let temporary = path.with_extension("new");
-    let options = WriteOptions {
-        temporary: Some(&temporary),
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { temporary: Some(&temporary), ..WriteOptions::default() };
     match atomic_file::write(&path, &bytes, options) {
         Ok(()) => format!("The file {} {usage}", path.display()),
         Err(error) => format!("The evidence could not be written: {error}. Details: {conflict:?}"),
@@ -345,10 +316,7 @@ mod tests {
         sender.send(1).unwrap();
         let due = Instant::now();
         let mut recheck_at = due;
-        assert_eq!(
-            receive_until_recheck(&candidates, &mut recheck_at),
-            Err(RecvTimeoutError::Timeout)
-        );
+        assert_eq!(receive_until_recheck(&candidates, &mut recheck_at), Err(RecvTimeoutError::Timeout));
         assert!(recheck_at >= due + RECHECK_INTERVAL);
 
         let later = due + Duration::from_secs(3_600);

@@ -17,10 +17,7 @@ impl WithExamples for Command {
     fn with_examples(self, file: &str) -> Self {
         let name = self.get_name().to_owned();
         // Every start of a program runs this, so it reads the file only once.
-        let sections = file
-            .split("\n[")
-            .skip(1)
-            .filter_map(|section| section.split_once("]\n"));
+        let sections = file.split("\n[").skip(1).filter_map(|section| section.split_once("]\n"));
         add_examples(self, &name, &Vec::from_iter(sections))
     }
 }

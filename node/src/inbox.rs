@@ -55,11 +55,7 @@ pub enum LoopEvent {
 #[derive(Debug)]
 pub(crate) enum PeerInput {
     Event(LoopEvent),
-    FrameV3 {
-        from: Slot,
-        session: SessionId,
-        frame: PeerFrameV3<ChainBlock>,
-    },
+    FrameV3 { from: Slot, session: SessionId, frame: PeerFrameV3<ChainBlock> },
 }
 
 /// A [`PeerInput`] with the part of its peer's quota that it holds until the event loop has handled it.
@@ -146,9 +142,7 @@ mod tests {
         let reasons = || (0..(turns + 1) * MAX_EVENTS_PER_ITERATION).map(|number| number.to_string());
         reasons().for_each(|reason| tell.send(LoopEvent::Broken(reason)).unwrap());
         reasons().for_each(|reason| {
-            validated
-                .send((PeerInput::Event(LoopEvent::Broken(reason)), None))
-                .unwrap();
+            validated.send((PeerInput::Event(LoopEvent::Broken(reason)), None)).unwrap();
         });
         for _ in 0..turns {
             let (transactions, since) = (Vec::new(), Instant::now());

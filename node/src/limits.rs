@@ -33,15 +33,9 @@ pub const SUBMIT_WAIT: Duration = Duration::from_secs(30);
 /// The capacity of the channel from admission to the event loop, in batches.
 pub const ADMITTED_QUEUE: usize = 2;
 /// The capacity of the leader's mempool. As with the other capacities, a single sender can use at most half.
-pub const MEMPOOL_CAPACITY: Capacity = Capacity {
-    items: 20_480,
-    bytes: 64 * 1024 * 1024,
-};
+pub const MEMPOOL_CAPACITY: Capacity = Capacity { items: 20_480, bytes: 64 * 1024 * 1024 };
 /// The capacity for submissions from this node's clients that await their result.
-pub const PENDING_CAPACITY: Capacity = Capacity {
-    items: 20_480,
-    bytes: 64 * 1024 * 1024,
-};
+pub const PENDING_CAPACITY: Capacity = Capacity { items: 20_480, bytes: 64 * 1024 * 1024 };
 /// The initial timeout after which a pending transaction is forwarded to the leader again, in milliseconds.
 pub const FORWARD_AGAIN_MS: u64 = 1_000;
 /// The size at which a frame of forwarded transactions is full, in bytes. The last transaction may exceed it.
@@ -85,10 +79,7 @@ pub const EXECUTION_WAIT_MS: u64 = 50;
 pub const UNCOMMITTED_BLOCKS: u64 = 4;
 
 /// The capacity of the ingress queue.
-pub const INGRESS_CAPACITY: Capacity = Capacity {
-    items: 8_192,
-    bytes: 64 * 1024 * 1024,
-};
+pub const INGRESS_CAPACITY: Capacity = Capacity { items: 8_192, bytes: 64 * 1024 * 1024 };
 /// A submission whose estimated wait in the ingress queue exceeds this is rejected at once, in milliseconds.
 ///
 /// Clients give up on a node that sends no response for a second, so a node must be able to finish what it accepts

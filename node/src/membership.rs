@@ -51,11 +51,7 @@ impl CurrentMembership {
     /// Creates a handle whose membership never changes.
     #[must_use]
     pub fn fixed(membership: Arc<Membership>) -> Self {
-        Self {
-            membership: watch::channel(membership).1,
-            contacts: Arc::default(),
-            deny: DenyList::default(),
-        }
+        Self { membership: watch::channel(membership).1, contacts: Arc::default(), deny: DenyList::default() }
     }
 
     /// Returns the last committed membership.
@@ -191,14 +187,11 @@ impl MembershipPublisher {
     pub fn change(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) -> MembershipEffect {
         let effect = self.effect_on_this_node(&committed.membership, next.as_deref());
         if committed.height != self.committed.height {
-            let until = Instant::now()
-                .checked_add(REMOVAL_GRACE_PERIOD)
-                .unwrap_or_else(Instant::now);
+            let until = Instant::now().checked_add(REMOVAL_GRACE_PERIOD).unwrap_or_else(Instant::now);
             let former = std::mem::replace(&mut self.committed, committed);
             self.former = Some((former.membership, until));
         }
-        self.from_peers
-            .take_if(|learned| learned.height <= self.committed.height);
+        self.from_peers.take_if(|learned| learned.height <= self.committed.height);
         self.next = next;
         self.publish();
         effect
@@ -208,10 +201,7 @@ impl MembershipPublisher {
         let own = &self.own;
         let lists_this_node = |membership: &Membership| membership.in_slot(own.slot).next().is_some();
         let committed_key = committed.node(own.slot).map(|node| node.key);
-        let upcoming_key = next
-            .and_then(|next| next.node(own.slot))
-            .map(|node| node.key)
-            .or(committed_key);
+        let upcoming_key = next.and_then(|next| next.node(own.slot)).map(|node| node.key).or(committed_key);
         let settled = next.is_none() && committed.outgoing.is_empty();
         let holds_key = |key| key == own.key || Some(key) == own.next_key;
         if settled && committed_key.is_some_and(|key| key != own.key && holds_key(key)) {
@@ -223,11 +213,7 @@ impl MembershipPublisher {
             return MembershipEffect::OtherKey;
         }
         let is_removed = settled && !lists_this_node(committed) && lists_this_node(&self.committed.membership);
-        if is_removed {
-            MembershipEffect::Gone
-        } else {
-            MembershipEffect::Kept
-        }
+        if is_removed { MembershipEffect::Gone } else { MembershipEffect::Kept }
     }
 
     /// Ends the previous membership's grace period when it is due, and applies a new deny list. Call it periodically.
@@ -255,10 +241,7 @@ impl MembershipPublisher {
             peers: peer_addresses(&nodes, &self.contacts, self.own.slot),
             members: members.flat_map(|membership| client_keys(membership)).collect(),
         };
-        let denied: BTreeSet<Slot> = nodes
-            .iter()
-            .flat_map(|membership| self.deny.slots(membership))
-            .collect();
+        let denied: BTreeSet<Slot> = nodes.iter().flat_map(|membership| self.deny.slots(membership)).collect();
         for peer in directory.peers.extract_if(.., |peer| denied.contains(&peer.slot)) {
             directory.members.remove(&peer.key);
         }
@@ -270,13 +253,8 @@ impl MembershipPublisher {
 fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[SeedNode], own_slot: Slot) -> Vec<PeerAddress> {
     let mut peers = Vec::new();
     // A node that is rotating its key still connects with the outgoing one.
-    let nodes = memberships
-        .iter()
-        .flat_map(|membership| membership.outgoing.iter().chain(&membership.nodes));
-    for peer in nodes
-        .filter(|node| node.slot != own_slot)
-        .flat_map(|node| addresses(node, contacts))
-    {
+    let nodes = memberships.iter().flat_map(|membership| membership.outgoing.iter().chain(&membership.nodes));
+    for peer in nodes.filter(|node| node.slot != own_slot).flat_map(|node| addresses(node, contacts)) {
         if !peers.contains(&peer) {
             peers.push(peer);
         }
@@ -289,9 +267,7 @@ fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[SeedNode], own_s
 fn client_keys(membership: &Membership) -> impl Iterator<Item = PublicKey> {
     let members = membership.members.iter().map(|member| member.key);
     let administrators = membership.organisations.iter().map(|organisation| organisation.key);
-    members
-        .chain(administrators)
-        .chain(membership.nodes.iter().map(|node| node.key))
+    members.chain(administrators).chain(membership.nodes.iter().map(|node| node.key))
 }
 
 /// Returns the addresses to dial for a node: its configured contacts first, then its address in the chain.
@@ -299,9 +275,5 @@ fn addresses(node: &Node, contacts: &[SeedNode]) -> impl Iterator<Item = PeerAdd
     let contacts = contacts.iter().map(SeedNode::endpoint);
     let overrides = contacts.filter(|contact| contact.key == node.key);
     let addresses = overrides.map(|contact| contact.address).chain([node.address.clone()]);
-    addresses.map(|address| PeerAddress {
-        slot: node.slot,
-        key: node.key,
-        address,
-    })
+    addresses.map(|address| PeerAddress { slot: node.slot, key: node.key, address })
 }

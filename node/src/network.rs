@@ -244,10 +244,7 @@ impl Network {
     ) -> Result<Self, NetworkError> {
         let identity = TlsIdentity::new(key).map_err(|error| NetworkError::Key(error.to_string()))?;
         let endpoint = listen(&settings, key, &identity)?;
-        let listen_error = |source| NetworkError::Listen {
-            address: settings.listen,
-            source,
-        };
+        let listen_error = |source| NetworkError::Listen { address: settings.listen, source };
         let address = endpoint.local_addr().map_err(listen_error)?;
         let (closing, closed) = watch::channel(None);
         let (alive, tasks_exited) = mpsc::channel(1);
@@ -269,16 +266,7 @@ impl Network {
         });
         tokio::spawn(guard_task("accept", accept::run(Arc::clone(&context))));
         tokio::spawn(guard_task("dial", dial::run(context)));
-        Ok(Self {
-            endpoint,
-            outgoing,
-            address,
-            peers,
-            clients,
-            closing,
-            tasks_exited,
-            drain_timeout,
-        })
+        Ok(Self { endpoint, outgoing, address, peers, clients, closing, tasks_exited, drain_timeout })
     }
 
     /// The address that the socket is bound to.
@@ -310,11 +298,7 @@ impl Network {
     /// Every session still reports its `Down`, unless the event queue stays full for 200 ms.
     pub async fn close(mut self, code: CloseCode) {
         self.closing.send_replace(Some(code));
-        let _ = timeout(
-            self.drain_timeout.saturating_add(CLOSE_TIMEOUT),
-            self.tasks_exited.recv(),
-        )
-        .await;
+        let _ = timeout(self.drain_timeout.saturating_add(CLOSE_TIMEOUT), self.tasks_exited.recv()).await;
         let sockets = self.close_sockets(code);
         let _ = timeout(CLOSE_TIMEOUT, join_all(sockets.iter().map(quinn::Endpoint::wait_idle))).await;
     }
@@ -356,10 +340,7 @@ fn listen(
     let crypto = identity.server(&accept::PROTOCOLS);
     let crypto = crypto.map_err(|error| NetworkError::Key(error.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    let timeouts = ConnectionTimeouts {
-        idle: settings.idle_timeout,
-        keep_alive: Some(settings.keep_alive),
-    };
+    let timeouts = ConnectionTimeouts { idle: settings.idle_timeout, keep_alive: Some(settings.keep_alive) };
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     server
@@ -368,16 +349,8 @@ fn listen(
         .migration(false)
         .max_incoming(settings.max_handshakes);
     let runtime = quinn::default_runtime().ok_or(NetworkError::NoRuntime)?;
-    let listen_error = |source| NetworkError::Listen {
-        address: settings.listen,
-        source,
-    };
+    let listen_error = |source| NetworkError::Listen { address: settings.listen, source };
     let socket = quipu_client::transport::quic::socket(settings.listen).map_err(listen_error)?;
-    quinn::Endpoint::new(
-        quipu_client::transport::quic::endpoint(key),
-        Some(server),
-        socket,
-        runtime,
-    )
-    .map_err(listen_error)
+    quinn::Endpoint::new(quipu_client::transport::quic::endpoint(key), Some(server), socket, runtime)
+        .map_err(listen_error)
 }

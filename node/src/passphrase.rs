@@ -87,12 +87,7 @@ mod tests {
         for (bytes, cause) in [(&b"\r\n"[..], "empty"), (b"a\nb", "several lines"), (b"\xff", "UTF-8")] {
             assert!(read_only_line(bytes).unwrap_err().to_string().contains(cause));
         }
-        assert!(
-            read_only_line(io::repeat(b'a'))
-                .unwrap_err()
-                .to_string()
-                .contains("4096")
-        );
+        assert!(read_only_line(io::repeat(b'a')).unwrap_err().to_string().contains("4096"));
     }
 
     proptest! {

@@ -175,25 +175,15 @@ impl Replica {
     /// Creates a replica from the state loaded at startup.
     #[must_use]
     pub fn new(initial: InitialState) -> Self {
-        let InitialState {
-            slot,
-            keys,
-            engine,
-            base,
-            executed,
-            executed_time,
-            last_transactions,
-            certificate,
-        } = initial;
+        let InitialState { slot, keys, engine, base, executed, executed_time, last_transactions, certificate } =
+            initial;
         let status = engine.status();
         let execution_quorum = ExecutionQuorum::new(executed);
         let network = base.network();
         let governance = Governance::genesis(base.membership());
         let mut chain = ChainTips::new(base);
         let above = iter::successors(Some(chain.tip().id().height.next()), |height| Some(height.next()));
-        above
-            .map_while(|height| engine.block(height)?.tip())
-            .for_each(|tip| chain.push(Arc::clone(tip)));
+        above.map_while(|height| engine.block(height)?.tip()).for_each(|tip| chain.push(Arc::clone(tip)));
         Self {
             slot,
             network,
@@ -284,10 +274,7 @@ impl Replica {
     /// Returns the execution commitment of the last block that this node executed.
     #[must_use]
     pub fn executed(&self) -> ExecutionCommitment {
-        self.execution_quorum
-            .commitment_at(self.execution_quorum.executed_height())
-            .copied()
-            .unwrap_or_default()
+        self.execution_quorum.commitment_at(self.execution_quorum.executed_height()).copied().unwrap_or_default()
     }
 
     pub(crate) const fn committed_height(&self) -> Height {
@@ -330,21 +317,12 @@ impl Replica {
             Event::Certified(certificate) => self.on_peer_certificate(&certificate, out),
             Event::Contradicted(fork) => self.on_certified_fork(fork, out),
             Event::Submit { origin, transaction } => self.on_submit(context.now, origin, transaction, out),
-            Event::NoRoom {
-                slot,
-                session,
-                transactions,
-            } => self
-                .dropped_forwards
-                .entry((slot, session))
-                .or_default()
-                .extend(transactions),
-            Event::Busy {
-                from,
-                session,
-                transactions,
-                retry_after_ms,
-            } => self.on_leader_busy(from, session, &transactions, retry_after_ms, out),
+            Event::NoRoom { slot, session, transactions } => {
+                self.dropped_forwards.entry((slot, session)).or_default().extend(transactions)
+            }
+            Event::Busy { from, session, transactions, retry_after_ms } => {
+                self.on_leader_busy(from, session, &transactions, retry_after_ms, out)
+            }
             Event::Change { ticket, request } => {
                 let outcome = self.begin_change(context, *request, out);
                 out.push(Action::Changed { ticket, outcome });
@@ -367,20 +345,8 @@ impl Replica {
                 self.step_engine(context, Input::Persisted { seq }, out);
             }
             Event::PersistFailed { seq } => self.step_engine(context, Input::PersistFailed { seq }, out),
-            Event::Loaded {
-                fetch,
-                previous,
-                blocks,
-            } => {
-                self.step_engine(
-                    context,
-                    Input::Loaded {
-                        fetch,
-                        previous,
-                        blocks,
-                    },
-                    out,
-                );
+            Event::Loaded { fetch, previous, blocks } => {
+                self.step_engine(context, Input::Loaded { fetch, previous, blocks }, out);
             }
             Event::Executed(block) => self.on_block_executed(context, &block, out),
             Event::Space { enough } => self.step_engine(context, Input::MayAppend(enough), out),
@@ -515,31 +481,16 @@ impl Replica {
                     self.on_carried_certificate(&certificate, out);
                 }
             }
-            Output::Send {
-                to,
-                session,
-                class,
-                message,
-                after,
-            } => {
+            Output::Send { to, session, class, message, after } => {
                 let message = self.sign_vote(to, message);
                 let frame = crate::protocol::peer::encode_frame(&PeerFrame::Engine(to_wire(message)));
-                out.push(Action::Send {
-                    to,
-                    session,
-                    class,
-                    frame,
-                    after,
-                });
+                out.push(Action::Send { to, session, class, frame, after });
             }
             Output::Commit { upto } => {
                 if self.is_bft() && !self.waiting.is_empty() {
                     self.on_work_committed(upto.height);
                 }
-                assert!(
-                    upto.height >= self.committed.height,
-                    "the engine's commit height decreased"
-                );
+                assert!(upto.height >= self.committed.height, "the engine's commit height decreased");
                 self.chain.discard_below(upto.height);
                 if self.is_bft() && upto.term > self.committed.term {
                     // The validator can now skip the blocks of earlier terms.
@@ -547,18 +498,8 @@ impl Replica {
                 }
                 self.committed = upto;
             }
-            Output::Fetch {
-                fetch,
-                first,
-                last,
-                max_bytes,
-            } => {
-                out.push(Action::Fetch {
-                    fetch,
-                    first,
-                    last,
-                    max_bytes,
-                });
+            Output::Fetch { fetch, first, last, max_bytes } => {
+                out.push(Action::Fetch { fetch, first, last, max_bytes });
             }
             Output::ReadReady { ticket, height } => self.on_read_ready(ticket, Some(height), out),
             Output::ReadLost { ticket } => self.on_read_ready(ticket, None, out),

@@ -227,10 +227,8 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
     let key_path = dir.join(KEY_FILE);
     let key = key_file::read(&key_path, passphrase)?;
     let genesis_path = dir.join(GENESIS_FILE);
-    let genesis = ceremony::read_complete(&genesis_path).map_err(|error| StartError::Genesis {
-        path: genesis_path,
-        message: error.to_string(),
-    })?;
+    let genesis = ceremony::read_complete(&genesis_path)
+        .map_err(|error| StartError::Genesis { path: genesis_path, message: error.to_string() })?;
     extra.engine = select_engine(dir, extra.engine, genesis.is_bft())?;
     let (incarnation, _) = node_dir::read_incarnation(&dir.join(DATA_DIR))?;
     let founder = genesis.membership().node_by_key(&key.public());
@@ -242,11 +240,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         });
     }
     let next_path = dir.join(NEXT_KEY_FILE);
-    let next_key = if next_path.exists() {
-        Some(key_file::read(&next_path, passphrase)?)
-    } else {
-        None
-    };
+    let next_key = if next_path.exists() { Some(key_file::read(&next_path, passphrase)?) } else { None };
     let prepared = PreparedNode {
         dir: dir.to_owned(),
         slow_write: SlowWriteThreshold::new(extra.timing.slow_write_ms),
@@ -326,10 +320,7 @@ async fn start_and_serve(
 ) -> Result<ExitReason, StartError> {
     let data = prepared.dir.join(DATA_DIR);
     let store = open_store(prepared, &data)?;
-    let store_error = |message: String| StartError::Store {
-        data: data.clone(),
-        message,
-    };
+    let store_error = |message: String| StartError::Store { data: data.clone(), message };
     let from_store = |error: StoreError| store_error(error.to_string());
     health.set_opened_format(store.format_version().map_err(from_store)?);
     let starts = store.starts().map_err(from_store)?;
@@ -366,21 +357,10 @@ async fn start_and_serve(
     if startup.cut.is_some() || startup.lacking != store.recovering().map_err(from_store)? {
         // One atomic write: after the truncation, the recovery target may be the only record of the lost blocks.
         let truncation = startup.cut.map(|from| LogChange::Truncate { from });
-        let changes: Vec<_> = truncation
-            .into_iter()
-            .chain([LogChange::Recover(startup.lacking)])
-            .collect();
+        let changes: Vec<_> = truncation.into_iter().chain([LogChange::Recover(startup.lacking)]).collect();
         store.write_log(&changes, true).map_err(from_store)?;
     }
-    let components = Components::start(
-        prepared,
-        &node_identity,
-        store.clone(),
-        executor,
-        startup,
-        watermark,
-        clock,
-    )?;
+    let components = Components::start(prepared, &node_identity, store.clone(), executor, startup, watermark, clock)?;
     health.set_running(components.handles());
     systemd.ready(&node_identity.node.name);
     let reason = components.serve(stop).await?;
@@ -418,16 +398,8 @@ fn repair_genesis_block(prepared: &PreparedNode, store: &Store) -> Result<(), St
 
 fn lock_directory(dir: &Path) -> Result<File, StartError> {
     let path = dir.join(LOCK_FILE);
-    let io_error = |source| StartError::File {
-        path: path.clone(),
-        source,
-    };
-    let file = File::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(&path)
-        .map_err(io_error)?;
+    let io_error = |source| StartError::File { path: path.clone(), source };
+    let file = File::options().create(true).truncate(false).write(true).open(&path).map_err(io_error)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StartError::InUse { dir: dir.to_owned() }),
@@ -453,10 +425,7 @@ fn check_store_identity(prepared: &PreparedNode, store: &Store) -> Result<(), St
 
 /// Opens the store, or creates it at the first start.
 fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError> {
-    let store_error = |message: String| StartError::Store {
-        data: data.to_owned(),
-        message,
-    };
+    let store_error = |message: String| StartError::Store { data: data.to_owned(), message };
     let options = prepared.config.store();
     let network = prepared.genesis.network_id();
     let (incarnation, used) = node_dir::read_incarnation(data)?;

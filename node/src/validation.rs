@@ -97,10 +97,7 @@ impl ValidatedBlock {
     /// Returns the summary of `block`, or `None` if the block has no chain tip.
     #[must_use]
     pub fn of(block: &ChainBlock) -> Option<Self> {
-        Some(Self {
-            tip: Arc::clone(block.tip()?),
-            signature: block.block().signature().copied(),
-        })
+        Some(Self { tip: Arc::clone(block.tip()?), signature: block.block().signature().copied() })
     }
 }
 
@@ -200,8 +197,7 @@ impl MessageValidator {
         let tip_height = self.local_tip.id().height;
         self.forks.observe_header(stored, tip_height, hash, received);
         let candidate = self.equivocations.compare(stored, tip_height, received);
-        self.equivocations
-            .push_candidate(candidate.filter(|_| self.is_signed(stored, received, hash)));
+        self.equivocations.push_candidate(candidate.filter(|_| self.is_signed(stored, received, hash)));
     }
 
     /// Returns whether the proposer signed this header, with a key from the current membership or from the one that the
@@ -231,8 +227,7 @@ impl MessageValidator {
     }
 
     fn cache_block_for(&mut self, owner: Slot, validated: ValidatedBlock) {
-        self.equivocations
-            .record_header(validated.tip.header(), validated.signature);
+        self.equivocations.record_header(validated.tip.header(), validated.signature);
         self.cache.insert(owner, validated, self.cache_limit);
     }
 
@@ -282,14 +277,8 @@ impl MessageValidator {
         append: Append<BlockBytes>,
     ) -> Result<Append<ChainBlock>, ValidationError> {
         let (mut append, encoded) = take_blocks(append);
-        let decoded = encoded
-            .into_iter()
-            .map(|bytes| Ok((Block::decode(bytes.as_slice())?, bytes)));
-        let ValidatedBlocks {
-            previous,
-            blocks,
-            cut_at,
-        } = self.validate_blocks(stored, self.slot, decoded)?;
+        let decoded = encoded.into_iter().map(|bytes| Ok((Block::decode(bytes.as_slice())?, bytes)));
+        let ValidatedBlocks { previous, blocks, cut_at } = self.validate_blocks(stored, self.slot, decoded)?;
         append.previous = previous.unwrap_or(append.previous);
         append.commit = cut_at.map_or(append.commit, |last| clamp_commit(append.commit, last));
         let startup_tip = self.startup_tip.id();
@@ -318,8 +307,7 @@ impl MessageValidator {
                 self.observe_header(stored, &received, block.hash());
             }
             if let Some(certificate) = &block.body().certificate {
-                self.forks
-                    .observe_certificate(stored, self.local_tip.id().height, certificate);
+                self.forks.observe_certificate(stored, self.local_tip.id().height, certificate);
             }
             if index == 0 {
                 parent = self.find_tip(&block.header().previous);
@@ -338,11 +326,7 @@ impl MessageValidator {
             let validated = self.cache.get(&block.hash());
             if let Some(validated) = validated.filter(|validated| validated.signature.as_ref() == block.signature()) {
                 parent = Some(Arc::clone(&validated.tip));
-                blocks.push(ChainBlock::received(
-                    block,
-                    bytes.into_vec(),
-                    Arc::clone(&validated.tip),
-                ));
+                blocks.push(ChainBlock::received(block, bytes.into_vec(), Arc::clone(&validated.tip)));
                 continue;
             }
             let Some(next) = self.check_block(stored, &tip, &blocks, &block, &mut proposers)? else {
@@ -355,15 +339,8 @@ impl MessageValidator {
             parent = Some(next);
         }
         self.verify_signatures(&unverified, &proposers)?;
-        blocks
-            .iter()
-            .filter_map(ValidatedBlock::of)
-            .for_each(|validated| self.cache_block_for(owner, validated));
-        Ok(ValidatedBlocks {
-            previous,
-            blocks,
-            cut_at,
-        })
+        blocks.iter().filter_map(ValidatedBlock::of).for_each(|validated| self.cache_block_for(owner, validated));
+        Ok(ValidatedBlocks { previous, blocks, cut_at })
     }
 
     /// Checks that `block` is a valid child of `parent`, and adds the proposer's signature to `proposers` for batch
@@ -377,13 +354,7 @@ impl MessageValidator {
         block: &Block,
         proposers: &mut ProposerSignatures,
     ) -> Result<Option<Arc<ChainTip>>, ValidationError> {
-        let ancestors = AncestorLookup {
-            validator: self,
-            stored,
-            parent,
-            blocks,
-            missed: Cell::new(false),
-        };
+        let ancestors = AncestorLookup { validator: self, stored, parent, blocks, missed: Cell::new(false) };
         let checked = if block.recovery().is_some() {
             // A forced recovery block itself lists the nodes that may sign it.
             parent.check_with_ancestors(block, &ancestors)
@@ -398,10 +369,7 @@ impl MessageValidator {
         match checked {
             Ok(next) => Ok(Some(Arc::new(next))),
             Err(_) if ancestors.missed.get() => Ok(None),
-            Err(error) => Err(ValidationError::Fault {
-                height: block.header().height,
-                fault: error,
-            }),
+            Err(error) => Err(ValidationError::Fault { height: block.header().height, fault: error }),
         }
     }
 
@@ -409,10 +377,9 @@ impl MessageValidator {
     /// that node's earlier votes and acknowledgements, so it gets no response (M-2 and M-3 in `docs/consensus.md`).
     fn validate_hello(&self, from: Slot, announced: Incarnation) -> Result<(), ValidationError> {
         match self.local_tip.membership().in_slot(from).next() {
-            Some(node) if node.incarnation != announced => Err(ValidationError::Incarnation {
-                found: announced,
-                expected: node.incarnation,
-            }),
+            Some(node) if node.incarnation != announced => {
+                Err(ValidationError::Incarnation { found: announced, expected: node.incarnation })
+            }
             _ => Ok(()),
         }
     }
@@ -473,9 +440,7 @@ impl MessageValidator {
         }
         let mut is_cached = cached.into_iter();
         proposers.check().map_err(invalid_block)?;
-        Ok(signatures::check_unverified(&blocks, |_| {
-            is_cached.next().unwrap_or(false)
-        })?)
+        Ok(signatures::check_unverified(&blocks, |_| is_cached.next().unwrap_or(false))?)
     }
 
     /// Returns the tip at a valid block.
@@ -488,8 +453,7 @@ impl MessageValidator {
     /// those of an ended session, and the engine rejects an append that starts at one of them.
     fn find_local_tip(&self, stored: &dyn Ancestors, hash: &Hash) -> Option<Arc<ChainTip>> {
         let is_stored = |tip: &ChainTip| stored.header(tip.id().height).is_some_and(|(found, _)| found == *hash);
-        self.find_tip(hash)
-            .filter(|tip| self.pinned_tip(hash).is_some() || is_stored(tip))
+        self.find_tip(hash).filter(|tip| self.pinned_tip(hash).is_some() || is_stored(tip))
     }
 
     /// Returns one of the tips that are never evicted.

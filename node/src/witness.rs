@@ -82,10 +82,7 @@ fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> WitnessError {
 /// # Errors
 /// If `dir` is not empty or cannot be written, or the network has no certificates.
 pub fn init(dir: &Path, genesis: &Block, passphrase: Option<&str>) -> Result<PublicKey, WitnessError> {
-    if !genesis
-        .membership()
-        .is_some_and(|founded| founded.parameters.certificates)
-    {
+    if !genesis.membership().is_some_and(|founded| founded.parameters.certificates) {
         return Err(WitnessError::NoCertificates);
     }
     let failed = cannot("create a witness in", dir);

@@ -74,10 +74,7 @@ pub(crate) struct GlobalArgs {
 impl GlobalArgs {
     /// These options for a connection that must use the command's own key.
     pub(crate) fn without_connect_key(&self) -> Self {
-        Self {
-            connect_key: None,
-            ..self.clone()
-        }
+        Self { connect_key: None, ..self.clone() }
     }
 
     /// The seed nodes from all `--contact` options.
@@ -168,10 +165,7 @@ mod tests {
 
     #[test]
     fn every_command_for_an_administrators_key_takes_the_same_option() {
-        let has_name = |arg: &Arg, name| {
-            arg.get_long_and_visible_aliases()
-                .is_some_and(|names| names.contains(&name))
-        };
+        let has_name = |arg: &Arg, name| arg.get_long_and_visible_aliases().is_some_and(|names| names.contains(&name));
         let is_for_administrator = |arg: &Arg| {
             let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
             (has_name(arg, "key") || has_name(arg, "sign")) && help.contains("administrator")
@@ -181,10 +175,7 @@ mod tests {
         for (name, command) in help::commands(&Cli::command()) {
             let is_governance = groups.iter().any(|group| name.starts_with(&format!("quipu {group} ")));
             if is_governance || command.get_arguments().any(is_for_administrator) {
-                assert!(
-                    command.get_arguments().any(|arg| has_name(arg, "administrator")),
-                    "{name}"
-                );
+                assert!(command.get_arguments().any(|arg| has_name(arg, "administrator")), "{name}");
                 checked.push(name);
             }
         }

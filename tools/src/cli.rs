@@ -384,11 +384,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
         }
         Err(error) => grouped_help(&args, error.kind()).unwrap_or(error),
     };
-    let output = Output::new(if wants_json(&args) {
-        OutputFormat::Json
-    } else {
-        OutputFormat::Text
-    });
+    let output = Output::new(if wants_json(&args) { OutputFormat::Json } else { OutputFormat::Text });
     if error.use_stderr() && args.iter().any(|arg| arg == "mirror") {
         mirror::refuse_passwords(&args).map_err(|error| output.report_error(&error))?;
         // A stray word may be a password, or the part of one after a space.
@@ -412,22 +408,14 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
             Err(ExitCode::SUCCESS)
         }
         _ if output.is_json() => {
-            let message = text
-                .split("\n\n")
-                .next()
-                .unwrap_or_default()
-                .trim_start_matches("error: ");
+            let message = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
             Err(output.report_error(
                 &CliError::usage(message.trim()).hint("see `quipu help`, or run the subcommand with --help"),
             ))
         }
         _ => {
             // Only `print` has colours.
-            let _ = if text == rendered {
-                error.print()
-            } else {
-                write!(io::stderr(), "{text}")
-            };
+            let _ = if text == rendered { error.print() } else { write!(io::stderr(), "{text}") };
             Err(output.usage_exit())
         }
     }
@@ -435,10 +423,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
 
 /// Whether JSON output was requested on a command line that failed to parse.
 fn wants_json(args: &[OsString]) -> bool {
-    let by_option = args
-        .iter()
-        .zip(args.iter().skip(1))
-        .any(|(option, value)| option == "--output" && value == "json");
+    let by_option = args.iter().zip(args.iter().skip(1)).any(|(option, value)| option == "--output" && value == "json");
     let by_variable = || std::env::var_os("QUIPU_OUTPUT").is_some_and(|value| value == "json");
     by_option || args.iter().any(|arg| arg == "--output=json") || by_variable()
 }
@@ -452,10 +437,7 @@ mod tests {
     /// Checks for duplicate argument ids and long names, which flattened option groups can introduce and which clap
     /// detects only in debug builds.
     fn check(command: &clap::Command) {
-        let mut ids: Vec<&str> = command
-            .get_arguments()
-            .map(|argument| argument.get_id().as_str())
-            .collect();
+        let mut ids: Vec<&str> = command.get_arguments().map(|argument| argument.get_id().as_str()).collect();
         let mut longs: Vec<&str> = command.get_arguments().filter_map(clap::Arg::get_long).collect();
         for names in [&mut ids, &mut longs] {
             let count = names.len();

@@ -83,14 +83,7 @@ pub(crate) struct CliError {
 
 impl CliError {
     pub(crate) fn new(exit: ExitKind, code: impl Into<Cow<'static, str>>, message: impl Display) -> Self {
-        Self {
-            exit,
-            code: code.into(),
-            message: message.to_string(),
-            hint: String::new(),
-            detail: None,
-            rule: None,
-        }
+        Self { exit, code: code.into(), message: message.to_string(), hint: String::new(), detail: None, rule: None }
     }
 
     pub(crate) fn general(code: &'static str, message: impl Display) -> Self {
@@ -116,11 +109,7 @@ impl CliError {
 
     /// An I/O error on a file. `action` is the verb in "cannot ... it", such as "read".
     pub(crate) fn file(path: &std::path::Path, action: &str, error: &io::Error) -> Self {
-        let code = if error.kind() == io::ErrorKind::NotFound {
-            "no_such_file"
-        } else {
-            "file"
-        };
+        let code = if error.kind() == io::ErrorKind::NotFound { "no_such_file" } else { "file" };
         let name = escape_inline(path.to_string_lossy().as_bytes());
         Self::general(code, format!("{name}: cannot {action} it: {error}"))
     }
@@ -183,10 +172,7 @@ impl CliError {
 impl From<&Refusal> for CliError {
     fn from(refusal: &Refusal) -> Self {
         let rule = RuleRefusal::from(refusal);
-        let error = refusal
-            .error
-            .as_ref()
-            .map(|error| format!(" (error: {})", escape_inline(error.as_bytes())));
+        let error = refusal.error.as_ref().map(|error| format!(" (error: {})", escape_inline(error.as_bytes())));
         Self::refused(refusal.detail, format!("{rule}{}", error.unwrap_or_default())).rule(Some(&rule))
     }
 }
@@ -276,10 +262,7 @@ impl From<SignerError> for CliError {
                 "agent_bad_signature",
                 "the signature was discarded; use an ssh-agent that signs arbitrary bytes with plain Ed25519",
             ),
-            _ => (
-                "agent_protocol",
-                "check that SSH_AUTH_SOCK is the socket of a working ssh-agent",
-            ),
+            _ => ("agent_protocol", "check that SSH_AUTH_SOCK is the socket of a working ssh-agent"),
         };
         Self::general(code, error).hint(hint)
     }
@@ -317,12 +300,10 @@ impl From<ClientError> for CliError {
         let message = error.to_string();
         match error {
             ClientError::Refused { code, key, .. } => match code {
-                CloseCode::Stranger => Self::new(
-                    ExitKind::Rejected,
-                    "stranger",
-                    format!("{message}; the key used was {key}"),
-                )
-                .hint("choose a member's key with --key or QUIPU_KEY, or have an administrator enrol this one"),
+                CloseCode::Stranger => {
+                    Self::new(ExitKind::Rejected, "stranger", format!("{message}; the key used was {key}"))
+                        .hint("choose a member's key with --key or QUIPU_KEY, or have an administrator enrol this one")
+                }
                 CloseCode::Protocol => Self::general("protocol", message).hint(PROTOCOL_HINT),
                 CloseCode::Stopping | CloseCode::Replaced | CloseCode::Full => {
                     Self::new(ExitKind::Unavailable, "refused", message).hint("try again in a moment")
@@ -346,11 +327,9 @@ impl From<ClientError> for CliError {
 /// Formats a rejection, with timestamps as dates.
 pub(crate) fn rejection_text(rejection: &Rejection) -> String {
     match rejection {
-        Rejection::Expired { expires_at, now } => format!(
-            "the transaction expired at {}; the network's time is {}",
-            time_text(*expires_at),
-            time_text(*now)
-        ),
+        Rejection::Expired { expires_at, now } => {
+            format!("the transaction expired at {}; the network's time is {}", time_text(*expires_at), time_text(*now))
+        }
         Rejection::ExpiryTooFar { expires_at, latest } => format!(
             "the transaction expires at {}, but the latest expiry that the network currently allows is {}",
             time_text(*expires_at),
@@ -454,21 +433,14 @@ mod tests {
         assert!(!past.hint.contains("ahead"), "{}", past.hint);
         let future = expired_at(TimeMs(9_000_000_000_000));
         assert!(future.hint.contains("dated in the future"), "{}", future.hint);
-        let far = rejection_text(&Rejection::ExpiryTooFar {
-            expires_at,
-            latest: expires_at,
-        });
+        let far = rejection_text(&Rejection::ExpiryTooFar { expires_at, latest: expires_at });
         assert_eq!(far.matches("2023-11-14T22:13:20").count(), 2, "{far}");
     }
 
     #[test]
     fn a_stranger_is_told_its_key_once() {
         let key = quipu_crypto::key::PublicKey::from_bytes([7; 32]);
-        let failure = CliError::from(ClientError::Refused {
-            node: "node1".to_owned(),
-            code: CloseCode::Stranger,
-            key,
-        });
+        let failure = CliError::from(ClientError::Refused { node: "node1".to_owned(), code: CloseCode::Stranger, key });
         let told = format!("{} {}", failure.message, failure.hint);
         assert_eq!(told.matches(&key.to_string()).count(), 1, "{told}");
         assert_eq!(told.matches("QUIPU_KEY").count(), 1, "{told}");

@@ -23,11 +23,7 @@ impl From<FileError> for CliError {
 
 /// The input as messages name it, with control characters escaped.
 pub(crate) fn name(path: &Path) -> String {
-    if path == "-" {
-        "standard input".to_owned()
-    } else {
-        escape_inline(path.to_string_lossy().as_bytes())
-    }
+    if path == "-" { "standard input".to_owned() } else { escape_inline(path.to_string_lossy().as_bytes()) }
 }
 
 /// Reads the whole input. Returns `None`, without reading the rest, if it has more than `max_bytes`.
@@ -50,11 +46,8 @@ pub(crate) fn records(path: &Path) -> Result<RecordInput, CliError> {
 
 fn consume<T>(path: &Path, read: impl FnOnce(Box<dyn Read>) -> io::Result<T>) -> Result<T, CliError> {
     used_files::record(path, Role::Data)?;
-    let result = if path == "-" {
-        read(Box::new(io::stdin()))
-    } else {
-        File::open(path).and_then(|file| read(Box::new(file)))
-    };
+    let result =
+        if path == "-" { read(Box::new(io::stdin())) } else { File::open(path).and_then(|file| read(Box::new(file))) };
     result.map_err(|error| CliError::file(path, "read", &error))
 }
 
@@ -76,11 +69,7 @@ mod tests {
         load_secret_key(&first).unwrap();
         load_secret_key(&link).unwrap();
         read(&second, 999).unwrap();
-        for error in [
-            read(&link, 999).err(),
-            records(&link).err(),
-            load_secret_key(&second).err(),
-        ] {
+        for error in [read(&link, 999).err(), records(&link).err(), load_secret_key(&second).err()] {
             assert!(error.unwrap().message.contains("both a secret key and other input"));
         }
     }

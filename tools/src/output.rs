@@ -98,26 +98,20 @@ impl Output {
     /// Like [`Self::data`], for a subcommand with side effects. If the write fails, the error starts with `effect`, so
     /// that the user knows that the work succeeded.
     pub(crate) fn done(self, json: &Value, text: impl Display, effect: impl Display) -> Result<(), CliError> {
-        self.data(json, text).map_err(|failure| CliError {
-            message: format!("{effect}, but {}", failure.message),
-            ..failure
-        })
+        self.data(json, text)
+            .map_err(|failure| CliError { message: format!("{effect}, but {}", failure.message), ..failure })
     }
 
     /// Writes one line of data.
     pub(crate) fn line(self, line: impl Display) -> Result<(), CliError> {
         let mut out = io::stdout().lock();
-        writeln!(out, "{line}")
-            .and_then(|()| out.flush())
-            .map_err(|error| stdout_error(&error))
+        writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|error| stdout_error(&error))
     }
 
     /// Writes raw bytes to standard output.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), CliError> {
         let mut out = io::stdout().lock();
-        out.write_all(bytes)
-            .and_then(|()| out.flush())
-            .map_err(|error| stdout_error(&error))
+        out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| stdout_error(&error))
     }
 
     /// Writes progress or a hint to standard error. Does nothing in JSON mode, so it is not for warnings.
@@ -160,11 +154,7 @@ impl Output {
     /// Reports as warnings what the libraries of Quipu log at the levels `warn` and `error`.
     pub(crate) fn warn_of_logs(self) {
         let lines = tracing_subscriber::fmt::layer().with_writer(move || LogAsWarning(self));
-        let lines = lines
-            .without_time()
-            .with_level(false)
-            .with_target(false)
-            .with_ansi(false);
+        let lines = lines.without_time().with_level(false).with_target(false).with_ansi(false);
         let filter = Targets::new().with_target("quipu", LevelFilter::WARN);
         tracing_subscriber::registry().with(filter).with(lines).init();
     }
@@ -184,10 +174,8 @@ impl Output {
             self.flush_warnings();
         } else {
             // Any error may quote an argument or a line that is a secret key by mistake.
-            let failure = &failure
-                .clone()
-                .with_message(redact::error(&failure.message))
-                .hint(redact::keys(&failure.hint));
+            let failure =
+                &failure.clone().with_message(redact::error(&failure.message)).hint(redact::keys(&failure.hint));
             let object = WARNINGS.lock().add_to(&error_object(failure)).into_owned();
             let mut err = io::stderr().lock();
             // If this write fails, the exit code still reports the error.

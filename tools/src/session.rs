@@ -90,10 +90,7 @@ impl Session {
     /// Like [`Self::open`], but falls back to the first `--administrator`.
     pub(crate) fn open_reader(global: &GlobalArgs, reader: &ReaderArgs) -> Result<Self, CliError> {
         let genesis = genesis_of(global)?;
-        let key = match (
-            key_of(global, &reader.member, CLIENT_KEY_FILE)?,
-            reader.administrators.first(),
-        ) {
+        let key = match (key_of(global, &reader.member, CLIENT_KEY_FILE)?, reader.administrators.first()) {
             (Some(key), _) => key,
             (None, Some(file)) => load_signer(global, file)?,
             (None, None) => return Err(missing_key_error().add_hint("or an administrator's with --administrator")),
@@ -134,13 +131,7 @@ impl Session {
         timeout: Option<Duration>,
     ) -> Result<Self, CliError> {
         let client = open_client(known_network(genesis.block(), &contacts), Arc::clone(&key))?;
-        Ok(Self {
-            genesis,
-            key,
-            client,
-            timeout,
-            contacts,
-        })
+        Ok(Self { genesis, key, client, timeout, contacts })
     }
 
     /// Fails if the network has certificates disabled, so that it cannot produce receipts or proofs.
@@ -284,11 +275,7 @@ pub(crate) fn known_network(genesis: Block, contacts: &[SeedNode]) -> KnownNetwo
 
 /// The directory in which commands remember the node keys that they have learned.
 fn cache_dir() -> Option<PathBuf> {
-    let absolute = |name| {
-        std::env::var_os(name)
-            .map(PathBuf::from)
-            .filter(|dir| dir.is_absolute())
-    };
+    let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")));
     Some(cache?.join("quipu/networks"))
 }

@@ -81,14 +81,8 @@ fn print_table(seed: u64) -> Result<(), String> {
 
 fn run_seeds(options: &Options) -> Result<(), String> {
     let start = Instant::now();
-    let has_time = |_: &u64| {
-        options
-            .minutes
-            .is_none_or(|minutes| start.elapsed().as_secs() / 60 < minutes)
-    };
-    let count = options
-        .seeds
-        .unwrap_or(options.minutes.map_or(DEFAULT_SEEDS, |_| u64::MAX));
+    let has_time = |_: &u64| options.minutes.is_none_or(|minutes| start.elapsed().as_secs() / 60 < minutes);
+    let count = options.seeds.unwrap_or(options.minutes.map_or(DEFAULT_SEEDS, |_| u64::MAX));
     let first = options.first_seed.unwrap_or(1);
     let (mut seeds, mut violations, mut steps, mut transfers, mut hand_overs) = (0, 0, 0, 0, 0);
     for seed in (first..first.saturating_add(count)).take_while(has_time) {

@@ -61,10 +61,7 @@ impl<C: Contact> Hints<C> {
 
     /// Returns a peer that is due, unless it `must_wait`, the least tried first, and schedules its next attempt.
     pub(crate) fn next_due(&mut self, must_wait: impl Fn(&C) -> bool) -> Option<C> {
-        let due = self
-            .0
-            .iter_mut()
-            .filter(|hint| hint.wait == 0 && !must_wait(&hint.peer));
+        let due = self.0.iter_mut().filter(|hint| hint.wait == 0 && !must_wait(&hint.peer));
         let hint = due.min_by_key(|hint| hint.backoff)?;
         hint.wait = hint.backoff;
         hint.backoff = hint.backoff.saturating_mul(2).min(MAX_BACKOFF_INTERVALS);

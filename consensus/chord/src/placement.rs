@@ -76,11 +76,7 @@ pub fn next_repair<O: Eq>(candidates: &[Candidate<O>], own: Option<usize>) -> Re
     }
     let own = own.and_then(|own| candidates.get(own));
     let is_represented = own.is_some_and(|own| held().any(|(_, holder)| holder.organisation == own.organisation));
-    if is_represented || first_of_each_organisation(held()).len() == COPIES {
-        Repair::HandOver
-    } else {
-        Repair::Keep
-    }
+    if is_represented || first_of_each_organisation(held()).len() == COPIES { Repair::HandOver } else { Repair::Keep }
 }
 
 fn usable<O>(candidates: &[Candidate<O>]) -> impl Iterator<Item = (usize, &Candidate<O>)> {

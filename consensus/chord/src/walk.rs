@@ -80,16 +80,8 @@ impl<C: Contact> Walk<C> {
 
     /// Starts a walk that neither asks nor yields the peer at `excluded`.
     pub(crate) fn without(excluded: Option<Position>, key: Position, starts: Vec<C>) -> Self {
-        let mut walk = Self {
-            key,
-            last: None,
-            known: BTreeMap::new(),
-            excluded,
-            asked: None,
-            asks: 0,
-            hops: 0,
-            yielded: 0,
-        };
+        let mut walk =
+            Self { key, last: None, known: BTreeMap::new(), excluded, asked: None, asks: 0, hops: 0, yielded: 0 };
         for start in starts {
             walk.learn(start, 0);
         }
@@ -116,10 +108,7 @@ impl<C: Contact> Walk<C> {
         };
         let peer = found.contact.clone();
         let progress = |position| self.key.distance_to(position);
-        if self
-            .last
-            .is_some_and(|last| progress(peer.position()) <= progress(last))
-        {
+        if self.last.is_some_and(|last| progress(peer.position()) <= progress(last)) {
             return if is_settled { Step::End } else { Step::Failed };
         }
         if self.yielded >= MAX_PEERS {
@@ -147,9 +136,7 @@ impl<C: Contact> Walk<C> {
             return;
         };
         known.contact = response.own;
-        known.status = Status::Answered {
-            predecessor: response.predecessor.as_ref().map(Contact::position),
-        };
+        known.status = Status::Answered { predecessor: response.predecessor.as_ref().map(Contact::position) };
         for successor in response.successors {
             let distance = position.distance_to(successor.position());
             self.learn(successor, distance);
@@ -191,8 +178,7 @@ impl<C: Contact> Walk<C> {
     /// The peers that have not failed, once round the ring from `start`.
     fn clockwise(&self, start: Position) -> impl DoubleEndedIterator<Item = &Known<C>> {
         let all = self.known.range(start..).chain(self.known.range(..start));
-        all.map(|(_, known)| known)
-            .filter(|known| known.status != Status::Failed)
+        all.map(|(_, known)| known).filter(|known| known.status != Status::Failed)
     }
 
     /// The peer to ask about the successor of `target`, or `None` if no further response is needed.
@@ -208,9 +194,11 @@ impl<C: Contact> Walk<C> {
         let next = match candidate.status {
             Status::Unasked if is_listed => Some(candidate),
             Status::Unasked => unasked_witness().or(Some(candidate)),
-            Status::Answered {
-                predecessor: Some(predecessor),
-            } if is_listed && predecessor.distance_to(position) > gap => None,
+            Status::Answered { predecessor: Some(predecessor) }
+                if is_listed && predecessor.distance_to(position) > gap =>
+            {
+                None
+            }
             Status::Answered { .. } | Status::Failed => unasked_witness(),
         };
         next.map(|known| &known.contact)

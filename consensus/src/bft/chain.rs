@@ -13,11 +13,7 @@ use crate::shared::is_chain;
 
 /// The lock on a block that needs no certificate.
 pub(super) const fn uncertified(block: BlockId) -> QuorumCertificate {
-    QuorumCertificate {
-        phase: Phase::Commit,
-        block,
-        signatures: Vec::new(),
-    }
+    QuorumCertificate { phase: Phase::Commit, block, signatures: Vec::new() }
 }
 
 impl<B: BftBlock, R: BftRules> Bft<B, R> {
@@ -57,15 +53,10 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// The branch that `blocks` form, with as much of `prefix` as precedes them. Empty if they form none.
     pub(super) fn branch_of(&self, prefix: &[B], blocks: &[B]) -> Vec<B> {
         let first = blocks.first().map_or(Height::MAX, |first| first.id().height);
-        let all = prefix
-            .iter()
-            .take_while(|block| block.id().height < first)
-            .chain(blocks);
+        let all = prefix.iter().take_while(|block| block.id().height < first).chain(blocks);
         let is_settled = |block: &&B| block.id().height <= self.commit.height || self.has(block.id());
         let mut branch: Vec<B> = all.skip_while(is_settled).cloned().collect();
-        let parent = branch
-            .first()
-            .and_then(|first| self.log.id(first.id().height.previous()?));
+        let parent = branch.first().and_then(|first| self.log.id(first.id().height.previous()?));
         if !parent.is_some_and(|parent| is_chain(parent, &branch)) {
             branch.clear();
         }
@@ -88,10 +79,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Whether a prepare certificate for `block` from this peer would move the lock (S4 b).
     pub(super) fn would_lock(&self, from: Slot, block: BlockId) -> bool {
-        let takes_earlier = || {
-            self.rules
-                .takes_earlier_lock(self.is_term_opened(), self.is_from_election(from, block))
-        };
+        let takes_earlier = || self.rules.takes_earlier_lock(self.is_term_opened(), self.is_from_election(from, block));
         self.rules.moves_lock(block, self.lock.block) && (block.term >= self.vote.term || takes_earlier())
     }
 

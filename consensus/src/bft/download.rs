@@ -87,16 +87,11 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Whether a proposal from the peer was lost.
     fn has_missed(&self, download: &Download<B>) -> bool {
-        download
-            .proposed
-            .is_some_and(|block| block.term >= self.vote.term && self.lacks(block))
+        download.proposed.is_some_and(|block| block.term >= self.vote.term && self.lacks(block))
     }
 
     fn handicap_ms(&self, download: &Download<B>) -> u64 {
-        download
-            .handicap
-            .filter(|(_, until)| self.now < *until)
-            .map_or(0, |(ms, _)| ms)
+        download.handicap.filter(|(_, until)| self.now < *until).map_or(0, |(ms, _)| ms)
     }
 
     fn is_outpaced(&self, download: &Download<B>) -> bool {
@@ -119,9 +114,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     fn is_running(&self, download: &Download<B>) -> bool {
-        let timeout_ms = self
-            .timeout_ms(Timeout::Stall)
-            .saturating_mul(1 << download.timeouts.min(MAX_DOUBLINGS));
+        let timeout_ms = self.timeout_ms(Timeout::Stall).saturating_mul(1 << download.timeouts.min(MAX_DOUBLINGS));
         download.requested_at.is_some_and(|at| self.now.since(at) < timeout_ms)
     }
 
@@ -141,9 +134,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         sources.sort_unstable();
         for (_, slot) in sources {
             if self.has_place_for(slot) {
-                self.peers
-                    .entry(slot)
-                    .and_modify(|peer| peer.download.began_at = self.now);
+                self.peers.entry(slot).and_modify(|peer| peer.download.began_at = self.now);
                 self.request_blocks(slot);
             }
         }
@@ -169,10 +160,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let has_proposal = self.leader_or_candidate() == Some(slot) && self.has_missed(&source.download);
         let voters = &self.members_at(self.commit).voters;
         let running = self.peers.iter().filter(|(_, peer)| self.is_running(&peer.download));
-        let rivals = running
-            .clone()
-            .filter(|(other, _)| voters.contains(other) == voters.contains(&slot))
-            .count();
+        let rivals = running.clone().filter(|(other, _)| voters.contains(other) == voters.contains(&slot)).count();
         let oldest = running.map(|(_, peer)| peer.download.began_at).min();
         let is_slow = oldest.is_none_or(|at| self.now.since(at) >= self.timeout_ms(Timeout::SlowDownload));
         has_proposal || source.status.is_some_and(has_earlier_lock) || (is_slow && rivals <= tolerated(voters.len()))
@@ -183,10 +171,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return;
         };
         let fetch = Fetch {
-            after: self
-                .branch_of(&download.buffer, &[])
-                .last()
-                .map_or(self.last_known(), B::id),
+            after: self.branch_of(&download.buffer, &[]).last().map_or(self.last_known(), B::id),
             commit: self.commit.height.max(download.shared),
             to_tip: self.has_missed(download),
         };
@@ -208,19 +193,13 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         };
         let handicap_ms = self.now.since(requested_at).saturating_mul(2).min(limit_ms);
         let has_lost = last.is_some_and(|last| last.height <= self.inflow.highest);
-        download.handicap = has_lost.then(|| {
-            (
-                handicap_ms,
-                self.now.plus(handicap_ms.saturating_mul(HANDICAP_LIFETIMES)),
-            )
-        });
+        download.handicap =
+            has_lost.then(|| (handicap_ms, self.now.plus(handicap_ms.saturating_mul(HANDICAP_LIFETIMES))));
         let (earlier, was_shared) = (take(&mut download.buffer), take(&mut download.shared));
 
         let before = (self.commit, self.lock.block, self.last_known());
         let buffer = self.on_branch(from, &earlier, received);
-        let shared = last
-            .filter(|last| !self.lacks(*last))
-            .map_or(Height::ZERO, |last| last.height);
+        let shared = last.filter(|last| !self.lacks(*last)).map_or(Height::ZERO, |last| last.height);
         let height = |blocks: &[B]| blocks.last().map(|last| last.id().height);
         let is_useful = before != (self.commit, self.lock.block, self.last_known())
             || shared > was_shared.max(self.commit.height)
@@ -251,8 +230,6 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// Gives up the download from a peer that has sent something invalid.
     pub(super) fn abandon_download(&mut self, from: Slot) {
         let resume_at = self.now.plus(self.timeout_ms(Timeout::Stall));
-        self.peers
-            .entry(from)
-            .and_modify(|peer| peer.download = Download::new(resume_at));
+        self.peers.entry(from).and_modify(|peer| peer.download = Download::new(resume_at));
     }
 }

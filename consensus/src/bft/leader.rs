@@ -31,11 +31,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     pub(super) fn leader_or_candidate(&self) -> Option<Slot> {
-        if self.is_term_opened() {
-            self.leader
-        } else {
-            self.candidate()
-        }
+        if self.is_term_opened() { self.leader } else { self.candidate() }
     }
 
     /// Whether `lock` passes from the candidate to this node, or from a voter to this node as the candidate. The candidate
@@ -47,9 +43,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         }
         self.membership.may_still_vote(from)
             && self.peers.get(&from).is_some_and(|peer| peer.gave_lock_in < term)
-            && self
-                .status_of(from)
-                .is_some_and(|status| (status.term, status.lock) == (term, lock))
+            && self.status_of(from).is_some_and(|status| (status.term, status.lock) == (term, lock))
     }
 
     pub(super) fn on_lock_from(&mut self, from: Slot) {
@@ -72,19 +66,13 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let votes: BTreeMap<_, _> = voters
             .filter_map(|(slot, peer)| Some((*slot, peer.vote.as_ref().filter(counts)?.signature.clone())))
             .collect();
-        if !self
-            .rules
-            .is_quorum(members, &|slot| slot == self.slot || votes.contains_key(&slot))
-        {
+        if !self.rules.is_quorum(members, &|slot| slot == self.slot || votes.contains_key(&slot)) {
             return;
         }
         self.truncate(lock.height.next());
         self.pending = Default::default();
-        self.leadership = Some(Leadership {
-            since: lock.height,
-            signatures: BTreeMap::new(),
-            last_signed: BTreeMap::new(),
-        });
+        self.leadership =
+            Some(Leadership { since: lock.height, signatures: BTreeMap::new(), last_signed: BTreeMap::new() });
         self.reported = self.standing();
         let votes = votes.into_iter().collect();
         self.effects.push(Output::Role(RoleChange::Leader { term, votes }));
@@ -114,19 +102,15 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     pub(super) fn on_own_block(&mut self, block: B) {
         let fits = |proposal: Proposal| {
             (proposal.term, proposal.opening) == (block.id().term, block.is_opening())
-                && block
-                    .configuration()
-                    .is_none_or(|next| self.membership.is_valid_change(proposal.change, &next))
+                && block.configuration().is_none_or(|next| self.membership.is_valid_change(proposal.change, &next))
         };
         if !self.next_proposal().is_some_and(fits) || !self.log.can_append(&block) {
             self.halt = Some(Halt::Invariant("a proposed block matches the engine's proposal"));
             return;
         }
         let parent = (block.is_opening() && !self.lock.signatures.is_empty()).then(|| self.lock.clone());
-        let proposal = BftMessage::Propose(Branch {
-            blocks: vec![block.clone()],
-            certificates: parent.into_iter().collect(),
-        });
+        let proposal =
+            BftMessage::Propose(Branch { blocks: vec![block.clone()], certificates: parent.into_iter().collect() });
         self.broadcast(self.followers(), &proposal);
         self.switch_to(vec![block]);
     }
@@ -145,9 +129,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let Some((_, members)) = members.filter(|(_, members)| is_needed && members.is_voter(from)) else {
             return;
         };
-        leadership
-            .signatures
-            .retain(|(height, _), _| *height > self.commit.height);
+        leadership.signatures.retain(|(height, _), _| *height > self.commit.height);
         let collected = leadership.signatures.entry((block.height, phase)).or_default();
         collected.insert(from, signed.signatures);
         if !self.rules.is_quorum(members, &|slot| collected.contains_key(&slot)) {
@@ -160,11 +142,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             let missing = self.counters.missing_signatures.entry(*voter).or_default();
             *missing = missing.saturating_add(u64::from(block.height.since(*last_signed) > WINDOW));
         }
-        let certificate = QuorumCertificate {
-            phase,
-            block,
-            signatures,
-        };
+        let certificate = QuorumCertificate { phase, block, signatures };
         self.take_certificate(&certificate, &mut Vec::new());
         self.broadcast(self.connected(), &BftMessage::Certified(certificate));
     }

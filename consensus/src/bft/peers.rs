@@ -61,17 +61,13 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     pub(super) fn statuses(&self) -> impl Iterator<Item = (Slot, &Status)> {
-        self.peers
-            .iter()
-            .filter_map(|(slot, peer)| Some((*slot, peer.status.as_ref()?)))
+        self.peers.iter().filter_map(|(slot, peer)| Some((*slot, peer.status.as_ref()?)))
     }
 
     /// Whether the peer was heard within the election timeout.
     pub(super) fn is_active(&self, peer: Slot) -> bool {
         let is_recent = |peer: &Peer<B>| self.now.since(peer.heard_at) < self.settings.election_max_ms;
-        self.peers
-            .get(&peer)
-            .is_some_and(|peer| peer.status.is_some() && is_recent(peer))
+        self.peers.get(&peer).is_some_and(|peer| peer.status.is_some() && is_recent(peer))
     }
 
     pub(super) fn on_status(&mut self, from: Slot, status: Status) {
@@ -79,10 +75,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let is_near = self.commit.height.since(status.commit) <= self.settings.near_blocks;
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.near_since = is_near.then(|| peer.near_since.filter(|_| was_active).unwrap_or(self.now));
-            peer.status = Some(Status {
-                wanted: status.wanted.max(status.term),
-                ..status
-            });
+            peer.status = Some(Status { wanted: status.wanted.max(status.term), ..status });
         }
     }
 
@@ -114,16 +107,9 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let (leader, tip) = (self.leader_or_candidate(), self.log.tip());
         let mut due = Vec::new();
         for (slot, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.session.is_some()) {
-            let beats = if leader == Some(self.slot) || leader == Some(*slot) {
-                1
-            } else {
-                FOLLOWER_HEARTBEATS
-            };
+            let beats = if leader == Some(self.slot) || leader == Some(*slot) { 1 } else { FOLLOWER_HEARTBEATS };
             let interval_ms = self.settings.heartbeat_ms.saturating_mul(beats);
-            if peer
-                .told_at
-                .is_none_or(|told_at| self.now.since(told_at) >= interval_ms)
-            {
+            if peer.told_at.is_none_or(|told_at| self.now.since(told_at) >= interval_ms) {
                 peer.told_at = Some(self.now);
                 due.push(*slot);
             }
@@ -158,20 +144,12 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             BftMessage::Blocks(_) => StreamClass::Bulk,
             _ => StreamClass::Control,
         };
-        self.outputs.push(BftOutput::Send {
-            to,
-            session,
-            class,
-            message,
-        });
+        self.outputs.push(BftOutput::Send { to, session, class, message });
     }
 
     /// The peers that get proposals. One that lags by more than the cached blocks needs its link for its download.
     pub(super) fn followers(&self) -> Vec<Slot> {
-        let lags = |peer| {
-            self.status_of(peer)
-                .is_some_and(|status| status.tip.height < self.log.base().height)
-        };
+        let lags = |peer| self.status_of(peer).is_some_and(|status| status.tip.height < self.log.base().height);
         let mut peers = self.connected();
         peers.retain(|peer| self.is_member(*peer) && !lags(*peer));
         peers
@@ -184,10 +162,6 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     pub(super) fn connected(&self) -> Vec<Slot> {
-        self.peers
-            .keys()
-            .copied()
-            .filter(|peer| self.session(*peer).is_some())
-            .collect()
+        self.peers.keys().copied().filter(|peer| self.session(*peer).is_some()).collect()
     }
 }

@@ -24,11 +24,7 @@ pub(super) struct PendingBlocks<B> {
 
 impl<B> Default for PendingBlocks<B> {
     fn default() -> Self {
-        Self {
-            blocks: Vec::new(),
-            parent: None,
-            refused: None,
-        }
+        Self { blocks: Vec::new(), parent: None, refused: None }
     }
 }
 
@@ -91,9 +87,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// The parent of the current term's opening block, if `branch` has that block.
     fn opening_parent(&self, branch: &[B]) -> Option<BlockId> {
         let (opening, parent) = self.first_of_term(branch).filter(|(first, _)| first.is_opening())?;
-        parent
-            .map(B::id)
-            .or_else(|| self.log.id(opening.id().height.previous()?))
+        parent.map(B::id).or_else(|| self.log.id(opening.id().height.previous()?))
     }
 
     /// Whether `branch` extends the log, or opens the term.
@@ -101,8 +95,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         match self.opening_parent(branch) {
             Some(parent) => {
                 let was_opened = self.is_term_opened() || self.signed.term == self.vote.term;
-                self.rules
-                    .takes_opening(was_opened, rank(parent) < rank(self.lock.block))
+                self.rules.takes_opening(was_opened, rank(parent) < rank(self.lock.block))
             }
             None => branch.first().is_some_and(|first| self.log.can_append(first)),
         }
@@ -144,10 +137,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return self.complain(Complaint::NoLeader);
         }
         let is_opening = self.opening_parent(&self.pending.blocks).is_some();
-        let count = self
-            .pending
-            .blocks
-            .partition_point(|each| each.id().height <= block.height);
+        let count = self.pending.blocks.partition_point(|each| each.id().height <= block.height);
         let checked = self.pending.blocks.drain(..count).collect();
         self.switch_to(checked);
         if let Some(parent) = self.pending.parent.take().filter(|_| is_opening) {

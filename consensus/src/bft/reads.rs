@@ -47,11 +47,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Asks a voter for its lock, if the round lacks it.
     pub(super) fn request_lock(&mut self, peer: Slot) {
-        let is_lacking = self
-            .reads
-            .round
-            .as_ref()
-            .is_some_and(|round| !round.locks.contains_key(&peer));
+        let is_lacking = self.reads.round.as_ref().is_some_and(|round| !round.locks.contains_key(&peer));
         if is_lacking && self.membership.may_still_vote(peer) {
             self.send(peer, BftMessage::ReadRequest(self.reads.number));
         }
@@ -76,18 +72,9 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     fn end_read_round(&mut self) {
         let Some(round) = &self.reads.round else { return };
         let (height, tickets) = (self.commit.height, round.tickets.iter().copied());
-        let agrees = |voter| {
-            round
-                .locks
-                .get(&voter)
-                .is_some_and(|lock| rank(*lock) <= rank(self.commit))
-        };
-        if self
-            .rules
-            .confirms_read(&round.members, self.members_at(self.commit), &agrees)
-        {
-            self.effects
-                .extend(tickets.map(|ticket| Output::ReadReady { ticket, height }));
+        let agrees = |voter| round.locks.get(&voter).is_some_and(|lock| rank(*lock) <= rank(self.commit));
+        if self.rules.confirms_read(&round.members, self.members_at(self.commit), &agrees) {
+            self.effects.extend(tickets.map(|ticket| Output::ReadReady { ticket, height }));
         } else if self.now.since(round.began_at) >= self.timeout_ms(Timeout::Stall) {
             self.effects.extend(tickets.map(|ticket| Output::ReadLost { ticket }));
         } else {

@@ -27,11 +27,7 @@ pub(super) struct Upload {
 
 impl Upload {
     pub(super) fn for_next_session(self) -> Self {
-        Self {
-            request: None,
-            loading: self.loading.map(|(id, _)| (id, None)),
-            ..self
-        }
+        Self { request: None, loading: self.loading.map(|(id, _)| (id, None)), ..self }
     }
 }
 
@@ -41,9 +37,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let mut due = Vec::new();
         for (slot, peer) in &mut self.peers {
             let upload = &mut peer.upload;
-            if let Some(request) = upload
-                .request
-                .take_if(|_| upload.loading.is_none() && upload.resume_at <= self.now)
+            if let Some(request) = upload.request.take_if(|_| upload.loading.is_none() && upload.resume_at <= self.now)
             {
                 upload.resume_at = self.now.plus(SERVE_INTERVAL_MS);
                 due.push((*slot, request));
@@ -52,11 +46,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         for (peer, request) in due {
             // Below the base, only the store can tell whether the peer is on this chain.
             let may_have = request.after.height < self.log.base().height || self.has(request.after);
-            self.serve_after(
-                peer,
-                if may_have { request.after.height } else { request.commit },
-                request,
-            );
+            self.serve_after(peer, if may_have { request.after.height } else { request.commit }, request);
         }
     }
 
@@ -68,14 +58,10 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         } else {
             self.lock.block
         };
-        let last = end
-            .height
-            .min(after.plus(u64::try_from(MAX_BRANCH_BLOCKS).unwrap_or(1)));
+        let last = end.height.min(after.plus(u64::try_from(MAX_BRANCH_BLOCKS).unwrap_or(1)));
         if after < last.min(self.log.base().height) {
             let id = self.load(after.next(), last.min(self.log.base().height));
-            self.peers
-                .entry(peer)
-                .and_modify(|peer| peer.upload.loading = Some((id, Some(request))));
+            self.peers.entry(peer).and_modify(|peer| peer.upload.loading = Some((id, Some(request))));
         } else {
             let (mut blocks, _) = self.log.batch(after.next(), self.settings.append_bytes);
             blocks.retain(|block| block.id().height <= last);
@@ -128,25 +114,14 @@ impl<B: BftBlock, R: BftRules> BlockRepair<B> for Bft<B, R> {
 
     fn send_repair_message(&mut self, to: Slot, class: StreamClass, message: Message<B>) {
         if let Some(session) = self.session(to) {
-            self.effects.push(Output::Send {
-                to,
-                session,
-                class,
-                message,
-                after: None,
-            });
+            self.effects.push(Output::Send { to, session, class, message, after: None });
         }
     }
 
     fn load(&mut self, first: Height, last: Height) -> FetchId {
         self.fetches = self.fetches.saturating_add(1);
         let (fetch, max_bytes) = (FetchId(self.fetches), self.settings.append_bytes);
-        self.effects.push(Output::Fetch {
-            fetch,
-            first,
-            last,
-            max_bytes,
-        });
+        self.effects.push(Output::Fetch { fetch, first, last, max_bytes });
         fetch
     }
 }

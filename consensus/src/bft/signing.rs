@@ -45,21 +45,14 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Gives up signing and leading for the rest of the term.
     pub(super) fn stop_signing(&mut self) {
-        self.record_signed(BlockId {
-            height: Height::MAX,
-            term: self.vote.term,
-            hash: Hash::ZERO,
-        });
+        self.record_signed(BlockId { height: Height::MAX, term: self.vote.term, hash: Hash::ZERO });
         self.signatures = OwnSignatures::default();
         self.end_leadership(StepDownReason::Behind);
     }
 
     fn record_signed(&mut self, block: BlockId) {
         self.signed = block;
-        self.writes.stage(LogOperation::Signed {
-            view: block.term,
-            block,
-        });
+        self.writes.stage(LogOperation::Signed { view: block.term, block });
     }
 
     /// Signs what the state calls for and is not signed yet.
@@ -96,10 +89,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if block.height <= self.commit.height || !self.begin_signature(Kind::Block(phase), block) {
             return;
         }
-        let signatures = self
-            .log
-            .block(block.height)
-            .map(|block| self.signer.sign_block(phase, block));
+        let signatures = self.log.block(block.height).map(|block| self.signer.sign_block(phase, block));
         let Some(signatures) = signatures.filter(|signatures| !signatures.is_empty()) else {
             return;
         };
@@ -107,15 +97,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             self.record_signed(block);
         }
         let executed = self.executed;
-        self.hold(
-            Kind::Block(phase),
-            OwnSignature::Block(Signed {
-                phase,
-                block,
-                signatures,
-                executed,
-            }),
-        );
+        self.hold(Kind::Block(phase), OwnSignature::Block(Signed { phase, block, signatures, executed }));
     }
 
     /// Records that a signature for `block` is due. Returns `false` if it exists already, or would not count.
@@ -124,21 +106,15 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     fn hold(&mut self, kind: Kind, signature: OwnSignature) {
-        let write = if self.needs_synced_write() {
-            self.writes.next_seq()
-        } else {
-            self.last_synced_write
-        };
+        let write = if self.needs_synced_write() { self.writes.next_seq() } else { self.last_synced_write };
         self.signatures.held.push_back((write, kind, signature));
     }
 
     /// Sends or counts the signatures whose writes are durable. Returns whether there were any.
     pub(super) fn release_signatures(&mut self) -> bool {
         let mut has_released = false;
-        while let Some((_, kind, signature)) = self
-            .signatures
-            .held
-            .pop_front_if(|(write, ..)| self.rules.releases_signature(self.writes.is_done(*write)))
+        while let Some((_, kind, signature)) =
+            self.signatures.held.pop_front_if(|(write, ..)| self.rules.releases_signature(self.writes.is_done(*write)))
         {
             has_released = true;
             self.signatures.released.insert(kind, signature.clone());

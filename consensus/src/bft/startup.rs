@@ -43,9 +43,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let mut log = MemoryLog::new(state.base, &state.terms);
         let mut membership = MembershipTracker::new(state.configuration, state.retired);
         let carried = state.blocks.iter().filter_map(B::certificate);
-        let newest = carried
-            .chain(restored.certificate)
-            .max_by_key(|newest| newest.block.height);
+        let newest = carried.chain(restored.certificate).max_by_key(|newest| newest.block.height);
         for block in state.blocks {
             membership.on_append(&block);
             log.append(block);
@@ -60,10 +58,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             incarnation: state.incarnation,
             now,
             vote: state.vote,
-            signed: state
-                .signed
-                .map(|(term, block)| BlockId { term, ..block })
-                .unwrap_or_default(),
+            signed: state.signed.map(|(term, block)| BlockId { term, ..block }).unwrap_or_default(),
             lock: uncertified(state.base),
             lost_in: None,
             first_term: term,
@@ -127,18 +122,13 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.take_certificate(&self.lock.clone(), &mut Vec::new());
         self.is_lock_staged = true;
         // The host reads the commit point at once, so the first step must not report an earlier one.
-        self.effects
-            .retain(|effect| matches!(effect, Output::Commit { upto } if *upto == self.commit));
+        self.effects.retain(|effect| matches!(effect, Output::Commit { upto } if *upto == self.commit));
         stored_rank <= Some(rank(self.lock.block))
     }
 
     /// Ends the recovery once the commit point extends every block that a forgotten signature can have committed.
     pub(super) fn try_finish_recovery(&mut self) {
-        if self
-            .lost_in
-            .take_if(|term| self.rules.has_recovered(self.commit.term, *term))
-            .is_some()
-        {
+        if self.lost_in.take_if(|term| self.rules.has_recovered(self.commit.term, *term)).is_some() {
             self.store_recovery();
         }
     }

@@ -17,8 +17,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return;
         }
         let committed = self.commit;
-        self.log
-            .trim(committed.height.min(self.durable().height), self.settings.cache_bytes);
+        self.log.trim(committed.height.min(self.durable().height), self.settings.cache_bytes);
         self.advance_clocks(now);
         handle(self);
         if let Some(halt) = &self.halt {
@@ -73,23 +72,14 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
                 self.set_session(peer, Some(session));
             }
             Input::PeerDown { peer, session } if self.session(peer) == Some(session) => self.set_session(peer, None),
-            Input::Receive {
-                from,
-                message: Message::Want(request),
-                ..
-            } if self.is_member(from) => self.on_repair_request(from, request),
-            Input::Receive {
-                message: Message::Found(response),
-                ..
-            } => self.on_repair_response(response),
+            Input::Receive { from, message: Message::Want(request), .. } if self.is_member(from) => {
+                self.on_repair_request(from, request)
+            }
+            Input::Receive { message: Message::Found(response), .. } => self.on_repair_response(response),
             Input::Propose { block, .. } => self.on_own_block(block),
             Input::Persisted { seq } => self.on_persisted(seq),
             Input::PersistFailed { .. } => self.halt = Some(Halt::WriteFailed),
-            Input::Loaded {
-                fetch,
-                previous,
-                blocks,
-            } => self.on_loaded(fetch, previous, blocks),
+            Input::Loaded { fetch, previous, blocks } => self.on_loaded(fetch, previous, blocks),
             Input::Executed { report } => self.executed = report,
             Input::Read { ticket } => self.reads.waiting.push(ticket),
             Input::Transfer { to } => {
@@ -190,8 +180,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             accepted: self.commit,
             accepted_in: self.commit.term,
         };
-        self.writes
-            .take_write(false, self.now, self.settings.election_max_ms, Some(watermark))
+        self.writes.take_write(false, self.now, self.settings.election_max_ms, Some(watermark))
     }
 
     /// The role, the term and the leader, as operators see them.

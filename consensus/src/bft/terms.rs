@@ -90,9 +90,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let elapsed_ms = now.since(self.now);
         self.now = now.max(self.now);
         let voters = &self.members_at(self.commit).voters;
-        let heard = voters
-            .iter()
-            .filter(|voter| **voter == self.slot || self.is_active(**voter));
+        let heard = voters.iter().filter(|voter| **voter == self.slot || self.is_active(**voter));
         if elapsed_ms > 0 && heard.count() >= self.rules.quorum_size(voters.len()) {
             self.timers.online = self.timers.online.plus(elapsed_ms);
         }
@@ -119,9 +117,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     pub(super) fn review_term(&mut self) {
         let (term, members) = (self.vote.term, self.members_at(self.commit));
         let voters = members.voters.len();
-        let request = self
-            .statuses()
-            .find(|(peer, status)| status.wanted > term && members.contains(*peer));
+        let request = self.statuses().find(|(peer, status)| status.wanted > term && members.contains(*peer));
         let request = request.map(|(peer, status)| (peer, status.complaint.unwrap_or(Complaint::Rotation)));
         self.timers.first_complaint = self.timers.first_complaint.or(request);
         if let Some(complaint) = self.immediate_complaint().or_else(|| self.timeout(request.is_some())) {
@@ -137,9 +133,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     fn wanted_by(&self, count: usize) -> Term {
         let voters = &self.members_at(self.commit).voters;
         let all = self.statuses().map(|(peer, status)| (peer, status.wanted));
-        let all = all
-            .chain([(self.slot, self.wanted_term())])
-            .filter(|(slot, _)| voters.contains(slot));
+        let all = all.chain([(self.slot, self.wanted_term())]).filter(|(slot, _)| voters.contains(slot));
         let mut wanted: Vec<Term> = all.map(|(_, wanted)| wanted).collect();
         wanted.sort_unstable();
         wanted.into_iter().nth_back(count.saturating_sub(1)).unwrap_or_default()
@@ -148,9 +142,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// T1 and T2.
     fn immediate_complaint(&self) -> Option<Complaint> {
         let term = self.vote.term;
-        let leader = self
-            .leader_or_candidate()
-            .filter(|leader| self.membership.may_still_vote(*leader));
+        let leader = self.leader_or_candidate().filter(|leader| self.membership.may_still_vote(*leader));
         let Some(leader) = leader else {
             return Some(Complaint::NoLeader);
         };
@@ -177,13 +169,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let leader = self.leader_or_candidate()?;
         let is_excused = !self.may_append || self.is_far_behind();
         // On a slow link, the leader's status shows a block long before it arrives.
-        let announced = self
-            .status_of(leader)
-            .filter(|status| status.tip.term == self.vote.term);
-        let tip = self
-            .last_known()
-            .height
-            .max(announced.map(|status| status.tip.height).unwrap_or_default());
+        let announced = self.status_of(leader).filter(|status| status.tip.term == self.vote.term);
+        let tip = self.last_known().height.max(announced.map(|status| status.tip.height).unwrap_or_default());
         if is_excused || (self.commit.term == self.vote.term && tip <= self.commit.height) {
             self.timers.on_progress();
         }
@@ -191,9 +178,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             self.timers.on_leader_heard();
         }
         let timers = &self.timers;
-        let has_waited = timers
-            .waiting_since
-            .is_some_and(|since| self.now.since(since) >= self.timeout_ms(Timeout::WaitingWork));
+        let has_waited =
+            timers.waiting_since.is_some_and(|since| self.now.since(since) >= self.timeout_ms(Timeout::WaitingWork));
         let may_rotate =
             self.may_append && timers.online.since(timers.entered_at) >= self.timeout_ms(Timeout::Rotation);
         if timers.online.since(timers.heard_at) >= self.settings.election_max_ms {
@@ -208,13 +194,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Whether an honest voter has committed many more blocks than this node.
     fn is_far_behind(&self) -> bool {
-        let (voters, near) = (
-            &self.members_at(self.commit).voters,
-            self.commit.height.plus(self.settings.near_blocks),
-        );
-        let ahead = self
-            .statuses()
-            .filter(|(peer, status)| status.commit > near && voters.contains(peer));
+        let (voters, near) = (&self.members_at(self.commit).voters, self.commit.height.plus(self.settings.near_blocks));
+        let ahead = self.statuses().filter(|(peer, status)| status.commit > near && voters.contains(peer));
         ahead.count() > tolerated(voters.len())
     }
 
@@ -228,11 +209,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if let Some((by, complaint)) = self.timers.first_complaint.take() {
             let count = self.counters.ended_terms.entry((complaint, by)).or_default();
             *count = count.saturating_add(1);
-            self.outputs.push(BftOutput::TermEnded {
-                term: self.vote.term,
-                complaint,
-                by,
-            });
+            self.outputs.push(BftOutput::TermEnded { term: self.vote.term, complaint, by });
         }
         self.vote = VoteRecord { term, voted_for: None };
         self.writes.stage_vote(LogOperation::SetVote(self.vote));

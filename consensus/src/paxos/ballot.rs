@@ -42,12 +42,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
         }
         let term = highest.next();
         self.core.enter_term_as_candidate(term);
-        self.ballot = Some(Ballot {
-            term,
-            is_takeover,
-            promises: BTreeMap::new(),
-            failed_sources: BTreeSet::new(),
-        });
+        self.ballot = Some(Ballot { term, is_takeover, promises: BTreeMap::new(), failed_sources: BTreeSet::new() });
         self.send_prepares();
     }
 
@@ -59,10 +54,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
         self.download = None;
         self.core.timer_reset = TimerReset::Normal;
         let request = self.core.restart_tally(false);
-        let prepare = VoteRequest {
-            transfer: ballot.is_takeover,
-            ..request
-        };
+        let prepare = VoteRequest { transfer: ballot.is_takeover, ..request };
         for voter in self.core.membership.other_voters(self.core.slot) {
             if self.heartbeats.runs_paxos(voter) {
                 self.send(voter, StreamClass::Control, PaxosMessage::Prepare(prepare.clone()));
@@ -118,19 +110,12 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
             return;
         }
         let accepted_round = core.rules.accepted_round(tip, core.accepted_in);
-        let record = VoteRecord {
-            term: ballot,
-            voted_for: Some(from),
-        };
+        let record = VoteRecord { term: ballot, voted_for: Some(from) };
         if record != core.vote && core.rules.records_promise() {
             self.core.set_vote(record);
         }
         self.core.timer_reset = TimerReset::Normal;
-        let promise = Promise {
-            ballot,
-            accepted_round,
-            tip,
-        };
+        let promise = Promise { ballot, accepted_round, tip };
         self.send(from, StreamClass::Control, PaxosMessage::Promise(promise));
     }
 

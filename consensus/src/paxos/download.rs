@@ -53,10 +53,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     fn request_piece(&mut self) {
         let Some(download) = &mut self.download else { return };
         download.retry_at = self.core.now.plus(self.core.settings.election_min_ms);
-        let request = SuffixRequest {
-            target: download.target,
-            after: download.matched,
-        };
+        let request = SuffixRequest { target: download.target, after: download.matched };
         let source = download.source;
         self.send(source, StreamClass::Control, PaxosMessage::SuffixRequest(request));
     }
@@ -65,10 +62,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     pub(super) fn on_suffix(&mut self, from: Slot, suffix: Suffix<B>) {
         let Some(download) = self.download else { return };
         let core = &mut self.core;
-        if !core
-            .rules
-            .accepts_piece((from, suffix.target), (download.source, download.target))
-        {
+        if !core.rules.accepts_piece((from, suffix.target), (download.source, download.target)) {
             return;
         }
         let last = suffix.blocks.last().map_or(suffix.previous, Block::id);
@@ -166,10 +160,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
         }
         // Peers that fail take turns. Otherwise one that replies first but has pruned the blocks would hide the others.
         let failed_at = |peer| self.heartbeats.last_failed_catch_up(peer);
-        if self
-            .replies()
-            .any(|(peer, other)| is_ahead(other) && failed_at(peer) < failed_at(from))
-        {
+        if self.replies().any(|(peer, other)| is_ahead(other) && failed_at(peer) < failed_at(from)) {
             return;
         }
         // This node must not acknowledge anything more to a leader whose blocks the download may truncate.

@@ -67,12 +67,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     pub(super) fn record_paxos_peer(&mut self, peer: Slot) {
         if let Some(session) = self.core.sessions.get(&peer).copied() {
             let (reply, busy_at, failed_at) = (None, None, None);
-            self.heartbeats.peers.entry(peer).or_insert(PaxosPeer {
-                session,
-                reply,
-                busy_at,
-                failed_at,
-            });
+            self.heartbeats.peers.entry(peer).or_insert(PaxosPeer { session, reply, busy_at, failed_at });
         }
     }
 
@@ -80,9 +75,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     /// round, so that a new session is soon known to be with a Paxos node.
     pub(super) fn on_sessions_changed(&mut self) {
         let sessions = &self.core.sessions;
-        self.heartbeats
-            .peers
-            .retain(|slot, peer| sessions.get(slot) == Some(&peer.session));
+        self.heartbeats.peers.retain(|slot, peer| sessions.get(slot) == Some(&peer.session));
         self.heartbeats.next_round_at = self.core.now;
     }
 
@@ -101,9 +94,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
 
     /// The number of members that this node reaches, including itself.
     pub(super) fn reach(&self) -> u32 {
-        u32::try_from(self.replies().count())
-            .unwrap_or(u32::MAX)
-            .saturating_add(1)
+        u32::try_from(self.replies().count()).unwrap_or(u32::MAX).saturating_add(1)
     }
 
     /// Whether this node is a voter, and reaches a quorum of active voters.
@@ -115,9 +106,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
 
     /// The highest term of this node and of the members that it reaches.
     pub(super) fn highest_term(&self) -> Term {
-        self.replies()
-            .map(|(_, reply)| reply.term)
-            .fold(self.core.vote.term, Term::max)
+        self.replies().map(|(_, reply)| reply.term).fold(self.core.vote.term, Term::max)
     }
 
     /// Asks the voters whether they would promise, after the election timeout has expired. Voters that do not run Paxos
@@ -146,11 +135,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     /// Sends a request to every member. A learner cannot lead, so it asks only the voters.
     fn begin_round(&mut self) {
         let (members, own_slot) = (&self.core.membership, self.core.slot);
-        let peers = if members.is_voter(own_slot) {
-            members.peers(own_slot)
-        } else {
-            members.other_voters(own_slot)
-        };
+        let peers = if members.is_voter(own_slot) { members.peers(own_slot) } else { members.other_voters(own_slot) };
         let round = self.heartbeats.round.saturating_add(1);
         self.heartbeats.round = round;
         self.heartbeats.next_round_at = self.core.now.plus(self.core.settings.election_min_ms / 2);

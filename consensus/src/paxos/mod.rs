@@ -83,11 +83,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
 
     fn dispatch(&mut self, input: Input<B>) {
         let input = match input {
-            Input::Loaded {
-                fetch,
-                previous,
-                blocks,
-            } if self.is_loading(fetch) => {
+            Input::Loaded { fetch, previous, blocks } if self.is_loading(fetch) => {
                 return self.on_suffix_loaded(fetch, previous, blocks);
             }
             input => input,
@@ -123,11 +119,9 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
             PaxosMessage::SuffixRequest(request) => self.on_suffix_request(from, request),
             PaxosMessage::Suffix(suffix) => self.on_suffix(from, suffix),
             PaxosMessage::RelayedHello { origin, nonce } => self.on_relayed_hello(from, origin, nonce),
-            PaxosMessage::RelayedWelcome {
-                origin,
-                responder,
-                welcome,
-            } => self.on_relayed_welcome(from, origin, responder, welcome),
+            PaxosMessage::RelayedWelcome { origin, responder, welcome } => {
+                self.on_relayed_welcome(from, origin, responder, welcome)
+            }
         }
     }
 
@@ -167,13 +161,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     fn send(&mut self, to: Slot, class: StreamClass, message: PaxosMessage<B>) {
         if let Some(session) = self.core.sessions.get(&to).copied() {
             let after = self.core.vote_barrier();
-            self.outbox.push(PaxosOutput {
-                to,
-                session,
-                class,
-                message,
-                after,
-            });
+            self.outbox.push(PaxosOutput { to, session, class, message, after });
         }
     }
 }

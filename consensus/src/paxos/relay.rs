@@ -26,11 +26,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     fn send_relayed_hello(&mut self, origin: Slot, nonce: u64) {
         for voter in self.core.membership.other_voters(self.core.slot) {
             if voter != origin {
-                self.send(
-                    voter,
-                    StreamClass::Control,
-                    PaxosMessage::RelayedHello { origin, nonce },
-                );
+                self.send(voter, StreamClass::Control, PaxosMessage::RelayedHello { origin, nonce });
             }
         }
     }
@@ -51,15 +47,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
                 self.core.reset_progress(origin);
             }
             let (responder, welcome) = (self.core.slot, self.core.welcome(origin, nonce));
-            self.send(
-                from,
-                StreamClass::Control,
-                PaxosMessage::RelayedWelcome {
-                    origin,
-                    responder,
-                    welcome,
-                },
-            );
+            self.send(from, StreamClass::Control, PaxosMessage::RelayedWelcome { origin, responder, welcome });
         }
     }
 
@@ -71,15 +59,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
         if origin == self.core.slot {
             self.core.on_relayed_welcome(responder, welcome);
         } else if from == responder && self.core.has_seen_hello(origin, welcome.nonce) {
-            self.send(
-                origin,
-                StreamClass::Control,
-                PaxosMessage::RelayedWelcome {
-                    origin,
-                    responder,
-                    welcome,
-                },
-            );
+            self.send(origin, StreamClass::Control, PaxosMessage::RelayedWelcome { origin, responder, welcome });
         }
     }
 }

@@ -32,12 +32,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
         let fetch = self.core.next_fetch();
         self.loading.insert(from, (fetch, request));
         let last = base.min(target.height);
-        self.core.effects.push(Output::Fetch {
-            fetch,
-            first,
-            last,
-            max_bytes,
-        });
+        self.core.effects.push(Output::Fetch { fetch, first, last, max_bytes });
     }
 
     /// Whether `fetch` is for a peer's download.

@@ -42,16 +42,11 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     pub(super) fn own_leader_reach(&self) -> Option<u32> {
         let leader = self.core.live_leader()?;
         if leader != self.core.slot {
-            return self
-                .reply_of(leader)
-                .filter(|reply| reply.leader == Some(leader))?
-                .leader_reach;
+            return self.reply_of(leader).filter(|reply| reply.leader == Some(leader))?.leader_reach;
         }
         let followers = self.core.peers();
         let mut served = followers.iter().filter(|(_, follower)| follower.active);
-        served
-            .all(|(slot, _)| self.heartbeats.runs_paxos(*slot))
-            .then(|| self.reach())
+        served.all(|(slot, _)| self.heartbeats.runs_paxos(*slot)).then(|| self.reach())
     }
 
     /// The term of the latest leader that a reachable peer reports, if this node would serve more nodes than it does.
@@ -87,17 +82,13 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
             return;
         };
         let Takeover { advantage, recent } = self.takeover;
-        let since = advantage
-            .filter(|(planned, _)| *planned == term)
-            .map_or(now, |(_, since)| since);
+        let since = advantage.filter(|(planned, _)| *planned == term).map_or(now, |(_, since)| since);
         self.takeover.advantage = Some((term, since));
         let recent = recent.filter(|(_, at)| now.since(*at) < stall_ms.saturating_mul(QUIET_STALLS));
         let count = recent.map_or(0, |(count, _)| count);
         if now.since(since) >= self.core.rules.takeover_wait(stall_ms, count) && self.is_ready_to_take_over() {
-            self.takeover = Takeover {
-                advantage: None,
-                recent: Some((count.saturating_add(1).min(MAX_DOUBLINGS), now)),
-            };
+            self.takeover =
+                Takeover { advantage: None, recent: Some((count.saturating_add(1).min(MAX_DOUBLINGS), now)) };
             self.begin_ballot(true);
         }
     }

@@ -47,11 +47,7 @@ pub(super) fn max_watermark(one: Watermark, other: Watermark) -> Watermark {
 impl AmnesiaRecovery {
     /// The maximum of all lost watermarks.
     fn max_lost_watermark(&self) -> Watermark {
-        self.lost_watermarks
-            .values()
-            .copied()
-            .reduce(max_watermark)
-            .unwrap_or_default()
+        self.lost_watermarks.values().copied().reduce(max_watermark).unwrap_or_default()
     }
 }
 
@@ -148,9 +144,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let members = self.membership.configuration();
         let lost_blocks = || recovery.lost_watermarks.values().map(|watermark| watermark.accepted);
         let elected_since_start = self.rules.quorum(members, &|slot| {
-            let responder = responses
-                .get(&slot)
-                .filter(|responder| slot != own_slot && self.rules.vouches(responder.is_active));
+            let responder =
+                responses.get(&slot).filter(|responder| slot != own_slot && self.rules.vouches(responder.is_active));
             responder.is_some_and(|responder| self.commit.term > responder.term)
         });
         let watermarks_complete = self.rules.remembers_all();

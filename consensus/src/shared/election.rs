@@ -32,12 +32,7 @@ pub(crate) enum ElectionEvent {
 impl<B: Block, R: Rules> SharedCore<B, R> {
     /// Sets a new random election deadline, unless `reset` is `TimerReset::Keep`.
     pub(super) fn reset_election_timer(&mut self, reset: TimerReset, entropy: &mut dyn Entropy) {
-        let EngineSettings {
-            election_min_ms,
-            election_max_ms,
-            heartbeat_ms,
-            ..
-        } = self.settings;
+        let EngineSettings { election_min_ms, election_max_ms, heartbeat_ms, .. } = self.settings;
         let (min_ms, spread_ms) = match reset {
             TimerReset::Keep => return,
             TimerReset::Normal => (election_min_ms, election_max_ms.saturating_sub(election_min_ms)),
@@ -54,9 +49,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         self.may_campaign
             && self.rules.takes_blocks(self.may_append)
             && self.is_active()
-            && self
-                .rules
-                .stands(members.is_voter(own_slot), members.may_still_vote(own_slot))
+            && self.rules.stands(members.is_voter(own_slot), members.may_still_vote(own_slot))
             && self.vote.term < Term::MAX
     }
 
@@ -101,20 +94,13 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         tally.granted.insert(supporter);
         let granted = &tally.granted;
-        self.rules
-            .quorum(self.membership.configuration(), &|slot| granted.contains(&slot))
+        self.rules.quorum(self.membership.configuration(), &|slot| granted.contains(&slot))
     }
 
     fn new_tally(&mut self, term: Term) -> VoteTally {
         self.round = self.round.saturating_add(1);
         let last = self.log.tip();
-        VoteTally {
-            round: self.round,
-            term,
-            last,
-            granted: BTreeSet::new(),
-            votes: BTreeMap::new(),
-        }
+        VoteTally { round: self.round, term, last, granted: BTreeSet::new(), votes: BTreeMap::new() }
     }
 
     /// Asks all voters for their votes in the next term, with the present log. `transfer` is true if the leader
@@ -166,9 +152,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let RoleState::PreCandidate(tally) = &self.role_state else {
             return None;
         };
-        let is_current = self
-            .rules
-            .answers_candidacy(campaign_of_response(response), campaign_of_tally(tally));
+        let is_current = self.rules.answers_candidacy(campaign_of_response(response), campaign_of_tally(tally));
         (is_current && self.add_supporter(from)).then_some(ElectionEvent::Supported)
     }
 
@@ -181,9 +165,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let RoleState::Candidate(tally) = &mut self.role_state else {
             return;
         };
-        let is_current = self
-            .rules
-            .answers_candidacy(campaign_of_response(&response), campaign_of_tally(tally));
+        let is_current = self.rules.answers_candidacy(campaign_of_response(&response), campaign_of_tally(tally));
         if !is_current {
             return;
         }
@@ -217,32 +199,20 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         };
         let granted = &tally.granted;
-        if !self
-            .rules
-            .quorum(self.membership.configuration(), &|slot| granted.contains(&slot))
-        {
+        if !self.rules.quorum(self.membership.configuration(), &|slot| granted.contains(&slot)) {
             return;
         }
         let votes = std::mem::take(&mut tally.votes).into_iter().collect();
         let leadership = LeaderState::new(self.now, self.settings.heartbeat_ms);
         self.role_state = RoleState::Leader(leadership);
         self.leader = Some(self.slot);
-        self.effects.push(Output::Role(RoleChange::Leader {
-            term: self.vote.term,
-            votes,
-        }));
+        self.effects.push(Output::Role(RoleChange::Leader { term: self.vote.term, votes }));
         self.refresh_peers();
     }
 }
 
 fn vote_request(tally: &VoteTally, membership: Height, transfer: bool) -> VoteRequest {
-    VoteRequest {
-        term: tally.term,
-        round: tally.round,
-        last: tally.last,
-        membership,
-        transfer,
-    }
+    VoteRequest { term: tally.term, round: tally.round, last: tally.last, membership, transfer }
 }
 
 /// The campaign that a response refers to: its term, its round and the candidate's last block.

@@ -40,11 +40,7 @@ impl Suspects {
             Some(suspect) => suspect.penalty_ms.saturating_mul(2),
             None => first_penalty_ms,
         };
-        let suspect = Suspect {
-            latest: evidence.clone(),
-            until: now.plus(penalty_ms),
-            penalty_ms,
-        };
+        let suspect = Suspect { latest: evidence.clone(), until: now.plus(penalty_ms), penalty_ms };
         self.0.insert(evidence.by, suspect);
         true
     }

@@ -91,14 +91,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         commit: BlockId,
     ) -> StoredBlocks {
         let last = blocks.last().map_or(previous, Block::id);
-        let append = Append {
-            term: self.vote.term,
-            previous,
-            blocks,
-            commit,
-            read_token: 0,
-            sign_at: Height::ZERO,
-        };
+        let append = Append { term: self.vote.term, previous, blocks, commit, read_token: 0, sign_at: Height::ZERO };
         match self.match_log(&append) {
             LogMatch::Mismatch => StoredBlocks::Disconnected,
             LogMatch::Conflicts(conflicting) => {
@@ -142,21 +135,14 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             }
         }
         // Blocks below the base are committed, so they are not compared. A matching base implies that they match.
-        for id in append
-            .blocks
-            .iter()
-            .map(Block::id)
-            .filter(|id| id.height >= base.height)
-        {
+        for id in append.blocks.iter().map(Block::id).filter(|id| id.height >= base.height) {
             match self.log.id(id.height) {
                 Some(local) if self.rules.same_block(local, id) => {}
                 Some(local) if self.rules.contradicts(local, id, self.commit.height) => {
                     return LogMatch::Conflicts(id);
                 }
                 _ => {
-                    return LogMatch::Matches {
-                        first_difference: Some(id.height),
-                    };
+                    return LogMatch::Matches { first_difference: Some(id.height) };
                 }
             }
         }
@@ -167,12 +153,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let Some(from) = self.rules.cut(first_difference, append.previous.height) else {
             return;
         };
-        let blocks: Vec<B> = append
-            .blocks
-            .iter()
-            .filter(|block| block.id().height >= from)
-            .cloned()
-            .collect();
+        let blocks: Vec<B> = append.blocks.iter().filter(|block| block.id().height >= from).cloned().collect();
         if from <= self.log.tip().height {
             self.truncate(from);
         }
@@ -194,9 +175,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         if append.commit.height > self.commit.height && self.log.id(append.commit.height) == Some(append.commit) {
             return self.commit_to(append.commit);
         }
-        let upto = self
-            .rules
-            .follower_commit(append.commit.height, last.height, self.log.tip().height);
+        let upto = self.rules.follower_commit(append.commit.height, last.height, self.log.tip().height);
         if let Some(id) = self.log.id(upto) {
             self.commit_to(id);
         }
@@ -212,12 +191,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         }
         let upto = self.rules.acknowledged(last, self.log.tip());
-        let ack = AppendAck {
-            term: self.vote.term,
-            upto,
-            executed: self.executed,
-            read_token: append.read_token,
-        };
+        let ack = AppendAck { term: self.vote.term, upto, executed: self.executed, read_token: append.read_token };
         self.send_after(to, StreamClass::Control, Message::Accepted(ack), Some(upto.height));
     }
 

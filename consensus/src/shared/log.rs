@@ -31,11 +31,7 @@ impl<B: Block> MemoryLog<B> {
     /// An empty log whose first block will follow `base`. `terms` may be incomplete, and is extended as blocks are
     /// appended.
     pub(crate) fn new(base: BlockId, terms: &[(Term, Height)]) -> Self {
-        let mut log = Self {
-            base,
-            entries: VecDeque::new(),
-            terms: Vec::new(),
-        };
+        let mut log = Self { base, entries: VecDeque::new(), terms: Vec::new() };
         for (term, first) in terms.iter().filter(|(_, first)| *first <= base.height) {
             log.record_term(*term, *first);
         }
@@ -71,11 +67,7 @@ impl<B: Block> MemoryLog<B> {
 
     /// The id at `height`, if that is the base or a block in memory.
     pub(crate) fn id(&self, height: Height) -> Option<BlockId> {
-        if height == self.base.height {
-            Some(self.base)
-        } else {
-            self.entry(height).map(|entry| entry.id)
-        }
+        if height == self.base.height { Some(self.base) } else { self.entry(height).map(|entry| entry.id) }
     }
 
     /// The term at `height`, anywhere in the chain.
@@ -121,11 +113,7 @@ impl<B: Block> MemoryLog<B> {
         let before = self.entries.back().map_or(0, |entry| entry.bytes_to_here);
         let bytes_to_here = before.saturating_add(block.size());
         self.record_term(id.term, id.height);
-        self.entries.push_back(LogEntry {
-            block,
-            id,
-            bytes_to_here,
-        });
+        self.entries.push_back(LogEntry { block, id, bytes_to_here });
     }
 
     /// Removes the blocks at `from` and above. Never removes the base.
@@ -139,10 +127,7 @@ impl<B: Block> MemoryLog<B> {
     /// The total size of the in-memory blocks above `height`.
     pub(crate) fn bytes_above(&self, height: Height) -> u64 {
         let all = self.entries.back().map_or(0, |entry| entry.bytes_to_here);
-        let first = self
-            .entries
-            .front()
-            .map_or(0, |entry| entry.bytes_to_here.saturating_sub(entry.block.size()));
+        let first = self.entries.front().map_or(0, |entry| entry.bytes_to_here.saturating_sub(entry.block.size()));
         let upto = self.entry(height).map_or(first, |entry| entry.bytes_to_here);
         all.saturating_sub(upto)
     }
@@ -225,11 +210,7 @@ mod tests {
         log.trim(Height(2), 0);
         assert_eq!((log.base().height, log.tip().height), (Height(2), Height(3)));
         assert_eq!(log.term(Height(1)), Some(Term(1)));
-        assert!(log.contains(BlockId {
-            height: Height(1),
-            term: Term(1),
-            ..BlockId::default()
-        }));
+        assert!(log.contains(BlockId { height: Height(1), term: Term(1), ..BlockId::default() }));
     }
 
     #[test]

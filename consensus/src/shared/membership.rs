@@ -30,11 +30,7 @@ pub(crate) struct MembershipTracker {
 
 impl MembershipTracker {
     pub(crate) fn new((height, configuration): (Height, Configuration), retired: Option<Height>) -> Self {
-        Self {
-            committed: (height, configuration),
-            uncommitted: Vec::new(),
-            retired,
-        }
+        Self { committed: (height, configuration), uncommitted: Vec::new(), retired }
     }
 
     /// Applies the configuration in a newly appended block, if it has one.
@@ -107,23 +103,13 @@ impl MembershipTracker {
     /// All incoming and outgoing voters except `own_slot`.
     pub(crate) fn other_voters(&self, own_slot: Slot) -> Vec<Slot> {
         let Configuration { voters, outgoing, .. } = self.configuration();
-        voters
-            .union(outgoing)
-            .copied()
-            .filter(|slot| *slot != own_slot)
-            .collect()
+        voters.union(outgoing).copied().filter(|slot| *slot != own_slot).collect()
     }
 
     /// All voters and learners except `own_slot`.
     pub(crate) fn peers(&self, own_slot: Slot) -> Vec<Slot> {
         let mut peers = self.other_voters(own_slot);
-        peers.extend(
-            self.configuration()
-                .learners
-                .iter()
-                .copied()
-                .filter(|slot| *slot != own_slot),
-        );
+        peers.extend(self.configuration().learners.iter().copied().filter(|slot| *slot != own_slot));
         peers.sort_unstable();
         peers.dedup();
         peers

@@ -25,10 +25,7 @@ pub(super) struct PeerWatermarks {
 
 impl PeerWatermarks {
     pub(super) fn new(watermarks: BTreeMap<Slot, Watermark>) -> Self {
-        Self {
-            watermarks,
-            nonces: BTreeMap::new(),
-        }
+        Self { watermarks, nonces: BTreeMap::new() }
     }
 
     pub(super) fn get(&self, peer: Slot) -> Watermark {
@@ -82,11 +79,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let watermark = Watermark {
             vote: recorded.vote.max(ack.term),
             accepted: if advances { ack.upto } else { recorded.accepted },
-            accepted_in: if covers_recorded {
-                ack.term
-            } else {
-                recorded.accepted_in
-            },
+            accepted_in: if covers_recorded { ack.term } else { recorded.accepted_in },
             ..recorded
         };
         if watermark != recorded {

@@ -131,9 +131,7 @@ impl<B> WriteTracker<B> {
         max_delay_ms: u64,
         watermark: Option<Watermark>,
     ) -> Option<Output<B>> {
-        let overdue = self
-            .piggybacked_since
-            .is_some_and(|since| now.since(since) >= max_delay_ms);
+        let overdue = self.piggybacked_since.is_some_and(|since| now.since(since) >= max_delay_ms);
         if self.staged.is_empty() && !overdue {
             return None;
         }
@@ -142,28 +140,17 @@ impl<B> WriteTracker<B> {
         operations.extend(watermark.filter(|_| sync).map(LogOperation::Watermark));
         operations.extend(self.commit_hint.take().map(LogOperation::CommitHint));
         let peer_watermarks = std::mem::take(&mut self.peer_watermarks);
-        operations.extend(
-            peer_watermarks
-                .into_iter()
-                .map(|(peer, promise)| LogOperation::Remember { peer, promise }),
-        );
+        operations.extend(peer_watermarks.into_iter().map(|(peer, promise)| LogOperation::Remember { peer, promise }));
         self.piggybacked_since = None;
         self.requested = self.next_seq();
-        Some(Output::Persist {
-            seq: self.requested,
-            operations,
-            sync,
-        })
+        Some(Output::Persist { seq: self.requested, operations, sync })
     }
 
     /// Marks all writes up to `seq` as complete. Fails if `seq` was already reported or never requested.
     pub(crate) fn complete(&mut self, seq: PersistSeq) -> Result<(), Halt> {
         let expected = PersistSeq(self.completed.0.saturating_add(1));
         if seq < expected || seq > self.requested {
-            return Err(Halt::UnexpectedCompletion {
-                got: seq.0,
-                expected: expected.0,
-            });
+            return Err(Halt::UnexpectedCompletion { got: seq.0, expected: expected.0 });
         }
         self.completed = seq;
         while let Some((_, tip)) = self.appends.front().copied().filter(|(write, _)| *write <= seq) {
@@ -190,9 +177,6 @@ impl<B> WriteTracker<B> {
         if height <= self.durable.height {
             return None;
         }
-        self.appends
-            .iter()
-            .find(|(_, tip)| tip.height >= height)
-            .map(|(write, _)| *write)
+        self.appends.iter().find(|(_, tip)| tip.height >= height).map(|(write, _)| *write)
     }
 }

@@ -241,11 +241,7 @@ mod tests {
         peer.on_sent(Height(1), 1 << 20, Tick(100_000));
         for (now, is_waited_for) in [(100_100, true), (160_000, true), (170_000, false)] {
             peer.on_link_busy(Tick(now), 3_000);
-            assert_eq!(
-                peer.is_progressing(Height(1), Tick(now), 3_000),
-                is_waited_for,
-                "at {now}"
-            );
+            assert_eq!(peer.is_progressing(Height(1), Tick(now), 3_000), is_waited_for, "at {now}");
             assert_eq!(peer.is_stuck(Tick(now), 300), !is_waited_for, "at {now}");
         }
     }

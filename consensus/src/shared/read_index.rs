@@ -38,10 +38,7 @@ struct ReadRound {
 impl PendingReads {
     /// Returns all unconfirmed reads, so that they can be failed when the leader steps down.
     pub(crate) fn into_tickets(self) -> impl Iterator<Item = ReadTicket> {
-        self.rounds
-            .into_iter()
-            .flat_map(|round| round.tickets)
-            .chain(self.waiting)
+        self.rounds.into_iter().flat_map(|round| round.tickets).chain(self.waiting)
     }
 }
 
@@ -91,9 +88,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         };
         let own_slot = self.slot;
-        let alone = self
-            .rules
-            .quorum(self.membership.configuration(), &|slot| slot == own_slot);
+        let alone = self.rules.quorum(self.membership.configuration(), &|slot| slot == own_slot);
         let broadcast_due = self.log.tip().height > self.commit.height && !alone;
         let too_early = !self.rules.reads_at(self.commit.term, self.vote.term);
         if broadcast_due || too_early || leader.reads.waiting.is_empty() || !leader.reads.rounds.is_empty() {
@@ -114,10 +109,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             };
             let (token, own_slot, progress) = (round.token, self.slot, &leader.progress);
             let echoed = |slot| {
-                slot == own_slot
-                    || progress
-                        .get(&slot)
-                        .is_some_and(|peer| self.rules.confirms(peer.read_token, token))
+                slot == own_slot || progress.get(&slot).is_some_and(|peer| self.rules.confirms(peer.read_token, token))
             };
             let confirmed = self.rules.quorum(self.membership.configuration(), &echoed);
             if !confirmed && self.rules.read_needs_round() {

@@ -110,9 +110,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         let progress = &mut leader.progress;
         leader.removal.leaving.retain(|slot| {
-            let responsive = progress
-                .get(slot)
-                .is_some_and(|peer| now.since(peer.last_response) < timeout_ms);
+            let responsive = progress.get(slot).is_some_and(|peer| now.since(peer.last_response) < timeout_ms);
             if !responsive {
                 progress.remove(slot);
             }
@@ -136,16 +134,10 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         // it transfers leadership as soon as a voter has them all.
         let tip_is_of_earlier_term = tip.term < term;
         let caught_up = leader.progress.iter().filter(|(_, peer)| peer.matched == Some(tip));
-        let best = caught_up
-            .filter(|(slot, _)| members.is_voter(**slot))
-            .max_by_key(|(_, peer)| peer.last_response);
+        let best = caught_up.filter(|(slot, _)| members.is_voter(**slot)).max_by_key(|(_, peer)| peer.last_response);
         let target = best.map(|(slot, _)| *slot);
         if let Some(target) = target.filter(|_| tip_is_of_earlier_term || self.rules.leaves(quorum_informed)) {
-            self.send(
-                target,
-                StreamClass::Control,
-                Message::TimeoutNow(TimeoutNow { term, target }),
-            );
+            self.send(target, StreamClass::Control, Message::TimeoutNow(TimeoutNow { term, target }));
             self.resign(StepDownReason::Removed);
         }
     }

@@ -118,9 +118,7 @@ pub(crate) trait BlockRepair<B: Block> {
     /// Serves a peer's repair request from memory, or loads the block from the store.
     fn on_repair_request(&mut self, from: Slot, request: RepairRequest) {
         let RepairParts { repairs, log, .. } = self.repair_parts();
-        let cached = log
-            .block(request.height)
-            .filter(|block| block.id().hash == request.hash);
+        let cached = log.block(request.height).filter(|block| block.id().hash == request.hash);
         if let Some(block) = cached.cloned() {
             return self.send_repair_response(from, request, Some(block));
         }
@@ -188,12 +186,7 @@ impl<B: Block, R: Rules> BlockRepair<B> for SharedCore<B, R> {
 
     fn load(&mut self, first: Height, last: Height) -> FetchId {
         let (fetch, max_bytes) = (self.next_fetch(), self.settings.append_bytes);
-        self.effects.push(Output::Fetch {
-            fetch,
-            first,
-            last,
-            max_bytes,
-        });
+        self.effects.push(Output::Fetch { fetch, first, last, max_bytes });
         fetch
     }
 

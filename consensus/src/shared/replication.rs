@@ -54,10 +54,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let next = self.log.tip().height.next();
         let members = self.membership.peers(self.slot);
         for peer in members.into_iter().chain(leader.removal.leaving()) {
-            leader
-                .progress
-                .entry(peer)
-                .or_insert_with(|| PeerProgress::new(next, self.now));
+            leader.progress.entry(peer).or_insert_with(|| PeerProgress::new(next, self.now));
         }
     }
 
@@ -72,9 +69,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// Appends and replicates a block that the host built for [`crate::engine::Engine::proposal`].
     pub(super) fn on_propose(&mut self, block: B, awaited_by: &BTreeSet<Slot>) {
         let Some(proposal) = self.proposal() else {
-            return self.halt(Halt::Invariant(
-                "a block may be proposed only while the engine offers a proposal",
-            ));
+            return self.halt(Halt::Invariant("a block may be proposed only while the engine offers a proposal"));
         };
         let matches_proposal =
             self.log.can_append(&block) && block.id().term == proposal.term && block.is_opening() == proposal.opening;
@@ -84,13 +79,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             ));
         }
         let next = block.configuration();
-        if next
-            .as_ref()
-            .is_some_and(|next| !self.membership.is_valid_change(proposal.change, next))
-        {
-            return self.halt(Halt::Invariant(
-                "a proposed membership block must be allowed at its position",
-            ));
+        if next.as_ref().is_some_and(|next| !self.membership.is_valid_change(proposal.change, next)) {
+            return self.halt(Halt::Invariant("a proposed membership block must be allowed at its position"));
         }
         if let RoleState::Leader(leader) = &mut self.role_state {
             leader.opened = true;
@@ -116,10 +106,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let (own_slot, now, timeout_ms) = (self.slot, self.now, self.settings.election_max_ms);
         let progress = &leader.progress;
         let live = |slot| {
-            slot == own_slot
-                || progress
-                    .get(&slot)
-                    .is_some_and(|peer| now.since(peer.last_response) < timeout_ms)
+            slot == own_slot || progress.get(&slot).is_some_and(|peer| now.since(peer.last_response) < timeout_ms)
         };
         let has_quorum = self.rules.quorum(self.membership.configuration(), &live);
         if !self.rules.keeps_leading(has_quorum) {
@@ -243,9 +230,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             let Some(previous) = peer.next.previous().and_then(|height| self.log.id(height)) else {
                 return;
             };
-            let (blocks, bytes) = self
-                .log
-                .batch(peer.next, self.settings.append_bytes.min(available_bytes));
+            let (blocks, bytes) = self.log.batch(peer.next, self.settings.append_bytes.min(available_bytes));
             if peer.mode == ReplicationMode::Stream && !peer.is_idle() && bytes > available_bytes {
                 return;
             }
@@ -383,14 +368,10 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// The height from which to probe after a rejection.
     fn next_probe(&self, from: Slot, rejection: &AppendRejection) -> Height {
         let matched = match &self.role_state {
-            RoleState::Leader(leader) => leader
-                .progress
-                .get(&from)
-                .map_or(Height::ZERO, PeerProgress::matched_height),
+            RoleState::Leader(leader) => leader.progress.get(&from).map_or(Height::ZERO, PeerProgress::matched_height),
             _ => Height::ZERO,
         };
-        self.rules
-            .next_after_refusal(self.next_height_from_hint(rejection), matched)
+        self.rules.next_after_refusal(self.next_height_from_hint(rejection), matched)
     }
 
     /// The height after the last block at which the logs can still match, judging by a rejection. Each round trip skips
@@ -400,26 +381,13 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             // The follower has the probed block, and its reported tip says where to continue.
             return rejection.tip.height.next();
         }
-        let limit = rejection
-            .previous
-            .min(rejection.tip.height.next())
-            .previous()
-            .unwrap_or(Height::ZERO);
-        let last = self
-            .log
-            .last_height_up_to_term(rejection.conflict_term, rejection.previous.min(rejection.tip.height));
+        let limit = rejection.previous.min(rejection.tip.height.next()).previous().unwrap_or(Height::ZERO);
+        let last =
+            self.log.last_height_up_to_term(rejection.conflict_term, rejection.previous.min(rejection.tip.height));
         let same_term = self.log.term(last) == Some(rejection.conflict_term);
-        let previous = if same_term {
-            last
-        } else {
-            rejection.conflict_first.previous().unwrap_or(Height::ZERO)
-        };
+        let previous = if same_term { last } else { rejection.conflict_first.previous().unwrap_or(Height::ZERO) };
         let tip_may_fit = rejection.tip.height < rejection.previous && same_term;
-        if tip_may_fit {
-            last.next()
-        } else {
-            previous.min(limit).next()
-        }
+        if tip_may_fit { last.next() } else { previous.min(limit).next() }
     }
 
     /// Records a response and the ReadIndex token that it echoes, and returns the sender's progress. Returns `None`
@@ -452,9 +420,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
-        let own_height = self
-            .rules
-            .own_height(self.writes.durable().height, self.log.tip().height);
+        let own_height = self.rules.own_height(self.writes.durable().height, self.log.tip().height);
         let match_index = |slot| match leader.progress.get(&slot) {
             _ if slot == self.slot => own_height,
             Some(peer) => peer.matched_height(),
@@ -481,11 +447,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
-        if leader
-            .progress
-            .get(&to)
-            .is_some_and(|peer| peer.sent_commit < peer.awaited_height)
-        {
+        if leader.progress.get(&to).is_some_and(|peer| peer.sent_commit < peer.awaited_height) {
             self.announce_commit(to);
         }
     }
@@ -510,11 +472,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let Some(peer) = leader.progress.get_mut(&to) else {
             return;
         };
-        let next = if peer.matched.is_some() {
-            peer.matched_height()
-        } else {
-            self.log.tip().height
-        };
+        let next = if peer.matched.is_some() { peer.matched_height() } else { self.log.tip().height };
         peer.become_probe(next.next());
         self.replicate(to);
     }
@@ -524,11 +482,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        if let Some(peer) = leader
-            .progress
-            .get_mut(&slot)
-            .filter(|_| self.rules.asks_again_after_restart())
-        {
+        if let Some(peer) = leader.progress.get_mut(&slot).filter(|_| self.rules.asks_again_after_restart()) {
             let fresh = PeerProgress::new(self.log.tip().height.next(), peer.last_response);
             *peer = fresh;
         }

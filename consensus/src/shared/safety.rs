@@ -35,19 +35,12 @@ pub trait Rules {
 
     /// The vote record after stepping down into `term`. The vote is kept unless the term advances (V-3).
     fn step_down(&self, record: VoteRecord, term: Term) -> VoteRecord {
-        if term > record.term {
-            VoteRecord { term, voted_for: None }
-        } else {
-            record
-        }
+        if term > record.term { VoteRecord { term, voted_for: None } } else { record }
     }
 
     /// The vote record of a candidate, which votes for itself (V-4).
     fn candidacy(&self, term: Term, own_slot: Slot) -> VoteRecord {
-        VoteRecord {
-            term,
-            voted_for: Some(own_slot),
-        }
+        VoteRecord { term, voted_for: Some(own_slot) }
     }
 
     /// Leader stickiness: whether to refuse a vote because the leader was heard recently, unless it requested a
@@ -205,11 +198,7 @@ pub trait Rules {
     /// The block that a completed or pending append still makes durable after the log is truncated to `new_tip`. It
     /// says nothing about replacement blocks at the same heights.
     fn proven_after_cut(&self, durable: BlockId, new_tip: BlockId) -> BlockId {
-        if durable.height > new_tip.height {
-            new_tip
-        } else {
-            durable
-        }
+        if durable.height > new_tip.height { new_tip } else { durable }
     }
 
     /// Whether to halt after a failed write, which leaves the state of the disk unknown (D-1, P9).
@@ -459,11 +448,7 @@ pub trait Rules {
     /// The vote record if a vote in `term` may have been lost. An unused vote is recorded as a vote for this node
     /// itself (D-10).
     fn spent(&self, record: VoteRecord, term: Term, own_slot: Slot) -> VoteRecord {
-        if term == record.term && record.voted_for.is_none() {
-            self.candidacy(term, own_slot)
-        } else {
-            record
-        }
+        if term == record.term && record.voted_for.is_none() { self.candidacy(term, own_slot) } else { record }
     }
 
     /// Whether a recovery is complete: a block of a sufficiently late term is committed, or all voters have responded

@@ -36,10 +36,7 @@ pub(super) struct SignatureRequest {
 
 impl SigningState {
     pub(super) fn new(last: Option<(Term, BlockId)>) -> Self {
-        Self {
-            last,
-            last_output: None,
-        }
+        Self { last, last_output: None }
     }
 }
 
@@ -119,12 +116,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let block_write = self.writes.pending_block_write(height);
         let last_write = block_write.max((!self.writes.is_done(record_write)).then_some(record_write));
         let after = self.rules.gate(self.writes.pending_vote_write(), last_write);
-        self.effects.push(Output::Sign {
-            view: term,
-            block,
-            membership,
-            after,
-        });
+        self.effects.push(Output::Sign { view: term, block, membership, after });
     }
 
     /// Forbids further signatures in the current term, because a recovered node does not know what it signed before.
@@ -135,11 +127,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// node adopted their highest term.
     pub(super) fn stop_signing_in_term(&mut self) {
         let term = self.vote.term;
-        let block = BlockId {
-            height: Height::MAX,
-            term,
-            hash: Hash::ZERO,
-        };
+        let block = BlockId { height: Height::MAX, term, hash: Hash::ZERO };
         self.signatures.last = Some((term, block));
         self.writes.stage(LogOperation::Signed { view: term, block });
     }

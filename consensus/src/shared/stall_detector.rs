@@ -24,12 +24,7 @@ pub(crate) struct StallDetector {
 
 impl StallDetector {
     pub(crate) fn new(now: Tick) -> Self {
-        Self {
-            waiting_since: None,
-            behind_ms: 0,
-            window_start: now,
-            last_check: now,
-        }
+        Self { waiting_since: None, behind_ms: 0, window_start: now, last_check: now }
     }
 
     /// Restarts the stall timer because the commit height has advanced.
@@ -78,11 +73,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         }
         let transferring = matches!(&self.role_state, RoleState::Leader(leader) if leader.transfer.is_some());
         if (disk_too_slow || !self.rules.takes_blocks(self.may_append)) && !transferring {
-            let reason = if self.may_append {
-                StepDownReason::SlowDisk
-            } else {
-                StepDownReason::DiskFull
-            };
+            let reason = if self.may_append { StepDownReason::SlowDisk } else { StepDownReason::DiskFull };
             self.begin_transfer(None, reason);
         }
         true
@@ -96,11 +87,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let (own_slot, now, tip) = (self.slot, self.now, self.log.tip().height);
         let stall_ms = self.settings.stall_ms;
         self.rules.quorum(self.membership.configuration(), &|slot| {
-            slot == own_slot
-                || leader
-                    .progress
-                    .get(&slot)
-                    .is_some_and(|peer| peer.is_progressing(tip, now, stall_ms))
+            slot == own_slot || leader.progress.get(&slot).is_some_and(|peer| peer.is_progressing(tip, now, stall_ms))
         })
     }
 }

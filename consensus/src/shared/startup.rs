@@ -76,10 +76,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let lost = self.rules.has_lost_its_end(covered).then_some(stored);
         let unfinished = unfinished
             .filter(|_| self.rules.goes_on_recovering())
-            .map(|accepted| Watermark {
-                accepted,
-                ..Watermark::default()
-            });
+            .map(|accepted| Watermark { accepted, ..Watermark::default() });
         let own_lost = lost.into_iter().chain(unfinished).reduce(max_watermark);
         let lost_watermarks: BTreeMap<Slot, Watermark> = own_lost.map(|lost| (self.slot, lost)).into_iter().collect();
         if self.membership.other_voters(self.slot).is_empty() {
@@ -135,10 +132,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         }
         let lost_watermarks = std::mem::take(&mut handshake.lost_watermarks);
         let responses = std::mem::take(&mut handshake.responses);
-        self.effects.push(Output::Role(RoleChange::Follower {
-            term: self.vote.term,
-            leader: None,
-        }));
+        self.effects.push(Output::Role(RoleChange::Follower { term: self.vote.term, leader: None }));
         if lost_watermarks.is_empty() {
             return self.record_start(false);
         }
@@ -165,11 +159,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         if self.membership.other_voters(self.slot).is_empty() {
             self.election_deadline = self.now;
         } else {
-            self.timer_reset = if recovered {
-                TimerReset::Normal
-            } else {
-                TimerReset::Short
-            };
+            self.timer_reset = if recovered { TimerReset::Normal } else { TimerReset::Short };
         }
         for peer in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.send_hello(peer);

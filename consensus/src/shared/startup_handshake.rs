@@ -97,18 +97,12 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         {
             return;
         }
-        let responder = ResponderState {
-            term: welcome.term,
-            tip: welcome.tip,
-            is_active: welcome.takes_part,
-        };
+        let responder = ResponderState { term: welcome.term, tip: welcome.tip, is_active: welcome.takes_part };
         let lost = Some(welcome.remembered).filter(|remembered| self.has_lost_writes(remembered));
         match &mut self.startup {
             StartupPhase::Waiting(handshake) => {
                 handshake.responses.insert(from, responder);
-                handshake
-                    .lost_watermarks
-                    .extend(lost.map(|watermark| (from, watermark)));
+                handshake.lost_watermarks.extend(lost.map(|watermark| (from, watermark)));
                 let newest_reported = handshake.newer_membership.as_ref().map(|(height, _)| *height);
                 if welcome.membership.0 > newest_reported.unwrap_or(self.membership.height()) {
                     handshake.newer_membership = Some(welcome.membership.clone());
@@ -118,10 +112,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             StartupPhase::Recovering(_) => self.on_recovery_response(from, responder, lost),
             StartupPhase::RecordingStart { .. } => {
                 if let Some(watermark) = lost {
-                    self.begin_recovery(
-                        HandshakeResponses::from([(from, responder)]),
-                        [(from, watermark)].into(),
-                    );
+                    self.begin_recovery(HandshakeResponses::from([(from, responder)]), [(from, watermark)].into());
                 }
             }
             StartupPhase::Active => {}
@@ -152,10 +143,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         let (members, rules) = (self.membership.configuration(), &self.rules);
         let should_ask = |peer: &Slot| rules.asks_again(members.is_voter(*peer), members.learners.contains(peer));
-        let missing = self
-            .sessions
-            .keys()
-            .filter(|peer| !responded.contains(peer) && should_ask(peer));
+        let missing = self.sessions.keys().filter(|peer| !responded.contains(peer) && should_ask(peer));
         let missing: Vec<Slot> = missing.copied().collect();
         for peer in missing {
             self.send_hello(peer);

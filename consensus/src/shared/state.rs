@@ -160,9 +160,7 @@ fn restore_blocks<B: Block>(
     blocks: Vec<B>,
 ) -> Result<(), Halt> {
     if !log::is_chain(log.base(), &blocks) {
-        return Err(Halt::Invariant(
-            "the restored blocks must form a chain on the restored base",
-        ));
+        return Err(Halt::Invariant("the restored blocks must form a chain on the restored base"));
     }
     for block in blocks {
         membership.on_append(&block);
@@ -265,9 +263,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// Removes the blocks at `from` and above, in memory and in this step's write (P5).
     pub(crate) fn truncate(&mut self, from: Height) {
         if from <= self.commit.height {
-            return self.halt(Halt::Invariant(
-                "the log must not be truncated at or below the commit height",
-            ));
+            return self.halt(Halt::Invariant("the log must not be truncated at or below the commit height"));
         }
         self.log.truncate(from);
         self.membership.on_truncate(from);
@@ -315,11 +311,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         let term = self.vote.term;
         let is_intended = next_term == term || leader.transfer.is_some_and(|transfer| transfer.timeout_now_sent);
-        let reason = if is_intended {
-            self.step_downs.intended
-        } else {
-            StepDownReason::HigherTerm
-        };
+        let reason = if is_intended { self.step_downs.intended } else { StepDownReason::HigherTerm };
         let silent = self.peers().into_iter().filter(|(_, peer)| !peer.active);
         let silent = silent.map(|(slot, _)| slot).collect();
         self.step_downs.last = Some(StepDown { term, reason, silent });
@@ -333,10 +325,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             self.set_vote(record);
         }
         if let RoleState::Leader(leadership) = std::mem::replace(&mut self.role_state, RoleState::Follower) {
-            let tickets = leadership
-                .reads
-                .into_tickets()
-                .filter(|_| self.rules.tells_lost_reads());
+            let tickets = leadership.reads.into_tickets().filter(|_| self.rules.tells_lost_reads());
             let lost = tickets.map(|ticket| Output::ReadLost { ticket });
             self.effects.extend(lost);
         }
@@ -366,13 +355,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         let block = height.and_then(|height| self.writes.pending_block_write(height));
         let after = self.rules.gate(self.writes.pending_vote_write(), block);
-        self.effects.push(Output::Send {
-            to,
-            session,
-            class,
-            message,
-            after,
-        });
+        self.effects.push(Output::Send { to, session, class, message, after });
     }
 
     /// The write that every message must wait for, if the vote record is not durable yet (P1).

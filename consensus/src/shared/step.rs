@@ -94,11 +94,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             parent: self.log.tip(),
             opening,
             membership: self.membership.height(),
-            change: if opening {
-                AllowedChange::None
-            } else {
-                self.allowed_change()
-            },
+            change: if opening { AllowedChange::None } else { self.allowed_change() },
         })
     }
 
@@ -126,11 +122,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             near_since: peer.caught_up_since,
             executed: peer.executed,
         };
-        leader
-            .progress
-            .iter()
-            .map(|(slot, peer)| (*slot, status(peer)))
-            .collect()
+        leader.progress.iter().map(|(slot, peer)| (*slot, status(peer))).collect()
     }
 
     /// Handles an input. Returns the point that an election has reached, if the engine must decide how to go on.
@@ -149,11 +141,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             Input::Persisted { seq } => self.on_persisted(seq),
             Input::PersistFailed { .. } if self.rules.stops_at_failed_write() => self.halt(Halt::WriteFailed),
             Input::PersistFailed { .. } => {}
-            Input::Loaded {
-                fetch,
-                previous,
-                blocks,
-            } => self.on_loaded(fetch, previous, blocks),
+            Input::Loaded { fetch, previous, blocks } => self.on_loaded(fetch, previous, blocks),
             Input::Damaged { height, hash } => self.on_corrupt_block(height, hash),
             Input::Executed { report } => self.executed = report,
             Input::Read { ticket } => self.on_read(ticket),

@@ -60,12 +60,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             *reported = sender_term.max(*reported);
         }
         let others = self.membership.other_voters(self.slot).into_iter().collect();
-        let reported_as_high = |slot: Slot| {
-            self.term_limiter
-                .terms
-                .get(&slot)
-                .is_some_and(|reported| *reported >= highest_term)
-        };
+        let reported_as_high =
+            |slot: Slot| self.term_limiter.terms.get(&slot).is_some_and(|reported| *reported >= highest_term);
         let reported_by_majority = quorum::is_majority(&others, reported_as_high);
         let is_plausible = self.rules.hears_term(highest_term, limit, reported_by_majority);
         if !is_plausible && sender_term > limit && self.membership.is_voter(from) && self.is_jump_due() {
@@ -91,12 +87,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             *reported = start.max(*reported);
         }
         let others = self.membership.other_voters(self.slot).into_iter().collect();
-        let reported_as_high = |slot: Slot| {
-            self.term_limiter
-                .starts
-                .get(&slot)
-                .is_some_and(|reported| *reported >= start)
-        };
+        let reported_as_high =
+            |slot: Slot| self.term_limiter.starts.get(&slot).is_some_and(|reported| *reported >= start);
         let reported_by_majority = quorum::is_majority(&others, reported_as_high);
         self.rules.hears_start(start, limit, reported_by_majority)
     }

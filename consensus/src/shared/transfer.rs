@@ -45,11 +45,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             .map(|(slot, _)| slot);
         let target = to.filter(|slot| self.membership.is_voter(*slot)).or(best);
         if let Some(target) = target {
-            leader.transfer = Some(LeadershipTransfer {
-                target,
-                until: self.now.plus(timeout_ms),
-                timeout_now_sent: false,
-            });
+            leader.transfer =
+                Some(LeadershipTransfer { target, until: self.now.plus(timeout_ms), timeout_now_sent: false });
             self.step_downs.intended = reason;
             self.try_send_timeout_now();
         }
@@ -80,17 +77,10 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         };
         let target = transfer.target;
-        let caught_up = leader
-            .progress
-            .get(&target)
-            .is_some_and(|peer| peer.matched == Some(self.log.tip()));
+        let caught_up = leader.progress.get(&target).is_some_and(|peer| peer.matched == Some(self.log.tip()));
         if caught_up {
             transfer.timeout_now_sent = true;
-            self.send(
-                target,
-                StreamClass::Control,
-                Message::TimeoutNow(TimeoutNow { term, target }),
-            );
+            self.send(target, StreamClass::Control, Message::TimeoutNow(TimeoutNow { term, target }));
         }
     }
 

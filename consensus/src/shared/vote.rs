@@ -24,11 +24,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         // A grant carries the requested term. A rejection carries the local term, so that a stale node learns it (V-7).
         let rejection_term = self.rules.refusal_names(self.vote.term, request.term);
         let term = if granted { request.term } else { rejection_term };
-        self.send(
-            from,
-            StreamClass::Control,
-            Message::PreVoteAnswer(vote_response(request, term, granted)),
-        );
+        self.send(from, StreamClass::Control, Message::PreVoteAnswer(vote_response(request, term, granted)));
     }
 
     /// Responds to a vote request, and records the vote if it is granted.
@@ -43,10 +39,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             self.become_follower(request.term, None);
         }
         if granted {
-            let record = VoteRecord {
-                term: request.term,
-                voted_for: Some(from),
-            };
+            let record = VoteRecord { term: request.term, voted_for: Some(from) };
             if record != self.vote {
                 self.set_vote(record);
             }
@@ -91,8 +84,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             (_, Some(leader)) if leader != from => self.now.since(self.last_leader_append),
             _ => return false,
         };
-        self.rules
-            .keeps_to_leader(silence_ms, self.settings.election_min_ms, transfer)
+        self.rules.keeps_to_leader(silence_ms, self.settings.election_min_ms, transfer)
     }
 
     /// If `shown` conflicts with a local block of the same height and term, reports the evidence once and denies votes
@@ -111,11 +103,5 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 }
 
 fn vote_response(request: &VoteRequest, term: Term, granted: bool) -> VoteResponse {
-    VoteResponse {
-        term,
-        round: request.round,
-        granted,
-        last: request.last,
-        signature: VoteSignature::default(),
-    }
+    VoteResponse { term, round: request.round, granted, last: request.last, signature: VoteSignature::default() }
 }

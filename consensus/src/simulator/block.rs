@@ -44,15 +44,7 @@ impl SimulatedBlock {
     /// A membership block on `parent`.
     #[must_use]
     pub fn membership(parent: BlockId, term: Term, configuration: Configuration) -> Self {
-        Self::from_fields(
-            parent.height.next(),
-            term,
-            parent.hash,
-            false,
-            1,
-            0,
-            Some(configuration),
-        )
+        Self::from_fields(parent.height.next(), term, parent.hash, false, 1, 0, Some(configuration))
     }
 
     /// Whether the block's hash matches its contents.
@@ -60,16 +52,7 @@ impl SimulatedBlock {
     pub fn has_valid_hash(&self) -> bool {
         let (height, term) = (self.id.height, self.id.term);
         let members = self.configuration.clone();
-        Self::from_fields(
-            height,
-            term,
-            self.previous,
-            self.opening,
-            self.size,
-            self.payload,
-            members,
-        )
-        .id == self.id
+        Self::from_fields(height, term, self.previous, self.opening, self.size, self.payload, members).id == self.id
     }
 
     fn from_fields(
@@ -94,14 +77,7 @@ impl SimulatedBlock {
                 members.as_bytes(),
             ],
         );
-        Self {
-            id: BlockId { height, term, hash },
-            previous,
-            opening,
-            size,
-            payload,
-            configuration,
-        }
+        Self { id: BlockId { height, term, hash }, previous, opening, size, payload, configuration }
     }
 }
 

@@ -71,10 +71,7 @@ impl SimCertificates {
 
     /// Returns the highest certified height, if it has advanced since the last call.
     pub(super) fn take_certified_height(&mut self, disk: &EngineDisk, genesis: &Configuration) -> Option<Height> {
-        let later = self
-            .signed
-            .iter()
-            .filter(|(statement, _)| statement.block.height > self.reported_height);
+        let later = self.signed.iter().filter(|(statement, _)| statement.block.height > self.reported_height);
         let certified = later.filter(|(statement, signers)| {
             let members = disk.configuration(statement.membership).unwrap_or(genesis);
             is_certified(statement, signers, members, disk)
@@ -94,17 +91,12 @@ impl SimCertificates {
         let current = disk.configuration(proposal.membership).unwrap_or(genesis);
         match proposal.change {
             AllowedChange::None => None,
-            AllowedChange::Joint => self.requested_change.take().map(|next| Configuration {
-                outgoing: current.voters.clone(),
-                ..next
-            }),
-            AllowedChange::Final => {
-                self.is_joint_certified(proposal.membership, current, disk)
-                    .then(|| Configuration {
-                        outgoing: BTreeSet::new(),
-                        ..current.clone()
-                    })
+            AllowedChange::Joint => {
+                self.requested_change.take().map(|next| Configuration { outgoing: current.voters.clone(), ..next })
             }
+            AllowedChange::Final => self
+                .is_joint_certified(proposal.membership, current, disk)
+                .then(|| Configuration { outgoing: BTreeSet::new(), ..current.clone() }),
         }
     }
 
@@ -124,9 +116,6 @@ fn is_certified(
     disk: &EngineDisk,
 ) -> bool {
     let block = statement.block;
-    let in_log = disk
-        .links
-        .get(height_index(block.height))
-        .is_some_and(|link| link.id == block);
+    let in_log = disk.links.get(height_index(block.height)).is_some_and(|link| link.id == block);
     in_log && block.term == statement.view && quorum::is_quorum(members, |slot| signers.contains(&slot))
 }

@@ -14,11 +14,7 @@ pub(super) struct SimClock {
 
 impl Default for SimClock {
     fn default() -> Self {
-        Self {
-            since: 0,
-            reading: 0,
-            rate: 1000,
-        }
+        Self { since: 0, reading: 0, rate: 1000 }
     }
 }
 
@@ -31,11 +27,7 @@ impl SimClock {
 
     /// Sets the clock's speed from `now` on, in thousandths of real speed.
     pub(super) fn set_rate(&mut self, now: u64, rate: u64) {
-        *self = Self {
-            since: now,
-            reading: self.read(now).0,
-            rate,
-        };
+        *self = Self { since: now, reading: self.read(now).0, rate };
     }
 
     /// Moves the clock forward by `ms`.

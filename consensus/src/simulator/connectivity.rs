@@ -37,9 +37,7 @@ impl<P: SimProcess> World<P> {
     pub(super) fn connectivity(&self, holds_raft_to_l6: bool) -> Connectivity {
         let active: BTreeSet<Slot> = self.slots().into_iter().filter(|slot| self.is_active(*slot)).collect();
         let changes = self.membership_blocks();
-        let hubs = active
-            .iter()
-            .filter(|slot| self.is_hub(**slot, &changes, holds_raft_to_l6));
+        let hubs = active.iter().filter(|slot| self.is_hub(**slot, &changes, holds_raft_to_l6));
         let hub_reach = hubs.map(|hub| self.reach(*hub)).max();
         let members = self.oracle.final_configuration();
         let could_lead = |voter: &&Slot| {
@@ -120,8 +118,7 @@ impl<P: SimProcess> World<P> {
     }
 
     fn is_active(&self, slot: Slot) -> bool {
-        self.status(slot)
-            .is_some_and(|status| !matches!(status.role, Role::Waiting | Role::Recovering))
+        self.status(slot).is_some_and(|status| !matches!(status.role, Role::Waiting | Role::Recovering))
     }
 
     /// Whether the node's disk has never lost synced data.

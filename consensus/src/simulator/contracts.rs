@@ -141,11 +141,7 @@ impl EngineContracts {
     ) -> Self {
         let mut members = vec![(Height::ZERO, genesis.clone())];
         for link in &disk.links {
-            members.extend(
-                link.configuration
-                    .clone()
-                    .map(|configuration| (link.id.height, configuration)),
-            );
+            members.extend(link.configuration.clone().map(|configuration| (link.id.height, configuration)));
         }
         Self {
             settings,
@@ -235,11 +231,7 @@ impl EngineContracts {
             PaxosMessage::HeartbeatReply(reply) => StepInput::HeartbeatReply(input.from, *reply),
             PaxosMessage::SuffixRequest(request) => StepInput::PieceRequest(request.target),
             PaxosMessage::Suffix(suffix) => StepInput::Piece(input.from, suffix.target),
-            PaxosMessage::RelayedWelcome {
-                origin,
-                responder,
-                welcome,
-            } if *origin == self.status.slot => {
+            PaxosMessage::RelayedWelcome { origin, responder, welcome } if *origin == self.status.slot => {
                 if Some(welcome.nonce) == self.nonce {
                     StepInput::Welcome(*responder, welcome.takes_part)
                 } else {
@@ -264,14 +256,9 @@ impl EngineContracts {
         for output in outputs {
             match output {
                 Output::Persist { operations, .. } => {
-                    operations
-                        .iter()
-                        .for_each(|operation| self.track_configurations(operation));
+                    operations.iter().for_each(|operation| self.track_configurations(operation));
                 }
-                Output::Send {
-                    message: Message::Hello(hello),
-                    ..
-                } => self.nonce = Some(hello.nonce),
+                Output::Send { message: Message::Hello(hello), .. } => self.nonce = Some(hello.nonce),
                 _ => {}
             }
         }

@@ -187,18 +187,10 @@ impl Coverage {
     /// Like [`Self::missing`], but ignores roles. Suitable for a small number of runs.
     #[must_use]
     pub fn absent(&self, impossible_faults: &[Fault], impossible_marks: &[CoverageMark]) -> Vec<&'static str> {
-        let occurred = |fault: &Fault| {
-            self.faults
-                .get(fault)
-                .is_some_and(|counts| counts.iter().any(|count| *count > 0))
-        };
-        let faults = Fault::ALL
-            .iter()
-            .filter(|fault| !occurred(fault) && !impossible_faults.contains(fault));
-        faults
-            .map(|fault| fault.name())
-            .chain(self.unseen(impossible_marks))
-            .collect()
+        let occurred =
+            |fault: &Fault| self.faults.get(fault).is_some_and(|counts| counts.iter().any(|count| *count > 0));
+        let faults = Fault::ALL.iter().filter(|fault| !occurred(fault) && !impossible_faults.contains(fault));
+        faults.map(|fault| fault.name()).chain(self.unseen(impossible_marks)).collect()
     }
 
     fn unseen(&self, impossible: &[CoverageMark]) -> impl Iterator<Item = &'static str> {

@@ -51,9 +51,7 @@ impl<P: SimProcess> World<P> {
             self.trace.record_status(node.status.as_ref(), &status);
             let digest = process.digest();
             let waiting = node.held_messages.len().saturating_add(node.disk.waiting());
-            let backlog = process
-                .backlog()
-                .saturating_add(u64::try_from(waiting).unwrap_or(u64::MAX));
+            let backlog = process.backlog().saturating_add(u64::try_from(waiting).unwrap_or(u64::MAX));
             self.stats.backlog = self.stats.backlog.max(backlog);
             let result = self.oracle.executed(slot, &status, digest);
             before = node.status.replace(status);
@@ -91,10 +89,7 @@ impl<P: SimProcess> World<P> {
         };
         if self.stats.backlog > MAX_BACKLOG {
             let detail = format!("{slot}: {} items are queued in memory", self.stats.backlog);
-            self.violation.get_or_insert(Violation {
-                invariant: "L4",
-                detail,
-            });
+            self.violation.get_or_insert(Violation { invariant: "L4", detail });
         }
         let lost_data = self.nodes.get(&slot).is_some_and(|node| node.lost_synced_data);
         if P::RECOVERS_ONLY_IF_IT_FORGOT && status.role == Role::Recovering && !lost_data {
@@ -129,12 +124,7 @@ impl<P: SimProcess> World<P> {
         self.trace.record(self.now, slot, TraceLineKind::Effect, "->", &effect);
         match effect {
             SimEffect::Write { seq, write, sync } => return self.write(slot, seq, write, sync),
-            SimEffect::Send {
-                to,
-                session,
-                message,
-                after,
-            } => {
+            SimEffect::Send { to, session, message, after } => {
                 let Some(node) = self.nodes.get_mut(&slot) else {
                     return Ok(());
                 };
@@ -147,9 +137,7 @@ impl<P: SimProcess> World<P> {
                 let Some(node) = node_view(&self.nodes, slot) else {
                     return Ok(());
                 };
-                let older = self
-                    .oracle
-                    .committed(node, upto, &|slot| node_view(&self.nodes, slot))?;
+                let older = self.oracle.committed(node, upto, &|slot| node_view(&self.nodes, slot))?;
                 if older {
                     self.coverage.record_mark(CoverageMark::OlderTermCommitted);
                 }
@@ -177,10 +165,7 @@ impl<P: SimProcess> World<P> {
                 self.schedule(after_ms, SimEvent::Start(slot));
             }
             SimEffect::Halt(reason, false) => {
-                return Err(Violation {
-                    invariant: "halt",
-                    detail: format!("{slot}: {reason}"),
-                });
+                return Err(Violation { invariant: "halt", detail: format!("{slot}: {reason}") });
             }
         }
         Ok(())
@@ -235,9 +220,8 @@ impl<P: SimProcess> World<P> {
         }
         node.completed_write = seq;
         node.mute = node.armed_fault == Some(Fault::CrashBeforeSend);
-        let (released, held) = std::mem::take(&mut node.held_messages)
-            .into_iter()
-            .partition(|(after, ..)| *after <= seq);
+        let (released, held) =
+            std::mem::take(&mut node.held_messages).into_iter().partition(|(after, ..)| *after <= seq);
         node.held_messages = held;
         let released: Vec<(PersistSeq, Slot, SessionId, P::Message)> = released;
         for (_, to, session, message) in released {

@@ -29,13 +29,7 @@ pub struct SimDisk<P: SimProcess> {
 impl<P: SimProcess> SimDisk<P> {
     /// A disk that holds `image`.
     pub fn new(image: P::Image) -> Self {
-        Self {
-            view: image.clone(),
-            durable: image,
-            cached: Vec::new(),
-            queue: VecDeque::new(),
-            batch_len: 0,
-        }
+        Self { view: image.clone(), durable: image, cached: Vec::new(), queue: VecDeque::new(), batch_len: 0 }
     }
 
     /// Queues a write, which is visible to the process immediately.
@@ -93,11 +87,7 @@ impl<P: SimProcess> SimDisk<P> {
         unsynced.extend(self.queue.drain(..).map(|(_, write, _)| write));
         self.batch_len = 0;
         let count = u64::try_from(unsynced.len()).unwrap_or(0);
-        let surviving = if random.chance(all_lost_permille) {
-            0
-        } else {
-            random.below(count.saturating_add(1))
-        };
+        let surviving = if random.chance(all_lost_permille) { 0 } else { random.below(count.saturating_add(1)) };
         for write in unsynced.iter().take(usize::try_from(surviving).unwrap_or(0)) {
             P::apply(&mut self.durable, write);
         }

@@ -72,10 +72,7 @@ impl EngineDisk {
                     self.blocks.extend(blocks.iter().cloned());
                 }
                 LogOperation::CommitHint(height) => self.commit_hint = *height,
-                LogOperation::Remember {
-                    peer,
-                    promise: watermark,
-                } => {
+                LogOperation::Remember { peer, promise: watermark } => {
                     self.peer_watermarks.insert(*peer, *watermark);
                 }
                 LogOperation::Watermark(watermark) => self.watermark = Some(*watermark),
@@ -105,19 +102,14 @@ impl EngineDisk {
             }
             DiskFault::Unreadable => self.unreadable = Some(at),
             DiskFault::Misdirected => {
-                let other = at
-                    .previous()
-                    .and_then(|below| self.blocks.get(height_index(below)).cloned());
+                let other = at.previous().and_then(|below| self.blocks.get(height_index(below)).cloned());
                 if let (Some(other), Some(block)) = (other, self.blocks.get_mut(height_index(at))) {
                     *block = other;
                 }
             }
             DiskFault::LostTail => self.lose_tail(at),
             DiskFault::LostTailAndOldWatermark => {
-                let first = self
-                    .links
-                    .get(height_index(at))
-                    .map_or(BlockId::default(), |link| link.id);
+                let first = self.links.get(height_index(at)).map_or(BlockId::default(), |link| link.id);
                 self.watermark = self.watermark.map(|watermark| Watermark {
                     vote: first.term,
                     accepted: first,
@@ -171,10 +163,7 @@ impl EngineDisk {
 
     /// Loads blocks for the engine. Stops at the first corrupt block and reports it.
     pub(super) fn serve_fetch(&self, request: SimFetchRequest, inputs: &mut Vec<Input<SimulatedBlock>>) {
-        let parent = request
-            .first
-            .previous()
-            .and_then(|height| self.links.get(height_index(height)));
+        let parent = request.first.previous().and_then(|height| self.links.get(height_index(height)));
         let mut blocks: Vec<SimulatedBlock> = Vec::new();
         let mut bytes = 0_u64;
         let mut height = request.first;
@@ -200,10 +189,7 @@ impl EngineDisk {
     /// The input that reports the block at `height` as corrupt.
     pub(super) fn corruption_report(&self, height: Height) -> Option<Input<SimulatedBlock>> {
         let link = self.links.get(height_index(height))?;
-        Some(Input::Damaged {
-            height,
-            hash: link.id.hash,
-        })
+        Some(Input::Damaged { height, hash: link.id.hash })
     }
 }
 

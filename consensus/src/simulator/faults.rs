@@ -164,10 +164,8 @@ impl FaultConfig {
                     return 0; // Sampled separately, so that existing seeds keep their random sequence.
                 }
                 let amount = random.between(low, high);
-                let permille_enabled = permille_enabled
-                    .saturating_mul(density)
-                    .checked_div(700)
-                    .unwrap_or(permille_enabled);
+                let permille_enabled =
+                    permille_enabled.saturating_mul(density).checked_div(700).unwrap_or(permille_enabled);
                 if random.chance(permille_enabled) { amount } else { 0 }
             })
             .collect();
@@ -244,13 +242,7 @@ impl FaultConfig {
     /// truncation. Disks do not lose synced data.
     #[must_use]
     pub fn with_divergent_logs(mut self, random: &mut SimRng) -> Self {
-        for fault in [
-            Fault::Wipe,
-            Fault::OldCopy,
-            Fault::LostTail,
-            Fault::Rot,
-            Fault::Misdirected,
-        ] {
+        for fault in [Fault::Wipe, Fault::OldCopy, Fault::LostTail, Fault::Rot, Fault::Misdirected] {
             self.set(fault, 0);
         }
         self.set(Fault::Partition, random.between(200, 1_500));
@@ -271,10 +263,7 @@ impl FaultConfig {
     #[must_use]
     pub fn amount(&self, fault: Fault) -> u64 {
         let index = Fault::ALL.iter().position(|other| *other == fault);
-        index
-            .and_then(|index| self.amounts.get(index))
-            .copied()
-            .unwrap_or_default()
+        index.and_then(|index| self.amounts.get(index)).copied().unwrap_or_default()
     }
 
     /// The parameters for the liveness phase: no faults, and short delays.

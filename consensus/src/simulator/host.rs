@@ -128,10 +128,7 @@ impl<E: Engine<Block = SimulatedBlock>> Host<E> {
         disk: &mut EngineDisk,
         build: impl FnOnce(RestoredState<SimulatedBlock>) -> E,
     ) -> Self {
-        let base = disk
-            .links
-            .get(height_index(disk.commit_hint))
-            .map_or(BlockId::default(), |link| link.id);
+        let base = disk.links.get(height_index(disk.commit_hint)).map_or(BlockId::default(), |link| link.id);
         let mut blocks = Vec::new();
         let mut height = base.height.next();
         while let Some(block) = disk.read(height) {
@@ -229,9 +226,7 @@ impl<E: Engine<Block = SimulatedBlock>> Host<E> {
             },
             ProcessEvent::Written(seq) => Some(Input::Persisted { seq }),
             ProcessEvent::WriteFailed(seq) => Some(Input::PersistFailed { seq }),
-            ProcessEvent::Read(ticket) => Some(Input::Read {
-                ticket: ReadTicket(ticket),
-            }),
+            ProcessEvent::Read(ticket) => Some(Input::Read { ticket: ReadTicket(ticket) }),
             ProcessEvent::Transfer(to) => Some(Input::Transfer { to }),
             ProcessEvent::DiskFull(full) => Some(Input::MayAppend(!full)),
             ProcessEvent::Certify => Some(Input::Certify),
@@ -247,10 +242,7 @@ impl<E: Engine<Block = SimulatedBlock>> Host<E> {
         if let Some(input) = paxos_input {
             self.step_paxos(now, entropy, input, effects);
         }
-        if let Some(height) = self
-            .certificates
-            .take_certified_height(disk, &self.genesis_configuration)
-        {
+        if let Some(height) = self.certificates.take_certified_height(disk, &self.genesis_configuration) {
             effects.push(SimEffect::See(CoverageMark::Certified));
             self.step(now, entropy, Input::Certified { height }, effects);
         }
@@ -328,82 +320,36 @@ impl<E: Engine<Block = SimulatedBlock>> Host<E> {
         effects: &mut HostEffects<M>,
     ) {
         let paxos_outputs = self.engine.take_paxos_outputs();
-        self.contracts
-            .on_step(now, cause, &outputs, &paxos_outputs, &self.engine);
+        self.contracts.on_step(now, cause, &outputs, &paxos_outputs, &self.engine);
         for output in outputs {
             self.on_engine_output(output, effects);
         }
-        for PaxosOutput {
-            to,
-            session,
-            message,
-            after,
-            ..
-        } in paxos_outputs
-        {
-            effects.extend(M::from_paxos(message).map(|message| SimEffect::Send {
-                to,
-                session,
-                message,
-                after,
-            }));
+        for PaxosOutput { to, session, message, after, .. } in paxos_outputs {
+            effects.extend(M::from_paxos(message).map(|message| SimEffect::Send { to, session, message, after }));
         }
     }
 
     fn on_engine_output<M: Envelope>(&mut self, output: Output<SimulatedBlock>, effects: &mut HostEffects<M>) {
         match output {
             Output::Persist { seq, operations, sync } => {
-                if operations
-                    .iter()
-                    .any(|operation| matches!(operation, LogOperation::Restore(_)))
-                {
+                if operations.iter().any(|operation| matches!(operation, LogOperation::Restore(_))) {
                     effects.push(SimEffect::See(CoverageMark::Repaired));
                 }
                 let write = operations;
                 effects.push(SimEffect::Write { seq, write, sync });
             }
-            Output::Send {
-                to,
-                session,
-                message,
-                after,
-                ..
-            } => {
+            Output::Send { to, session, message, after, .. } => {
                 let message = HostMessage::Engine(message).into();
-                effects.push(SimEffect::Send {
-                    to,
-                    session,
-                    message,
-                    after,
-                });
+                effects.push(SimEffect::Send { to, session, message, after });
             }
-            Output::Sign {
-                view,
-                block,
-                membership,
-                after,
-            } => {
-                let statement = SimCommitStatement {
-                    view,
-                    block,
-                    membership,
-                };
+            Output::Sign { view, block, membership, after } => {
+                let statement = SimCommitStatement { view, block, membership };
                 self.sign(statement, after, effects);
             }
             Output::Commit { upto } => self.commit(upto, effects),
-            Output::Fetch {
-                fetch,
-                first,
-                last,
-                max_bytes,
-            } => {
+            Output::Fetch { fetch, first, last, max_bytes } => {
                 effects.push(SimEffect::See(CoverageMark::Fetched));
-                self.pending_fetches.push(SimFetchRequest {
-                    fetch,
-                    first,
-                    last,
-                    max_bytes,
-                });
+                self.pending_fetches.push(SimFetchRequest { fetch, first, last, max_bytes });
             }
             Output::ReadReady { ticket, height } => effects.push(SimEffect::ReadReady(ticket.0, height)),
             Output::Truncated { from } => self.proposed.retain(|height, _| *height < from),
@@ -476,21 +422,14 @@ impl<E: Engine<Block = SimulatedBlock>> Host<E> {
             self.state = Hash::ZERO;
         }
         if self.executed > before {
-            let report = ExecutionReport {
-                height: self.executed,
-                digest: Hash::ZERO,
-            };
+            let report = ExecutionReport { height: self.executed, digest: Hash::ZERO };
             self.step(now, entropy, Input::Executed { report }, effects);
         }
     }
 
     /// Checks one stored block per tick, to find corruption before a reader does.
     fn scrub(&mut self, disk: &EngineDisk, inputs: &mut Vec<Input<SimulatedBlock>>) {
-        self.scrub = if self.scrub < disk.tip() {
-            self.scrub.next()
-        } else {
-            Height::ZERO
-        };
+        self.scrub = if self.scrub < disk.tip() { self.scrub.next() } else { Height::ZERO };
         if disk.read(self.scrub).is_none() {
             inputs.extend(disk.corruption_report(self.scrub));
         }
@@ -511,8 +450,7 @@ impl<E: Engine<Block = SimulatedBlock>> Host<E> {
             let block = if proposal.opening {
                 SimulatedBlock::opening(proposal.parent, proposal.term)
             } else if let Some(next) =
-                self.certificates
-                    .next_configuration(&proposal, disk, &self.genesis_configuration)
+                self.certificates.next_configuration(&proposal, disk, &self.genesis_configuration)
             {
                 let begins = next.is_joint();
                 effects.push(SimEffect::See(if begins {

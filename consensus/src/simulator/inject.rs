@@ -90,8 +90,7 @@ impl<P: SimProcess> World<P> {
         let role = self.nodes.get(&slot).and_then(SimNode::role);
         if role.is_some() || super::coverage::can_affect(fault, None) {
             self.coverage.record_fault(fault, role);
-            self.trace
-                .record(self.now, slot, TraceLineKind::Fault, "struck by", &fault);
+            self.trace.record(self.now, slot, TraceLineKind::Fault, "struck by", &fault);
         }
     }
 
@@ -155,9 +154,7 @@ impl<P: SimProcess> World<P> {
         let now = self.now;
         let duration_ms = self.random.between(50, 10_000);
         let skew = self.faults.skew;
-        let rate = self
-            .random
-            .between(1000_u64.saturating_sub(skew), 1000_u64.saturating_add(skew));
+        let rate = self.random.between(1000_u64.saturating_sub(skew), 1000_u64.saturating_add(skew));
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         match fault {
             // Arm the fault. It triggers when the process reaches that step of a write.
@@ -246,8 +243,7 @@ impl<P: SimProcess> World<P> {
         if injected {
             node.lost_synced_data = true;
             self.coverage.record_fault(fault, role);
-            self.trace
-                .record(self.now, slot, TraceLineKind::Fault, "disk struck by", &fault);
+            self.trace.record(self.now, slot, TraceLineKind::Fault, "disk struck by", &fault);
             let result = match node_view(&self.nodes, slot) {
                 Some(view) => self.oracle.on_disk_fault(view, &before),
                 None => Ok(()),
@@ -271,10 +267,7 @@ impl<P: SimProcess> World<P> {
             (Fault::OldCopy, None) => return false,
             _ => 1,
         };
-        let reliable = self
-            .nodes
-            .iter()
-            .filter(|(other, _)| **other != slot && !self.faults.frail.contains(other));
+        let reliable = self.nodes.iter().filter(|(other, _)| **other != slot && !self.faults.frail.contains(other));
         let mut reliable = reliable.map(|(_, other)| P::remembered_start(&other.disk.durable, slot));
         reliable.all(|start| start >= announced)
     }

@@ -55,14 +55,9 @@ impl<P: SimProcess> Simulation<P> {
     pub(super) fn check_liveness(&mut self) {
         let conditions = self.heal();
         let healed_at = self.world.now;
-        let timeout_ms = self
-            .options
-            .election_ms
-            .saturating_mul(if self.options.ailing { 9 } else { 3 });
-        let mut until = healed_at
-            .saturating_add(self.options.start_ms)
-            .saturating_add(CONNECT_MS)
-            .saturating_add(timeout_ms);
+        let timeout_ms = self.options.election_ms.saturating_mul(if self.options.ailing { 9 } else { 3 });
+        let mut until =
+            healed_at.saturating_add(self.options.start_ms).saturating_add(CONNECT_MS).saturating_add(timeout_ms);
         let mut term = None;
         // Each block may excuse one interval, so that endless adoptions still fail.
         let latest = until.saturating_add(self.world.oracle.final_height().get().saturating_mul(10));
@@ -79,10 +74,7 @@ impl<P: SimProcess> Simulation<P> {
             return;
         }
         if term.is_none() {
-            return self.fail(
-                "L1",
-                format!("no leader after {timeout_ms} ms; {}", self.describe_nodes(&conditions)),
-            );
+            return self.fail("L1", format!("no leader after {timeout_ms} ms; {}", self.describe_nodes(&conditions)));
         }
         // A node with a higher term than the first winner may force one more election.
         self.run_until(self.world.now.saturating_add(timeout_ms));
@@ -94,10 +86,7 @@ impl<P: SimProcess> Simulation<P> {
             return;
         }
         if self.world.stats.acknowledged == acknowledged {
-            return self.fail(
-                "L3",
-                format!("no write was acknowledged; {}", self.describe_nodes(&conditions)),
-            );
+            return self.fail("L3", format!("no write was acknowledged; {}", self.describe_nodes(&conditions)));
         }
         let elections = self.world.oracle.unplanned_elections().saturating_sub(elections_before);
         if elections > 1 && self.world.faults.amount(Fault::Transfer) == 0 {
@@ -159,10 +148,7 @@ impl<P: SimProcess> Simulation<P> {
             world.schedule_event(0, *slot, ProcessEvent::DiskFull(*condition == NodeCondition::Full));
             // Complete any write that a slow disk or a pause has delayed.
             world.schedule(1, SimEvent::Written { slot: *slot, life });
-            if matches!(
-                condition,
-                NodeCondition::Dead | NodeCondition::CutOff | NodeCondition::Mute
-            ) {
+            if matches!(condition, NodeCondition::Dead | NodeCondition::CutOff | NodeCondition::Mute) {
                 // Otherwise its delayed messages would keep other nodes following it.
                 world.drop_messages_from(*slot);
             }
@@ -173,10 +159,7 @@ impl<P: SimProcess> Simulation<P> {
             }
         }
         let slots = world.slots();
-        for (left, right) in slots
-            .iter()
-            .flat_map(|left| slots.iter().map(move |right| (*left, *right)))
-        {
+        for (left, right) in slots.iter().flat_map(|left| slots.iter().map(move |right| (*left, *right))) {
             let (sends, hears) = (conditions.get(&left), conditions.get(&right));
             let silent = matches!(sends, Some(NodeCondition::CutOff | NodeCondition::Mute));
             let deaf = matches!(hears, Some(NodeCondition::CutOff | NodeCondition::Deaf));
@@ -230,10 +213,8 @@ impl<P: SimProcess> Simulation<P> {
     /// The term of the leader that a quorum of healed voters follows. A deposed leader may still believe that it leads.
     fn established_leader_term(&self, conditions: &BTreeMap<Slot, NodeCondition>) -> Option<Term> {
         let members = self.world.oracle.final_configuration();
-        let healed: Vec<&EngineStatus> = self
-            .healed_nodes(conditions)
-            .filter_map(|node| node.status.as_ref())
-            .collect();
+        let healed: Vec<&EngineStatus> =
+            self.healed_nodes(conditions).filter_map(|node| node.status.as_ref()).collect();
         let follows = |leader: &EngineStatus, voter: Slot| {
             let voter = healed.iter().find(|status| status.slot == voter);
             voter.is_some_and(|status| status.term == leader.term && status.leader == Some(leader.slot))
@@ -252,21 +233,13 @@ impl<P: SimProcess> Simulation<P> {
         }
         let changes = self.world.faults.certify_ms > 0;
         if changes && self.world.oracle.final_configuration().is_joint() {
-            return self.fail(
-                "L2",
-                format!(
-                    "a membership change did not complete; {}",
-                    self.describe_nodes(conditions)
-                ),
-            );
+            return self
+                .fail("L2", format!("a membership change did not complete; {}", self.describe_nodes(conditions)));
         }
         let all_healed = conditions.values().all(|condition| *condition == NodeCondition::Healed);
         if all_healed && self.recovering_nodes(conditions).next().is_some() {
             let description = self.describe_nodes(conditions);
-            return self.fail(
-                "L2",
-                format!("a recovery did not complete with all nodes healthy; {description}"),
-            );
+            return self.fail("L2", format!("a recovery did not complete with all nodes healthy; {description}"));
         }
         let behind = self.healed_nodes(conditions).any(|node| {
             let recovers = node.role() == Some(Role::Recovering);
@@ -274,13 +247,7 @@ impl<P: SimProcess> Simulation<P> {
         });
         if behind {
             let last = self.world.oracle.final_height();
-            self.fail(
-                "L2",
-                format!(
-                    "a node lags behind commit height {last}; {}",
-                    self.describe_nodes(conditions)
-                ),
-            );
+            self.fail("L2", format!("a node lags behind commit height {last}; {}", self.describe_nodes(conditions)));
         }
     }
 
@@ -288,20 +255,13 @@ impl<P: SimProcess> Simulation<P> {
     /// violations. They receive one message at a time because they do not acknowledge, and a recently wiped node may
     /// lack thousands of blocks.
     fn wait_for_recoveries(&mut self, conditions: &BTreeMap<Slot, NodeCondition>) -> bool {
-        let total_lag = |run: &Self| {
-            run.recovering_nodes(conditions)
-                .map(|node| run.commit_lag(node))
-                .sum::<u64>()
-        };
+        let total_lag = |run: &Self| run.recovering_nodes(conditions).map(|node| run.commit_lag(node)).sum::<u64>();
         let mut before = total_lag(self);
         while before > MAX_LAG_RECOVERING && self.world.violation.is_none() {
             self.run_until(self.world.now.saturating_add(self.options.watch_ms));
             let after = total_lag(self);
             if after >= before {
-                self.fail(
-                    "L2",
-                    format!("a recovery is not making progress; {}", self.describe_nodes(conditions)),
-                );
+                self.fail("L2", format!("a recovery is not making progress; {}", self.describe_nodes(conditions)));
             }
             before = after;
         }
@@ -320,8 +280,7 @@ impl<P: SimProcess> Simulation<P> {
     }
 
     fn recovering_nodes(&self, conditions: &BTreeMap<Slot, NodeCondition>) -> impl Iterator<Item = &SimNode<P>> {
-        self.healed_nodes(conditions)
-            .filter(|node| node.role() == Some(Role::Recovering))
+        self.healed_nodes(conditions).filter(|node| node.role() == Some(Role::Recovering))
     }
 
     /// How many blocks the node's commit height lags behind the committed chain.

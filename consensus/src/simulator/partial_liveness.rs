@@ -221,11 +221,7 @@ impl<P: SimProcess> Simulation<P> {
 
     fn start_stopwatch(&self) -> Stopwatch {
         let height = self.tip_heights().max().unwrap_or_default();
-        Stopwatch {
-            height,
-            stored: self.stored_blocks(height),
-            elapsed_ms: 0,
-        }
+        Stopwatch { height, stored: self.stored_blocks(height), elapsed_ms: 0 }
     }
 
     /// Accounts for the polling interval that has just passed.

@@ -14,14 +14,8 @@ use crate::block::Configuration;
 use crate::input::Entropy;
 
 /// The faults that may be injected just after a change is requested.
-const FAULTS_DURING_CHANGE: &[Fault] = &[
-    Fault::Crash,
-    Fault::Partition,
-    Fault::OneWay,
-    Fault::Pause,
-    Fault::Blackout,
-    Fault::SessionEnd,
-];
+const FAULTS_DURING_CHANGE: &[Fault] =
+    &[Fault::Crash, Fault::Partition, Fault::OneWay, Fault::Pause, Fault::Blackout, Fault::SessionEnd];
 
 impl<P: SimProcess> World<P> {
     /// Asks a leader for a random membership change.
@@ -35,12 +29,8 @@ impl<P: SimProcess> World<P> {
         self.record_fault(Fault::Change, leader);
         self.deliver_event(leader, None, ProcessEvent::Change(next));
         if self.random.chance(500) {
-            let index = self
-                .random
-                .below(u64::try_from(FAULTS_DURING_CHANGE.len()).unwrap_or(0));
-            let sampled = usize::try_from(index)
-                .ok()
-                .and_then(|index| FAULTS_DURING_CHANGE.get(index));
+            let index = self.random.below(u64::try_from(FAULTS_DURING_CHANGE.len()).unwrap_or(0));
+            let sampled = usize::try_from(index).ok().and_then(|index| FAULTS_DURING_CHANGE.get(index));
             let wait = self.random.below(200);
             if let Some(fault) = sampled {
                 self.schedule(wait, SimEvent::Task(DriverTask::InjectOnce(*fault)));
@@ -57,11 +47,7 @@ impl<P: SimProcess> World<P> {
 
     fn random_configuration(&mut self, leader: Slot, current: Configuration) -> Configuration {
         let random_node = self.random_slot();
-        let Configuration {
-            mut voters,
-            mut learners,
-            ..
-        } = current;
+        let Configuration { mut voters, mut learners, .. } = current;
         match self.random.below(8) {
             // A change that keeps the same voters and learners.
             0 => {}
@@ -84,11 +70,7 @@ impl<P: SimProcess> World<P> {
             voters.insert(random_node);
         }
         learners.retain(|slot| !voters.contains(slot));
-        Configuration {
-            voters,
-            outgoing: BTreeSet::new(),
-            learners,
-        }
+        Configuration { voters, outgoing: BTreeSet::new(), learners }
     }
 
     fn random_slots(&mut self) -> BTreeSet<Slot> {

@@ -178,8 +178,7 @@ pub fn run_with_topologies<P: SimProcess>(
     }
     if topologies.is_some() {
         let wait = run.world.random.below(options.fault_ms / 4);
-        run.world
-            .schedule(wait, SimEvent::Task(DriverTask::ChangeTopology(None)));
+        run.world.schedule(wait, SimEvent::Task(DriverTask::ChangeTopology(None)));
     }
     run.run_until(options.fault_ms);
     if let Some(topologies) = topologies {
@@ -201,11 +200,7 @@ pub fn run_with_topologies<P: SimProcess>(
         coverage: world.coverage,
         trace: world.trace.into_lines(),
     };
-    ExtendedReport {
-        run: report,
-        paxos: world.ballots.counts(),
-        topology: run.topology_stats,
-    }
+    ExtendedReport { run: report, paxos: world.ballots.counts(), topology: run.topology_stats }
 }
 
 impl<P: SimProcess> Simulation<P> {
@@ -264,8 +259,7 @@ impl<P: SimProcess> Simulation<P> {
             self.world.oracle.read_asked(self.requests);
             self.world.deliver_event(slot, None, ProcessEvent::Read(self.requests));
         } else {
-            self.world
-                .deliver_event(slot, None, ProcessEvent::Submit(self.requests));
+            self.world.deliver_event(slot, None, ProcessEvent::Submit(self.requests));
         }
     }
 

@@ -53,12 +53,7 @@ impl TopologyOptions {
     /// Options with all shapes and with one-way links, for engines with the stall timeout `stall_ms`.
     #[must_use]
     pub const fn new(stall_ms: u64) -> Self {
-        Self {
-            stall_ms,
-            shape: None,
-            one_way_links: true,
-            holds_raft_to_l6: false,
-        }
+        Self { stall_ms, shape: None, one_way_links: true, holds_raft_to_l6: false }
     }
 }
 
@@ -155,8 +150,7 @@ impl<P: SimProcess> World<P> {
             }
             self.schedule(1, SimEvent::Connect(left, right));
         }
-        self.trace
-            .record(self.now, Slot::default(), TraceLineKind::Fault, "topology cuts", &cut);
+        self.trace.record(self.now, Slot::default(), TraceLineKind::Fault, "topology cuts", &cut);
         self.network.set_topology(cut);
     }
 }

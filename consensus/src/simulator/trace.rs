@@ -45,11 +45,7 @@ impl Trace {
     /// Creates an empty trace. With `readable`, it also keeps the text of each line.
     #[must_use]
     pub fn new(seed: u64, thorough: bool, readable: bool) -> Self {
-        Self {
-            hash: seed,
-            thorough,
-            lines: readable.then(Vec::new),
-        }
+        Self { hash: seed, thorough, lines: readable.then(Vec::new) }
     }
 
     /// The hash of the trace so far.
@@ -114,14 +110,7 @@ impl Trace {
             }
         }
         if let Some(lines) = self.lines.as_mut().filter(|_| before != Some(status)) {
-            let EngineStatus {
-                role,
-                term,
-                tip,
-                durable,
-                commit,
-                ..
-            } = status;
+            let EngineStatus { role, term, tip, durable, commit, .. } = status;
             lines.push(format!(
                 "       {} is {role:?} term {term} tip {} durable {} commit {}",
                 status.slot, tip.height, durable.height, commit.height

@@ -131,11 +131,7 @@ impl<P: SimProcess> SimNode<P> {
 #[derive(Debug)]
 pub(super) enum SimEvent<M> {
     /// An event for the process `life`, or for whichever process is running then if `life` is `None`.
-    Event {
-        slot: Slot,
-        life: Option<u64>,
-        event: ProcessEvent<M>,
-    },
+    Event { slot: Slot, life: Option<u64>, event: ProcessEvent<M> },
     /// A periodic tick of a process.
     Tick { slot: Slot, life: u64 },
     /// A disk completes its running batch of writes.
@@ -178,11 +174,8 @@ impl<P: SimProcess> World<P> {
         let oracle = Oracle::new(members.clone());
         // With a joint configuration, learners or membership changes, a minority of all nodes may be a majority of the
         // voters, so no disk may lose synced data.
-        let lossy_candidates = if oracle.is_plain() && !options.changes_members() {
-            members.voters.clone()
-        } else {
-            BTreeSet::new()
-        };
+        let lossy_candidates =
+            if oracle.is_plain() && !options.changes_members() { members.voters.clone() } else { BTreeSet::new() };
         let mut faults = FaultConfig::draw(&mut random, &lossy_candidates);
         if options.frail_disks {
             faults = faults.with_lossy_disks(&mut random, &lossy_candidates);
@@ -191,12 +184,7 @@ impl<P: SimProcess> World<P> {
             faults = faults.with_divergent_logs(&mut random);
         }
         let mut nodes = BTreeMap::new();
-        let Configuration {
-            voters,
-            learners,
-            outgoing,
-            ..
-        } = members;
+        let Configuration { voters, learners, outgoing, .. } = members;
         let former = outgoing.difference(&voters);
         for slot in voters.iter().chain(former).chain(&learners).copied() {
             nodes.insert(slot, SimNode::new(P::blank(&setup, slot), random.split()));
@@ -250,10 +238,7 @@ impl<P: SimProcess> World<P> {
 
     pub(super) fn schedule(&mut self, after_ms: u64, event: SimEvent<P::Message>) {
         self.scheduled_count = self.scheduled_count.saturating_add(1);
-        self.queue.insert(
-            (self.now.saturating_add(after_ms), self.scheduled_count),
-            Box::new(event),
-        );
+        self.queue.insert((self.now.saturating_add(after_ms), self.scheduled_count), Box::new(event));
     }
 
     /// Schedules an event for whichever process runs on the node at that time.
@@ -272,18 +257,11 @@ impl<P: SimProcess> World<P> {
         };
         let (at, _) = *entry.key();
         let queued = entry.remove();
-        self.events_this_ms = if at > self.now {
-            0
-        } else {
-            self.events_this_ms.saturating_add(1)
-        };
+        self.events_this_ms = if at > self.now { 0 } else { self.events_this_ms.saturating_add(1) };
         self.now = self.now.max(at);
         if self.events_this_ms > MAX_EVENTS_PER_MS {
             let detail = format!("livelock: more than {MAX_EVENTS_PER_MS} events at {} ms", self.now);
-            self.record_result(Err(Violation {
-                invariant: "L4",
-                detail,
-            }));
+            self.record_result(Err(Violation { invariant: "L4", detail }));
         }
         P::clock(&self.setup, self.now, self.healed);
         match *queued {
@@ -313,20 +291,13 @@ impl<P: SimProcess> World<P> {
                 **queued,
                 SimEvent::Task(_)
                     | SimEvent::Link { .. }
-                    | SimEvent::Event {
-                        event: ProcessEvent::Transfer(_) | ProcessEvent::Change(_),
-                        ..
-                    }
+                    | SimEvent::Event { event: ProcessEvent::Transfer(_) | ProcessEvent::Change(_), .. }
             )
         });
     }
 
     fn start(&mut self, slot: Slot) {
-        let Some(node) = self
-            .nodes
-            .get_mut(&slot)
-            .filter(|node| node.process.is_none() && !node.dead)
-        else {
+        let Some(node) = self.nodes.get_mut(&slot).filter(|node| node.process.is_none() && !node.dead) else {
             return;
         };
         let now = node.clock.read(self.now);
@@ -351,8 +322,7 @@ impl<P: SimProcess> World<P> {
             let result = self.oracle.on_disk_fault(view, &before);
             self.record_result(result);
         }
-        self.trace
-            .record(self.now, slot, TraceLineKind::Starts, "starts, life", &life);
+        self.trace.record(self.now, slot, TraceLineKind::Starts, "starts, life", &life);
         self.schedule(TICK_MS, SimEvent::Tick { slot, life });
         for other in self.slots() {
             let wait = self.random.between(1, 40);
@@ -383,8 +353,7 @@ impl<P: SimProcess> World<P> {
         if self.faults.amount(Fault::OldCopy) > 0 && self.faults.frail.contains(&slot) && self.random.chance(300) {
             node.old_copy = Some(node.disk.durable.clone());
         }
-        self.trace
-            .record(self.now, slot, TraceLineKind::Dies, "dies, loses", &lost);
+        self.trace.record(self.now, slot, TraceLineKind::Dies, "dies, loses", &lost);
         for other in self.slots() {
             self.end_session(slot, other);
         }
@@ -418,11 +387,7 @@ impl<P: SimProcess> World<P> {
     }
 
     fn tick(&mut self, slot: Slot, life: u64) {
-        if self
-            .nodes
-            .get(&slot)
-            .is_some_and(|node| node.life == life && node.process.is_some())
-        {
+        if self.nodes.get(&slot).is_some_and(|node| node.life == life && node.process.is_some()) {
             self.schedule(TICK_MS, SimEvent::Tick { slot, life });
             self.deliver_event(slot, Some(life), ProcessEvent::Tick);
         }

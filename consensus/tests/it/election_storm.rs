@@ -38,11 +38,7 @@ struct Storm {
 impl Storm {
     fn new(seed: u64) -> Self {
         let mut random = SimRng::new(seed);
-        let mut storm = Self {
-            now: 0,
-            nodes: BTreeMap::new(),
-            queue: VecDeque::new(),
-        };
+        let mut storm = Self { now: 0, nodes: BTreeMap::new(), queue: VecDeque::new() };
         for slot in (1..=NODES).map(Slot) {
             let restored = never_started(slot, voters(NODES));
             let random = random.split();
@@ -51,9 +47,7 @@ impl Storm {
             storm.nodes.insert(slot, (raft, chance));
             let session = SessionId(1);
             let others = (1..=NODES).map(Slot).filter(|peer| *peer != slot);
-            storm
-                .queue
-                .extend(others.map(|peer| (slot, Input::PeerUp { peer, session })));
+            storm.queue.extend(others.map(|peer| (slot, Input::PeerUp { peer, session })));
         }
         storm.drain();
         storm
@@ -73,9 +67,7 @@ impl Storm {
             for output in out {
                 match output {
                     Output::Persist { seq, .. } => self.queue.push_back((slot, Input::Persisted { seq })),
-                    Output::Send {
-                        to, session, message, ..
-                    } => {
+                    Output::Send { to, session, message, .. } => {
                         let from = slot;
                         self.queue.push_back((to, Input::Receive { from, session, message }));
                     }
@@ -95,10 +87,7 @@ impl Storm {
 
     fn leader(&self) -> Option<Slot> {
         let leads = |raft: &Raft<SimulatedBlock, RaftRules>| raft.status().role == Role::Leader;
-        self.nodes
-            .iter()
-            .find(|(_, (raft, _))| leads(raft))
-            .map(|(slot, _)| *slot)
+        self.nodes.iter().find(|(_, (raft, _))| leads(raft)).map(|(slot, _)| *slot)
     }
 
     fn term(&self) -> Term {
@@ -114,17 +103,9 @@ fn after_a_storm_of_elections_one_leads_within_two_timeouts() {
             let before: Vec<u64> = storm.nodes.values().map(|(_, chance)| chance.draws).collect();
             // A pause longer than every timeout: all deadlines lie behind when the clocks go on.
             storm.pass(SETTINGS.election_max_ms + 1);
-            assert_eq!(
-                storm.leader(),
-                None,
-                "seed {seed}, round {round}: five equal candidates split the vote"
-            );
+            assert_eq!(storm.leader(), None, "seed {seed}, round {round}: five equal candidates split the vote");
             assert_eq!(storm.term(), Term(round), "seed {seed}: one term a round");
-            let drawn = storm
-                .nodes
-                .values()
-                .zip(before)
-                .all(|((_, chance), before)| chance.draws > before);
+            let drawn = storm.nodes.values().zip(before).all(|((_, chance), before)| chance.draws > before);
             assert!(drawn, "seed {seed}, round {round}: a deadline was not drawn anew");
         }
         let calm = storm.now;

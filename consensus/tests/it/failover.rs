@@ -61,12 +61,7 @@ struct Network {
 
 impl Network {
     fn new(count: u32, engine: EngineKind, seed: u64) -> Self {
-        let host = EngineSetup {
-            settings: SETTINGS,
-            rules: PaxosRules,
-            configuration: voters(count),
-            large_one_of: 0,
-        };
+        let host = EngineSetup { settings: SETTINGS, rules: PaxosRules, configuration: voters(count), large_one_of: 0 };
         let engines = EngineChoice::All(engine);
         let setup = AnyEngineSetup { host, engines };
         let mut network = Self {
@@ -84,14 +79,7 @@ impl Network {
             let mut entropy = network.random.split();
             let mut disk = Host::blank(&setup, slot);
             let host = Host::start(&setup, slot, &mut disk, Tick(0), &mut entropy);
-            let node = Node {
-                host,
-                entropy,
-                held: Vec::new(),
-                done: PersistSeq(0),
-                disk,
-                disk_free: 0,
-            };
+            let node = Node { host, entropy, held: Vec::new(), done: PersistSeq(0), disk, disk_free: 0 };
             network.nodes.insert(slot, node);
             let phase = network.random.below(TICK_MS);
             network.plan(phase, Happening::Tick(slot));
@@ -141,11 +129,8 @@ impl Network {
             node.done = seq;
         }
         let mut effects = Vec::new();
-        node.host
-            .handle(Tick(self.now), &mut node.entropy, &node.disk, event, &mut effects);
-        let (free, held) = std::mem::take(&mut node.held)
-            .into_iter()
-            .partition(|(after, ..)| *after <= node.done);
+        node.host.handle(Tick(self.now), &mut node.entropy, &node.disk, event, &mut effects);
+        let (free, held) = std::mem::take(&mut node.held).into_iter().partition(|(after, ..)| *after <= node.done);
         node.held = held;
         let free: Vec<(PersistSeq, Slot, SessionId, Told)> = free;
         for (_, to, session, message) in free {
@@ -167,12 +152,7 @@ impl Network {
                 let wait = node.disk_free - self.now;
                 self.plan(wait, Happening::Event(slot, ProcessEvent::Written(seq)));
             }
-            SimEffect::Send {
-                to,
-                session,
-                message,
-                after,
-            } => {
+            SimEffect::Send { to, session, message, after } => {
                 let node = self.nodes.get_mut(&slot).unwrap();
                 match after.filter(|seq| *seq > node.done) {
                     Some(seq) => node.held.push((seq, to, session, message)),
@@ -194,10 +174,7 @@ impl Network {
 
     fn send(&mut self, from: Slot, to: Slot, session: SessionId, message: Told) {
         let wait = self.random.between(1, 8);
-        self.plan(
-            wait,
-            Happening::Event(to, ProcessEvent::Receive(from, session, message)),
-        );
+        self.plan(wait, Happening::Event(to, ProcessEvent::Receive(from, session, message)));
     }
 
     fn leader(&self) -> Option<Slot> {
@@ -231,9 +208,8 @@ fn interruption(count: u32, engine: EngineKind, seed: u64) -> u64 {
 #[test]
 fn writes_resume_within_two_election_timeouts_of_a_kill() {
     let seeds = quipu_testkit::number("QUIPU_SEEDS", quipu_testkit::by_tier(100, 400));
-    for (engine, count) in [EngineKind::Raft, EngineKind::Paxos]
-        .into_iter()
-        .flat_map(|engine| [(engine, 3), (engine, 5)])
+    for (engine, count) in
+        [EngineKind::Raft, EngineKind::Paxos].into_iter().flat_map(|engine| [(engine, 3), (engine, 5)])
     {
         let mut times: Vec<u64> = (0..seeds).map(|seed| interruption(count, engine, seed)).collect();
         times.sort_unstable();

@@ -55,37 +55,17 @@ pub(crate) fn never_started(slot: Slot, configuration: Configuration) -> Restore
 impl Bus {
     fn new(count: u32) -> Self {
         let voters: std::collections::BTreeSet<Slot> = (1..=count).map(Slot).collect();
-        let configuration = Configuration {
-            voters: voters.clone(),
-            ..Configuration::default()
-        };
+        let configuration = Configuration { voters: voters.clone(), ..Configuration::default() };
         let mut random = SimRng::new(7);
         let restored = |slot| never_started(slot, configuration.clone());
         let nodes = voters
             .iter()
-            .map(|slot| {
-                (
-                    *slot,
-                    Raft::new(SETTINGS, restored(*slot), RaftRules, Tick(0), &mut random),
-                )
-            })
+            .map(|slot| (*slot, Raft::new(SETTINGS, restored(*slot), RaftRules, Tick(0), &mut random)))
             .collect();
-        let mut bus = Self {
-            now: Tick(0),
-            random,
-            nodes,
-            queue: VecDeque::new(),
-            reads: Vec::new(),
-        };
+        let mut bus = Self { now: Tick(0), random, nodes, queue: VecDeque::new(), reads: Vec::new() };
         for (from, to) in voters.iter().flat_map(|from| voters.iter().map(move |to| (*from, *to))) {
             if from != to {
-                bus.queue.push_back((
-                    from,
-                    Input::PeerUp {
-                        peer: to,
-                        session: SessionId(1),
-                    },
-                ));
+                bus.queue.push_back((from, Input::PeerUp { peer: to, session: SessionId(1) }));
             }
         }
         bus
@@ -94,24 +74,12 @@ impl Bus {
     fn drain(&mut self) {
         while let Some((slot, input)) = self.queue.pop_front() {
             let mut out = Vec::new();
-            self.nodes
-                .get_mut(&slot)
-                .unwrap()
-                .step(self.now, &mut self.random, input, &mut out);
+            self.nodes.get_mut(&slot).unwrap().step(self.now, &mut self.random, input, &mut out);
             for output in out {
                 match output {
                     Output::Persist { seq, .. } => self.queue.push_back((slot, Input::Persisted { seq })),
-                    Output::Send {
-                        to, session, message, ..
-                    } => {
-                        self.queue.push_back((
-                            to,
-                            Input::Receive {
-                                from: slot,
-                                session,
-                                message,
-                            },
-                        ));
+                    Output::Send { to, session, message, .. } => {
+                        self.queue.push_back((to, Input::Receive { from: slot, session, message }));
                     }
                     Output::ReadReady { height, .. } => self.reads.push((slot, height)),
                     Output::Halt(halt) => panic!("{slot} halted: {halt}"),
@@ -157,11 +125,7 @@ fn a_network_that_starts_at_once_has_a_leader_within_half_a_second_and_commits()
         }
         for node in bus.nodes.values() {
             let status = node.status();
-            assert_eq!(
-                status.commit.height,
-                Height(101),
-                "{count} nodes: followers hear of the commit at once"
-            );
+            assert_eq!(status.commit.height, Height(101), "{count} nodes: followers hear of the commit at once");
             assert_eq!(status.durable, status.tip);
             assert!(node.block(Height(1)).is_none(), "old blocks leave memory");
         }

@@ -46,10 +46,7 @@ struct Victim {
 impl Victim {
     fn new(engine: EngineKind, seed: u64) -> Self {
         let mut setup = any_setup(EngineChoice::All(engine), 3);
-        setup.host.settings = EngineSettings {
-            cache_bytes: seed % 3 * 200,
-            ..SETTINGS
-        };
+        setup.host.settings = EngineSettings { cache_bytes: seed % 3 * 200, ..SETTINGS };
         let mut disk = Host::blank(&setup, Slot(1));
         let mut random = SimRng::new(seed);
         Self {
@@ -58,10 +55,7 @@ impl Victim {
             disk,
             liar: Liar::new(random.bits()),
             random,
-            events: vec![
-                ProcessEvent::PeerUp(Slot(2), SessionId(1)),
-                ProcessEvent::PeerUp(Slot(3), SessionId(1)),
-            ],
+            events: vec![ProcessEvent::PeerUp(Slot(2), SessionId(1)), ProcessEvent::PeerUp(Slot(3), SessionId(1))],
             steps: 0,
             committed: BlockId::default(),
             adoptions: 0,
@@ -90,9 +84,7 @@ impl Victim {
         for effect in effects {
             match effect {
                 SimEffect::Write { seq, write, .. } => {
-                    let appends = write
-                        .iter()
-                        .any(|operation| matches!(operation, LogOperation::Append(_)));
+                    let appends = write.iter().any(|operation| matches!(operation, LogOperation::Append(_)));
                     self.adoptions += u64::from(appends && self.host.status().role == Role::Candidate);
                     Host::apply(&mut self.disk, &write);
                     self.events.push(ProcessEvent::Written(seq));
@@ -203,9 +195,7 @@ fn a_relaying_peer_cannot_exhaust_terms_or_start_numbers() {
                 responder,
                 welcome: welcome.clone(),
             });
-            victim
-                .events
-                .push(ProcessEvent::Receive(Slot(3), SessionId(1), message));
+            victim.events.push(ProcessEvent::Receive(Slot(3), SessionId(1), message));
             victim.step();
         }
         let status = victim.host.status();

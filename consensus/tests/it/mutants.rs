@@ -19,13 +19,9 @@ fn every_mutant_is_killed_by_its_seed_and_the_product_passes_it() {
             Some(found) if found.invariant != mutant.invariant => {
                 wrong.push(format!("{} breaks {}: {}", mutant.name, found.invariant, found.detail));
             }
-            Some(_) => println!(
-                "{:<30} {:<21} {:<5} {}",
-                mutant.name,
-                mutant.killed_in(),
-                mutant.invariant,
-                mutant.scenario
-            ),
+            Some(_) => {
+                println!("{:<30} {:<21} {:<5} {}", mutant.name, mutant.killed_in(), mutant.invariant, mutant.scenario)
+            }
         }
         if passed.insert(mutant.killed_in()) {
             let product = mutant.run_product(mutant.seed).violation;
@@ -48,10 +44,7 @@ fn every_mutant_breaks_its_scenario() {
 #[test]
 fn the_term_of_storing_as_accepted_round_loses_an_acknowledged_write() {
     let mutant = mutants().find(|mutant| mutant.name == "AcceptsByStoringTerm").unwrap();
-    let transcript = mutant
-        .play(&scenario::scenarios()[mutant.scenario])
-        .unwrap_err()
-        .transcript;
+    let transcript = mutant.play(&scenario::scenarios()[mutant.scenario]).unwrap_err().transcript;
     assert!(transcript.contains("1 acknowledges 6 in 7@1"), "{transcript}");
     let is_replaced = (2..=7).any(|height| transcript.contains(&format!("2 commits {height}@3")));
     assert!(is_replaced, "{transcript}");

@@ -20,15 +20,10 @@ fn may_leave(message: &Message<SimulatedBlock>, term: u64, starts: u64) -> bool 
         status: None,
         chain: &[],
         durable: &[],
-        vote: VoteRecord {
-            term: Term(term),
-            voted_for: None,
-        },
+        vote: VoteRecord { term: Term(term), voted_for: None },
         starts,
     };
-    Oracle::new(voters(3))
-        .on_send(node, Slot(2), DurabilityClaim::of(message))
-        .is_ok()
+    Oracle::new(voters(3)).on_send(node, Slot(2), DurabilityClaim::of(message)).is_ok()
 }
 
 #[test]
@@ -97,10 +92,7 @@ fn a_leader_lacks_nothing_that_is_committed_after_its_win() {
         status,
         chain,
         durable: chain,
-        vote: VoteRecord {
-            term: Term(term),
-            voted_for: Some(Slot(voted_for)),
-        },
+        vote: VoteRecord { term: Term(term), voted_for: Some(Slot(voted_for)) },
         starts: 1,
     };
     let one = view(1, Some(&first), &long[..], 1, 1);

@@ -30,11 +30,8 @@ fn the_committed_height_is_the_greatest_that_a_naive_count_finds() {
         joint = joint.saturating_add(u32::from(outgoing != 0));
         // A few heights for eight voters, so that they often meet.
         let heights = random.bits().to_le_bytes().map(|byte| u64::from(byte % 6));
-        let configuration = Configuration {
-            voters: slots(voters),
-            outgoing: slots(outgoing),
-            ..Configuration::default()
-        };
+        let configuration =
+            Configuration { voters: slots(voters), outgoing: slots(outgoing), ..Configuration::default() };
         let height = |slot: Slot| usize::try_from(slot.0).ok().and_then(|slot| heights.get(slot)).copied();
         let holders = |least: u64| {
             let holds = |slot: &u32| height(Slot(*slot)).is_some_and(|height| height >= least);
@@ -43,11 +40,7 @@ fn the_committed_height_is_the_greatest_that_a_naive_count_finds() {
         let decides = |agree: u8| naive_majority(voters, agree) && naive_majority(outgoing, agree);
         let naive = (0..6).rev().find(|least| decides(holders(*least))).unwrap_or(0);
         let held = |slot| Height(height(slot).unwrap_or(0));
-        assert_eq!(
-            quorum::quorum_height(&configuration, held),
-            Height(naive),
-            "{configuration:?} {heights:?}"
-        );
+        assert_eq!(quorum::quorum_height(&configuration, held), Height(naive), "{configuration:?} {heights:?}");
     }
     assert!(joint > 400_000, "{joint} joint configurations");
 }

@@ -20,11 +20,7 @@ use quipu_consensus::paxos::PaxosRules;
 /// The engine whose output a scenario file records, and the other one.
 fn engines_of(name: &str) -> (EngineKind, EngineKind) {
     let (raft, paxos) = (EngineKind::Raft, EngineKind::Paxos);
-    if name.starts_with('x') {
-        (paxos, raft)
-    } else {
-        (raft, paxos)
-    }
+    if name.starts_with('x') { (paxos, raft) } else { (raft, paxos) }
 }
 
 /// Plays a scenario with the production rules. Prints the transcript if it fails.
@@ -61,9 +57,7 @@ fn every_scenario_holds_on_the_other_engine_or_says_why_not() {
         let (own, other) = engines_of(&name);
         let differs = text.lines().any(|line| scenario::engine_of_line(line).is_some());
         if differs && !text.contains("\n# On Paxos: ") {
-            wrong.push(format!(
-                "{name} has lines for one engine, but no comment `# On Paxos: ...` that says why"
-            ));
+            wrong.push(format!("{name} has lines for one engine, but no comment `# On Paxos: ...` that says why"));
         }
         match scenario::only_engine(&text) {
             None => wrong.extend(play(&name, other, &text).err()),
@@ -95,13 +89,7 @@ fn ids() -> BTreeSet<String> {
         (1..=last).map(id)
     });
     // The second of them is called by its place in the list.
-    let last = (1..=10).map(|number| {
-        if number == 2 {
-            "76".to_owned()
-        } else {
-            format!("H-{number}")
-        }
-    });
+    let last = (1..=10).map(|number| if number == 2 { "76".to_owned() } else { format!("H-{number}") });
     numbered.chain(last).collect()
 }
 
@@ -111,9 +99,7 @@ fn named(line: &str, wrong: &mut Vec<String>) -> Vec<String> {
     for name in &names {
         let there = match name.split_once(".rs: ") {
             Some((file, test)) => {
-                let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-                    .join("..")
-                    .join(format!("{file}.rs"));
+                let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(format!("{file}.rs"));
                 fs::read_to_string(path).is_ok_and(|text| text.contains(&format!("fn {test}(")))
             }
             None => scenario::files().contains_key(name),

@@ -28,28 +28,13 @@ const IMPOSSIBLE: &[CoverageMark] = &[CoverageMark::Evidence];
 /// Seeds that broke an invariant when they were found. What a seed draws has changed with the simulator since, so most
 /// would hold without the mending, too; those that would not are in `mutants.rs`, with the planted bug.
 const ONCE_BROKEN: &[(u64, &str)] = &[
-    (
-        169,
-        "an old copy left recovery by what its peers remembered, which a crash had taken from them (I3)",
-    ),
+    (169, "an old copy left recovery by what its peers remembered, which a crash had taken from them (I3)"),
     (471, "the same, in a network of three (I3)"),
-    (
-        100_785,
-        "a node that restarts while it recovers counts past the start that its peers remember (I3)",
-    ),
+    (100_785, "a node that restarts while it recovers counts past the start that its peers remember (I3)"),
     (102_882, "the same (I3)"),
-    (
-        303_299,
-        "a refusal in the leader's term echoed its contact of an earlier one, and confirmed a read (I18)",
-    ),
-    (
-        1131,
-        "a memory of a block below the own commit held a sound node in recovery (L1)",
-    ),
-    (
-        30,
-        "a follower without room acknowledged what was before the blocks, and was sent them again at once (L4)",
-    ),
+    (303_299, "a refusal in the leader's term echoed its contact of an earlier one, and confirmed a read (I18)"),
+    (1131, "a memory of a block below the own commit held a sound node in recovery (L1)"),
+    (30, "a follower without room acknowledged what was before the blocks, and was sent them again at once (L4)"),
     (
         5_029_733,
         "the oracle held an old copy to a candidacy that died with its process, and that no other node saw (I8)",
@@ -118,11 +103,7 @@ fn no_seed_breaks_an_invariant_with_mixed_engines() {
 fn run_shape(engines: EngineChoice, shape: TopologyShape) -> Totals {
     let mut topologies = TOPOLOGIES;
     (topologies.shape, topologies.holds_raft_to_l6) = (Some(shape), true);
-    let options = RunOptions {
-        fault_ms: 0,
-        watch_ms: 3_000,
-        ..lasting(0)
-    };
+    let options = RunOptions { fault_ms: 0, watch_ms: 3_000, ..lasting(0) };
     let run = |number| simulate_engines(PaxosRules, engines, Some(topologies), number * 32 + 9, options);
     run_seeds(0, by_tier(4, 40), &run, |_| true)
 }
@@ -159,11 +140,7 @@ fn a_node_catches_up_if_its_link_to_the_leader_is_one_way() {
 /// The seeds are fixed, because few seeds have a candidate with a divergent log.
 #[test]
 fn candidates_with_divergent_logs_adopt_safely() {
-    let options = RunOptions {
-        parted: true,
-        watch_ms: 3_000,
-        ..lasting(20_000)
-    };
+    let options = RunOptions { parted: true, watch_ms: 3_000, ..lasting(20_000) };
     let run = |seed| simulate_engines(PaxosRules, PAXOS, Some(TOPOLOGIES), seed, options);
     let totals = run_seeds(1, 40, &run, |totals| totals.paxos.truncating_adoptions == 0);
     assert_eq!(totals.violations, []);
@@ -189,30 +166,18 @@ fn seeds_that_once_broke_an_invariant_break_none() {
 #[test]
 fn neither_parted_chains_nor_lasting_ills_stop_a_network() {
     for ailing in [false, true] {
-        let options = RunOptions {
-            ailing,
-            parted: !ailing,
-            ..lasting(RUN_MS)
-        };
+        let options = RunOptions { ailing, parted: !ailing, ..lasting(RUN_MS) };
         let (first, count) = (first_seed(), seeds().div_ceil(20));
         let totals = run_seeds(first, count, &|seed| simulate_for(RaftRules, seed, options), |_| true);
         let option = if ailing { "--ailing" } else { "--parted" };
-        assert_eq!(
-            totals.violations,
-            [],
-            "see one: cargo xtask simulate {option} 1 --trace SEED"
-        );
+        assert_eq!(totals.violations, [], "see one: cargo xtask simulate {option} 1 --trace SEED");
     }
 }
 
 /// What a node signed is a promise like its votes: a disk that has forgotten it must not lead to another one.
 #[test]
 fn certificates_hold_where_disks_forget() {
-    let options = RunOptions {
-        frail_disks: true,
-        certificates: true,
-        ..lasting(RUN_MS)
-    };
+    let options = RunOptions { frail_disks: true, certificates: true, ..lasting(RUN_MS) };
     let (first, count) = (first_seed(), seeds() / 10);
     let totals = run_seeds(first, count, &|seed| simulate_for(RaftRules, seed, options), |_| true);
     if let Some((seed, violation)) = totals.violations.first() {
@@ -224,20 +189,13 @@ fn certificates_hold_where_disks_forget() {
              quipu-consensus --test it simulation::certificates -- --nocapture"
         );
     }
-    assert!(
-        totals.coverage.seen(CoverageMark::Certified) > 0,
-        "nothing was certified"
-    );
+    assert!(totals.coverage.seen(CoverageMark::Certified) > 0, "nothing was certified");
 }
 
 #[test]
 fn one_seed_is_one_run() {
     let run = |seed, trace| {
-        let options = RunOptions {
-            trace,
-            thorough: true,
-            ..lasting(20_000)
-        };
+        let options = RunOptions { trace, thorough: true, ..lasting(20_000) };
         simulate_for(RaftRules, seed, options).hash
     };
     for seed in 1..=by_tier(4, 20) {
@@ -249,11 +207,7 @@ fn one_seed_is_one_run() {
 #[test]
 fn one_seed_is_one_run_with_topologies() {
     let run = |seed, trace| {
-        let options = RunOptions {
-            trace,
-            thorough: true,
-            ..lasting(10_000)
-        };
+        let options = RunOptions { trace, thorough: true, ..lasting(10_000) };
         let report = simulate_engines(PaxosRules, EngineChoice::Mixed, Some(TOPOLOGIES), seed, options);
         report.run.hash
     };

@@ -36,10 +36,8 @@ const IV: [u32; 4] = [0x6a09_e667, 0xbb67_ae85, 0x3c6e_f372, 0xa54f_f53a];
 const MESSAGE_PERMUTATION: [usize; 16] = [2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8];
 
 /// Byte shuffles that rotate each word right by 16 and by 8 bits.
-const ROTATIONS: [[u8; 16]; 2] = [
-    [2, 3, 0, 1, 6, 7, 4, 5, 10, 11, 8, 9, 14, 15, 12, 13],
-    [1, 2, 3, 0, 5, 6, 7, 4, 9, 10, 11, 8, 13, 14, 15, 12],
-];
+const ROTATIONS: [[u8; 16]; 2] =
+    [[2, 3, 0, 1, 6, 7, 4, 5, 10, 11, 8, 9, 14, 15, 12, 13], [1, 2, 3, 0, 5, 6, 7, 4, 9, 10, 11, 8, 13, 14, 15, 12]];
 
 /// The same word of eight independent compressions.
 type Words = u32x8<Avx2>;
@@ -150,12 +148,7 @@ impl Compression {
     #[inline(always)]
     fn last_of(avx2: Avx2, key: &ContextKey, inputs: &[&[u8]]) -> Self {
         let zero = Words::splat(avx2, 0);
-        let mut this = Self {
-            chaining: [zero; 8],
-            message: [zero; 16],
-            length: zero,
-            flags: zero,
-        };
+        let mut this = Self { chaining: [zero; 8], message: [zero; 16], length: zero, flags: zero };
         for (word, bytes) in this.chaining.iter_mut().zip(key.as_chunks().0) {
             *word = Words::splat(avx2, u32::from_le_bytes(*bytes));
         }
@@ -202,12 +195,7 @@ impl Compression {
     #[inline(always)]
     fn broadcast(&self, lane: usize) -> Self {
         let [length, flags] = broadcast(&[self.length, self.flags], lane);
-        Self {
-            chaining: broadcast(&self.chaining, lane),
-            message: broadcast(&self.message, lane),
-            length,
-            flags,
-        }
+        Self { chaining: broadcast(&self.chaining, lane), message: broadcast(&self.message, lane), length, flags }
     }
 
     /// The compression function. Returns both halves of its output; the first is the next chaining value.
@@ -222,10 +210,7 @@ impl Compression {
         (state[12], state[14], state[15]) = (counter, self.length, self.flags);
         // If LLVM knows the shuffles, it moves them before the XORs, which doubles their number.
         let [by_16, by_8] = *black_box(&ROTATIONS);
-        let rotations = [
-            u8x32::block_splat(by_16.simd_into(avx2)),
-            u8x32::block_splat(by_8.simd_into(avx2)),
-        ];
+        let rotations = [u8x32::block_splat(by_16.simd_into(avx2)), u8x32::block_splat(by_8.simd_into(avx2))];
         // Written out, so that the message is permuted at compile time.
         round(&mut state, &mut message, rotations);
         round(&mut state, &mut message, rotations);
@@ -303,9 +288,7 @@ mod tests {
         for length in 0..=CHUNK_LEN {
             let [mut found, mut expected] = [[0; LTHASH_LENGTH]; 2];
             sum_chunk_outputs(avx2, &key_of(context), &[&input[..length]], &mut found);
-            crate::hash::Hasher::new(context)
-                .update(&input[..length])
-                .finish_into(&mut expected);
+            crate::hash::Hasher::new(context).update(&input[..length]).finish_into(&mut expected);
             assert_eq!(found, expected, "{length} bytes");
         }
     }

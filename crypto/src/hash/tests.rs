@@ -34,15 +34,9 @@ fn every_context_is_listed_once_at_its_place_and_has_a_string_of_its_own() {
     assert_eq!(strings.len(), Context::ALL.len());
     for (place, context) in Context::ALL.iter().enumerate() {
         assert_eq!(*context as usize, place);
-        assert_eq!(
-            CONTEXT_KEYS.get(place),
-            Some(&blake3::hazmat::hash_derive_key_context(context.string()))
-        );
+        assert_eq!(CONTEXT_KEYS.get(place), Some(&blake3::hazmat::hash_derive_key_context(context.string())));
         assert!(context.string().starts_with("quipu v1 "));
-        assert_eq!(
-            Hash::of(*context, &[b"ab", b"c"]).as_bytes(),
-            &blake3::derive_key(context.string(), b"abc")
-        );
+        assert_eq!(Hash::of(*context, &[b"ab", b"c"]).as_bytes(), &blake3::derive_key(context.string(), b"abc"));
     }
 }
 
@@ -51,14 +45,9 @@ fn text_is_lower_case_hex_of_full_length_only() {
     let hash = Hash::of(Context::Vote, &[b"text"]);
     let text = hash.to_string();
     assert_eq!(text.parse(), Ok(hash));
-    for wrong in [
-        &text[1..],
-        &text.to_uppercase(),
-        &format!("{text}00"),
-        &format!("0x{text}"),
-        &text.replace('a', "g"),
-        "",
-    ] {
+    for wrong in
+        [&text[1..], &text.to_uppercase(), &format!("{text}00"), &format!("0x{text}"), &text.replace('a', "g"), ""]
+    {
         assert_eq!(wrong.parse::<Hash>(), Err(InvalidHash), "{wrong}");
     }
 }

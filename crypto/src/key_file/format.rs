@@ -38,10 +38,8 @@ pub(super) fn parse(bytes: &[u8]) -> KeyFileContent {
         match label {
             b"PRIVATE KEY" | b"ENCRYPTED PRIVATE KEY" => {
                 let encrypted = label.starts_with(b"ENCRYPTED");
-                return decode_base64(body).map_or(KeyFileContent::Unknown, |der| KeyFileContent::Private {
-                    der,
-                    encrypted,
-                });
+                return decode_base64(body)
+                    .map_or(KeyFileContent::Unknown, |der| KeyFileContent::Private { der, encrypted });
             }
             b"OPENSSH PRIVATE KEY" => return KeyFileContent::OpenSshPrivate,
             b"PUBLIC KEY" => public = public.or_else(|| decode_base64(body).map(|der| parse_public_key(&der))),

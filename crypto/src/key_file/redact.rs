@@ -3,21 +3,11 @@
 const PLACEHOLDER: &str = "[key not shown]";
 
 /// The starts of `age` keys (X25519, post-quantum, and those of plugins), which are one word.
-const AGE_STARTS: [&str; 4] = [
-    "AGE-SECRET-KEY-",
-    "AGE-PLUGIN-",
-    "age-secret-key-1",
-    "age-secret-key-pq-1",
-];
+const AGE_STARTS: [&str; 4] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-", "age-secret-key-1", "age-secret-key-pq-1"];
 /// The end of a PEM header, and then the starts in base64 of Ed25519 keys in PKCS#8 versions 1 and 2, of OpenSSH's keys,
 /// and of a whole PEM file. These keys can have several lines.
-const PEM_STARTS: [&str; 5] = [
-    "PRIVATE KEY-----",
-    "MC4CAQAwBQYDK2V",
-    "MFECAQEwBQYDK2V",
-    "b3BlbnNzaC1rZXktdjE",
-    "LS0tLS1CRUdJTi",
-];
+const PEM_STARTS: [&str; 5] =
+    ["PRIVATE KEY-----", "MC4CAQAwBQYDK2V", "MFECAQEwBQYDK2V", "b3BlbnNzaC1rZXktdjE", "LS0tLS1CRUdJTi"];
 /// A message that only names a format has fewer characters than this after the start.
 const MIN_KEY_CHARS: usize = 4;
 const SEED_DIGITS: usize = 64;

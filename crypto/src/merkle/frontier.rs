@@ -41,14 +41,7 @@ impl TryFrom<UncheckedFrontier> for Frontier {
 
     fn try_from(UncheckedFrontier { count, peaks }: UncheckedFrontier) -> Result<Self, InvalidFrontier> {
         let fits = usize::try_from(count.count_ones()).is_ok_and(|ones| ones == peaks.len());
-        if fits {
-            Ok(Self { count, peaks })
-        } else {
-            Err(InvalidFrontier {
-                count,
-                peaks: peaks.len(),
-            })
-        }
+        if fits { Ok(Self { count, peaks }) } else { Err(InvalidFrontier { count, peaks: peaks.len() }) }
     }
 }
 
@@ -112,12 +105,7 @@ impl Frontier {
     /// Returns the Merkle root of all leaves pushed so far.
     #[must_use]
     pub fn root(&self) -> Hash {
-        self.peaks
-            .iter()
-            .rev()
-            .copied()
-            .reduce(|right, left| hash_children(&left, &right))
-            .unwrap_or_else(empty_root)
+        self.peaks.iter().rev().copied().reduce(|right, left| hash_children(&left, &right)).unwrap_or_else(empty_root)
     }
 
     /// Number of leaves so far.

@@ -96,11 +96,7 @@ impl ConsistencyProof {
         let mut path = self.path.iter();
         // If the older tree's size is a power of two, it is a subtree of the newer tree. The verifier knows its root,
         // so the path omits it.
-        let start = if self.old_count.is_power_of_two() {
-            old_root
-        } else {
-            *path.next()?
-        };
+        let start = if self.old_count.is_power_of_two() { old_root } else { *path.next()? };
         let (mut old, mut new) = (start, start);
         for subtree in path {
             if last == 0 {
@@ -143,16 +139,10 @@ const fn ascend(position: u64, last: u64, levels: u32) -> (u64, u64) {
 /// in the number of leaves.
 #[must_use]
 pub fn prove_inclusion(leaves: &[Hash], index: u64) -> Option<InclusionProof> {
-    let position = usize::try_from(index)
-        .ok()
-        .filter(|position| *position < leaves.len())?;
+    let position = usize::try_from(index).ok().filter(|position| *position < leaves.len())?;
     let mut path = Vec::new();
     build_inclusion_path(leaves, position, &mut path);
-    Some(InclusionProof {
-        index,
-        count: u64::try_from(leaves.len()).ok()?,
-        path,
-    })
+    Some(InclusionProof { index, count: u64::try_from(leaves.len()).ok()?, path })
 }
 
 /// `PATH(m, D[n])` of RFC 6962, section 2.1.1.
@@ -179,11 +169,7 @@ pub fn prove_consistency(leaves: &[Hash], old_count: u64) -> Option<ConsistencyP
     if old > 0 {
         build_consistency_path(leaves, old, true, &mut path);
     }
-    Some(ConsistencyProof {
-        old_count,
-        new_count: u64::try_from(leaves.len()).ok()?,
-        path,
-    })
+    Some(ConsistencyProof { old_count, new_count: u64::try_from(leaves.len()).ok()?, path })
 }
 
 /// `SUBPROOF(m, D[n], b)` of RFC 6962, section 2.1.2. `known` is b: true while the older tree starts at this subtree's

@@ -84,11 +84,7 @@ impl Tree {
             path.extend(level.get(at ^ 1).copied());
             at = at.div_euclid(2);
         }
-        Some(InclusionProof {
-            index: u64::try_from(index).ok()?,
-            count: u64::try_from(count).ok()?,
-            path,
-        })
+        Some(InclusionProof { index: u64::try_from(index).ok()?, count: u64::try_from(count).ok()?, path })
     }
 }
 
@@ -96,9 +92,7 @@ fn level_mut(levels: &mut Vec<Vec<Hash>>, height: usize) -> &mut Vec<Hash> {
     if levels.len() <= height {
         levels.resize_with(height.saturating_add(1), Vec::new);
     }
-    levels
-        .get_mut(height)
-        .unwrap_or_else(|| unreachable!("the levels were just resized to include this height"))
+    levels.get_mut(height).unwrap_or_else(|| unreachable!("the levels were just resized to include this height"))
 }
 
 /// Replaces or appends the node at `index`. Returns false, changing nothing, if `index` is greater than the length.

@@ -33,10 +33,7 @@ pub(super) fn are_valid<'s>(
 
 /// The sum of `z (R + k A - s B)` over the signatures, each with a coefficient `z` of its own. `None` if a point is not
 /// on the curve, or an `s` is not reduced. Points need not be encoded canonically.
-#[expect(
-    clippy::arithmetic_side_effects,
-    reason = "scalars are added and multiplied modulo the group order"
-)]
+#[expect(clippy::arithmetic_side_effects, reason = "scalars are added and multiplied modulo the group order")]
 fn weighted_sum<'s>(
     signatures: impl Iterator<Item = (&'s PublicKey, &'s [u8], &'s Signature)>,
     mut coefficient: impl FnMut() -> u128,
@@ -46,10 +43,7 @@ fn weighted_sum<'s>(
     for (key, message, signature) in signatures {
         let (r, s) = (signature.0.first_chunk::<32>()?, signature.0.last_chunk::<32>()?);
         let s = Option::<Scalar>::from(Scalar::from_canonical_bytes(*s))?;
-        let digest = Sha512::new()
-            .chain_update(r)
-            .chain_update(key.as_bytes())
-            .chain_update(message);
+        let digest = Sha512::new().chain_update(r).chain_update(key.as_bytes()).chain_update(message);
         let k = Scalar::from_bytes_mod_order_wide(&digest.finalize().into());
         let z = Scalar::from(coefficient());
         base_scalar -= z * s;

@@ -12,10 +12,7 @@ use crate::key::{PublicKey, SecretKey};
 fn verdict(key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
     let neighbour = SecretKey::from_seed([9; 32]);
     let neighbours_signature = neighbour.sign_bytes(message);
-    let signatures = [
-        (key, message, signature),
-        (&neighbour.public(), message, &neighbours_signature),
-    ];
+    let signatures = [(key, message, signature), (&neighbour.public(), message, &neighbours_signature)];
     let single = verify_bytes(key, message, signature);
     let mut coefficients = Coefficients::derive_from(&[]);
     // The second time, the key is in the cache.
@@ -37,11 +34,7 @@ fn rfc_8032_keys_and_signatures() {
         assert_eq!(key.public().as_bytes()[..], bytes("public"), "{}", case["name"]);
         assert_eq!(signature.as_bytes()[..], bytes("signature"), "{}", case["name"]);
         assert!(verdict(&key.public(), &message, &signature));
-        assert!(!verdict(
-            &key.public(),
-            &[message.as_slice(), b"!"].concat(),
-            &signature
-        ));
+        assert!(!verdict(&key.public(), &[message.as_slice(), b"!"].concat(), &signature));
     }
 }
 
@@ -76,11 +69,7 @@ fn wycheproof_vectors_but_for_where_zip_215_is_laxer() {
 #[test]
 fn errors_that_cancel_under_the_coefficients_of_another_batch_are_rejected() {
     let (key, hash) = (SecretKey::from_seed([1; 32]), Hash::from_bytes([2; 32]));
-    let valid = [SignedHash {
-        key: key.public(),
-        hash,
-        signature: key.sign(&hash),
-    }; 2];
+    let valid = [SignedHash { key: key.public(), hash, signature: key.sign(&hash) }; 2];
     for known in [&valid[..], &[]] {
         let mut coefficients = Coefficients::derive_from(known);
         let z = [coefficients.draw(), coefficients.draw()];
@@ -89,9 +78,7 @@ fn errors_that_cancel_under_the_coefficients_of_another_batch_are_rejected() {
             let s = signed.signature.0.last_chunk_mut().unwrap();
             *s = (Scalar::from_bytes_mod_order(*s) + error).to_bytes();
         }
-        let parts = forged
-            .iter()
-            .map(|signed| (&signed.key, &signed.hash.as_bytes()[..], &signed.signature));
+        let parts = forged.iter().map(|signed| (&signed.key, &signed.hash.as_bytes()[..], &signed.signature));
         let mut z = z.into_iter();
         assert!(batch::are_valid(parts, || z.next().unwrap()), "the errors cancel");
         assert!(!verify_batch(&forged));

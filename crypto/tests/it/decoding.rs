@@ -36,13 +36,7 @@ fn public_keys_have_one_text_form() {
     let key = SecretKey::from_seed([1; 32]).public();
     let text = key.to_string();
     assert_eq!(text.parse(), Ok(key));
-    for wrong in [
-        &text[1..],
-        &text.to_uppercase(),
-        &format!("{text}0"),
-        "",
-        &text.replace(&text[..1], "x"),
-    ] {
+    for wrong in [&text[1..], &text.to_uppercase(), &format!("{text}0"), "", &text.replace(&text[..1], "x")] {
         assert_eq!(wrong.parse::<PublicKey>(), Err(KeyError::NotHex));
     }
 }
@@ -50,23 +44,11 @@ fn public_keys_have_one_text_form() {
 #[test]
 fn lists_longer_than_their_cap_are_refused() {
     let hash = Hash::ZERO;
-    let whole = |length: usize| InclusionProof {
-        index: 1,
-        count: 2,
-        path: vec![hash; length],
-    };
+    let whole = |length: usize| InclusionProof { index: 1, count: 2, path: vec![hash; length] };
     for (length, taken) in [(0, true), (MAX_PATH, true), (MAX_PATH + 1, false), (5000, false)] {
         let bytes = postcard::to_stdvec(&whole(length)).unwrap();
-        assert_eq!(
-            postcard::from_bytes::<InclusionProof>(&bytes).is_ok(),
-            taken,
-            "{length}"
-        );
-        assert_eq!(
-            postcard::from_bytes::<ConsistencyProof>(&bytes).is_ok(),
-            taken,
-            "{length}"
-        );
+        assert_eq!(postcard::from_bytes::<InclusionProof>(&bytes).is_ok(), taken, "{length}");
+        assert_eq!(postcard::from_bytes::<ConsistencyProof>(&bytes).is_ok(), taken, "{length}");
     }
     // A length of 2^63 and nothing behind it: refused before anything is allocated for it.
     let boast = [1, 2, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
@@ -84,11 +66,7 @@ fn a_frontier_whose_peaks_do_not_fit_its_count_is_refused() {
         for peaks in 0..=5_usize {
             let bytes = postcard::to_stdvec(&(count, vec![Hash::ZERO; peaks])).unwrap();
             let fits = usize::try_from(count.count_ones()).unwrap() == peaks;
-            assert_eq!(
-                postcard::from_bytes::<Frontier>(&bytes).is_ok(),
-                fits,
-                "{count} {peaks}"
-            );
+            assert_eq!(postcard::from_bytes::<Frontier>(&bytes).is_ok(), fits, "{count} {peaks}");
         }
     }
     let bytes = postcard::to_stdvec(&(u64::MAX, vec![Hash::ZERO; 64])).unwrap();

@@ -27,9 +27,7 @@ fn mode(path: &Path) -> u32 {
 
 /// A file with this text and mode.
 fn place(folder: &TempDir, text: &[u8], mode: u32) -> PathBuf {
-    let path = folder
-        .path()
-        .join(format!("file-{}", fs::read_dir(folder.path()).unwrap().count()));
+    let path = folder.path().join(format!("file-{}", fs::read_dir(folder.path()).unwrap().count()));
     fs::write(&path, text).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
     path
@@ -50,15 +48,8 @@ fn a_plain_key_is_written_for_its_owner_alone_and_read_again() {
     assert_eq!(public(&path, None), key.public());
     assert_eq!(public(&path, Some("not needed")), key.public());
     let text = fs::read_to_string(&path).unwrap();
-    assert!(
-        text.starts_with("-----BEGIN PRIVATE KEY-----\n") && text.len() == 119,
-        "{text}"
-    );
-    assert_eq!(
-        fs::read_dir(folder.path()).unwrap().count(),
-        1,
-        "nothing else is left behind"
-    );
+    assert!(text.starts_with("-----BEGIN PRIVATE KEY-----\n") && text.len() == 119, "{text}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing else is left behind");
 }
 
 #[test]
@@ -79,11 +70,7 @@ fn an_encrypted_key_opens_under_its_passphrase_only() {
     }
     let again = folder.path().join("again.key");
     write(&again, &key, Some("correct horse, čtyři")).unwrap();
-    assert_ne!(
-        fs::read_to_string(&again).unwrap(),
-        text,
-        "salt and vector are drawn anew"
-    );
+    assert_ne!(fs::read_to_string(&again).unwrap(), text, "salt and vector are drawn anew");
 }
 
 /// One wrong passphrase in 256 passes the padding; the verdict must be the same then.
@@ -94,10 +81,7 @@ fn many_wrong_passphrases_are_all_called_wrong() {
     assert_eq!(public(&cheap, Some("hemp")).to_string(), CHEAP_PUBLIC);
     for number in 0..2000 {
         let error = read(&cheap, Some(&number.to_string())).unwrap_err();
-        assert!(
-            matches!(error, KeyFileError::WrongPassphrase { .. }),
-            "{number}: {error}"
-        );
+        assert!(matches!(error, KeyFileError::WrongPassphrase { .. }), "{number}: {error}");
     }
 }
 
@@ -110,20 +94,11 @@ fn nothing_is_written_over() {
     assert_eq!(fs::read(&path).unwrap(), b"precious");
     let link = folder.path().join("link");
     std::os::unix::fs::symlink(folder.path().join("nowhere"), &link).unwrap();
-    assert!(
-        matches!(write(&link, &key, None), Err(KeyFileError::Exists { .. })),
-        "a dangling link is not followed"
-    );
+    assert!(matches!(write(&link, &key, None), Err(KeyFileError::Exists { .. })), "a dangling link is not followed");
     let fresh = folder.path().join("fresh");
-    assert!(matches!(
-        write(&fresh, &key, Some("")),
-        Err(KeyFileError::EmptyPassphrase { .. })
-    ));
+    assert!(matches!(write(&fresh, &key, Some("")), Err(KeyFileError::EmptyPassphrase { .. })));
     assert!(!fresh.exists());
-    assert!(matches!(
-        write(&folder.path().join("no/folder"), &key, None),
-        Err(KeyFileError::Io { .. })
-    ));
+    assert!(matches!(write(&folder.path().join("no/folder"), &key, None), Err(KeyFileError::Io { .. })));
 }
 
 #[test]
@@ -133,10 +108,7 @@ fn a_file_that_others_can_touch_is_refused_with_the_command_that_helps() {
     for open in [0o670, 0o604, 0o644, 0o664, 0o610, 0o601, 0o602, 0o777] {
         let path = place(&folder, text, open);
         let error = read(&path, None).unwrap_err();
-        assert!(
-            matches!(error, KeyFileError::OpenToOthers { mode, .. } if mode == open),
-            "{error}"
-        );
+        assert!(matches!(error, KeyFileError::OpenToOthers { mode, .. } if mode == open), "{error}");
         let advice = format!(
             "{}: key file permissions are too open (mode {open:04o}); run: chmod 600 {}",
             path.display(),
@@ -159,39 +131,20 @@ fn a_file_that_is_not_a_key_file_has_its_own_error() {
     assert!(matches!(read(folder.path(), None), Err(KeyFileError::NotAFile { .. })));
     let public_key = "-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=\n\
                       -----END PUBLIC KEY-----\n";
-    for text in [
-        "",
-        "hello",
-        "-----BEGIN PRIVATE KEY-----\n",
-        public_key,
-        &PLAIN[..60],
-        &PLAIN.replace('M', "!"),
-    ] {
-        assert!(
-            matches!(error(text.as_bytes()), KeyFileError::NotAKeyFile { .. }),
-            "{text}"
-        );
+    for text in ["", "hello", "-----BEGIN PRIVATE KEY-----\n", public_key, &PLAIN[..60], &PLAIN.replace('M', "!")] {
+        assert!(matches!(error(text.as_bytes()), KeyFileError::NotAKeyFile { .. }), "{text}");
     }
     assert!(matches!(error(&[0xff; 40]), KeyFileError::NotAKeyFile { .. }));
     assert!(matches!(error(&vec![b'-'; 100_000]), KeyFileError::NotAKeyFile { .. }));
     // X25519 in the place of Ed25519: the same form, another algorithm (1.3.101.110, `2b 65 6e`).
-    assert!(matches!(
-        error(PLAIN.replace("K2Vw", "K2Vu").as_bytes()),
-        KeyFileError::NotEd25519 { .. }
-    ));
+    assert!(matches!(error(PLAIN.replace("K2Vw", "K2Vu").as_bytes()), KeyFileError::NotEd25519 { .. }));
 }
 
 #[test]
 fn the_file_of_rfc_8410_is_read_and_a_false_public_key_in_it_refused() {
     let folder = folder();
-    assert_eq!(
-        public(&place(&folder, PLAIN.as_bytes(), 0o600), None).to_string(),
-        PLAIN_PUBLIC
-    );
-    assert_eq!(
-        public(&place(&folder, PLAIN.replace('\n', "\r\n").as_bytes(), 0o600), None).to_string(),
-        PLAIN_PUBLIC
-    );
+    assert_eq!(public(&place(&folder, PLAIN.as_bytes(), 0o600), None).to_string(), PLAIN_PUBLIC);
+    assert_eq!(public(&place(&folder, PLAIN.replace('\n', "\r\n").as_bytes(), 0o600), None).to_string(), PLAIN_PUBLIC);
     // Version 2 carries the public key; here the right one, then one with its last byte turned over.
     let version_2 = |last: u8| {
         let mut der = hex::decode("3051020101300506032b657004220420").unwrap();
@@ -216,20 +169,12 @@ fn senseless_costs_are_refused() {
     let der = document.as_bytes();
     let numbers = [2, 1, 2, 2, 1, 1, 2, 1, 1];
     let at = der.windows(9).position(|window| window == numbers).unwrap();
-    for (place_of, number, bearable) in [
-        (2, 2, true),
-        (2, 0, false),
-        (2, 3, false),
-        (5, 0, false),
-        (8, 0, false),
-        (8, 9, true),
-    ] {
+    for (place_of, number, bearable) in
+        [(2, 2, true), (2, 0, false), (2, 3, false), (5, 0, false), (8, 0, false), (8, 9, true)]
+    {
         let mut der = der.to_vec();
         der[at + place_of] = number;
-        let text = pkcs8::SecretDocument::try_from(der)
-            .unwrap()
-            .to_pem(label, pkcs8::LineEnding::LF)
-            .unwrap();
+        let text = pkcs8::SecretDocument::try_from(der).unwrap().to_pem(label, pkcs8::LineEnding::LF).unwrap();
         let verdict = read(&place(&folder, text.as_bytes(), 0o600), Some("other"));
         match verdict.unwrap_err() {
             KeyFileError::WrongPassphrase { .. } => assert!(bearable, "{place_of} {number}"),
@@ -240,10 +185,7 @@ fn senseless_costs_are_refused() {
     // The same length of DER: iterations 1 become 127, still bearable; 2^31 - 1 takes longer bytes and is refused.
     let (label, document) = pkcs8::SecretDocument::from_pem(CHEAP_PBKDF2).unwrap();
     let dear = dearer_pbkdf2(document.as_bytes());
-    let text = pkcs8::SecretDocument::try_from(dear)
-        .unwrap()
-        .to_pem(label, pkcs8::LineEnding::LF)
-        .unwrap();
+    let text = pkcs8::SecretDocument::try_from(dear).unwrap().to_pem(label, pkcs8::LineEnding::LF).unwrap();
     let error = read(&place(&folder, text.as_bytes(), 0o600), Some("hemp")).unwrap_err();
     assert!(matches!(error, KeyFileError::UnsupportedEncryption { .. }), "{error}");
 }
@@ -258,11 +200,8 @@ fn dearer_pbkdf2(der: &[u8]) -> Vec<u8> {
     let mut open = 0;
     let mut grown = 0;
     while open < at {
-        let (length, header) = if dear[open + 1] < 0x80 {
-            (usize::from(dear[open + 1]), 2)
-        } else {
-            (usize::from(dear[open + 2]), 3)
-        };
+        let (length, header) =
+            if dear[open + 1] < 0x80 { (usize::from(dear[open + 1]), 2) } else { (usize::from(dear[open + 2]), 3) };
         let encloses = dear[open] == 0x30 && open + header + length + 3 > at;
         if encloses {
             dear[open + header - 1] += 3;

@@ -132,11 +132,7 @@ fn exactly_one_openssh_ed25519_key_is_a_public_key() {
         assert_eq!(read_public(&path).unwrap().unwrap().to_string(), OPENSSH_HEX);
         assert!(read(&path, None).unwrap_err().to_string().contains("agent:FILE"));
     }
-    for text in [
-        format!("{OPENSSH}\n{OPENSSH}"),
-        format!("{OPENSSH}AAAA"),
-        format!("sk-{OPENSSH}"),
-    ] {
+    for text in [format!("{OPENSSH}\n{OPENSSH}"), format!("{OPENSSH}AAAA"), format!("sk-{OPENSSH}")] {
         assert_eq!(PublicKey::from_openssh(&text), None);
         let result = read_public(&write(&dir, text, 0o644));
         assert!(matches!(result, Err(KeyFileError::OpenSshPublicKey { .. })));

@@ -30,19 +30,13 @@ fn the_sum_is_the_one_of_the_definition() {
     let bytes: Vec<u8> = lanes.iter().flat_map(|lane| lane.to_le_bytes()).collect();
     let lattice = of(&elements);
     assert_eq!(lattice.to_bytes()[..], bytes);
-    assert_eq!(
-        lattice.digest().as_bytes(),
-        &blake3::derive_key("quipu v1 state digest", &bytes)
-    );
+    assert_eq!(lattice.digest().as_bytes(), &blake3::derive_key("quipu v1 state digest", &bytes));
 }
 
 #[test]
 fn the_empty_set_is_all_zero() {
     assert_eq!(LtHash::new().to_bytes(), [0; LTHASH_LENGTH]);
-    assert_eq!(
-        LtHash::new().digest(),
-        Hash::of(Context::StateDigest, &[&[0; LTHASH_LENGTH]])
-    );
+    assert_eq!(LtHash::new().digest(), Hash::of(Context::StateDigest, &[&[0; LTHASH_LENGTH]]));
     assert_ne!(of(&[vec![]]), LtHash::new());
 }
 

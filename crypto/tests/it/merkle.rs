@@ -80,11 +80,7 @@ fn inclusion_proofs_are_those_of_the_oracle() {
         let root = merkle::root(&leaves);
         for index in 0..count {
             let proof = merkle::prove_inclusion(&leaves, index).unwrap();
-            assert_eq!(
-                concatenated(&proof.path),
-                oracle.prove_inclusion(index as usize).as_bytes(),
-                "{index}/{count}"
-            );
+            assert_eq!(concatenated(&proof.path), oracle.prove_inclusion(index as usize).as_bytes(), "{index}/{count}");
             assert!(proof.verify(leaves[index as usize], root), "{index}/{count}");
             assert_eq!(proof.root(leaves[index as usize]), Some(root));
         }
@@ -110,11 +106,7 @@ fn consistency_proofs_are_those_of_the_oracle() {
 /// The empty tree has one root; two equal others are not two empty trees.
 #[test]
 fn the_empty_tree_has_one_root() {
-    let proof = ConsistencyProof {
-        old_count: 0,
-        new_count: 0,
-        path: vec![],
-    };
+    let proof = ConsistencyProof { old_count: 0, new_count: 0, path: vec![] };
     assert!(proof.verify(merkle::root(&[]), merkle::root(&[])));
     assert!(!proof.verify(Hash::ZERO, Hash::ZERO));
 }
@@ -132,11 +124,7 @@ fn wrong_inclusion_proofs_are_refused() {
             // Any other index fails; so does any other count but those that have the same path (the caller binds it).
             for wrong in (0..40).chain([u64::MAX - 1, u64::MAX]).filter(|wrong| *wrong != index) {
                 assert!(
-                    !InclusionProof {
-                        index: wrong,
-                        ..good.clone()
-                    }
-                    .verify(leaf, root),
+                    !InclusionProof { index: wrong, ..good.clone() }.verify(leaf, root),
                     "{index} as {wrong} of {count}"
                 );
             }
@@ -162,11 +150,7 @@ fn wrong_inclusion_proofs_are_refused() {
 fn only_the_bound_root_tells_the_size() {
     let (leaves, _) = trees(3);
     let root = merkle::root(&leaves);
-    let confused = InclusionProof {
-        index: 1,
-        count: 2,
-        path: vec![merkle::root(&leaves[..2])],
-    };
+    let confused = InclusionProof { index: 1, count: 2, path: vec![merkle::root(&leaves[..2])] };
     assert!(confused.verify(leaves[2], root), "leaf 2 of 3 verifies as leaf 1 of 2");
     let bound = |count| merkle::bind(Context::BodyRoot, count, root);
     assert_ne!(bound(2), bound(3));
@@ -198,11 +182,7 @@ fn wrong_consistency_proofs_are_refused() {
             longer.path.push(new_root);
             assert!(!longer.verify(old_root, new_root));
             for wrong in (0..40).chain([u64::MAX - 1, u64::MAX]).filter(|wrong| *wrong != old) {
-                let verdict = ConsistencyProof {
-                    old_count: wrong,
-                    ..good.clone()
-                }
-                .verify(old_root, new_root);
+                let verdict = ConsistencyProof { old_count: wrong, ..good.clone() }.verify(old_root, new_root);
                 assert!(!verdict, "{old} as {wrong} of {new}");
             }
         }
@@ -229,14 +209,9 @@ fn a_history_that_was_rewritten_is_not_consistent() {
 fn leaves_and_nodes_do_not_pass_for_each_other() {
     let (leaves, _) = trees(2);
     let children = [leaves[0].as_bytes().as_slice(), leaves[1].as_bytes()].concat();
-    for context in [
-        LEAF,
-        Context::VoteLeaf,
-        Context::MembershipLeaf,
-        Context::VotersLeaf,
-        Context::ChainLeaf,
-        Context::ResultLeaf,
-    ] {
+    for context in
+        [LEAF, Context::VoteLeaf, Context::MembershipLeaf, Context::VotersLeaf, Context::ChainLeaf, Context::ResultLeaf]
+    {
         assert_ne!(merkle::leaf(context, &children), merkle::root(&leaves));
     }
     assert_ne!(merkle::root(&[]), merkle::leaf(LEAF, b""));

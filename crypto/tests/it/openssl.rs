@@ -38,14 +38,9 @@ fn openssl_reads_our_files_and_derives_the_same_public_key() {
         key_file::write(&folder.path().join(&plain), &key, None).unwrap();
         key_file::write(&folder.path().join(&encrypted), &key, Some("hemp-and-cotton")).unwrap();
         let spki = key.public().spki_der();
-        assert_eq!(
-            openssl(&folder, &format!("pkey -in {plain} -pubout -outform DER")),
-            spki
-        );
-        let derived = openssl(
-            &folder,
-            &format!("pkey -in {encrypted} -passin pass:hemp-and-cotton -pubout -outform DER"),
-        );
+        assert_eq!(openssl(&folder, &format!("pkey -in {plain} -pubout -outform DER")), spki);
+        let derived =
+            openssl(&folder, &format!("pkey -in {encrypted} -passin pass:hemp-and-cotton -pubout -outform DER"));
         assert_eq!(derived, spki);
         assert_eq!(PublicKey::from_spki_der(&derived), Some(key.public()));
         let der = openssl(&folder, &format!("pkcs8 -topk8 -nocrypt -in {plain} -outform DER"));
@@ -60,15 +55,9 @@ fn we_read_the_files_of_openssl() {
     let spki = openssl(&folder, "pkey -in plain.key -pubout -outform DER");
     let public = PublicKey::from_spki_der(&spki).unwrap();
     assert_eq!(public.check_enrolment(), Ok(()));
-    openssl(
-        &folder,
-        "pkcs8 -topk8 -in plain.key -passout pass:hemp -out default.key",
-    );
+    openssl(&folder, "pkcs8 -topk8 -in plain.key -passout pass:hemp -out default.key");
     // The very command that the message of an unsupported file advises.
-    openssl(
-        &folder,
-        "pkcs8 -topk8 -v2 aes-256-cbc -scrypt -in plain.key -passout pass:hemp -out scrypt.key",
-    );
+    openssl(&folder, "pkcs8 -topk8 -v2 aes-256-cbc -scrypt -in plain.key -passout pass:hemp -out scrypt.key");
     openssl(
         &folder,
         "pkcs8 -topk8 -v2 aes-128-cbc -v2prf hmacWithSHA512 -in plain.key -passout pass:hemp -out other.key",
@@ -79,10 +68,7 @@ fn we_read_the_files_of_openssl() {
         assert_eq!(key_file::is_encrypted(&path).unwrap(), name != "plain.key");
         assert_eq!(key_file::read(&path, Some("hemp")).unwrap().public(), public, "{name}");
     }
-    openssl(
-        &folder,
-        "pkcs8 -topk8 -v2 des3 -in plain.key -passout pass:hemp -out old.key",
-    );
+    openssl(&folder, "pkcs8 -topk8 -v2 des3 -in plain.key -passout pass:hemp -out old.key");
     openssl(&folder, "genpkey -algorithm x25519 -out exchange.key");
     for (name, reason) in [("old.key", "not supported"), ("exchange.key", "no usable Ed25519 key")] {
         let path = folder.path().join(name);

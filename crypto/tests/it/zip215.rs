@@ -31,12 +31,7 @@ fn message(number: u64) -> Hash {
 
 fn challenge(r: &[u8; 32], key: &[u8; 32], hash: &Hash) -> Scalar {
     Scalar::from_bytes_mod_order_wide(
-        &Sha512::new()
-            .chain_update(r)
-            .chain_update(key)
-            .chain_update(hash.as_bytes())
-            .finalize()
-            .into(),
+        &Sha512::new().chain_update(r).chain_update(key).chain_update(hash.as_bytes()).finalize().into(),
     )
 }
 
@@ -44,11 +39,7 @@ fn claim(key: [u8; 32], hash: Hash, r: [u8; 32], s: [u8; 32]) -> SignedHash {
     let mut bytes = [0; 64];
     bytes[..32].copy_from_slice(&r);
     bytes[32..].copy_from_slice(&s);
-    SignedHash {
-        key: PublicKey::from_bytes(key),
-        hash,
-        signature: Signature::from_bytes(bytes),
-    }
+    SignedHash { key: PublicKey::from_bytes(key), hash, signature: Signature::from_bytes(bytes) }
 }
 
 /// ZIP-215 by its text: decode A and R leniently, s strictly, and check `[8][s]B = [8]R + [8][k]A`.
@@ -56,10 +47,7 @@ fn expected(claim: &SignedHash) -> bool {
     let (r, s) = claim.signature.as_bytes().split_at(32);
     let (r, s): ([u8; 32], [u8; 32]) = (r.try_into().unwrap(), s.try_into().unwrap());
     let key = claim.key.as_bytes();
-    let (Some(big_a), Some(big_r)) = (
-        CompressedEdwardsY(*key).decompress(),
-        CompressedEdwardsY(r).decompress(),
-    ) else {
+    let (Some(big_a), Some(big_r)) = (CompressedEdwardsY(*key).decompress(), CompressedEdwardsY(r).decompress()) else {
         return false;
     };
     let Some(s) = Option::<Scalar>::from(Scalar::from_canonical_bytes(s)) else {
@@ -72,11 +60,7 @@ fn expected(claim: &SignedHash) -> bool {
 
 /// All encodings of points of small order: 8 canonical ones, and 6 that are not.
 fn small_order_encodings() -> Vec<[u8; 32]> {
-    let small = |bytes: &[u8; 32]| {
-        CompressedEdwardsY(*bytes)
-            .decompress()
-            .is_some_and(|point| point.is_small_order())
-    };
+    let small = |bytes: &[u8; 32]| CompressedEdwardsY(*bytes).decompress().is_some_and(|point| point.is_small_order());
     let mut encodings: Vec<[u8; 32]> = EIGHT_TORSION.iter().map(|point| point.compress().to_bytes()).collect();
     encodings.extend(non_canonical_encodings().into_iter().filter(small));
     encodings
@@ -96,9 +80,7 @@ fn non_canonical_encodings() -> Vec<[u8; 32]> {
         }
     }
     let strange = |bytes: &[u8; 32]| {
-        CompressedEdwardsY(*bytes)
-            .decompress()
-            .is_some_and(|point| point.compress().as_bytes() != bytes)
+        CompressedEdwardsY(*bytes).decompress().is_some_and(|point| point.compress().as_bytes() != bytes)
     };
     candidates.retain(strange);
     candidates
@@ -116,11 +98,7 @@ fn mixed(secret: u64, key_torsion: EdwardsPoint, r_torsion: EdwardsPoint, hash: 
 fn honest(number: u64) -> SignedHash {
     let key = SecretKey::from_seed([u8::try_from(number % 200).unwrap(); 32]);
     let hash = message(number);
-    SignedHash {
-        key: key.public(),
-        hash,
-        signature: key.sign(&hash),
-    }
+    SignedHash { key: key.public(), hash, signature: key.sign(&hash) }
 }
 
 /// Adds what is no integer below the order: s + order, with the same residue.
@@ -156,67 +134,28 @@ fn cases() -> Vec<SignedHash> {
     let good = honest(3);
     let (good_r, good_s) = good.signature.as_bytes().split_at(32);
     for strange in non_canonical_encodings() {
-        cases.push(claim(
-            strange,
-            good.hash,
-            good_r.try_into().unwrap(),
-            good_s.try_into().unwrap(),
-        ));
-        cases.push(claim(
-            *good.key.as_bytes(),
-            good.hash,
-            strange,
-            good_s.try_into().unwrap(),
-        ));
+        cases.push(claim(strange, good.hash, good_r.try_into().unwrap(), good_s.try_into().unwrap()));
+        cases.push(claim(*good.key.as_bytes(), good.hash, strange, good_s.try_into().unwrap()));
         // s made for an R of small order that is written strangely: verifies where R is of small order.
         let k = challenge(&strange, (B * scalar(5)).compress().as_bytes(), &good.hash);
-        cases.push(claim(
-            (B * scalar(5)).compress().to_bytes(),
-            good.hash,
-            strange,
-            (k * scalar(5)).to_bytes(),
-        ));
+        cases.push(claim((B * scalar(5)).compress().to_bytes(), good.hash, strange, (k * scalar(5)).to_bytes()));
     }
     // No points at all, and numbers that are too large.
     for low in 0..=40 {
         let mut bytes = [0x5a; 32];
         bytes[0] = low;
-        cases.push(claim(
-            bytes,
-            good.hash,
-            good_r.try_into().unwrap(),
-            good_s.try_into().unwrap(),
-        ));
-        cases.push(claim(
-            *good.key.as_bytes(),
-            good.hash,
-            bytes,
-            good_s.try_into().unwrap(),
-        ));
+        cases.push(claim(bytes, good.hash, good_r.try_into().unwrap(), good_s.try_into().unwrap()));
+        cases.push(claim(*good.key.as_bytes(), good.hash, bytes, good_s.try_into().unwrap()));
     }
-    cases.push(claim(
-        *good.key.as_bytes(),
-        good.hash,
-        good_r.try_into().unwrap(),
-        unreduced(good_s),
-    ));
+    cases.push(claim(*good.key.as_bytes(), good.hash, good_r.try_into().unwrap(), unreduced(good_s)));
     cases.push(claim([0; 32], message(0), Scalar::ONE.to_bytes(), ORDER));
     // Honest ones, and honest ones with one bit turned over.
     for number in 0..64 {
         let claim = honest(number);
         let mut bytes = *claim.signature.as_bytes();
         bytes[usize::try_from(number).unwrap()] ^= 4;
-        cases.extend([
-            claim,
-            SignedHash {
-                signature: Signature::from_bytes(bytes),
-                ..claim
-            },
-        ]);
-        cases.push(SignedHash {
-            hash: message(number + 1),
-            ..claim
-        });
+        cases.extend([claim, SignedHash { signature: Signature::from_bytes(bytes), ..claim }]);
+        cases.push(SignedHash { hash: message(number + 1), ..claim });
     }
     cases
 }
@@ -236,11 +175,7 @@ fn single_batch_and_each_give_the_verdict_of_zip_215() {
     let neighbours = [honest(1), honest(2), honest(1), honest(4)];
     for case in cases() {
         let verdict = expected(&case);
-        assert_eq!(
-            verify(&case.key, &case.hash, &case.signature),
-            verdict,
-            "single: {case:?}"
-        );
+        assert_eq!(verify(&case.key, &case.hash, &case.signature), verdict, "single: {case:?}");
         assert_eq!(verify_batch(&[case]), verdict, "batch of one: {case:?}");
         assert_eq!(verify_batch(&[case, case]), verdict, "batch of itself twice: {case:?}");
         for place in 0..=neighbours.len() {
@@ -280,10 +215,7 @@ for line in sys.stdin:
         writeln!(input, "{} {} {signature}", case.key, case.hash).unwrap();
     }
     drop(input);
-    let verdicts: String = cases
-        .iter()
-        .map(|claim| char::from(b'0' + u8::from(expected(claim))))
-        .collect();
+    let verdicts: String = cases.iter().map(|claim| char::from(b'0' + u8::from(expected(claim)))).collect();
     let found = python.wait_with_output().unwrap().stdout;
     assert_eq!(String::from_utf8(found).unwrap(), verdicts);
 }
@@ -314,10 +246,7 @@ fn a_single_bad_one_is_found_at_every_place() {
             let mut claims = good.clone();
             claims[bad].hash = message(999);
             let verdicts = verify_each(&claims);
-            assert!(
-                verdicts.iter().enumerate().all(|(place, good)| *good == (place != bad)),
-                "{bad} of {length}"
-            );
+            assert!(verdicts.iter().enumerate().all(|(place, good)| *good == (place != bad)), "{bad} of {length}");
         }
     }
 }
@@ -353,18 +282,13 @@ fn enrolment_takes_honest_keys_only() {
     }
     for key in non_canonical_encodings() {
         let refused = PublicKey::from_bytes(key).check_enrolment();
-        assert!(
-            matches!(refused, Err(KeyError::SmallOrder | KeyError::NotAPoint)),
-            "{refused:?}"
-        );
+        assert!(matches!(refused, Err(KeyError::SmallOrder | KeyError::NotAPoint)), "{refused:?}");
     }
     let mut refused = 0;
     for low in 0..=255 {
         let mut bytes = [0x11; 32];
         bytes[0] = low;
-        let honest = CompressedEdwardsY(bytes)
-            .decompress()
-            .is_some_and(|point| point.is_torsion_free());
+        let honest = CompressedEdwardsY(bytes).decompress().is_some_and(|point| point.is_torsion_free());
         assert_eq!(PublicKey::from_bytes(bytes).check_enrolment().is_ok(), honest);
         refused += u32::from(CompressedEdwardsY(bytes).decompress().is_none());
     }

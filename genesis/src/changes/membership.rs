@@ -15,14 +15,7 @@ use crate::text::{printable, write_grants, write_lifetime, write_node_role};
 #[must_use]
 pub fn membership_lines(before: &Membership, after: &Membership) -> Vec<String> {
     let mut lines = Vec::new();
-    compare(
-        &mut lines,
-        "node",
-        (&before.nodes, &after.nodes),
-        |node| node.slot,
-        describe_node,
-        changed_node,
-    );
+    compare(&mut lines, "node", (&before.nodes, &after.nodes), |node| node.slot, describe_node, changed_node);
     compare(
         &mut lines,
         "organisation",
@@ -30,9 +23,7 @@ pub fn membership_lines(before: &Membership, after: &Membership) -> Vec<String> 
         |organisation: &Organisation| organisation.name.clone(),
         |Organisation { name, key }| format!("{name} with the administrator's key {key}"),
         |Organisation { name, key: old }, Organisation { key: new, .. }| {
-            vec![format!(
-                "the administrator's key of organisation {name} becomes {new}, was {old}"
-            )]
+            vec![format!("the administrator's key of organisation {name} becomes {new}, was {old}")]
         },
     );
     compare(
@@ -57,10 +48,7 @@ pub fn membership_lines(before: &Membership, after: &Membership) -> Vec<String> 
     lines.extend(changed_parameters(before.parameters, after.parameters));
     // Slots are never reused, so a request that skips them all would permanently prevent new nodes from joining.
     if after.next_slot != before.next_slot.max(Membership::slot_after(&after.nodes)) {
-        lines.push(format!(
-            "the slot of the next new node becomes {}, was {}",
-            after.next_slot, before.next_slot
-        ));
+        lines.push(format!("the slot of the next new node becomes {}, was {}", after.next_slot, before.next_slot));
     }
     lines.iter().map(|line| printable(line)).collect()
 }
@@ -82,12 +70,7 @@ pub(super) fn founding_lines(first: &Membership) -> Vec<String> {
 
 fn parameter_values(parameters: Parameters) -> [(&'static str, String); 4] {
     // Destructured, so that a new parameter cannot be left out.
-    let Parameters {
-        max_lifetime_ms,
-        certificates,
-        approvals,
-        state_proofs,
-    } = parameters;
+    let Parameters { max_lifetime_ms, certificates, approvals, state_proofs } = parameters;
     [
         ("max_lifetime", write_lifetime(max_lifetime_ms)),
         ("certificates", certificates.to_string()),
@@ -124,10 +107,7 @@ fn compare<T: PartialEq, K: Ord + Debug>(
 
 fn describe_node(node: &Node) -> String {
     let (role, slot, address, key) = (write_node_role(node.role), node.slot, &node.address, node.key);
-    format!(
-        "{} of {}, {role} in slot {slot}, at {address}, key {key}",
-        node.name, node.organisation
-    )
+    format!("{} of {}, {role} in slot {slot}, at {address}, key {key}", node.name, node.organisation)
 }
 
 fn changed_node(old: &Node, new: &Node) -> Vec<String> {
@@ -140,10 +120,7 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
         lines.push(format!("the key of node {name} becomes {}, was {}", new.key, old.key));
     }
     if old.address != new.address {
-        lines.push(format!(
-            "the address of node {name} becomes {}, was {}",
-            new.address, old.address
-        ));
+        lines.push(format!("the address of node {name} becomes {}, was {}", new.address, old.address));
     }
     let rest = |node: &Node| (node.name.clone(), node.organisation.clone(), node.incarnation);
     if rest(old) != rest(new) {
@@ -212,9 +189,7 @@ mod tests {
         let mut after = membership();
         edit(&mut after);
         let text = membership_lines(&membership(), &after).join("\n");
-        (1..=9).fold(text, |text, number| {
-            text.replace(&key(number).to_string(), &format!("K{number}"))
-        })
+        (1..=9).fold(text, |text, number| text.replace(&key(number).to_string(), &format!("K{number}")))
     }
 
     /// The requester chooses the names, so a name must not be able to hide a line or replace a key.
@@ -241,12 +216,8 @@ mod tests {
             after.organisations[0].key = key(8);
             after.members[0].key = key(9);
             after.namespaces[0].writers.clear();
-            after.parameters = Parameters {
-                max_lifetime_ms: 30_000,
-                certificates: false,
-                approvals: 2,
-                state_proofs: false,
-            };
+            after.parameters =
+                Parameters { max_lifetime_ms: 30_000, certificates: false, approvals: 2, state_proofs: false };
             after.next_slot = Slot(u32::MAX);
         });
         let expected = [

@@ -57,10 +57,7 @@ pub fn recovery_lines(request: &RecoveryRequest, before: &Membership) -> Vec<Str
 fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
     let ring_text = |ring: &Ring| {
         let ledgers = Vec::from_iter(ring.ledgers.iter().map(ToString::to_string)).join(", ");
-        let former = ring
-            .former
-            .iter()
-            .map(|ledger| format!(", and accepts buckets from {ledger}"));
+        let former = ring.former.iter().map(|ledger| format!(", and accepts buckets from {ledger}"));
         format!("over the ledgers {ledgers}{}", String::from_iter(former))
     };
     match action {
@@ -80,18 +77,11 @@ fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
         }
         GovernanceAction::Unlink(other) => format!("removes the link to ledger {other}"),
         GovernanceAction::EndIntent(id, decision) => {
-            format!(
-                "decides to {} intent {id} without its home ledger, which can break its atomicity",
-                decision.name()
-            )
+            format!("decides to {} intent {id} without its home ledger, which can break its atomicity", decision.name())
         }
         GovernanceAction::Shard(namespace, ring, serving) => {
             let is_planned = serving.is_empty() || *serving == ring.buckets_of(network);
-            let note = if is_planned {
-                ""
-            } else {
-                ", which are NOT those that the ring gives it"
-            };
+            let note = if is_planned { "" } else { ", which are NOT those that the ring gives it" };
             format!(
                 "shards namespace {namespace} {}, for ever; this ledger starts with {} buckets{note}",
                 ring_text(ring),
@@ -111,12 +101,7 @@ fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
             "gives up {} buckets of namespace {}, and keeps {}",
             request.buckets.len(),
             request.namespace,
-            request
-                .before
-                .serving
-                .iter()
-                .filter(|it| !request.buckets.contains(*it))
-                .count()
+            request.before.serving.iter().filter(|it| !request.buckets.contains(*it)).count()
         ),
         _ => format!("performs {action:?}"),
     }

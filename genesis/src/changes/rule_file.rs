@@ -23,15 +23,8 @@ fn rule_toml(rule: &NamedRule) -> String {
         text += &format!("on = {kinds:?}\n");
     }
     let check = Vec::from_iter(rule.check.split('\n').map(escape)).join("\n");
-    let (open, close) = if check.contains('\n') {
-        ("\"\"\"\n", "\"\"\"")
-    } else {
-        ("\"", "\"")
-    };
-    format!(
-        "{text}check = {open}{check}{close}\nmessage = \"{}\"",
-        escape(&rule.message)
-    )
+    let (open, close) = if check.contains('\n') { ("\"\"\"\n", "\"\"\"") } else { ("\"", "\"") };
+    format!("{text}check = {open}{check}{close}\nmessage = \"{}\"", escape(&rule.message))
 }
 
 /// The inside of a TOML string. Invisible characters are escaped too, so that they cannot mislead an approver.

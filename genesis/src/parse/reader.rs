@@ -15,11 +15,8 @@ pub(crate) fn parse(text: &str) -> Result<Table, GenesisDiagnostics> {
         let message = Vec::from_iter(error.message().lines()).join(", ");
         let mut message: String = message.chars().take(200).collect();
         message.extend(position.probable_cause().map(|cause| format!("; {cause}")));
-        GenesisDiagnostic {
-            place: TomlLocation::top(),
-            problem: GenesisProblem::Syntax { line, column, message },
-        }
-        .into()
+        GenesisDiagnostic { place: TomlLocation::top(), problem: GenesisProblem::Syntax { line, column, message } }
+            .into()
     })
 }
 
@@ -33,12 +30,7 @@ pub(crate) struct TableReader<'a> {
 
 impl<'a> TableReader<'a> {
     pub(crate) fn new(location: TomlLocation, table: Table, diagnostics: &'a mut DiagnosticCollector) -> Self {
-        Self {
-            location,
-            table,
-            known_fields: Vec::new(),
-            diagnostics,
-        }
+        Self { location, table, known_fields: Vec::new(), diagnostics }
     }
 
     fn report(&mut self, field: &str, problem: GenesisProblem) {
@@ -56,10 +48,7 @@ impl<'a> TableReader<'a> {
     }
 
     fn report_wrong_type(&mut self, field: &str, found: &Value, expected: &'static str) {
-        let problem = GenesisProblem::WrongType {
-            found: describe_type(found),
-            expected,
-        };
+        let problem = GenesisProblem::WrongType { found: describe_type(found), expected };
         self.report(field, problem);
     }
 
@@ -168,17 +157,9 @@ impl<'a> TableReader<'a> {
         match self.take("format", example) {
             Some(Value::Integer(found)) => {
                 let supported = u8::try_from(found).ok().filter(|format| (1..=latest).contains(format));
-                let (location, problem) = (
-                    self.location.field("format"),
-                    GenesisProblem::UnknownFormat { found, latest },
-                );
-                return supported.ok_or_else(|| {
-                    GenesisDiagnostic {
-                        place: location,
-                        problem,
-                    }
-                    .into()
-                });
+                let (location, problem) =
+                    (self.location.field("format"), GenesisProblem::UnknownFormat { found, latest });
+                return supported.ok_or_else(|| GenesisDiagnostic { place: location, problem }.into());
             }
             Some(other) => self.report_wrong_type("format", &other, "an integer"),
             None => {}
@@ -220,10 +201,7 @@ impl<'a> TableReader<'a> {
                 continue;
             };
             // An approval has no name, so diagnostics identify it by its organisation.
-            let name = table
-                .get("name")
-                .or_else(|| table.get("organisation"))
-                .and_then(Value::as_str);
+            let name = table.get("name").or_else(|| table.get("organisation")).and_then(Value::as_str);
             let location = TomlLocation::entry(field, index, name.unwrap_or_default());
             entries.push(self.read_nested(location, table, |fields| read(index, fields)));
         }

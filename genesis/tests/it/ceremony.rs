@@ -22,15 +22,9 @@ fn files_of_three_organisations_become_a_genesis_that_serves() {
     }
     let path = folder.path().join("genesis.toml");
     let whole = unsigned();
-    ceremony::assemble(
-        "andes",
-        TIME,
-        &files,
-        whole.membership.namespaces,
-        ceremony::default_parameters(3),
-    )
-    .write(&path)
-    .unwrap();
+    ceremony::assemble("andes", TIME, &files, whole.membership.namespaces, ceremony::default_parameters(3))
+        .write(&path)
+        .unwrap();
     for (number, name) in [(3, "cusco"), (1, "acme"), (2, "borealis")] {
         assert!(ceremony::read_complete(&path).is_err(), "complete without {name}");
         let mut document = GenesisDocument::read(&path).unwrap();
@@ -76,10 +70,7 @@ fn an_edit_makes_every_signature_stale() {
              it must be signed again"
         )
     };
-    assert_eq!(
-        messages(&document),
-        [expected(1, "acme"), expected(2, "borealis"), expected(3, "cusco")]
-    );
+    assert_eq!(messages(&document), [expected(1, "acme"), expected(2, "borealis"), expected(3, "cusco")]);
     for (number, name) in [(1, "acme"), (2, "borealis"), (3, "cusco")] {
         sign(&mut document, name, &secret(number)).unwrap();
     }
@@ -92,10 +83,8 @@ fn a_signature_of_another_key_is_wrong() {
     document.approvals[2].signature = document.approvals[0].signature;
     assert_eq!(
         messages(&document),
-        [
-            "[[approval]] 3 \"cusco\", signature: does not verify under this organisation's key; \
-          its administrator must sign again"
-        ]
+        ["[[approval]] 3 \"cusco\", signature: does not verify under this organisation's key; \
+          its administrator must sign again"]
     );
 }
 
@@ -105,10 +94,7 @@ fn an_old_signature_under_the_new_id_is_wrong() {
     document.name = "alps".to_owned();
     let now = document.validate().unwrap().network_id();
     document.approvals[0].network = now;
-    let codes: Vec<_> = ceremony::check(&document)
-        .iter()
-        .map(|finding| finding.problem.code())
-        .collect();
+    let codes: Vec<_> = ceremony::check(&document).iter().map(|finding| finding.problem.code()).collect();
     assert_eq!(codes, ["wrong_signature", "stale_signature", "stale_signature"]);
 }
 
@@ -135,10 +121,7 @@ fn a_wrong_definition_and_a_missing_signature_are_both_told() {
     let mut document = signed();
     document.membership.nodes[0].address = "nowhere".to_owned();
     document.approvals.remove(0);
-    let codes: Vec<_> = ceremony::check(&document)
-        .iter()
-        .map(|finding| finding.problem.code())
-        .collect();
+    let codes: Vec<_> = ceremony::check(&document).iter().map(|finding| finding.problem.code()).collect();
     assert_eq!(codes, ["unreadable", "unsigned"]);
     assert!(require_complete(&document).is_err());
 }
@@ -157,10 +140,7 @@ fn only_the_right_key_signs_and_only_what_is_sound() {
     );
     assert_eq!(document, before);
     document.membership.nodes.clear();
-    assert!(matches!(
-        sign(&mut document, "acme", &secret(1)),
-        Err(SignError::Unsound(_))
-    ));
+    assert!(matches!(sign(&mut document, "acme", &secret(1)), Err(SignError::Unsound(_))));
     assert!(document.approvals.is_empty());
 }
 
@@ -207,9 +187,7 @@ fn copies_that_differ_are_not_put_together() {
 
 #[test]
 fn a_development_network_is_complete() {
-    let nodes: Vec<NodeFile> = (1..=3)
-        .map(|number| node(&format!("node{number}"), 20 + number))
-        .collect();
+    let nodes: Vec<NodeFile> = (1..=3).map(|number| node(&format!("node{number}"), 20 + number)).collect();
     let document = development::genesis("demo", TIME, &nodes, &secret(1), public(11)).unwrap();
     let genesis = require_complete(&document).unwrap();
     let membership = genesis.membership();
@@ -227,11 +205,7 @@ fn files_are_never_written_over() {
     let error = unsigned().write(&path).unwrap_err().to_string();
     assert!(error.contains("already exists"), "{error}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "mine");
-    assert_eq!(
-        std::fs::read_dir(folder.path()).unwrap().count(),
-        1,
-        "a temporary file is left"
-    );
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "a temporary file is left");
 }
 
 #[test]
@@ -241,8 +215,5 @@ fn a_file_that_is_too_long_is_not_read() {
     std::fs::File::create(&path).unwrap().set_len(1 << 40).unwrap();
     assert!(matches!(ceremony::read_complete(&path), Err(ReadError::File(_))));
     assert!(matches!(GenesisDocument::read(folder.path()), Err(ReadError::File(_))));
-    assert!(matches!(
-        GenesisDocument::read(&folder.path().join("none")),
-        Err(ReadError::File(_))
-    ));
+    assert!(matches!(GenesisDocument::read(&folder.path().join("none")), Err(ReadError::File(_))));
 }

@@ -8,12 +8,7 @@ use quipu_genesis::{GenesisDocument, NodeFile, OrganisationFile};
 /// Reads `text` as a genesis and compares what is found with the lines of `expected`.
 fn check(text: &str, expected: &str) {
     let found = match GenesisDocument::parse(text) {
-        Ok(document) => document
-            .findings()
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join("\n"),
+        Ok(document) => document.findings().iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
         Err(findings) => findings.to_string(),
     };
     assert_eq!(found, expected.trim());
@@ -63,10 +58,7 @@ top of the file, node: no node has the role "voter"; a network needs at least on
 
 #[test]
 fn mistakes_of_every_kind_are_told_together() {
-    check(
-        include_str!("../mistakes/every_kind.toml"),
-        include_str!("../mistakes/every_kind.txt"),
-    );
+    check(include_str!("../mistakes/every_kind.toml"), include_str!("../mistakes/every_kind.txt"));
 }
 
 #[test]
@@ -76,12 +68,7 @@ fn invalid_toml_is_reported_with_its_line_and_column() {
         "top of the file: line 2, column 14: invalid TOML: invalid basic string, expected `\"`",
     );
     let twice = edited("name = \"andes\"", "name = \"andes\"\nname = \"andes\"");
-    assert!(
-        GenesisDocument::parse(&twice)
-            .unwrap_err()
-            .to_string()
-            .contains("duplicate key")
-    );
+    assert!(GenesisDocument::parse(&twice).unwrap_err().to_string().contains("duplicate key"));
 }
 
 #[test]
@@ -95,10 +82,7 @@ fn a_file_of_a_later_format_is_refused_for_that_alone() {
 
 #[test]
 fn format_3_needs_the_bft_engine_and_certificates() {
-    let document = fixture::signed_by_all(GenesisDocument {
-        format: 3,
-        ..unsigned()
-    });
+    let document = fixture::signed_by_all(GenesisDocument { format: 3, ..unsigned() });
     let (text, bft) = (document.to_toml(), "format = 3\nengine = \"bft\"");
     assert_eq!(GenesisDocument::parse(&text).unwrap(), document);
     let [genesis, raft] = [document, signed()].map(|document| document.validate().unwrap());
@@ -114,11 +98,7 @@ fn format_3_needs_the_bft_engine_and_certificates() {
     ] {
         let parsed = GenesisDocument::parse(&text.replace(from, to));
         let findings = parsed.and_then(|document| document.validate()).unwrap_err().into_vec();
-        assert_eq!(
-            Vec::from_iter(findings.iter().map(|found| found.problem.code())),
-            [code],
-            "{to}"
-        );
+        assert_eq!(Vec::from_iter(findings.iter().map(|found| found.problem.code())), [code], "{to}");
     }
 }
 
@@ -145,18 +125,9 @@ fn tables_of_the_wrong_shape_are_found() {
 #[test]
 fn a_time_may_be_written_in_several_ways() {
     let id = unsigned().validate().unwrap().network_id();
-    for time in [
-        "2026-11-23T12:00:00Z",
-        "1795435200000",
-        "\"2026-11-23T07:00:00-05:00\"",
-        "\"1795435200000\"",
-    ] {
+    for time in ["2026-11-23T12:00:00Z", "1795435200000", "\"2026-11-23T07:00:00-05:00\"", "\"1795435200000\""] {
         let text = edited("time = \"2026-11-23T12:00:00Z\"", &format!("time = {time}"));
-        assert_eq!(
-            GenesisDocument::parse(&text).unwrap().validate().unwrap().network_id(),
-            id,
-            "{time}"
-        );
+        assert_eq!(GenesisDocument::parse(&text).unwrap().validate().unwrap().network_id(), id, "{time}");
     }
 }
 
@@ -164,10 +135,7 @@ fn a_time_may_be_written_in_several_ways() {
 fn a_node_file_is_checked_where_it_is_read() {
     let file = fixture::node("alpha", 21);
     assert_eq!(NodeFile::parse(&file.to_toml()).unwrap(), file);
-    let text = file
-        .to_toml()
-        .replace("alpha.example.org:7400", "alpha.example.org")
-        .replace("format", "formta");
+    let text = file.to_toml().replace("alpha.example.org:7400", "alpha.example.org").replace("format", "formta");
     assert_eq!(
         NodeFile::parse(&text).unwrap_err().to_string(),
         "top of the file, format: is missing; add it: format = 1\n\

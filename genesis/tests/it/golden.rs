@@ -16,10 +16,7 @@ const BLOCK_0: &str = "2c8c0ff8a6944de430f984e6eeaa1475f3010394c283911a6cfb0d3ad
 
 /// Of format 1, as long as there are networks of it.
 fn golden() -> GenesisDocument {
-    fixture::signed_by_all(GenesisDocument {
-        format: 1,
-        ..fixture::unsigned()
-    })
+    fixture::signed_by_all(GenesisDocument { format: 1, ..fixture::unsigned() })
 }
 
 #[test]
@@ -51,10 +48,6 @@ fn write_the_golden_files() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let genesis = golden().validate().unwrap();
     std::fs::write(folder.join("genesis.golden"), golden().to_toml()).unwrap();
-    std::fs::write(
-        folder.join("genesis.hex"),
-        format!("{}\n", hex::encode(genesis.encode())),
-    )
-    .unwrap();
+    std::fs::write(folder.join("genesis.hex"), format!("{}\n", hex::encode(genesis.encode()))).unwrap();
     println!("network {}\nblock 0 {}", genesis.network_id(), genesis.block().hash());
 }

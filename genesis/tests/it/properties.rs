@@ -59,14 +59,8 @@ fn sound() -> impl Strategy<Value = GenesisDocument> {
     let parameters = (10_000_u64..=86_400_000, any::<bool>());
     let grants = prop::collection::vec(prop::collection::vec(0_usize..4, 0..4), 0..4);
     let organisations = prop::collection::vec(organisation, 1..4);
-    (
-        organisations,
-        grants,
-        parameters,
-        1_u64..=253_370_764_799_999,
-        "[a-z0-9._-]{1,64}",
-    )
-        .prop_map(|(organisations, grants, (max_lifetime_ms, certificates), time, name)| {
+    (organisations, grants, parameters, 1_u64..=253_370_764_799_999, "[a-z0-9._-]{1,64}").prop_map(
+        |(organisations, grants, (max_lifetime_ms, certificates), time, name)| {
             let mut number = 0_u8;
             let mut next = || {
                 number += 1;
@@ -88,10 +82,8 @@ fn sound() -> impl Strategy<Value = GenesisDocument> {
                 }
                 files.push(file);
             }
-            let role = files
-                .iter()
-                .flat_map(|file| &file.members)
-                .find(|member| member.roles.contains(&"w".to_owned()));
+            let role =
+                files.iter().flat_map(|file| &file.members).find(|member| member.roles.contains(&"w".to_owned()));
             let writers = |choices: Vec<usize>| {
                 let choices: BTreeSet<usize> = choices.into_iter().collect();
                 let member = role.map(|member| format!("member:{}", member.name));
@@ -101,39 +93,25 @@ fn sound() -> impl Strategy<Value = GenesisDocument> {
                     Some("organisation:o0".to_owned()),
                     member,
                 ];
-                choices
-                    .into_iter()
-                    .rev()
-                    .filter_map(|choice| texts[choice].clone())
-                    .collect::<Vec<String>>()
+                choices.into_iter().rev().filter_map(|choice| texts[choice].clone()).collect::<Vec<String>>()
             };
             let namespaces: Vec<NamespaceRights> = grants
                 .into_iter()
                 .enumerate()
                 .map(|(index, choices)| {
                     let texts = writers(choices);
-                    namespace(
-                        &format!("s{index}"),
-                        &texts.iter().map(String::as_str).collect::<Vec<_>>(),
-                    )
+                    namespace(&format!("s{index}"), &texts.iter().map(String::as_str).collect::<Vec<_>>())
                 })
                 .collect();
-            let parameters = Parameters {
-                max_lifetime_ms,
-                certificates,
-                approvals: 1,
-                state_proofs: !certificates,
-            };
+            let parameters = Parameters { max_lifetime_ms, certificates, approvals: 1, state_proofs: !certificates };
             assemble(name, TimeMs(time), &files, namespaces, parameters)
-        })
+        },
+    )
 }
 
 /// The tables of a file in another order, and the fields in each of them too.
 fn shuffled(text: &str) -> impl Strategy<Value = String> {
-    let lines: Vec<&str> = text
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .collect();
+    let lines: Vec<&str> = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let mut tables: Vec<Vec<String>> = Vec::new();
     for table in lines.chunk_by(|_, next| !next.starts_with('[')) {
         tables.push(table.iter().map(ToString::to_string).collect());
@@ -141,9 +119,7 @@ fn shuffled(text: &str) -> impl Strategy<Value = String> {
     let top = tables.remove(0);
     let inner = |table: Vec<String>| {
         let (head, fields): (Vec<String>, Vec<String>) = table.into_iter().partition(|line| line.starts_with('['));
-        Just(fields)
-            .prop_shuffle()
-            .prop_map(move |fields| [head.clone(), fields].concat().join("\n"))
+        Just(fields).prop_shuffle().prop_map(move |fields| [head.clone(), fields].concat().join("\n"))
     };
     let tables: Vec<_> = tables.into_iter().map(inner).collect();
     let tables = tables.prop_flat_map(|tables| Just(tables).prop_shuffle());
@@ -278,11 +254,7 @@ fn every_single_field_enters_the_network_id() {
         edited[at] = &new;
         let document = GenesisDocument::parse(&edited.join("\n")).unwrap();
         match document.validate() {
-            Ok(genesis) => assert!(
-                ids.insert(genesis.network_id()),
-                "line {}: {new} changes nothing",
-                at + 1
-            ),
+            Ok(genesis) => assert!(ids.insert(genesis.network_id()), "line {}: {new} changes nothing", at + 1),
             Err(_) => unsound.push(old),
         }
         edits += 1;
@@ -297,10 +269,7 @@ fn with_idle_organisation(mut document: GenesisDocument, name: &str) -> GenesisD
     document
         .membership
         .organisations
-        .push(quipu_ledger::membership::Organisation {
-            name: name.to_owned(),
-            key: public(number),
-        });
+        .push(quipu_ledger::membership::Organisation { name: name.to_owned(), key: public(number) });
     document
 }
 
@@ -325,8 +294,5 @@ fn every_table_enters_the_network_id() {
 #[test]
 fn signatures_do_not_enter_the_network_id() {
     assert_eq!(id(&signed()), id(&unsigned()));
-    assert_eq!(
-        signed().validate().unwrap().block(),
-        unsigned().validate().unwrap().block()
-    );
+    assert_eq!(signed().validate().unwrap().block(), unsigned().validate().unwrap().block());
 }

@@ -20,14 +20,8 @@ fn check(edit: impl FnOnce(&mut GenesisDocument), expected: &[&str]) {
 fn names_have_few_letters_and_a_length() {
     let long = "a".repeat(65);
     let rule = "is not a name; a name has 1 to 64 of the letters a-z, 0-9, '-', '_', '.'";
-    check(
-        |document| document.name.clear(),
-        &[&format!("top of the file, name: \"\" {rule}")],
-    );
-    check(
-        |document| document.name = long,
-        &[&format!("top of the file, name: \"{}…\" {rule}", "a".repeat(48))],
-    );
+    check(|document| document.name.clear(), &[&format!("top of the file, name: \"\" {rule}")]);
+    check(|document| document.name = long, &[&format!("top of the file, name: \"{}…\" {rule}", "a".repeat(48))]);
     check(
         |document| document.membership.nodes[1].name = "ünter\n".to_owned(),
         &[&format!("[[node]] 2 \"ünter\\n\", name: \"ünter\\n\" {rule}")],
@@ -42,10 +36,7 @@ fn names_are_unique_in_their_table() {
              the values must be unique"
         )
     };
-    check(
-        |document| document.membership.nodes[2].name = "alpha".to_owned(),
-        &[&rule("node", "alpha", 1, 3)],
-    );
+    check(|document| document.membership.nodes[2].name = "alpha".to_owned(), &[&rule("node", "alpha", 1, 3)]);
     check(
         |document| document.membership.members[2].name = "clerk".to_owned(),
         &[
@@ -61,10 +52,7 @@ fn names_are_unique_in_their_table() {
     );
     check(
         |document| {
-            document
-                .membership
-                .organisations
-                .push(document.membership.organisations[0].clone());
+            document.membership.organisations.push(document.membership.organisations[0].clone());
         },
         &[
             &rule("organisation", "acme", 1, 4),
@@ -117,17 +105,13 @@ fn keys_that_anyone_could_sign_for_are_refused() {
     point[0] = 1;
     check(
         |document| document.membership.organisations[0].key = PublicKey::from_bytes(point),
-        &[
-            "[[organisation]] 1 \"acme\", key: this public key is of small order, so anyone can forge its signatures; \
-           ask its owner to generate a new key",
-        ],
+        &["[[organisation]] 1 \"acme\", key: this public key is of small order, so anyone can forge its signatures; \
+           ask its owner to generate a new key"],
     );
     check(
         |document| document.membership.members[0].key = PublicKey::from_bytes([0xff; 32]),
-        &[
-            "[[member]] 1 \"clerk\", key: these 32 bytes are not an Ed25519 public key; \
-             check that the key was copied correctly",
-        ],
+        &["[[member]] 1 \"clerk\", key: these 32 bytes are not an Ed25519 public key; \
+             check that the key was copied correctly"],
     );
 }
 
@@ -198,11 +182,7 @@ fn numbers_are_in_their_ranges() {
 fn someone_must_order() {
     check(
         |document| {
-            document
-                .membership
-                .nodes
-                .iter_mut()
-                .for_each(|node| node.role = NodeRole::Learner);
+            document.membership.nodes.iter_mut().for_each(|node| node.role = NodeRole::Learner);
         },
         &["top of the file, node: no node has the role \"voter\"; a network needs at least one voter"],
     );
@@ -223,12 +203,6 @@ fn a_genesis_that_does_not_fit_into_block_0_is_refused() {
         });
     }
     assert!(document.findings().is_empty());
-    let codes: Vec<_> = document
-        .validate()
-        .unwrap_err()
-        .into_vec()
-        .iter()
-        .map(|found| found.problem.code())
-        .collect();
+    let codes: Vec<_> = document.validate().unwrap_err().into_vec().iter().map(|found| found.problem.code()).collect();
     assert_eq!(codes, ["too_long"]);
 }

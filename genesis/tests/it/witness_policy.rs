@@ -47,16 +47,8 @@ fn errors_name_the_witness_and_the_field() {
     for (from, to, message) in [
         ("address", "adress", "[[witness]] 2 \"auditor\", adress: unknown field"),
         ("address", "adress", "(known: name, key, address)"),
-        (
-            "auditor",
-            "regulator",
-            "[[witness]]: witnesses 1 and 2 have the same name",
-        ),
-        (
-            "= 2",
-            "= 1",
-            "top of the file: the threshold is 1, but must be more than half of the 2 witnesses",
-        ),
+        ("auditor", "regulator", "[[witness]]: witnesses 1 and 2 have the same name"),
+        ("= 2", "= 1", "top of the file: the threshold is 1, but must be more than half of the 2 witnesses"),
     ] {
         let error = parse(&text.replace(from, to)).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");

@@ -114,13 +114,7 @@ impl Job {
             Err(ArchiveError::Damaged(finding)) => Err(finding),
             opened => Ok(opened?),
         };
-        Ok(Self {
-            archive,
-            genesis,
-            options,
-            partitions: NonZeroU16::MIN,
-            sort_bytes: SORT_BYTES,
-        })
+        Ok(Self { archive, genesis, options, partitions: NonZeroU16::MIN, sort_bytes: SORT_BYTES })
     }
 
     /// Runs one task of a stage. `output` takes each packet with its partition, or with [`COORDINATOR`]. Only

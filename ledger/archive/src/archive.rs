@@ -133,18 +133,10 @@ impl Archive {
         // A listing is not a snapshot, so it can miss a last segment that is being replaced.
         let (mut objects, end) = (list()?, self.current_end()?);
         let listing = self.listing_of(&mut objects);
-        let is_listed = |first| {
-            listing
-                .segments
-                .binary_search_by_key(&first, |entry| entry.name.first)
-                .is_ok()
-        };
+        let is_listed = |first| listing.segments.binary_search_by_key(&first, |entry| entry.name.first).is_ok();
         for mut next in listing.gaps.iter().filter_map(AuditFinding::height) {
             while let Some(SegmentEntry { name, bytes }) = self.find_unlisted(next, end)? {
-                objects.push(StoredObject {
-                    name: name.to_string(),
-                    bytes,
-                });
+                objects.push(StoredObject { name: name.to_string(), bytes });
                 next = name.last.next();
                 if is_listed(next) || objects.len() >= MAX_LISTED {
                     break;
@@ -231,9 +223,7 @@ impl Archive {
         }
         let unlisted = self.find_unlisted(height, self.current_end()?)?;
         let found = unlisted.map(|entry| entry.name).or(listed);
-        found
-            .map(|name| open(name)?.ok_or_else(|| self.unavailable(listed_but_absent(name))))
-            .transpose()
+        found.map(|name| open(name)?.ok_or_else(|| self.unavailable(listed_but_absent(name)))).transpose()
     }
 
     /// The stored segments that start with the same block as `name`.
@@ -245,9 +235,7 @@ impl Archive {
     }
 
     pub(crate) fn write_manifest(&self) -> Result<(), ArchiveError> {
-        let written = self
-            .backend
-            .write(MANIFEST_FILE, &mut self.manifest.encode().as_bytes());
+        let written = self.backend.write(MANIFEST_FILE, &mut self.manifest.encode().as_bytes());
         written.map_err(|error| self.unavailable(error))
     }
 

@@ -143,11 +143,7 @@ impl Location {
         match text.split_once("://") {
             Some(("s3", path)) => s3::parse_location(path),
             Some(("ring", peers)) => Ok(Self::Ring {
-                peers: peers
-                    .trim_end_matches('/')
-                    .split(',')
-                    .map(|peer| peer.trim().to_owned())
-                    .collect(),
+                peers: peers.trim_end_matches('/').split(',').map(|peer| peer.trim().to_owned()).collect(),
             }),
             Some((scheme, _)) if !scheme.contains('/') => Err(ArchiveError::Settings(format!(
                 "{expected}, not a URL that starts with {}://",

@@ -79,20 +79,12 @@ pub(crate) fn confirm_damage<T>(mut read: impl FnMut() -> Result<T, ArchiveError
 
 /// A finding about the block at `height`.
 pub(crate) fn at_block(kind: FindingKind, height: Height, detail: impl Display) -> AuditFinding {
-    AuditFinding {
-        place: FindingLocation::Height(height),
-        kind: kind.code(),
-        detail: detail.to_string(),
-    }
+    AuditFinding { place: FindingLocation::Height(height), kind: kind.code(), detail: detail.to_string() }
 }
 
 /// A finding about a file of the archive.
 pub(crate) fn at_file(kind: FindingKind, name: impl Display, detail: impl Display) -> AuditFinding {
-    AuditFinding {
-        place: FindingLocation::File(name.to_string()),
-        kind: kind.code(),
-        detail: detail.to_string(),
-    }
+    AuditFinding { place: FindingLocation::File(name.to_string()), kind: kind.code(), detail: detail.to_string() }
 }
 
 impl From<AuditFinding> for ArchiveError {

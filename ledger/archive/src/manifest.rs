@@ -31,19 +31,11 @@ pub fn initial_manifest(network: NetworkId, length: SegmentLength) -> String {
 
 impl Manifest {
     pub(crate) const fn new(network: NetworkId, length: SegmentLength) -> Self {
-        Self {
-            network,
-            length,
-            blocks: 0,
-        }
+        Self { network, length, blocks: 0 }
     }
 
     pub(crate) fn encode(&self) -> String {
-        let Self {
-            network,
-            length,
-            blocks,
-        } = self;
+        let Self { network, length, blocks } = self;
         let lines = format!("quipu-archive {FORMAT}\nnetwork {network}\nsegment-blocks {length}\nblocks {blocks}\n");
         format!("{lines}checksum {}\n", checksum(&lines))
     }

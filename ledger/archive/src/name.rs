@@ -38,10 +38,7 @@ impl SegmentLength {
     #[must_use]
     pub const fn segment_of(self, height: Height) -> SegmentName {
         let mask = self.0.saturating_sub(1);
-        SegmentName {
-            first: Height(height.get() & !mask),
-            last: Height(height.get() | mask),
-        }
+        SegmentName { first: Height(height.get() & !mask), last: Height(height.get() | mask) }
     }
 }
 

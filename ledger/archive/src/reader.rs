@@ -143,12 +143,7 @@ impl SegmentReader {
     fn check_end(&self, end: &ChainContext) -> Result<(), AuditFinding> {
         let index = &self.segment.index;
         let header = end.tip().header();
-        let found = (
-            merkle::root(&self.leaves),
-            self.transactions,
-            header.time,
-            header.network,
-        );
+        let found = (merkle::root(&self.leaves), self.transactions, header.time, header.network);
         if found != (index.identity, index.transactions, index.time, index.network) {
             let detail = "its index does not describe its blocks";
             return Err(at_file(FindingKind::ChangedFile, self.segment.name(), detail));
@@ -222,11 +217,7 @@ impl ArchiveReader {
                 }
                 None if self.listing.last().is_some_and(|last| self.next <= last) => self.open_next()?,
                 None => {
-                    return self
-                        .listing
-                        .gaps
-                        .first()
-                        .map_or(Ok(None), |gap| Err(gap.clone().into()));
+                    return self.listing.gaps.first().map_or(Ok(None), |gap| Err(gap.clone().into()));
                 }
             }
         }

@@ -23,9 +23,7 @@ impl Archive {
         let mut archive = Self::without_manifest(backend, network, SegmentLength::DEFAULT);
         let objects = archive.backend.list("").map_err(|error| archive.unavailable(error))?;
         let fitting = |length: &SegmentLength| {
-            let names = objects
-                .iter()
-                .filter_map(|object| SegmentName::parse(&object.name, *length));
+            let names = objects.iter().filter_map(|object| SegmentName::parse(&object.name, *length));
             names.count()
         };
         let lengths = (1..=SegmentLength::DEFAULT.get()).filter_map(|blocks| SegmentLength::new(blocks).ok());

@@ -83,14 +83,7 @@ impl Segment {
         if size != bytes || !index.frames.iter().all(is_valid) {
             return Err(damaged("its size differs from what its index says"));
         }
-        Ok(Some(Self {
-            archive: archive.clone(),
-            name,
-            index,
-            offsets,
-            index_checksum,
-            bytes,
-        }))
+        Ok(Some(Self { archive: archive.clone(), name, index, offsets, index_checksum, bytes }))
     }
 
     /// The segment's range.
@@ -128,13 +121,7 @@ impl Segment {
     /// # Errors
     /// If the index has no valid context for that height.
     pub fn start(&self) -> Result<Option<ChainContext>, ArchiveError> {
-        match self
-            .index
-            .start
-            .as_ref()
-            .map(|bytes| ChainContext::decode(bytes))
-            .transpose()
-        {
+        match self.index.start.as_ref().map(|bytes| ChainContext::decode(bytes)).transpose() {
             Ok(start) if start.as_ref().map(ChainContext::height) == self.name.first.previous() => Ok(start),
             _ => Err(at_file(FindingKind::ChangedFile, self.name, "its index has no valid context").into()),
         }

@@ -23,11 +23,7 @@ impl ArchiveSource {
     /// # Errors
     /// If the storage fails.
     pub fn new(archive: &Archive) -> Result<Self, ArchiveError> {
-        Ok(Self {
-            reader: ArchiveReader::new(archive, Height::ZERO)?,
-            certified: None,
-            failure: None,
-        })
+        Ok(Self { reader: ArchiveReader::new(archive, Height::ZERO)?, certified: None, failure: None })
     }
 
     /// Ends the reading without a report.

@@ -177,10 +177,7 @@ impl ArchiveWriter {
         }
         let (frame, entry) = format::encode_frame(recorded).map_err(ArchiveError::Scratch)?;
         self.add(recorded, &frame, entry)?;
-        if self
-            .context()
-            .is_some_and(|after| !after.tip().membership().parameters.certificates)
-        {
+        if self.context().is_some_and(|after| !after.tip().membership().parameters.certificates) {
             self.certified = Some((recorded.height(), None));
         }
         match &recorded.block().body().certificate {
@@ -191,11 +188,7 @@ impl ArchiveWriter {
             && usize::try_from(recorded.height().since(first)).is_ok_and(|count| count >= MAX_SEAL_BLOCKS)
         {
             let detail = format!("none of the next {MAX_SEAL_BLOCKS} blocks has a certificate that covers it");
-            return Err(ArchiveError::Refused(at_block(
-                FindingKind::NotCertified,
-                first,
-                detail,
-            )));
+            return Err(ArchiveError::Refused(at_block(FindingKind::NotCertified, first, detail)));
         }
         Ok(())
     }
@@ -205,10 +198,7 @@ impl ArchiveWriter {
     /// # Errors
     /// Like [`Self::push`].
     pub fn certify(&mut self, certificate: &Certificate) -> Result<(), ArchiveError> {
-        let is_newer = self
-            .certified
-            .as_ref()
-            .is_none_or(|(height, _)| *height < certificate.height);
+        let is_newer = self.certified.as_ref().is_none_or(|(height, _)| *height < certificate.height);
         let block = self.draft_block(certificate.height);
         if is_newer && block.is_some_and(|block| block.context.tip().id().hash == certificate.hash) {
             self.certified = Some((certificate.height, Some(certificate.clone())));
@@ -223,9 +213,7 @@ impl ArchiveWriter {
     /// If the storage fails, or the manifest is damaged.
     pub fn update_manifest_if_due(&mut self) -> Result<(), ArchiveError> {
         let is_due = self.archive.manifest.last() < self.stored && self.counted_at.elapsed() >= MANIFEST_INTERVAL;
-        self.stored
-            .filter(|_| is_due)
-            .map_or(Ok(()), |stored| self.count_stored(stored))
+        self.stored.filter(|_| is_due).map_or(Ok(()), |stored| self.count_stored(stored))
     }
 
     /// Raises the count some time after the segments were stored. If the place has become empty since, as a mount
@@ -263,11 +251,7 @@ impl ArchiveWriter {
             };
             self.drafts.push_back(Draft::new(full, self.context.clone(), file));
         }
-        let block = DraftBlock {
-            context: context.clone(),
-            results: recorded.results(),
-            frame: entry,
-        };
+        let block = DraftBlock { context: context.clone(), results: recorded.results(), frame: entry };
         let draft = self.drafts.back_mut().expect("a draft was just ensured");
         draft.push(block, frame).map_err(ArchiveError::Scratch)?;
         self.context = Some(context);
@@ -348,10 +332,7 @@ impl ArchiveWriter {
             .expect("only blocks of the first draft that a certificate covers are stored");
         let blocks = self.drafts.iter().flat_map(|draft| &draft.blocks);
         let following = blocks.filter(|block| (name.last.next()..=certified).contains(&block.context.height()));
-        let seal = Seal {
-            following: following.map(DraftBlock::to_following).collect(),
-            certificate,
-        };
+        let seal = Seal { following: following.map(DraftBlock::to_following).collect(), certificate };
         let index = draft.index(name.last, seal).map_err(ArchiveError::Refused)?;
         let too_large = || ArchiveError::Scratch(io::Error::other("its index would be too large"));
         let tail = index.encode_with_trailer().ok_or_else(too_large)?;
@@ -375,10 +356,7 @@ impl ArchiveWriter {
             let frames = Frames::new(read_block.as_ref(), &self.archive, self.stored, &draft.blocks);
             return Ok(Box::new(frames));
         }
-        let mut file = draft
-            .file
-            .as_ref()
-            .expect("with a scratch directory, every draft has a file");
+        let mut file = draft.file.as_ref().expect("with a scratch directory, every draft has a file");
         file.rewind()?;
         Ok(Box::new(file))
     }
@@ -410,11 +388,7 @@ impl ArchiveWriter {
             return Ok(());
         }
         let detail = "the archive has a different block at this height";
-        Err(ArchiveError::Refused(at_block(
-            FindingKind::Fork,
-            stored.height(),
-            detail,
-        )))
+        Err(ArchiveError::Refused(at_block(FindingKind::Fork, stored.height(), detail)))
     }
 
     /// Records in the manifest that the archive reaches `last`.

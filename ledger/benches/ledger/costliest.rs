@@ -61,16 +61,11 @@ fn endless(operand: &str, body: &str) -> String {
 fn json(steps: usize, [open, close]: [char; 2], item: impl Fn(usize) -> String) -> String {
     let first = item(0) + ",";
     let sixteenths = 32 * first.matches([',', ':', '[', '{', '\\']).count() + 3 * first.len();
-    format!(
-        "{open}{}{close}",
-        Vec::from_iter((0..16 * steps / sixteenths).map(item)).join(",")
-    )
+    format!("{open}{}{close}", Vec::from_iter((0..16 * steps / sixteenths).map(item)).join(","))
 }
 
 fn unsorted_fields(steps: usize, digits: usize) -> String {
-    json(steps, ['{', '}'], |number| {
-        format!("\"{:0digits$x}\":1.2", number * 40_503 % 65_536)
-    })
+    json(steps, ['{', '}'], |number| format!("\"{:0digits$x}\":1.2", number * 40_503 % 65_536))
 }
 
 impl Ledger {
@@ -113,12 +108,7 @@ impl Ledger {
         for operations in transactions {
             self.transactions += 1;
             let nonce = self.transactions.to_le_bytes();
-            let body = TransactionBody {
-                nonce,
-                operations,
-                memo: self.memo.clone(),
-                ..*model.body()
-            };
+            let body = TransactionBody { nonce, operations, memo: self.memo.clone(), ..*model.body() };
             // The store checks no signature.
             let encoded = [codec::encode(&body), vec![0; 64]].concat();
             if size + encoded.len() > bytes {
@@ -129,20 +119,13 @@ impl Ledger {
         }
         let block = fixture::next(&self.tip, fixture::transactions_of(signed));
         self.tip = self.tip.extend(&block).unwrap();
-        self.store
-            .write_log(&[LogChange::Append(block.clone())], false)
-            .unwrap();
+        self.store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
         let (executor, before) = (self.executor.as_mut().unwrap(), thread_cpu_time());
         let results = executor.execute(&block).unwrap().results;
         let time = (thread_cpu_time() - before).as_secs_f64();
-        let failed = results
-            .iter()
-            .filter(|result| result.outcome != Outcome::Applied)
-            .count();
-        let refused = executor
-            .details()
-            .iter()
-            .filter(|(_, detail)| matches!(detail, Detail::RuleFailed | Detail::OutOfTurn));
+        let failed = results.iter().filter(|result| result.outcome != Outcome::Applied).count();
+        let refused =
+            executor.details().iter().filter(|(_, detail)| matches!(detail, Detail::RuleFailed | Detail::OutOfTurn));
         assert_eq!(refused.count(), failed, "{:?}", executor.details().first());
         (time, size, failed)
     }
@@ -193,9 +176,7 @@ impl Ledger {
             let mut next = self.plain_keys;
             let plain = std::iter::repeat_with(|| {
                 next += width;
-                (next - width..next)
-                    .map(|number| put(PLAIN, &format!("{number:06x}"), ""))
-                    .collect()
+                (next - width..next).map(|number| put(PLAIN, &format!("{number:06x}"), "")).collect()
             });
             let memo = std::mem::take(&mut self.memo);
             let (plain_time, plain_size, _) = self.execute(size, plain);
@@ -210,9 +191,7 @@ impl Ledger {
     /// Measures full blocks under `checks`. `transaction` gets a position in the block.
     fn measure(&mut self, name: &str, checks: &[String], transaction: impl Fn(usize) -> Vec<Operation>) {
         self.set_rules(RULED, checks);
-        self.compare(name, transaction(0).len(), |ledger| {
-            ledger.execute(BLOCK_CUT_BYTES, (0..).map(&transaction))
-        });
+        self.compare(name, transaction(0).len(), |ledger| ledger.execute(BLOCK_CUT_BYTES, (0..).map(&transaction)));
     }
 
     /// Measures the first block after a restart, which has one transaction for each of [`MANY`] keys or namespaces.
@@ -230,10 +209,7 @@ fn smallest_put(number: usize) -> Vec<Operation> {
 }
 
 fn expressions(ledger: &mut Ledger) {
-    let (text, decimal) = (
-        "'aaaaaaaaaaaaaaa'",
-        "decimal('1234567890123456789012345678901234567e-400')",
-    );
+    let (text, decimal) = ("'aaaaaaaaaaaaaaa'", "decimal('1234567890123456789012345678901234567e-400')");
     let cases = [
         ("iterations", "0", "true"),
         ("errors", "0", "x.a.b"),
@@ -243,17 +219,9 @@ fn expressions(ledger: &mut Ledger) {
         ("concatenation", text, "x+x+x"),
         ("split", text, "x.split('aaaaaaab')"),
         ("search", text, "!x.contains('aaaaaaab')"),
-        (
-            "decimal products",
-            "[decimal('7450580596923828125'),134217728]",
-            "x[0]*x[1]",
-        ),
+        ("decimal products", "[decimal('7450580596923828125'),134217728]", "x[0]*x[1]"),
         ("decimal differences", decimal, "x-x-x"),
-        (
-            "decimals as text",
-            "decimal('1.234567890123')",
-            "string(decimal(string(x)))",
-        ),
+        ("decimals as text", "decimal('1.234567890123')", "string(decimal(string(x)))"),
         ("decimals from text", "'1.2345678901232'", "decimal(x)"),
         ("long decimals as text", decimal, "string(x)"),
         ("dates", "'2027-01-31T12:00:00.12345+01:00'", "unix_ms(x)"),
@@ -262,36 +230,23 @@ fn expressions(ledger: &mut Ledger) {
         ("a large pattern, longer text", text, "!x.matches('.{0,200}b')"),
         ("alternatives", text, "!x.matches('(.|.|.|.|.|.|.|.)*b')"),
         ("empty groups", "''", &format!("!x.matches('{}c')", "(|)".repeat(500))),
-        (
-            "mixed groups",
-            text,
-            &format!("!x.matches('{}c')", "(|)a?(a)*(a|b|)(|)(|)(^|a)a*".repeat(20)),
-        ),
+        ("mixed groups", text, &format!("!x.matches('{}c')", "(|)a?(a)*(a|b|)(|)(|)(^|a)a*".repeat(20))),
         ("reads", "key", "raw('r',x)"),
         ("64 roles", "0", "!sender.roles.exists(r,r=='')"),
     ];
     for (name, operand, body) in cases {
         ledger.measure(name, &[endless(operand, body)], smallest_put);
     }
-    ledger.measure(
-        "64 rules",
-        &vec!["key!=op&&new==0&&time>0".to_owned(); 64],
-        smallest_put,
-    );
+    ledger.measure("64 rules", &vec!["key!=op&&new==0&&time>0".to_owned(); 64], smallest_put);
     let long_text = format!("\"{}\"", "a".repeat(60_000));
     let check = [endless("0", "!new.matches('(.|.|.|.|.|.|.|.|.|.|.|.|.)*b')")];
-    ledger.measure("a pattern on 60 kB", &check, |number| {
-        vec![put(RULED, &key(number), &long_text)]
-    });
+    ledger.measure("a pattern on 60 kB", &check, |number| vec![put(RULED, &key(number), &long_text)]);
 }
 
 /// The functions and the smaller pattern sizes of level 6.
 fn further_expressions(ledger: &mut Ledger) {
     let list = |count: usize, item: fn(usize) -> String| {
-        format!(
-            "[{}]",
-            Vec::from_iter((0..count).map(|number| item(number * 37 % 101))).join(",")
-        )
+        format!("[{}]", Vec::from_iter((0..count).map(|number| item(number * 37 % 101))).join(","))
     };
     let decimal = |number| format!("decimal('1{number}34567890123456789012345e-{}')", number % 9);
     let (text, long) = ("'aaaaaaaaaaaaaaa'", format!("'{}'", "a".repeat(1_000)));
@@ -299,11 +254,7 @@ fn further_expressions(ledger: &mut Ledger) {
     let cases = [
         ("counted repeats, short text", "''", counted.as_str()),
         ("counted repeats, longer text", "'aaaa'", &counted),
-        (
-            "many short counted repeats",
-            text,
-            &format!("!x.matches('{}b')", "a{0,}.{0,1}a{1,}".repeat(60)),
-        ),
+        ("many short counted repeats", text, &format!("!x.matches('{}b')", "a{0,}.{0,1}a{1,}".repeat(60))),
         ("large classes", text, "!x.matches('[a-z0-9A-Z_.+]{0,100}!')"),
         ("classes beyond ASCII", "'ééééééé'", "!x.matches('[a-zé]{0,100}!')"),
         ("sha256 of nothing", "''", "sha256(x)"),
@@ -312,11 +263,7 @@ fn further_expressions(ledger: &mut Ledger) {
         ("sums of decimals", &list(40, decimal), "x.sum()"),
         ("distinct, one element", "[0]", "x.distinct().distinct().distinct()"),
         ("distinct decimals", &list(15, decimal), "x.distinct()"),
-        (
-            "distinct strings",
-            &list(63, |number| format!("'{number:015}'")),
-            "x.distinct()",
-        ),
+        ("distinct strings", &list(63, |number| format!("'{number:015}'")), "x.distinct()"),
         ("ASCII cases", text, "x.upperAscii().lowerAscii().upperAscii()"),
         ("ASCII cases of 1 kB", &long, "x.upperAscii()"),
     ];
@@ -327,11 +274,7 @@ fn further_expressions(ledger: &mut Ledger) {
 
 fn payments(ledger: &mut Ledger) {
     let payee = "{'owner':'member:b','label':null}";
-    for (name, count, id) in [
-        ("no payment", 0, "i"),
-        ("100 payments", 100, "i"),
-        ("100 other payments", 100, "j"),
-    ] {
+    for (name, count, id) in [("no payment", 0, "i"), ("100 payments", 100, "i"), ("100 other payments", 100, "j")] {
         let check = [endless(payee, "paid('cash','EUR',x,'i')")];
         ledger.measure(&format!("paid: {name}"), &check, |number| {
             [smallest_put(number), vec![pay(id, "a", "b", 1); count]].concat()
@@ -342,16 +285,10 @@ fn payments(ledger: &mut Ledger) {
 fn whole_transactions(ledger: &mut Ledger) {
     ledger.store_values("0");
     ledger.on = Trigger::Transaction.bit();
-    for (name, width, prefix) in [
-        ("one key", 1, "''"),
-        ("256 keys", MANY, "''"),
-        ("none of 1,024 keys", 1024, "'x'"),
-    ] {
-        ledger.measure(
-            &format!("changes: {name}"),
-            &[endless(prefix, "changes('r',x)")],
-            |first| Vec::from_iter((0..width).map(|number| delete(RULED, &key(first % MANY + number)))),
-        );
+    for (name, width, prefix) in [("one key", 1, "''"), ("256 keys", MANY, "''"), ("none of 1,024 keys", 1024, "'x'")] {
+        ledger.measure(&format!("changes: {name}"), &[endless(prefix, "changes('r',x)")], |first| {
+            Vec::from_iter((0..width).map(|number| delete(RULED, &key(first % MANY + number))))
+        });
     }
     let checks = vec!["has(sender.roles)&&type(memo)==string".to_owned(); 64];
     (0..8).for_each(|number| ledger.set_rules(&key(number), &checks));
@@ -368,10 +305,7 @@ fn whole_transactions(ledger: &mut Ledger) {
 
 fn claims(ledger: &mut Ledger) {
     ledger.on = Trigger::Claim.bit() | Trigger::HandOver.bit();
-    ledger.set_rules(
-        "deeds",
-        &["has(sender.roles)&&type(old)!=int&&has(new.owner)".to_owned()],
-    );
+    ledger.set_rules("deeds", &["has(sender.roles)&&type(old)!=int&&has(new.owner)".to_owned()]);
     ledger.measure("1,024 claims or hand-overs", &[], |_| {
         Vec::from_iter(
             (0..1024).map(|number| put_bytes("deeds.owner", key(number).as_bytes(), &member("alice").encode())),
@@ -393,23 +327,11 @@ fn discards(ledger: &mut Ledger) {
 fn intents(ledger: &mut Ledger) {
     ledger.set_rules(RULED, &[endless("0", "!key.matches('.{0,200}b')")]);
     ledger.compare("intents", 1, |ledger| {
-        let (home, signer, deadline) = (
-            ledger.tip.network(),
-            fixture::member_key(0),
-            ledger.tip.header().time.plus(30_000),
-        );
+        let (home, signer, deadline) =
+            (ledger.tip.network(), fixture::member_key(0), ledger.tip.header().time.plus(30_000));
         let steps = (0..).map(|number| {
-            let legs = vec![Leg {
-                network: home,
-                signer: signer.public(),
-                operations: smallest_put(number),
-            }];
-            let mut signed = SignedIntent::new(Intent {
-                nonce: [0; 16],
-                deadline,
-                home,
-                legs,
-            });
+            let legs = vec![Leg { network: home, signer: signer.public(), operations: smallest_put(number) }];
+            let mut signed = SignedIntent::new(Intent { nonce: [0; 16], deadline, home, legs });
             signed.sign(&signer);
             Step::Execute(signed).operations(home, &|_| None)
         });
@@ -428,9 +350,7 @@ fn wide_transactions(ledger: &mut Ledger) {
         declared.chain([delete(RULED, "absent")]).collect()
     });
     let check = ["has(sender.roles)&&old!=1".to_owned()];
-    ledger.measure("1,024 writes that use the sender", &check, |_| {
-        (0..1024).flat_map(smallest_put).collect()
-    });
+    ledger.measure("1,024 writes that use the sender", &check, |_| (0..1024).flat_map(smallest_put).collect());
 }
 
 fn old_values(ledger: &mut Ledger) {
@@ -454,9 +374,7 @@ fn old_values(ledger: &mut Ledger) {
         ledger.measure(&format!("old value: {name}"), &check, |number| vec![remove(number)]);
     }
     ledger.store_values(&unsorted_fields(102_000, 11));
-    ledger.measure("old value of 250 kB, not affordable", &check, |number| {
-        vec![remove(number)]
-    });
+    ledger.measure("old value of 250 kB, not affordable", &check, |number| vec![remove(number)]);
     let padding = " ".repeat(24_650);
     ledger.measure("old value of 250 kB, just affordable", &check, |number| {
         vec![put(RULED, &key(number % MANY), &padding)]
@@ -473,9 +391,7 @@ fn large_lists(ledger: &mut Ledger) {
         });
     }
     (0..MANY).for_each(|number| ledger.set_rules(&key(number), &largest("op.matches('(a?){255}')")));
-    ledger.measure_cold("256 lists of 32 KiB, first use after a restart", |number| {
-        put(&key(number), "0", "")
-    });
+    ledger.measure_cold("256 lists of 32 KiB, first use after a restart", |number| put(&key(number), "0", ""));
 }
 
 pub(crate) fn run(rounds: usize) {

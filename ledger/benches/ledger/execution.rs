@@ -30,12 +30,7 @@ enum Workload {
     Transfers,
 }
 
-const WORKLOADS: [Workload; 4] = [
-    Workload::Uncontended,
-    Workload::Zipf,
-    Workload::Hot,
-    Workload::Transfers,
-];
+const WORKLOADS: [Workload; 4] = [Workload::Uncontended, Workload::Zipf, Workload::Hot, Workload::Transfers];
 const SIZES: [u64; 3] = [100, 500, 2000];
 
 #[derive(Default)]
@@ -73,28 +68,16 @@ fn operations(workload: Workload, number: u64) -> Vec<Operation> {
     let value = |seed: u64| (0..25).flat_map(|at| random(seed * 31 + at).to_le_bytes()).collect();
     let key = |rank: u64| format!("account/{:016x}", random(rank)).into_bytes();
     let namespace = || Namespace::new("default").unwrap();
-    let put = |rank: u64, value: Vec<u8>| Operation::Put {
-        namespace: namespace(),
-        key: key(rank),
-        value,
-    };
-    let present = |rank: u64| Operation::Require {
-        namespace: namespace(),
-        key: key(rank),
-        condition: Condition::Present,
-    };
+    let put = |rank: u64, value: Vec<u8>| Operation::Put { namespace: namespace(), key: key(rank), value };
+    let present =
+        |rank: u64| Operation::Require { namespace: namespace(), key: key(rank), condition: Condition::Present };
     match workload {
         Workload::Uncontended => vec![put(number + 1_000_000, value(number))],
         Workload::Zipf => vec![put(zipf(number, 1000), value(number))],
         Workload::Hot => vec![put(0, value(number))],
         Workload::Transfers => {
             let (from, to) = (zipf(2 * number, 1000), zipf(2 * number + 1, 1000));
-            vec![
-                present(from),
-                present(to),
-                put(from, b"999".to_vec()),
-                put(to, b"1001".to_vec()),
-            ]
+            vec![present(from), present(to), put(from, b"999".to_vec()), put(to, b"1001".to_vec())]
         }
     }
 }
@@ -109,13 +92,8 @@ fn block(workload: Workload, size: u64, tip: &ChainTip) -> (Block, MemoryState) 
     let block = fixture::next(tip, fixture::transactions_of((0..size).map(make).collect()));
     let mut memory = MemoryState::default();
     for operation in block.transactions().iter().flat_map(|tx| &tx.body().operations) {
-        let stored = StoredValue {
-            version: Version::default(),
-            value: vec![7; 200],
-        };
-        memory
-            .state
-            .insert(StateKey::new(operation.namespace(), operation.key()), stored);
+        let stored = StoredValue { version: Version::default(), value: vec![7; 200] };
+        memory.state.insert(StateKey::new(operation.namespace(), operation.key()), stored);
     }
     (block, memory)
 }
@@ -159,10 +137,7 @@ pub(crate) fn run(rounds: usize, threads: usize) {
             }
             let each = |times: Vec<f64>| median(times) * 1e6 / size as f64;
             let (decode, after) = (each(decode.cpu), each(after.cpu));
-            let (wall, cpu) = (
-                (each(serial.wall), each(shared.wall)),
-                (each(serial.cpu), each(shared.cpu)),
-            );
+            let (wall, cpu) = ((each(serial.wall), each(shared.wall)), (each(serial.cpu), each(shared.cpu)));
             println!(
                 "{:12} {size:5} {decode:7.2} {after:6.2} | {:7.2} {:8.2} {:6.2} | {:6.2} {:7.2} {:6.2}",
                 format!("{workload:?}"),

@@ -96,13 +96,7 @@ impl Ledger {
             timed(&mut appending, || self.store.write_log(&append, true)).unwrap();
             timed(&mut executing, || self.executor.execute(&block)).unwrap();
         }
-        [
-            making,
-            admitting,
-            appending,
-            executing,
-            background_cpu_time().saturating_sub(before),
-        ]
+        [making, admitting, appending, executing, background_cpu_time().saturating_sub(before)]
     }
 }
 
@@ -119,12 +113,7 @@ pub(crate) fn run(puts: u64, keys: u64, mebibytes: usize, threads: usize) {
         let before = bytes_written();
         let times = ledger.grow(blocks, keys);
         let times = times.map(|time| format!("{:9.1}", time.as_secs_f64() * 1e6 / count as f64));
-        println!(
-            "{:10}{}{:9}",
-            part * count,
-            times.concat(),
-            (bytes_written() - before) / count
-        );
+        println!("{:10}{}{:9}", part * count, times.concat(), (bytes_written() - before) / count);
     }
     ledger.store.flush().unwrap();
     drop(ledger);

@@ -53,9 +53,7 @@ impl Account {
     /// # Errors
     /// If the owner or the label is invalid.
     pub fn parse(text: &str, membership: &Membership) -> Result<Self, OwnerError> {
-        let (owner, label) = text
-            .split_once('/')
-            .map_or((text, None), |(owner, label)| (owner, Some(label)));
+        let (owner, label) = text.split_once('/').map_or((text, None), |(owner, label)| (owner, Some(label)));
         Ok(Self {
             owner: Owner::parse(owner, membership)?,
             label: label.map(Name::new).transpose().map_err(|_| OwnerError::Length)?,
@@ -80,11 +78,7 @@ impl Account {
             Owner::Organisation(_) => ORGANISATION_PREFIX,
         };
         let label = self.label.iter().map(|label| format!("/{}", label.as_str()));
-        quote_word(&format!(
-            "{prefix}{}{}",
-            self.owner.name().as_str(),
-            label.collect::<String>()
-        ))
+        quote_word(&format!("{prefix}{}{}", self.owner.name().as_str(), label.collect::<String>()))
     }
 }
 
@@ -346,10 +340,6 @@ impl Instruction {
     /// The operation that gives this instruction in `namespace`.
     #[must_use]
     pub fn to_put(&self, namespace: &Namespace, id: &InstructionId) -> Operation {
-        Operation::Put {
-            namespace: namespace.clone(),
-            key: codec::encode(id),
-            value: codec::encode(self),
-        }
+        Operation::Put { namespace: namespace.clone(), key: codec::encode(id), value: codec::encode(self) }
     }
 }

@@ -216,11 +216,7 @@ impl SignedIntent {
             let found = self.signatures.iter().find(|(key, _)| key == signer);
             found.is_some_and(|(key, signature)| signature::verify(key, &hash, signature))
         };
-        self.intent
-            .signers()
-            .into_iter()
-            .filter(|key| !has_signed(key))
-            .collect()
+        self.intent.signers().into_iter().filter(|key| !has_signed(key)).collect()
     }
 
     /// Whether there is exactly one valid signature of each signer, in order.

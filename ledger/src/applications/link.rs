@@ -75,11 +75,7 @@ impl Link {
     pub(crate) fn advanced_at(&self, level: Level, header: &CertifiedHeader) -> Option<Self> {
         let (voters, _) = self.trusted_voters(level).verify_certified_header(header).ok()?;
         let (membership, voters) = voters.into_voter_set();
-        (membership != self.membership).then_some(Self {
-            network: self.network,
-            membership,
-            voters,
-        })
+        (membership != self.membership).then_some(Self { network: self.network, membership, voters })
     }
 
     /// The value that an encoded state proof shows `key` to have had on the other ledger. `None` if the proof does not
@@ -104,11 +100,7 @@ impl Link {
     }
 
     fn trusted_voters(&self, level: Level) -> TrustedVoters {
-        let rule_source = if level < Level::BFT_LINKS {
-            RuleSource::AlwaysMajority
-        } else {
-            RuleSource::Header
-        };
+        let rule_source = if level < Level::BFT_LINKS { RuleSource::AlwaysMajority } else { RuleSource::Header };
         TrustedVoters::from_voter_set(self.network, self.membership, self.voters.clone(), rule_source)
     }
 }

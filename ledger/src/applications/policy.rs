@@ -55,9 +55,7 @@ impl Policy {
     #[must_use]
     pub fn base_of(namespace: &Namespace) -> Option<Namespace> {
         let name = namespace.as_str();
-        let base = name
-            .strip_suffix(OWNER_SUFFIX)
-            .or_else(|| name.strip_suffix(BALANCE_SUFFIX));
+        let base = name.strip_suffix(OWNER_SUFFIX).or_else(|| name.strip_suffix(BALANCE_SUFFIX));
         Namespace::new(base?).ok()
     }
 

@@ -108,9 +108,7 @@ impl Trigger {
 /// The name and the bit of every value of [`NamedRule::on`].
 pub fn on_values() -> impl Iterator<Item = (&'static str, u8)> {
     let writes = WriteKind::ALL.map(|kind| (kind.name(), kind.bit()));
-    writes
-        .into_iter()
-        .chain(Trigger::ALL.iter().map(|trigger| (trigger.name(), trigger.bit())))
+    writes.into_iter().chain(Trigger::ALL.iter().map(|trigger| (trigger.name(), trigger.bit())))
 }
 
 /// `NAME`, if `namespace` is `NAME.owner`. If `NAME` has the policy `owned`, its rules check the puts into `namespace`.
@@ -156,16 +154,12 @@ impl NamedRule {
     /// Checks every field but `check`.
     fn validate(&self, earlier: &[Self]) -> Result<(), String> {
         if !is_rule_name(&self.name) {
-            Err(format!(
-                "a rule's name has 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, '-' and '_'"
-            ))
+            Err(format!("a rule's name has 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, '-' and '_'"))
         } else if earlier.iter().any(|other| other.name == self.name) {
             Err("an earlier rule has the same name".to_owned())
         } else if !(1..=127).contains(&self.on) {
-            Err(
-                "`on` must have one or more of create, update, delete, claim, hand-over, transaction and allow"
-                    .to_owned(),
-            )
+            Err("`on` must have one or more of create, update, delete, claim, hand-over, transaction and allow"
+                .to_owned())
         } else if self.has_trigger(Trigger::Transaction) && self.on != Trigger::Transaction.bit() {
             Err("a rule on `transaction` can have no other value of `on`".to_owned())
         } else if self.has_trigger(Trigger::Allow) && !self.prefix.is_empty() {
@@ -250,11 +244,7 @@ impl RuleList {
         };
         let programs = self.0.iter().enumerate().map(compile).collect::<Result<_, _>>()?;
         let on = self.0.iter().fold(0, |on, rule| on | rule.on);
-        Ok(CompiledRules {
-            list: self,
-            programs,
-            on,
-        })
+        Ok(CompiledRules { list: self, programs, on })
     }
 }
 

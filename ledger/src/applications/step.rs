@@ -113,14 +113,7 @@ impl Step {
     /// Whether the step's last operations are those of the intent's legs.
     #[must_use]
     pub const fn applies_legs(&self) -> bool {
-        matches!(
-            self,
-            Self::Execute(_)
-                | Self::Finish {
-                    decision: Decision::Commit,
-                    ..
-                }
-        )
+        matches!(self, Self::Execute(_) | Self::Finish { decision: Decision::Commit, .. })
     }
 
     /// The name in text and JSON.
@@ -147,47 +140,27 @@ impl Step {
         let mut operations = vec![put(key.clone(), codec::encode(self)), delete(key)];
         let status = |intent: &Intent, status| {
             let home = intent.home;
-            put(
-                StatusRecord::key(intent.id()),
-                codec::encode(&StatusRecord { status, home }),
-            )
+            put(StatusRecord::key(intent.id()), codec::encode(&StatusRecord { status, home }))
         };
         let decide = |intent: &Intent, decision| {
             let ledgers = intent.ledgers().into_iter().collect();
-            put(
-                DecisionRecord::key(intent.id()),
-                codec::encode(&DecisionRecord { decision, ledgers }),
-            )
+            put(DecisionRecord::key(intent.id()), codec::encode(&DecisionRecord { decision, ledgers }))
         };
-        let locks = |intent: &Intent| {
-            intent
-                .locked_keys(network, policy_of)
-                .into_iter()
-                .map(|key| lock_key(&key))
-        };
+        let locks = |intent: &Intent| intent.locked_keys(network, policy_of).into_iter().map(|key| lock_key(&key));
         match self {
             Self::Advance(link, _) => operations.push(put(Link::key(link.network), codec::encode(link))),
             Self::Execute(SignedIntent { intent, .. }) => {
-                operations.extend([
-                    status(intent, IntentStatus::Committed),
-                    decide(intent, Decision::Commit),
-                ]);
+                operations.extend([status(intent, IntentStatus::Committed), decide(intent, Decision::Commit)]);
             }
             Self::Prepare(signed @ SignedIntent { intent, .. }) => {
-                let (open, id) = (
-                    put(intent.open_key(), codec::encode(signed)),
-                    codec::encode(&intent.id()),
-                );
+                let (open, id) = (put(intent.open_key(), codec::encode(signed)), codec::encode(&intent.id()));
                 operations.extend([status(intent, IntentStatus::Prepared), open]);
                 operations.extend(locks(intent).map(|lock| put(lock, id.clone())));
             }
             Self::Refuse(signed, code) => operations.push(status(&signed.intent, IntentStatus::Refused(code.clone()))),
             Self::Decide { intent, decision, .. } => operations.push(decide(intent, *decision)),
             Self::Finish { intent, decision, .. } => {
-                operations.extend([
-                    status(intent, IntentStatus::after(*decision)),
-                    delete(intent.open_key()),
-                ]);
+                operations.extend([status(intent, IntentStatus::after(*decision)), delete(intent.open_key())]);
                 operations.extend(locks(intent).map(delete));
             }
             Self::Move(step) => operations.push(put(ShardRecord::key(&step.namespace), codec::encode(&step.record))),

@@ -102,10 +102,9 @@ impl Items {
     #[must_use]
     pub fn leaves(&self) -> Vec<Hash> {
         match self {
-            Self::Votes(votes) => votes
-                .iter()
-                .map(|vote| merkle::leaf(Context::VoteLeaf, &codec::encode(vote)))
-                .collect(),
+            Self::Votes(votes) => {
+                votes.iter().map(|vote| merkle::leaf(Context::VoteLeaf, &codec::encode(vote))).collect()
+            }
             Self::Transactions(transactions) => transactions.iter().map(SignedTransaction::leaf).collect(),
             Self::Membership(record) => vec![record.membership().electorate().root_with(record.leaf())],
         }
@@ -127,11 +126,7 @@ impl Body {
     /// Computes the header's `body_root`: the Merkle root of the items, hashed with their count.
     #[must_use]
     pub fn root(&self) -> Hash {
-        merkle::bind(
-            Context::BodyRoot,
-            u64::from(self.items.count()),
-            merkle::root(&self.items.leaves()),
-        )
+        merkle::bind(Context::BodyRoot, u64::from(self.items.count()), merkle::root(&self.items.leaves()))
     }
 
     /// Returns the canonical encoding.
@@ -144,10 +139,7 @@ impl Body {
             }
             Items::Membership(record) => EncodedItems::Membership(record.clone()),
         };
-        codec::encode(&EncodedBody {
-            items,
-            certificate: self.certificate.clone(),
-        })
+        codec::encode(&EncodedBody { items, certificate: self.certificate.clone() })
     }
 
     /// Decodes a body from its canonical encoding.
@@ -162,11 +154,7 @@ impl Body {
                 Items::Votes(votes)
             }
             EncodedItems::Transactions(transactions) => {
-                check_count(
-                    transactions.len(),
-                    MAX_BLOCK_TRANSACTIONS,
-                    "too many transactions in a block",
-                )?;
+                check_count(transactions.len(), MAX_BLOCK_TRANSACTIONS, "too many transactions in a block")?;
                 Items::Transactions(SignedTransaction::decode_all(transactions)?)
             }
             EncodedItems::Membership(record) => {
@@ -180,25 +168,14 @@ impl Body {
             }
         };
         if let Some(certificate) = &encoded.certificate {
-            check_count(
-                certificate.signatures.len(),
-                MAX_SIGNATURE_ENTRIES,
-                "too many signatures in a certificate",
-            )?;
+            check_count(certificate.signatures.len(), MAX_SIGNATURE_ENTRIES, "too many signatures in a certificate")?;
         }
-        Ok(Self {
-            items,
-            certificate: encoded.certificate,
-        })
+        Ok(Self { items, certificate: encoded.certificate })
     }
 }
 
 fn check_count(count: usize, cap: usize, message: &'static str) -> Result<(), DecodeError> {
-    if count > cap {
-        Err(DecodeError::OutOfBounds(message))
-    } else {
-        Ok(())
-    }
+    if count > cap { Err(DecodeError::OutOfBounds(message)) } else { Ok(()) }
 }
 
 /// A well-formed block whose body matches its header. Cheap to clone.
@@ -292,14 +269,7 @@ impl Block {
             return Err(BlockError::WrongCertificate);
         }
         let hash = Hash::of(Context::Header, &[&header_bytes]);
-        Ok(Self(Arc::new(BlockInner {
-            hash,
-            header,
-            header_bytes,
-            signature,
-            body,
-            body_bytes,
-        })))
+        Ok(Self(Arc::new(BlockInner { hash, header, header_bytes, signature, body, body_bytes })))
     }
 
     /// Returns a copy without the proposer's signature, for verifiers that already know the block's hash. The hash
@@ -349,11 +319,7 @@ impl Block {
     /// The block's height, term and hash.
     #[must_use]
     pub fn id(&self) -> BlockId {
-        BlockId {
-            height: self.0.header.height,
-            term: self.0.header.term,
-            hash: self.0.hash,
-        }
+        BlockId { height: self.0.header.height, term: self.0.header.term, hash: self.0.hash }
     }
 
     /// The block's hash, which is the hash of its encoded header.
@@ -413,10 +379,6 @@ impl Block {
     /// The size of the wire format in bytes, accurate to within a few bytes.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.0
-            .header_bytes
-            .len()
-            .saturating_add(self.0.body_bytes.len())
-            .saturating_add(80)
+        self.0.header_bytes.len().saturating_add(self.0.body_bytes.len()).saturating_add(80)
     }
 }

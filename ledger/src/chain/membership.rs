@@ -164,33 +164,21 @@ impl Membership {
         let record_of = |slot: Slot| self.outgoing.iter().chain(&self.nodes).find(|node| node.slot == slot);
         let with_role = |slot: Slot, role| record_of(slot).map(|node| Node { role, ..node.clone() });
         let learners = learners.iter().map(|slot| with_role(*slot, NodeRole::Learner));
-        let mut nodes: Vec<Node> = learners
-            .chain([with_role(survivor, NodeRole::Voter)])
-            .collect::<Option<_>>()?;
+        let mut nodes: Vec<Node> = learners.chain([with_role(survivor, NodeRole::Voter)]).collect::<Option<_>>()?;
         nodes.sort_by_key(|node| node.slot);
-        Some(Self {
-            nodes,
-            outgoing: Vec::new(),
-            ..self.clone()
-        })
+        Some(Self { nodes, outgoing: Vec::new(), ..self.clone() })
     }
 
     /// The member with this key.
     #[must_use]
     pub fn member(&self, key: &PublicKey) -> Option<&Member> {
-        self.members
-            .binary_search_by(|member| member.key.cmp(key))
-            .ok()
-            .and_then(|index| self.members.get(index))
+        self.members.binary_search_by(|member| member.key.cmp(key)).ok().and_then(|index| self.members.get(index))
     }
 
     /// The node in this slot, ignoring `outgoing`.
     #[must_use]
     pub fn node(&self, slot: Slot) -> Option<&Node> {
-        self.nodes
-            .binary_search_by_key(&slot, |node| node.slot)
-            .ok()
-            .and_then(|index| self.nodes.get(index))
+        self.nodes.binary_search_by_key(&slot, |node| node.slot).ok().and_then(|index| self.nodes.get(index))
     }
 
     /// The records for this slot: first the one in `nodes`, then, during joint consensus, the one in `outgoing`.

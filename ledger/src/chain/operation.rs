@@ -25,9 +25,7 @@ impl Namespace {
         let name = name.into();
         let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
         if name.is_empty() || name.len() > MAX_NAMESPACE_BYTES || !name.bytes().all(allowed) {
-            return Err(DecodeError::OutOfBounds(
-                "a namespace has 1 to 64 characters from a-z, 0-9, '-', '_', '.'",
-            ));
+            return Err(DecodeError::OutOfBounds("a namespace has 1 to 64 characters from a-z, 0-9, '-', '_', '.'"));
         }
         Ok(Self(name))
     }

@@ -114,19 +114,12 @@ impl QuorumRule {
                 signature: entry.signature,
             });
         }
-        let results = if verified {
-            Vec::new()
-        } else {
-            signature::verify_each(&signed_hashes)
-        };
+        let results = if verified { Vec::new() } else { signature::verify_each(&signed_hashes) };
         if let Some((entry, _)) = entries.iter().zip(results).find(|(_, valid)| !valid) {
             return Err(QuorumError::WrongSignature(entry.slot));
         }
         let signed = |voter: &Voter| {
-            let mut of_slot = entries
-                .iter()
-                .zip(&signed_hashes)
-                .filter(|(entry, _)| entry.slot == voter.slot);
+            let mut of_slot = entries.iter().zip(&signed_hashes).filter(|(entry, _)| entry.slot == voter.slot);
             of_slot.any(|(_, signed_hash)| signed_hash.key == voter.key)
         };
         self.require(&voter_set.voters, signed)?;
@@ -138,11 +131,7 @@ impl QuorumRule {
 
     fn require(self, voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), QuorumError> {
         let (have, of) = (voters.iter().filter(|voter| signed(voter)).count(), voters.len());
-        if have >= self.size(of) {
-            Ok(())
-        } else {
-            Err(QuorumError::NoMajority { have, of })
-        }
+        if have >= self.size(of) { Ok(()) } else { Err(QuorumError::NoMajority { have, of }) }
     }
 }
 

@@ -24,12 +24,7 @@ impl KeyRange {
     /// All keys with `prefix`, in ascending order.
     #[must_use]
     pub fn new(namespace: Namespace, prefix: impl Into<Vec<u8>>) -> Self {
-        Self {
-            namespace,
-            prefix: prefix.into(),
-            end: None,
-            reverse: false,
-        }
+        Self { namespace, prefix: prefix.into(), end: None, reverse: false }
     }
 
     /// Whether `key` sorts before the end key, or there is no end key.

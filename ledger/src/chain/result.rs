@@ -74,10 +74,7 @@ impl fmt::Display for Reason {
             Self::ExpiryTooFar => f.write_str("its expiry was further ahead than the network allows"),
             Self::UnknownMember => f.write_str("its sender is not a member of the network"),
             Self::NotPermitted { operation } => {
-                write!(
-                    f,
-                    "operation {operation}: the sender may not write in this namespace, or it does not exist"
-                )
+                write!(f, "operation {operation}: the sender may not write in this namespace, or it does not exist")
             }
             Self::RequirementFailed { operation } => {
                 write!(f, "operation {operation}: the required condition did not hold")
@@ -126,20 +123,14 @@ impl BlockResults {
     /// Summarises a block's results from their Merkle leaves.
     #[must_use]
     pub fn of(leaves: &[Hash]) -> Self {
-        Self {
-            count: u64::try_from(leaves.len()).unwrap_or(u64::MAX),
-            root: merkle::root(leaves),
-        }
+        Self { count: u64::try_from(leaves.len()).unwrap_or(u64::MAX), root: merkle::root(leaves) }
     }
 
     /// Extends the results chain by hashing `previous`, the count (8 bytes, little-endian) and the root.
     #[must_use]
     pub fn link(&self, previous: &Hash) -> Hash {
         let count = self.count.to_le_bytes();
-        Hash::of(
-            Context::ResultsChain,
-            &[previous.as_bytes(), &count, self.root.as_bytes()],
-        )
+        Hash::of(Context::ResultsChain, &[previous.as_bytes(), &count, self.root.as_bytes()])
     }
 }
 

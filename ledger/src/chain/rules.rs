@@ -197,22 +197,13 @@ impl ChainTip {
         if frontier.count() != header.height.next().get() {
             return Err(BlockValidationError::WrongChainRoot);
         }
-        Ok(Self {
-            header,
-            hash,
-            frontier,
-            in_force: Arc::new(ActiveMembership::from_block(in_force)?),
-        })
+        Ok(Self { header, hash, frontier, in_force: Arc::new(ActiveMembership::from_block(in_force)?) })
     }
 
     /// The last block's height, term and hash.
     #[must_use]
     pub fn id(&self) -> BlockId {
-        BlockId {
-            height: self.header.height,
-            term: self.header.term,
-            hash: self.hash,
-        }
+        BlockId { height: self.header.height, term: self.header.term, hash: self.hash }
     }
 
     /// The last block's header.
@@ -360,16 +351,10 @@ impl ChainTip {
             });
         }
         if header.previous != self.hash {
-            return Err(BlockValidationError::WrongPrevious {
-                found: header.previous,
-                expected: self.hash,
-            });
+            return Err(BlockValidationError::WrongPrevious { found: header.previous, expected: self.hash });
         }
         if header.time < self.header.time {
-            return Err(BlockValidationError::TimeFalls {
-                found: header.time,
-                parent: self.header.time,
-            });
+            return Err(BlockValidationError::TimeFalls { found: header.time, parent: self.header.time });
         }
         if header.chain_root != chain_root(&self.frontier) {
             return Err(BlockValidationError::WrongChainRoot);
@@ -382,10 +367,7 @@ impl ChainTip {
     fn check_term(&self, header: &Header, is_recovery: bool) -> Result<(), BlockValidationError> {
         let parent = &self.header;
         if header.term < parent.term {
-            return Err(BlockValidationError::TermFalls {
-                found: header.term,
-                parent: parent.term,
-            });
+            return Err(BlockValidationError::TermFalls { found: header.term, parent: parent.term });
         }
         if header.kind == BlockKind::Opening || is_recovery {
             if header.term == parent.term {
@@ -398,10 +380,7 @@ impl ChainTip {
             return Err(BlockValidationError::TermNotOpened(header.term));
         }
         if header.proposer != parent.proposer {
-            return Err(BlockValidationError::NotTheLeader {
-                found: header.proposer,
-                leader: parent.proposer,
-            });
+            return Err(BlockValidationError::NotTheLeader { found: header.proposer, leader: parent.proposer });
         }
         Ok(())
     }
@@ -412,10 +391,7 @@ impl ChainTip {
             return Err(BlockValidationError::ExecutedAhead(executed.height));
         }
         if executed.height < parent.height {
-            return Err(BlockValidationError::ExecutedFalls {
-                found: executed.height,
-                parent: parent.height,
-            });
+            return Err(BlockValidationError::ExecutedFalls { found: executed.height, parent: parent.height });
         }
         if executed.height == parent.height && executed != parent {
             return Err(BlockValidationError::ExecutedChanged(executed.height));
@@ -485,20 +461,11 @@ impl ChainTip {
         let mut frontier = self.frontier.clone();
         frontier.push(chain_leaf(&hash));
         let header = header.clone();
-        Self {
-            header,
-            hash,
-            frontier,
-            in_force,
-        }
+        Self { header, hash, frontier, in_force }
     }
 
     fn membership_height_for(&self, kind: BlockKind, height: Height) -> Height {
-        if kind == BlockKind::Membership {
-            height
-        } else {
-            self.in_force.height
-        }
+        if kind == BlockKind::Membership { height } else { self.in_force.height }
     }
 }
 

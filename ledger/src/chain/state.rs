@@ -69,10 +69,7 @@ impl StateKey {
 
     /// The namespace and the key, without the UTF-8 check that [`Self::namespace`] needs.
     pub(crate) fn parts(&self) -> (&[u8], &[u8]) {
-        let parts = self
-            .0
-            .split_first()
-            .and_then(|(length, rest)| rest.split_at_checked(usize::from(*length)));
+        let parts = self.0.split_first().and_then(|(length, rest)| rest.split_at_checked(usize::from(*length)));
         parts.unwrap_or_default()
     }
 
@@ -161,10 +158,7 @@ impl StoredValue {
     /// Borrows the value as a [`StoredRef`].
     #[must_use]
     pub fn as_ref(&self) -> StoredRef<'_> {
-        StoredRef {
-            version: self.version,
-            value: &self.value,
-        }
+        StoredRef { version: self.version, value: &self.value }
     }
 }
 
@@ -223,10 +217,7 @@ impl DigestMode {
     /// Converts a stored value into the form that execution reads.
     #[must_use]
     pub fn prior_value(self, stored: StoredValue) -> PriorValue {
-        PriorValue {
-            version: stored.version,
-            stand_in: self.stand_in(stored.value).into_owned(),
-        }
+        PriorValue { version: stored.version, stand_in: self.stand_in(stored.value).into_owned() }
     }
 
     /// The element that a key contributes to the state digest: the encoding of (namespace, key, value or hash,
@@ -243,9 +234,7 @@ impl DigestMode {
         }
         let values: Vec<&[u8]> = entries.iter().map(|(_, stored)| stored.value).collect();
         let hashed = entries.iter().zip(value_hashes(&values));
-        hashed
-            .map(|((key, stored), hash)| element(key, hash.as_bytes(), stored.version))
-            .collect()
+        hashed.map(|((key, stored), hash)| element(key, hash.as_bytes(), stored.version)).collect()
     }
 }
 

@@ -118,13 +118,7 @@ impl SignedTransaction {
         let id = TransactionId(Hash::of(Context::Transaction, &[&bytes]));
         let signature = sign(&id.0)?;
         bytes.extend_from_slice(signature.as_bytes());
-        Ok(Self(Arc::new(TransactionInner {
-            id,
-            leaf: leaf_of(&bytes),
-            body,
-            signature,
-            bytes,
-        })))
+        Ok(Self(Arc::new(TransactionInner { id, leaf: leaf_of(&bytes), body, signature, bytes })))
     }
 
     /// Decodes a signed transaction: the canonical body followed by a 64-byte signature. Does not verify the signature.
@@ -141,15 +135,11 @@ impl SignedTransaction {
     /// Like [`Self::decode`] for each of `encoded`, but faster, because their hashes are computed together.
     pub(crate) fn decode_all(encoded: Vec<ByteBuf>) -> Result<Vec<Self>, DecodeError> {
         // A transaction that cannot be split fails below, after those before it have been checked.
-        let bodies = encoded
-            .iter()
-            .map(|bytes| split_signature(bytes).map_or(&[][..], |(body, _)| body));
+        let bodies = encoded.iter().map(|bytes| split_signature(bytes).map_or(&[][..], |(body, _)| body));
         let ids = Hash::of_each(Context::Transaction, &bodies.collect::<Vec<_>>());
         let leaves = Hash::of_each(Context::TransactionLeaf, &encoded);
         let hashed = encoded.into_iter().zip(ids).zip(leaves);
-        hashed
-            .map(|((bytes, id), leaf)| Self::decode_hashed(bytes.into_vec(), id, leaf))
-            .collect()
+        hashed.map(|((bytes, id), leaf)| Self::decode_hashed(bytes.into_vec(), id, leaf)).collect()
     }
 
     fn decode_hashed(bytes: Vec<u8>, id: Hash, leaf: Hash) -> Result<Self, DecodeError> {
@@ -214,11 +204,7 @@ impl SignedTransaction {
     /// The key, hash and signature to verify, for use in a batch.
     #[must_use]
     pub fn signed_hash(&self) -> SignedHash {
-        SignedHash {
-            key: self.0.body.sender,
-            hash: self.0.id.0,
-            signature: self.0.signature,
-        }
+        SignedHash { key: self.0.body.sender, hash: self.0.id.0, signature: self.0.signature }
     }
 
     /// Verifies the signature.
@@ -227,21 +213,14 @@ impl SignedTransaction {
     /// Returns the transaction if the signature is not the sender's.
     pub fn verify(self) -> Result<VerifiedTransaction, Self> {
         let SignedHash { key, hash, signature } = self.signed_hash();
-        if signature::verify(&key, &hash, &signature) {
-            Ok(VerifiedTransaction(self))
-        } else {
-            Err(self)
-        }
+        if signature::verify(&key, &hash, &signature) { Ok(VerifiedTransaction(self)) } else { Err(self) }
     }
 }
 
 /// Checks the length of a signed transaction, and returns its encoded body and its signature.
 fn split_signature(signed: &[u8]) -> Result<(&[u8], &[u8; SIGNATURE_BYTES]), DecodeError> {
     if signed.len() > MAX_TRANSACTION_BYTES {
-        return Err(DecodeError::TooLong {
-            length: signed.len(),
-            cap: MAX_TRANSACTION_BYTES,
-        });
+        return Err(DecodeError::TooLong { length: signed.len(), cap: MAX_TRANSACTION_BYTES });
     }
     signed.split_last_chunk().ok_or(DecodeError::Malformed)
 }

@@ -41,12 +41,7 @@ pub struct Voter {
 
 impl Voter {
     pub(crate) fn from_node(node: &Node) -> Self {
-        Self {
-            slot: node.slot,
-            name: node.name.clone(),
-            organisation: node.organisation.clone(),
-            key: node.key,
-        }
+        Self { slot: node.slot, name: node.name.clone(), organisation: node.organisation.clone(), key: node.key }
     }
 }
 

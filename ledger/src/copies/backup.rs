@@ -113,11 +113,7 @@ pub fn seal(dir: &Path, node: &str, progress: BackupProgress<'_>) -> Result<Back
         let record = copy_and_hash(&path, &mut io::sink(), &mut counter).map_err(io_error_at(&path))?;
         files.insert(name, record);
     }
-    let manifest = BackupManifest {
-        node: node.to_owned(),
-        standing: summary,
-        files,
-    };
+    let manifest = BackupManifest { node: node.to_owned(), standing: summary, files };
     manifest.write(dir)?;
     Ok(manifest)
 }
@@ -155,10 +151,7 @@ impl BackupManifest {
         let sync = |dir: &Path| atomic_file::sync_dir_if_possible(dir).map_err(io_error_at(dir));
         sync(&dir.join(STORE_DIR))?;
         let path = dir.join(MANIFEST_FILE);
-        let options = WriteOptions {
-            durability: SyncMode::Contents,
-            ..WriteOptions::default()
-        };
+        let options = WriteOptions { durability: SyncMode::Contents, ..WriteOptions::default() };
         atomic_file::write(&path, self.encode().as_bytes(), options).map_err(io_error_at(&path))?;
         sync(dir)
     }
@@ -213,10 +206,7 @@ impl BackupManifest {
                 Err(error) => return Err(io_error_at(&from)(error)),
             };
             if let Some(mismatch) = mismatch {
-                return Err(BackupError::WrongFile {
-                    path: from,
-                    fault: mismatch,
-                });
+                return Err(BackupError::WrongFile { path: from, fault: mismatch });
             }
             copy.sync_all().map_err(io_error_at(&to))?;
         }
@@ -237,11 +227,7 @@ struct ProgressCounter<'p> {
 
 impl<'p> ProgressCounter<'p> {
     fn new(total: u64, progress: BackupProgress<'p>) -> Self {
-        Self {
-            done: 0,
-            total,
-            progress,
-        }
+        Self { done: 0, total, progress }
     }
 
     fn add(&mut self, bytes: u64) {

@@ -58,9 +58,7 @@ impl<W: Write> ExportWriter<W> {
     pub fn put(&mut self, block: &Block, certificate: Option<&Certificate>) -> io::Result<()> {
         self.last = block.id();
         self.write_record(&ExportRecord::Block(block.encode().into()))?;
-        certificate.map_or(Ok(()), |certificate| {
-            self.write_record(&ExportRecord::Certificate(certificate.clone()))
-        })
+        certificate.map_or(Ok(()), |certificate| self.write_record(&ExportRecord::Certificate(certificate.clone())))
     }
 
     /// Writes the end marker and returns the output without flushing it.

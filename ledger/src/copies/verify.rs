@@ -123,10 +123,7 @@ pub fn verify_snapshot(
     let mut snapshot_check = Some(SnapshotCheck::new(signed));
     let options = VerifyOptions::default();
     let report = run_with(dir, genesis, options, &mut snapshot_check, progress, None)?.report;
-    Ok((
-        report,
-        snapshot_check.map_or(SnapshotVerdict::Open, SnapshotCheck::verdict),
-    ))
+    Ok((report, snapshot_check.map_or(SnapshotVerdict::Open, SnapshotCheck::verdict)))
 }
 
 fn run_with(
@@ -144,15 +141,7 @@ fn run_with(
         Err(RawOpenError::Error(error)) => return Err(error),
         Err(RawOpenError::Corrupt(finding)) => return Ok(VerifyReport::refused(options.level, vec![finding]).into()),
     };
-    let report = audit_copy(
-        &copy,
-        scratch.path(),
-        (genesis, tip),
-        options,
-        snapshot_check,
-        progress,
-        observer,
-    );
+    let report = audit_copy(&copy, scratch.path(), (genesis, tip), options, snapshot_check, progress, observer);
     copy.check_environment()?;
     report
 }
@@ -174,9 +163,8 @@ fn audit_copy(
             return Ok(VerifyReport::refused(options.level, vec![finding]).into());
         }
     };
-    let first = StoredBlocks::new(copy, Level::Bodies, absent)
-        .ok()
-        .and_then(|mut blocks| blocks.read(Height::ZERO).ok()?);
+    let first =
+        StoredBlocks::new(copy, Level::Bodies, absent).ok().and_then(|mut blocks| blocks.read(Height::ZERO).ok()?);
     if let Some(finding) = first.and_then(|first| check_genesis_network(first, genesis)) {
         return Ok(VerifyReport::refused(options.level, vec![finding]).into());
     }
@@ -281,10 +269,7 @@ pub(crate) fn audit_into(
 ) -> Result<ChainAudit, VerifyError> {
     let scratch = ScratchDir::open(None).map_err(scratch_io_error)?;
     let replay = Replay::for_import(into, genesis, incarnation)?;
-    let options = VerifyOptions {
-        level: Level::Replay,
-        ..options
-    };
+    let options = VerifyOptions { level: Level::Replay, ..options };
     audit_source(source, genesis, Some(replay), scratch.path(), options, progress, None)
 }
 
@@ -305,10 +290,7 @@ fn audit_source(
     audit.verify_blocks()?;
     if let Some(replay) = &mut audit.replay {
         replay.finish()?;
-        let recorded = audit
-            .source
-            .recorded_results()
-            .filter(|_| audit.chain_findings.is_empty());
+        let recorded = audit.source.recorded_results().filter(|_| audit.chain_findings.is_empty());
         if let Some(finding) = recorded.and_then(|recorded| replay.check_recorded_results(recorded)) {
             audit.chain_findings.push(finding);
         }

@@ -108,10 +108,7 @@ pub fn decode_version<T: Serialize + DeserializeOwned>(
 /// [`DecodeError`] if the input is too long, malformed or not canonical.
 pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8], cap: usize) -> Result<T, DecodeError> {
     if bytes.len() > cap {
-        return Err(DecodeError::TooLong {
-            length: bytes.len(),
-            cap,
-        });
+        return Err(DecodeError::TooLong { length: bytes.len(), cap });
     }
     let (value, rest) = postcard::take_from_bytes::<T>(bytes).map_err(|_| DecodeError::Malformed)?;
     if !rest.is_empty() || !encodes_to(&value, bytes) {

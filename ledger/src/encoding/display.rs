@@ -20,9 +20,7 @@ pub fn escape_inline(bytes: &[u8]) -> String {
 /// characters need escaping.
 #[must_use]
 pub fn escape_multiline(bytes: &[u8]) -> String {
-    escape_with(bytes, |character| {
-        is_escaped(character) && character != '\n' && character != '\t'
-    })
+    escape_with(bytes, |character| is_escaped(character) && character != '\n' && character != '\t')
 }
 
 /// Formats a name for use within a sentence. Unless it is one word of plain ASCII, it is put in double quotes, so that it

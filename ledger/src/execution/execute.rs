@@ -80,10 +80,7 @@ impl ReplayKey {
     /// The replay-protection key of `transaction`.
     #[must_use]
     pub fn of(transaction: &SignedTransaction) -> Self {
-        Self {
-            expires_at: transaction.body().expires_at,
-            id: transaction.id(),
-        }
+        Self { expires_at: transaction.body().expires_at, id: transaction.id() }
     }
 }
 
@@ -131,10 +128,7 @@ impl ExecutionProgress {
     pub fn genesis() -> Self {
         let state_hash = LtHash::new();
         let executed = ExecutionCommitment::genesis();
-        Self {
-            executed,
-            lattice: state_hash,
-        }
+        Self { executed, lattice: state_hash }
     }
 
     /// Returns the progress after the next block, given its effects. `state_root` is the journal's new root, or zero in
@@ -143,21 +137,14 @@ impl ExecutionProgress {
     pub fn after(&self, effects: &Effects<'_>, state_root: Hash) -> Self {
         let mut state_hash = self.lattice.clone();
         state_hash.combine(&effects.difference);
-        let state_digest = if effects.changes.is_empty() {
-            self.executed.state_digest
-        } else {
-            state_hash.digest()
-        };
+        let state_digest = if effects.changes.is_empty() { self.executed.state_digest } else { state_hash.digest() };
         let executed = ExecutionCommitment {
             height: self.executed.height.next(),
             state_digest,
             results_chain: BlockResults::of(&effects.leaves).link(&self.executed.results_chain),
             state_root,
         };
-        Self {
-            executed,
-            lattice: state_hash,
-        }
+        Self { executed, lattice: state_hash }
     }
 }
 
@@ -221,11 +208,8 @@ where
             load(&mut cells, &operands.read_by_rules(rules))?;
         }
         let plan = ExecutionPlan::new(block, membership, rules, operands, &ids, &seen);
-        let output = if is_parallel {
-            parallel::run_parallel(pool, &plan, cells)
-        } else {
-            run_sequentially(&plan, cells)
-        };
+        let output =
+            if is_parallel { parallel::run_parallel(pool, &plan, cells) } else { run_sequentially(&plan, cells) };
         Ok(plan.into_output(output))
     };
     if is_parallel { pool.enter(run) } else { run() }
@@ -258,11 +242,6 @@ fn collect_effects(output: BlockOutput<'_>) -> Effects<'_> {
 
 impl<'b> From<KeyCell<'b>> for KeyChange<'b> {
     fn from(cell: KeyCell<'b>) -> Self {
-        Self {
-            key: cell.key,
-            before: cell.before,
-            after: cell.after,
-            written: cell.written,
-        }
+        Self { key: cell.key, before: cell.before, after: cell.after, written: cell.written }
     }
 }

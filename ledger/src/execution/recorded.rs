@@ -54,11 +54,7 @@ impl RecordedBlock {
             let outcomes = outcomes.len();
             return Err(OutcomeCountError { transactions, outcomes });
         }
-        Ok(Self {
-            block,
-            outcomes,
-            results: OnceLock::new(),
-        })
+        Ok(Self { block, outcomes, results: OnceLock::new() })
     }
 
     /// The block.
@@ -82,9 +78,7 @@ impl RecordedBlock {
     /// Each transaction with its position and its outcome.
     pub fn transactions(&self) -> impl Iterator<Item = (u32, &SignedTransaction, Outcome)> {
         let pairs = self.block.transactions().iter().zip(&self.outcomes);
-        (0..)
-            .zip(pairs)
-            .map(|(position, (transaction, outcome))| (position, transaction, *outcome))
+        (0..).zip(pairs).map(|(position, (transaction, outcome))| (position, transaction, *outcome))
     }
 
     /// What the block adds to the results chain.

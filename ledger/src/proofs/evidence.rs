@@ -84,11 +84,7 @@ impl Evidence {
     /// Creates evidence without voter set transitions, which suffices if the node signed with its genesis key.
     #[must_use]
     pub const fn of_founder(misbehaviour: Misbehaviour) -> Self {
-        Self {
-            version: EVIDENCE_VERSION,
-            lie: misbehaviour,
-            steps: Vec::new(),
-        }
+        Self { version: EVIDENCE_VERSION, lie: misbehaviour, steps: Vec::new() }
     }
 
     /// Returns the canonical encoding.
@@ -127,11 +123,6 @@ impl Evidence {
             .find_map(|(first, second)| signer(first).filter(|_| second.is_none_or(|second| signer(second).is_some())));
         let (key, node) = signed.cloned().ok_or(EvidenceError::NotSigned(slot))?;
         self.lie.check_certified(voters)?;
-        Ok(VerifiedEvidence {
-            slot,
-            node,
-            key,
-            said: offence,
-        })
+        Ok(VerifiedEvidence { slot, node, key, said: offence })
     }
 }

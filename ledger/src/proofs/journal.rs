@@ -68,12 +68,7 @@ impl JournalEntry {
     pub fn first() -> Self {
         Self {
             key: None,
-            link: KeyLink {
-                version: Version::default(),
-                value: None,
-                next: None,
-                since: Height::ZERO,
-            },
+            link: KeyLink { version: Version::default(), value: None, next: None, since: Height::ZERO },
             height: Height::ZERO,
             supersedes: None,
         }

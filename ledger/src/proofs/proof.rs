@@ -137,16 +137,10 @@ impl StateQuery {
     pub(crate) fn start_key(&self) -> Vec<u8> {
         match self {
             Self::Key(key) => key.as_bytes().to_vec(),
-            Self::Prefix {
-                namespace,
-                prefix,
-                after,
-            } => {
+            Self::Prefix { namespace, prefix, after } => {
                 let namespace_bytes = namespace_prefix(namespace);
                 let first = [namespace_bytes.as_slice(), prefix].concat();
-                let after = after
-                    .as_ref()
-                    .map(|after| [namespace_bytes.as_slice(), after, &[0]].concat());
+                let after = after.as_ref().map(|after| [namespace_bytes.as_slice(), after, &[0]].concat());
                 after.map_or(first.clone(), |after| after.max(first))
             }
         }
@@ -208,13 +202,7 @@ impl StateProof {
                 return Err(StateProofError::Past(self.height));
             }
         }
-        Ok(VerifiedState {
-            question: self.question.clone(),
-            height: self.height,
-            entries: matches,
-            next,
-            certified,
-        })
+        Ok(VerifiedState { question: self.question.clone(), height: self.height, entries: matches, next, certified })
     }
 
     /// Checks that the entries answer the query in the state with this root.
@@ -229,14 +217,8 @@ impl StateProof {
     }
 
     fn path_root(&self, inclusion: &EntryInclusion) -> Result<Hash, StateProofError> {
-        let proof = InclusionProof {
-            index: inclusion.index,
-            count: self.size,
-            path: inclusion.path.clone(),
-        };
-        proof
-            .root(JournalEntry::leaf(&inclusion.entry))
-            .ok_or(StateProofError::StateRoot)
+        let proof = InclusionProof { index: inclusion.index, count: self.size, path: inclusion.path.clone() };
+        proof.root(JournalEntry::leaf(&inclusion.entry)).ok_or(StateProofError::StateRoot)
     }
 
     /// Checks that the entry is in the tree with root `entries_root` and was active at the proof's height or later, and
@@ -264,11 +246,7 @@ impl StateProof {
                 later.supersedes == Some(index) && later.height > self.height
             }
         };
-        if was_active && entry.starts_active() {
-            Ok(entry)
-        } else {
-            Err(StateProofError::Superseded)
-        }
+        if was_active && entry.starts_active() { Ok(entry) } else { Err(StateProofError::Superseded) }
     }
 
     /// Checks that the entries cover the query without gaps or extras, and returns the result.
@@ -279,17 +257,11 @@ impl StateProof {
         let mut matches = Vec::new();
         match (first.key.as_ref().filter(|key| key.as_bytes() == start_key), value) {
             (Some(key), Some(value)) => matches.push(self.verify_value(key, first, value)?),
-            (None, None)
-                if first
-                    .key
-                    .as_ref()
-                    .is_none_or(|key| key.as_bytes() < start_key.as_slice()) => {}
+            (None, None) if first.key.as_ref().is_none_or(|key| key.as_bytes() < start_key.as_slice()) => {}
             _ => return Err(StateProofError::Value),
         }
         if let (StateQuery::Key(_), [_]) = (&self.question, matches.as_slice()) {
-            return entries
-                .next()
-                .map_or(Ok((matches, None)), |_| Err(StateProofError::Superfluous));
+            return entries.next().map_or(Ok((matches, None)), |_| Err(StateProofError::Superfluous));
         }
         let mut next = self.successor(first)?;
         if next.is_some_and(|next| next.as_bytes() < start_key.as_slice()) {
@@ -297,9 +269,7 @@ impl StateProof {
         }
         // Each key must be the successor of the previous one, so none can be omitted.
         for (entry, value) in entries {
-            let queried = next
-                .filter(|next| self.question.matches_key(next))
-                .ok_or(StateProofError::Superfluous)?;
+            let queried = next.filter(|next| self.question.matches_key(next)).ok_or(StateProofError::Superfluous)?;
             let value = value.as_ref().ok_or(StateProofError::Value)?;
             if entry.key.as_ref() != Some(queried) {
                 return Err(StateProofError::Incomplete);
@@ -335,11 +305,7 @@ impl StateProof {
         if version.height > self.height {
             return Err(StateProofError::Later(version.height));
         }
-        Ok(state::StateEntry {
-            key: key.key().to_vec(),
-            value: value.to_vec(),
-            version,
-        })
+        Ok(state::StateEntry { key: key.key().to_vec(), value: value.to_vec(), version })
     }
 }
 
@@ -347,11 +313,7 @@ impl fmt::Display for StateQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Key(key) => write!(f, "{key}"),
-            Self::Prefix {
-                namespace,
-                prefix,
-                after,
-            } => {
+            Self::Prefix { namespace, prefix, after } => {
                 write!(f, "keys {namespace}/{}*", escape_inline(prefix))?;
                 match after {
                     Some(after) => write!(f, " after {}", escape_inline(after)),
@@ -368,11 +330,7 @@ impl fmt::Display for VerifiedState {
         match (&self.question, self.entries.as_slice()) {
             (StateQuery::Key(key), [entry]) => {
                 let value = escape_inline(&entry.value);
-                write!(
-                    f,
-                    "after block {height}, {key} held {value}, written in {}",
-                    entry.version
-                )?;
+                write!(f, "after block {height}, {key} held {value}, written in {}", entry.version)?;
             }
             (StateQuery::Key(key), _) => write!(f, "after block {height}, {key} held nothing")?,
             (query, entries) => {

@@ -99,38 +99,22 @@ impl Receipt {
         let certified = self.certification.verify(genesis, policy.trust)?;
         let version = self.verify_result(transaction.id(), &certified.executed)?;
         certified.check_policy(policy)?;
-        Ok(VerifiedReceipt {
-            transaction,
-            outcome: self.outcome,
-            version,
-            certified,
-        })
+        Ok(VerifiedReceipt { transaction, outcome: self.outcome, version, certified })
     }
 
     /// Checks that the result leads to `executed.results_chain`, and derives the transaction's height and position.
     fn verify_result(&self, id: TransactionId, executed: &ExecutionCommitment) -> Result<Version, ReceiptError> {
-        let result = TransactionResult {
-            id,
-            outcome: self.outcome,
-        };
+        let result = TransactionResult { id, outcome: self.outcome };
         let root = self.place.root(result.leaf()).ok_or(ReceiptError::Result)?;
-        let block_results = BlockResults {
-            count: self.place.count,
-            root,
-        };
-        let chain = self
-            .after
-            .iter()
-            .fold(block_results.link(&self.before), |chain, results| results.link(&chain));
+        let block_results = BlockResults { count: self.place.count, root };
+        let chain = self.after.iter().fold(block_results.link(&self.before), |chain, results| results.link(&chain));
         if chain != executed.results_chain {
             return Err(ReceiptError::Result);
         }
         let after = u64::try_from(self.after.len()).unwrap_or(u64::MAX);
         let height = executed.height.get().checked_sub(after).map(Height);
         let position = u32::try_from(self.place.index).ok();
-        let version = height
-            .zip(position)
-            .map(|(height, position)| Version { height, position });
+        let version = height.zip(position).map(|(height, position)| Version { height, position });
         version.ok_or(ReceiptError::Result)
     }
 }

@@ -122,13 +122,7 @@ impl Cosignatures {
         mut entries: Vec<(PublicKey, TimeMs, Signature)>,
     ) -> Self {
         entries.sort_unstable();
-        Self {
-            version: COSIGNATURES_VERSION,
-            network,
-            height,
-            hash,
-            entries,
-        }
+        Self { version: COSIGNATURES_VERSION, network, height, hash, entries }
     }
 
     /// Returns the canonical encoding.
@@ -155,9 +149,7 @@ impl Cosignatures {
             return Err(DecodeError::OutOfBounds("too many cosignatures"));
         }
         if !self.entries.is_sorted_by(|left, right| left.0 < right.0) {
-            return Err(DecodeError::OutOfBounds(
-                "a witness is repeated, or the keys are not sorted",
-            ));
+            return Err(DecodeError::OutOfBounds("a witness is repeated, or the keys are not sorted"));
         }
         Ok(())
     }
@@ -178,10 +170,7 @@ impl Cosignatures {
         self.check_form()?;
         policy.check_network(network)?;
         if self.network != network {
-            return Err(CosignatureError::WrongNetwork {
-                found: self.network,
-                expected: network,
-            });
+            return Err(CosignatureError::WrongNetwork { found: self.network, expected: network });
         }
         let (mut signers, mut missing) = (Vec::new(), Vec::new());
         for witness in policy.witnesses() {
@@ -191,11 +180,7 @@ impl Cosignatures {
             }
         }
         if signers.len() < policy.threshold() {
-            return Err(CosignatureError::TooFew {
-                valid: signers.len(),
-                threshold: policy.threshold(),
-                missing,
-            });
+            return Err(CosignatureError::TooFew { valid: signers.len(), threshold: policy.threshold(), missing });
         }
         Ok(signers)
     }
@@ -212,11 +197,7 @@ impl Cosignatures {
     ) -> Result<Vec<(&'p Witness, TimeMs)>, CosignatureError> {
         let signers = self.verify(policy, network)?;
         if (self.height, self.hash) != (block.height, block.hash) {
-            return Err(CosignatureError::WrongBlock {
-                height: self.height,
-                hash: self.hash,
-                expected: block,
-            });
+            return Err(CosignatureError::WrongBlock { height: self.height, hash: self.hash, expected: block });
         }
         Ok(signers)
     }
@@ -224,13 +205,7 @@ impl Cosignatures {
     /// The time in the entry of `witness`, if there is such an entry and its signature is valid.
     fn time_signed_by(&self, witness: PublicKey) -> Option<TimeMs> {
         let &(_, time, signature) = self.entries.iter().find(|(key, ..)| *key == witness)?;
-        let statement = WitnessStatement {
-            network: self.network,
-            witness,
-            height: self.height,
-            hash: self.hash,
-            time,
-        };
+        let statement = WitnessStatement { network: self.network, witness, height: self.height, hash: self.hash, time };
         statement.is_signed(&signature).then_some(time)
     }
 }

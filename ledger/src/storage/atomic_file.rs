@@ -54,11 +54,7 @@ pub fn write(path: &Path, bytes: &[u8], options: WriteOptions<'_>) -> io::Result
             SyncMode::Contents => file.sync_data()?,
             SyncMode::None => {}
         }
-        if options.create_new {
-            rename_no_replace(temporary, path)
-        } else {
-            fs::rename(temporary, path)
-        }
+        if options.create_new { rename_no_replace(temporary, path) } else { fs::rename(temporary, path) }
     });
     written.inspect_err(|_| drop(fs::remove_file(temporary)))?;
     if options.durability == SyncMode::Full {
@@ -114,9 +110,7 @@ mod tests {
 
     fn names(dir: &Path) -> Vec<String> {
         let entries = fs::read_dir(dir).unwrap();
-        let mut names: Vec<_> = entries
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect();
+        let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
         names
     }
@@ -126,10 +120,7 @@ mod tests {
         for durability in [SyncMode::Full, SyncMode::Contents, SyncMode::None] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("file");
-            let options = WriteOptions {
-                durability,
-                ..WriteOptions::default()
-            };
+            let options = WriteOptions { durability, ..WriteOptions::default() };
             write(&path, b"first", options).unwrap();
             let mut reader = File::open(&path).unwrap();
             write(&path, b"2nd", options).unwrap();
@@ -145,10 +136,7 @@ mod tests {
     fn create_new_does_not_replace_a_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        let options = WriteOptions {
-            create_new: true,
-            ..WriteOptions::default()
-        };
+        let options = WriteOptions { create_new: true, ..WriteOptions::default() };
         write(&path, b"first", options).unwrap();
         assert_eq!(names(dir.path()), ["file"]);
         let error = write(&path, b"second", options).unwrap_err();
@@ -181,10 +169,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("file.new"), "unrelated").unwrap();
         let temporary = dir.path().join("temporary");
-        let options = WriteOptions {
-            temporary: Some(&temporary),
-            ..WriteOptions::default()
-        };
+        let options = WriteOptions { temporary: Some(&temporary), ..WriteOptions::default() };
         write(&dir.path().join("file"), b"data", options).unwrap();
         assert_eq!(names(dir.path()), ["file", "file.new"]);
     }

@@ -183,11 +183,7 @@ impl Store {
             Some(found) if schema::is_known_format(found) => {}
             Some(found) => {
                 let known = RUNS_FORMAT_VERSION;
-                return Err(OpenError::Format {
-                    dir: dir(),
-                    found,
-                    known,
-                });
+                return Err(OpenError::Format { dir: dir(), found, known });
             }
             None => return Err(OpenError::NoStore { dir: dir() }),
         }
@@ -197,10 +193,7 @@ impl Store {
         let network = read_meta(&database, meta::NETWORK, schema::decode_hash)?;
         let incarnation = read_meta(&database, meta::INCARNATION, schema::decode_incarnation)?;
         let executed = read_executed(&database)?.map_or(Height::ZERO, |executed| executed.height);
-        let log::repair::LogEnd {
-            tip,
-            has_corrupt_tail: damaged,
-        } = log::repair::read_end(&database, executed)?;
+        let log::repair::LogEnd { tip, has_corrupt_tail: damaged } = log::repair::read_end(&database, executed)?;
         if damaged && database.is_writable() {
             log::repair::truncate_corrupt_tail(&database, tip)?;
         }
@@ -213,11 +206,7 @@ impl Store {
             index: journal::SharedIndex::default(),
             network: NetworkId(required(network, Family::Meta, meta::NETWORK)?),
             incarnation: required(incarnation, Family::Meta, meta::INCARNATION)?,
-            position: Mutex::new(StorePosition {
-                tip,
-                executed,
-                replay_set_complete_after: None,
-            }),
+            position: Mutex::new(StorePosition { tip, executed, replay_set_complete_after: None }),
             missing: Mutex::new(missing),
             upgrades: Mutex::new(upgrades),
             initial_governance: Mutex::default(),
@@ -357,9 +346,7 @@ fn read_meta<T>(
     decode: impl FnOnce(&[u8]) -> Result<T, codec::DecodeError>,
 ) -> Result<Option<T>, StoreError> {
     let bytes = database.get(Family::Meta, key)?;
-    bytes
-        .map(|bytes| decoded(Family::Meta, key, decode(&bytes)))
-        .transpose()
+    bytes.map(|bytes| decoded(Family::Meta, key, decode(&bytes))).transpose()
 }
 
 fn decoded<T>(family: Family, key: &[u8], result: Result<T, codec::DecodeError>) -> Result<T, StoreError> {
@@ -371,9 +358,5 @@ fn required<T>(record: Option<T>, family: Family, key: &[u8]) -> Result<T, Store
 }
 
 fn corrupt_record(family: Family, key: &[u8], error: RecordCorruption) -> StoreError {
-    StoreError::DamagedRecord {
-        family: family.name(),
-        key: key.escape_ascii().to_string(),
-        error,
-    }
+    StoreError::DamagedRecord { family: family.name(), key: key.escape_ascii().to_string(), error }
 }

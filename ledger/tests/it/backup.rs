@@ -74,10 +74,7 @@ impl Backup {
 fn a_sound_backup_says_what_it_holds_and_is_not_changed_by_looking() {
     let backup = Backup::new();
     let standing = backup.manifest().standing;
-    assert_eq!(
-        (standing.tip.height, standing.executed, standing.certified),
-        (TIP, EXECUTED, CERTIFIED)
-    );
+    assert_eq!((standing.tip.height, standing.executed, standing.certified), (TIP, EXECUTED, CERTIFIED));
     for _ in 0..2 {
         assert_eq!(backup.verify(), vec![]);
     }
@@ -89,11 +86,7 @@ fn a_sound_backup_says_what_it_holds_and_is_not_changed_by_looking() {
 
 #[test]
 fn neither_a_backup_nor_an_import_has_the_files_of_the_index() {
-    let has_index = |dir: PathBuf| {
-        ["journal.cache", "journal.index"]
-            .iter()
-            .any(|name| dir.join(name).exists())
-    };
+    let has_index = |dir: PathBuf| ["journal.cache", "journal.index"].iter().any(|name| dir.join(name).exists());
     let backup = Backup::new();
     assert!(has_index(backup.dir.path().join("store")));
     assert!(!has_index(backup.path().join(STORE_DIR)));
@@ -114,9 +107,7 @@ fn an_index_that_was_slipped_into_a_backup_is_not_restored() {
         fs::copy(&path, path.with_file_name(name)).unwrap();
         manifest.files.insert(name.to_owned(), manifest.files[&listed]);
     }
-    manifest
-        .copy_store(&backup.path(), target.path(), &mut |_, _| ())
-        .unwrap();
+    manifest.copy_store(&backup.path(), target.path(), &mut |_, _| ()).unwrap();
     assert_eq!(names.map(|name| target.path().join(name).exists()), [false; 2]);
 }
 

@@ -34,14 +34,7 @@ impl Chain {
         let network = genesis.header().network;
         let store = Store::create(&dir.path().join("data"), network, &genesis, Incarnation([7; 16])).unwrap();
         let tip = ChainTip::genesis(&genesis).unwrap();
-        let mut chain = Self {
-            executor: Executor::open(&store).unwrap(),
-            genesis,
-            tip,
-            store,
-            count: 0,
-            _dir: dir,
-        };
+        let mut chain = Self { executor: Executor::open(&store).unwrap(), genesis, tip, store, count: 0, _dir: dir };
         chain.write(&opening(&chain.tip, Term(1), 0, &[0, 1]));
         chain
     }
@@ -59,9 +52,7 @@ impl Chain {
         self.count += 1;
         let late = self.tip.header().time.plus(50_000);
         // Member 1 alone may write in `audit`.
-        let audits = operations
-            .iter()
-            .any(|operation| operation.namespace().as_str() == "audit");
+        let audits = operations.iter().any(|operation| operation.namespace().as_str() == "audit");
         transaction(self.tip.network(), u8::from(audits), self.count, late, operations)
     }
 

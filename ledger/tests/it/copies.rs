@@ -33,10 +33,7 @@ fn verified(dir: &Path) -> verify::VerifyReport {
 }
 
 fn expecting(height: Height, hash: Hash) -> VerifyOptions {
-    VerifyOptions {
-        expect: Some((height, hash)),
-        ..VerifyOptions::default()
-    }
+    VerifyOptions { expect: Some((height, hash)), ..VerifyOptions::default() }
 }
 
 fn hash_at(height: Height) -> Hash {
@@ -89,11 +86,7 @@ fn a_copy_whose_parts_disagree_about_its_end_is_truncated() {
     );
     let text = "block 35: it is missing: the copy ends at block 34, but claims to have executed block 40";
     assert_eq!(report.findings[0].to_string(), text);
-    assert_eq!(
-        report.findings.len(),
-        2,
-        "what is known to be committed speaks against it, too"
-    );
+    assert_eq!(report.findings.len(), 2, "what is known to be committed speaks against it, too");
 
     Raw::with(Family::Meta, meta::COMMIT, &height_key(Height(50)))
         .finds("truncated", &FindingLocation::Height(TIP.next()));
@@ -115,10 +108,7 @@ fn another_network_and_a_wrong_genesis_file_are_told_apart() {
     edited.parameters.max_lifetime_ms += 1;
     let (kind, detail) = verify_against(&genesis(2, edited));
     assert_eq!(kind, "wrong_genesis");
-    assert!(
-        detail.starts_with("the genesis file is not the one that this network was made from"),
-        "{detail}"
-    );
+    assert!(detail.starts_with("the genesis file is not the one that this network was made from"), "{detail}");
 
     let (kind, detail) = verify_against(&genesis(3, taken_over()));
     assert_eq!(kind, "other_network");
@@ -128,10 +118,7 @@ fn another_network_and_a_wrong_genesis_file_are_told_apart() {
     let mut forged = membership(3);
     forged.parameters.approvals = 1;
     let finding = verify_against(&genesis(1, forged));
-    assert_eq!(
-        finding,
-        ("damaged_block", "it does not match the genesis file".to_owned())
-    );
+    assert_eq!(finding, ("damaged_block", "it does not match the genesis file".to_owned()));
 
     let no_genesis = &original().1.blocks[1];
     let result = verify::run(original().0.path(), no_genesis, VerifyOptions::default(), &mut |_| {});
@@ -233,10 +220,7 @@ fn a_killed_node_that_lost_what_it_executed_is_sound() {
     for flushed in [false, true] {
         let copy = killed(flushed);
         let report = verified(copy.path());
-        assert_eq!(
-            (report.not_executed(), report.height, report.executed),
-            (TIP.get(), TIP, Height(0))
-        );
+        assert_eq!((report.not_executed(), report.height, report.executed), (TIP.get(), TIP, Height(0)));
         assert_eq!(report.findings, vec![]);
     }
 }
@@ -264,12 +248,7 @@ fn child_that_holds_a_store() {
 fn a_store_in_use_is_refused_and_left_alone() {
     let copy = copy_of(original().0.path());
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args([
-            "--ignored",
-            "--exact",
-            "copies::child_that_holds_a_store",
-            "--nocapture",
-        ])
+        .args(["--ignored", "--exact", "copies::child_that_holds_a_store", "--nocapture"])
         .env("QUIPU_HELD_STORE", copy.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -317,10 +296,7 @@ fn damage_to_the_files_that_hold_the_rest_together_is_found() {
         let copy = copy_of(original().0.path());
         flip(&file_named(copy.path(), prefix), 9);
         let report = verified(copy.path());
-        assert_eq!(
-            (report.findings[0].kind, &report.findings[0].place),
-            ("damaged_database", &FindingLocation::Copy)
-        );
+        assert_eq!((report.findings[0].kind, &report.findings[0].place), ("damaged_database", &FindingLocation::Copy));
     }
 }
 
@@ -469,9 +445,7 @@ fn files_that_may_not_be_read_are_no_damage() {
         set_permissions(copy.path(), Permissions::from_mode(0o755)).unwrap();
         set_permissions(&path, Permissions::from_mode(0o000)).unwrap();
         let mut child = Command::new(&program);
-        child
-            .args(["--ignored", "--exact", "copies::child_that_may_not_read"])
-            .env("QUIPU_SECRET_STORE", copy.path());
+        child.args(["--ignored", "--exact", "copies::child_that_may_not_read"]).env("QUIPU_SECRET_STORE", copy.path());
         if std::fs::metadata(place.path()).unwrap().uid() == 0 {
             child.uid(65534).gid(65534);
         }
@@ -529,10 +503,7 @@ fn findings_stop_at_the_number_that_is_asked_for() {
     for (record, _) in raw.records(Family::State) {
         raw.delete(Family::State, &record);
     }
-    let options = VerifyOptions {
-        max_findings: 5,
-        ..VerifyOptions::default()
-    };
+    let options = VerifyOptions { max_findings: 5, ..VerifyOptions::default() };
     let report = raw.verify_with(options).unwrap();
     assert_eq!(report.findings.len(), 5);
     assert_eq!(report.findings[0].place, key("audit/a0"));

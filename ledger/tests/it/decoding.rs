@@ -52,12 +52,10 @@ fn decode_level_1(bytes: &[u8]) -> bool {
     fn again<T: Serialize>(decoded: Result<T, DecodeError>) -> Option<Vec<u8>> {
         decoded.ok().map(|value| codec::encode(&value))
     }
-    let write = schema::decode_stored_write(bytes)
-        .ok()
-        .map(|write| match write.computed {
-            Some(value) => schema::encode_computed_write(write.record, &value),
-            None => codec::encode(&write.record),
-        });
+    let write = schema::decode_stored_write(bytes).ok().map(|write| match write.computed {
+        Some(value) => schema::encode_computed_write(write.record, &value),
+        None => codec::encode(&write.record),
+    });
     let encodings = [
         again(Approved::<Upgrade>::decode(bytes)),
         again(Approved::<GovernanceRequest>::decode(bytes)),
@@ -97,10 +95,7 @@ fn level_1_samples() -> &'static [Vec<u8>] {
             let operations = Vec::from_iter(list(&reading["operations"]).iter().map(bytes));
             samples.push([codec::encode(&operations.len()), operations.concat()].concat());
         }
-        let record = |deleted| HistoryRecord {
-            deleted,
-            operation: 300,
-        };
+        let record = |deleted| HistoryRecord { deleted, operation: 300 };
         samples.extend([
             schema::encode_computed_write(record(false), &codec::encode(&Balance::default())),
             schema::encode_computed_write(record(true), &[]),
@@ -189,20 +184,13 @@ fn decode_all(bytes: &[u8]) {
 /// The lines of a manifest with the last one made anew.
 fn sealed(bytes: &[u8]) -> Vec<u8> {
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
-    let lines: Vec<u8> = lines
-        .filter(|line| !line.starts_with(b"end "))
-        .flatten()
-        .copied()
-        .collect();
+    let lines: Vec<u8> = lines.filter(|line| !line.starts_with(b"end ")).flatten().copied().collect();
     let end = format!("end {}\n", Hash::of(Context::BackupManifest, &[&lines]));
     [lines, end.into_bytes()].concat()
 }
 
 fn manifest() -> BackupManifest {
-    let record = |length| FileRecord {
-        length,
-        hash: Hash::of(Context::BackupFile, &[b"content"]),
-    };
+    let record = |length| FileRecord { length, hash: Hash::of(Context::BackupFile, &[b"content"]) };
     BackupManifest {
         node: "node-1".to_owned(),
         standing: StoreSummary {
@@ -212,9 +200,7 @@ fn manifest() -> BackupManifest {
             executed: Height(1),
             certified: Height::ZERO,
         },
-        files: [("000012.sst", 70_000), ("CURRENT", 16)]
-            .map(|(name, length)| (name.to_owned(), record(length)))
-            .into(),
+        files: [("000012.sst", 70_000), ("CURRENT", 16)].map(|(name, length)| (name.to_owned(), record(length))).into(),
     }
 }
 
@@ -241,10 +227,7 @@ fn a_manifest_has_one_text_and_names_that_stay_in_their_folder() {
     ] {
         let forged = text.replace(from, to);
         assert_ne!(forged, text);
-        assert!(
-            BackupManifest::decode(&sealed(forged.as_bytes())).is_err(),
-            "{from:?} -> {to:?}"
-        );
+        assert!(BackupManifest::decode(&sealed(forged.as_bytes())).is_err(), "{from:?} -> {to:?}");
     }
     let length = text.len();
     assert!((0..length).all(|end| BackupManifest::decode(&text.as_bytes()[..end]).is_err()));
@@ -266,11 +249,8 @@ fn blocks() -> &'static [Block] {
         ];
         let transactions = (0..3).map(|number| transaction(tip.network(), 0, number, START, operations.clone()));
         let mut body = transactions_of(transactions.collect());
-        body.certificate = Some(certificate(
-            tip.header(),
-            Term(1),
-            &[(0, false, node_key(0)), (1, false, node_key(1))],
-        ));
+        body.certificate =
+            Some(certificate(tip.header(), Term(1), &[(0, false, node_key(0)), (1, false, node_key(1))]));
         let second = next(&tip, body);
         vec![block_0, first, second]
     })
@@ -301,11 +281,7 @@ fn samples() -> &'static [Vec<u8>] {
     SAMPLES.get_or_init(|| {
         let mut samples = Vec::new();
         for block in blocks() {
-            samples.extend([
-                block.encode(),
-                block.header_bytes().to_vec(),
-                block.body_bytes().to_vec(),
-            ]);
+            samples.extend([block.encode(), block.header_bytes().to_vec(), block.body_bytes().to_vec()]);
             let record = HeaderRecord {
                 hash: block.hash(),
                 signature: block.signature().copied(),
@@ -406,11 +382,7 @@ fn greatest_promise() -> PeerWatermarkRecord {
     PeerWatermarkRecord {
         start: u64::MAX,
         vote: Term::MAX,
-        accepted: BlockId {
-            height: Height::MAX,
-            term: Term::MAX,
-            hash: blocks()[0].hash(),
-        },
+        accepted: BlockId { height: Height::MAX, term: Term::MAX, hash: blocks()[0].hash() },
         accepted_in: Term::MAX,
     }
 }
@@ -424,15 +396,9 @@ fn the_greatest_promise_can_be_read_again() {
 #[test]
 fn oversized_input_is_refused_before_it_is_read() {
     let long = vec![0; CAP + 1];
-    assert!(matches!(
-        codec::decode::<Header>(&long, 512),
-        Err(DecodeError::TooLong { .. })
-    ));
+    assert!(matches!(codec::decode::<Header>(&long, 512), Err(DecodeError::TooLong { .. })));
     assert!(matches!(Body::decode(&long), Err(DecodeError::TooLong { .. })));
-    assert!(matches!(
-        SignedTransaction::decode(long),
-        Err(DecodeError::TooLong { .. })
-    ));
+    assert!(matches!(SignedTransaction::decode(long), Err(DecodeError::TooLong { .. })));
 }
 
 /// A list that claims more elements than bytes can hold must not make the decoder reserve room for them.
@@ -448,10 +414,7 @@ fn a_great_length_allocates_nothing() {
 fn every_sample_is_taken_by_some_decoder() {
     for block in blocks() {
         assert_eq!(&Block::decode(&block.encode()).unwrap(), block);
-        assert_eq!(
-            codec::decode::<Header>(block.header_bytes(), 512).unwrap(),
-            *block.header()
-        );
+        assert_eq!(codec::decode::<Header>(block.header_bytes(), 512).unwrap(), *block.header());
     }
     samples().iter().for_each(|sample| decode_all(sample));
     for sample in level_1_samples() {

@@ -73,9 +73,7 @@ fn decoded_blocks_with_many_similar_keys_come_out_as_in_the_naive_model() {
 fn outcomes(make: impl FnOnce(&ChainTip) -> Vec<SignedTransaction>) -> Vec<Outcome> {
     let membership = fixture::membership(1);
     let tip = ChainTip::genesis(&fixture::genesis(7, membership.clone())).unwrap();
-    let tip = tip
-        .check(&fixture::opening(&tip, quipu_crypto::id::Term(1), 0, &[0]))
-        .unwrap();
+    let tip = tip.check(&fixture::opening(&tip, quipu_crypto::id::Term(1), 0, &[0])).unwrap();
     let block = fixture::next(&tip, fixture::transactions_of(make(&tip)));
     let effects = execute(&Maps::default(), &block, &membership).unwrap();
     effects.results.iter().map(|result| result.outcome).collect()
@@ -133,12 +131,7 @@ fn rights_come_before_requirements_and_reading_needs_a_namespace() {
             by(tip, 0, NOW.plus(1), vec![fails(), put("audit", "a", "1")]),
             by(tip, 0, NOW.plus(2), vec![require("nowhere", "a", Condition::Absent)]),
             by(tip, 0, NOW.plus(3), vec![require("audit", "a", Condition::Absent)]),
-            by(
-                tip,
-                0,
-                NOW.plus(4),
-                vec![put("default", "a", "1"), delete("nowhere", "a")],
-            ),
+            by(tip, 0, NOW.plus(4), vec![put("default", "a", "1"), delete("nowhere", "a")]),
             by(tip, 0, NOW.plus(5), vec![put("default", "b", "1"), fails()]),
         ]
     });
@@ -168,10 +161,7 @@ fn a_transaction_sees_its_own_writes_and_those_before_it() {
             require("default", "a", Condition::Absent),
             require("default", "a", Condition::Present),
         ];
-        let next = vec![
-            require("default", "a", Condition::Version(first)),
-            delete("default", "a"),
-        ];
+        let next = vec![require("default", "a", Condition::Version(first)), delete("default", "a")];
         let last = vec![require("default", "a", Condition::Absent)];
         [own, undone, next, last]
             .into_iter()
@@ -191,13 +181,7 @@ fn a_transaction_sees_its_own_writes_and_those_before_it() {
 #[test]
 fn the_replay_boundary_is_the_last_whole_step() {
     let step = REPLAY_PURGE_STEP_MS;
-    for (time, boundary) in [
-        (0, 0),
-        (step - 1, 0),
-        (step, step),
-        (step + 1, step),
-        (2 * step - 1, step),
-    ] {
+    for (time, boundary) in [(0, 0), (step - 1, 0), (step, step), (step + 1, step), (2 * step - 1, step)] {
         assert_eq!(replay_boundary(TimeMs(time)), TimeMs(boundary), "{time}");
     }
 }

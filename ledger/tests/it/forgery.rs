@@ -33,10 +33,7 @@ impl Chain {
     fn honest() -> Self {
         let genesis = genesis(1, membership(3));
         let tip = ChainTip::genesis(&genesis).unwrap();
-        let mut chain = Self {
-            blocks: vec![genesis],
-            tip,
-        };
+        let mut chain = Self { blocks: vec![genesis], tip };
         chain.write(opening(&chain.tip, Term(1), 0, &[0, 1]));
         chain
     }
@@ -51,9 +48,7 @@ impl Chain {
     fn sealed_by(&self, key: &SecretKey, body: Body) -> Block {
         let parent = self.tip.header();
         let time = parent.time.plus(1000);
-        let header = self
-            .tip
-            .next(parent.term, time, parent.proposer, parent.executed, &body);
+        let header = self.tip.next(parent.term, time, parent.proposer, parent.executed, &body);
         rules::seal(header, body, key).unwrap()
     }
 
@@ -97,10 +92,7 @@ impl Chain {
 
     /// Asks to go on from here with this survivor alone; `administrators` approve, each for an organisation.
     fn lost(&self, survivor: u32, administrators: &[SecretKey]) -> SignedRecovery {
-        approved(
-            recovery_request(&self.tip, self.tip.header().time.plus(60_000), Slot(survivor)),
-            administrators,
-        )
+        approved(recovery_request(&self.tip, self.tip.header().time.plus(60_000), Slot(survivor)), administrators)
     }
 
     /// The recovery that `request` asks for, as the node in `slot` makes it with `key`.
@@ -203,9 +195,7 @@ fn an_outsider_with_keys_of_his_own_elects_seals_and_approves_in_vain() {
     let votes = [0, 1, 2].map(|slot| vote(&chain.tip, Term(2), Slot(0), Slot(slot), &outsider_key(slot)));
     let body = votes_of(votes.to_vec());
     let time = chain.tip.header().time.plus(1000);
-    let header = chain
-        .tip
-        .next(Term(2), time, Slot(0), chain.tip.header().executed, &body);
+    let header = chain.tip.next(Term(2), time, Slot(0), chain.tip.header().executed, &body);
     chain.write(rules::seal(header, body, &outsider_key(0)).unwrap());
     let (height, kind) = chain.found().unwrap();
     assert_eq!(height, Height(2));
@@ -217,9 +207,8 @@ fn an_outsider_with_keys_of_his_own_elects_seals_and_approves_in_vain() {
         let mut chain = Chain::honest();
         let joint = chain.joint(chain.request(taken_over(), &own));
         chain.write(chain.sealed_by(sealer, joint));
-        let signers: Vec<_> = (0..3)
-            .flat_map(|slot| [(slot, false, outsider_key(slot)), (slot, true, outsider_key(slot))])
-            .collect();
+        let signers: Vec<_> =
+            (0..3).flat_map(|slot| [(slot, false, outsider_key(slot)), (slot, true, outsider_key(slot))]).collect();
         chain.found_with(chain.sealed_by(sealer, chain.end_by(&signers)))
     };
     let never_agreed = Some((Height(2), "wrong_change"));
@@ -238,17 +227,11 @@ fn an_outsider_with_keys_of_his_own_elects_seals_and_approves_in_vain() {
 fn a_leader_changes_nothing_without_a_request_of_the_present() {
     let begin = |request, chain: &Chain| chain.found_with(chain.sealed_by(&node_key(0), chain.joint(request)));
     let honest = Chain::honest();
-    assert_eq!(
-        begin(honest.request(with_newcomer(3), &administrators()), &honest),
-        None
-    );
+    assert_eq!(begin(honest.request(with_newcomer(3), &administrators()), &honest), None);
     let refused = Some((Height(2), "wrong_change"));
     // No approvals, or too few.
     assert_eq!(begin(honest.request(with_newcomer(3), &[]), &honest), refused);
-    assert_eq!(
-        begin(honest.request(with_newcomer(3), &administrators()[..1]), &honest),
-        refused
-    );
+    assert_eq!(begin(honest.request(with_newcomer(3), &administrators()[..1]), &honest), refused);
 
     // Its time is over.
     let request = honest.request(with_newcomer(3), &administrators());
@@ -285,11 +268,7 @@ fn a_change_ends_under_no_certificate_but_one_of_both_majorities_in_one_view() {
     // A majority of those who come, and none of the former voters.
     assert_eq!(end(certificate(&header, Term(1), &by(&[0, 3]))), refused);
     // The outsider's own.
-    let own = [
-        (0, false, outsider_key(0)),
-        (2, true, outsider_key(2)),
-        (3, false, outsider_key(3)),
-    ];
+    let own = [(0, false, outsider_key(0)), (2, true, outsider_key(2)), (3, false, outsider_key(3))];
     assert_eq!(end(certificate(&header, Term(1), &own)), refused);
 
     // Four of all six, where everybody is replaced: one of the former voters is none of their majorities.
@@ -312,10 +291,7 @@ fn no_voter_alone_writes_a_history_by_leaving_out_the_bodies_that_would_betray_i
     chain.write(next(&chain.tip, transactions_of(Vec::new())));
     assert_eq!(chain.found(), Some((Height(3), "wrong_votes")));
     let first = chain.pruned(Height(4)).findings.swap_remove(0);
-    assert_eq!(
-        (first.place, first.kind),
-        (FindingLocation::Height(Height(3)), "not_certified")
-    );
+    assert_eq!((first.place, first.kind), (FindingLocation::Height(Height(3)), "not_certified"));
 }
 
 /// The node in slot 2 survives, which never led.
@@ -362,10 +338,7 @@ fn a_recovery_needs_the_organisations_approval_and_must_match_it() {
         found(request)
     };
     assert_eq!(changed(|request| request.learners = vec![Slot(1)]), refused);
-    assert_eq!(
-        changed(|request| request.expires_at = request.expires_at.plus(1)),
-        refused
-    );
+    assert_eq!(changed(|request| request.expires_at = request.expires_at.plus(1)), refused);
     // They signed it, and it does not fit: of another network, expired, of another membership, and with a certificate
     // that is not there.
     let signed = |change: fn(&mut RecoveryRequest)| {
@@ -374,17 +347,11 @@ fn a_recovery_needs_the_organisations_approval_and_must_match_it() {
         found(approved(request, &administrators()))
     };
     assert_eq!(signed(|_| {}), None);
-    assert_eq!(
-        signed(|request| request.network = genesis(2, membership(3)).header().network),
-        refused
-    );
+    assert_eq!(signed(|request| request.network = genesis(2, membership(3)).header().network), refused);
     assert_eq!(signed(|request| request.expires_at = START), refused);
     assert_eq!(signed(|request| request.expected_hash = request.tip.hash), refused);
     assert_eq!(signed(|request| request.certified = Height(1)), refused);
-    assert_eq!(
-        signed(|request| request.learners = vec![Slot(1), Slot(1)]),
-        Some((Height(2), "wrong_membership"))
-    );
+    assert_eq!(signed(|request| request.learners = vec![Slot(1), Slot(1)]), Some((Height(2), "wrong_membership")));
 
     // The survivor that they chose does not sign, but another node.
     let by_other = chain.recovery(good.clone(), 1, &node_key(1));
@@ -409,16 +376,10 @@ fn a_request_for_a_change_recovers_nothing_and_one_for_a_recovery_changes_nothin
     let chain = Chain::honest();
     let change = chain.request(with_newcomer(3), &administrators());
     let lost = chain.lost(2, &administrators());
-    let recovery = SignedRecovery {
-        approvals: change.approvals.clone(),
-        ..lost.clone()
-    };
+    let recovery = SignedRecovery { approvals: change.approvals.clone(), ..lost.clone() };
     let block = chain.recovery(recovery, 2, &node_key(2));
     assert_eq!(chain.found_with(block), Some((Height(2), "wrong_recovery")));
-    let joint = chain.joint(SignedRequest {
-        approvals: lost.approvals,
-        ..change
-    });
+    let joint = chain.joint(SignedRequest { approvals: lost.approvals, ..change });
     let block = chain.sealed_by(&node_key(0), joint);
     assert_eq!(chain.found_with(block), Some((Height(2), "wrong_change")));
 }
@@ -437,10 +398,7 @@ fn a_recovery_elects_no_leader_takes_no_vote_from_others_and_its_term_is_out_of_
     assert_eq!(chain.found_with(block), Some((Height(2), "wrong_recovery")));
     // More than the survivor has a vote.
     let (_, request) = good.recovery().unwrap();
-    let body = membership_of(MembershipRecord::Recovery {
-        membership: membership(3),
-        request: request.clone(),
-    });
+    let body = membership_of(MembershipRecord::Recovery { membership: membership(3), request: request.clone() });
     let term = good.header().term;
     let block = by_survivor(term, body);
     assert_eq!(chain.found_with(block), Some((Height(2), "wrong_recovery")));
@@ -463,10 +421,7 @@ fn a_change_under_way_ends_with_the_quorum() {
     let term = chain.tip.header().term.next();
     chain.write(opening(&chain.tip, term, 2, &[2]));
     assert_eq!(chain.found(), None);
-    assert_eq!(
-        (chain.tip.pending_change(), chain.tip.membership().nodes.len()),
-        (None, 1)
-    );
+    assert_eq!((chain.tip.pending_change(), chain.tip.membership().nodes.len()), (None, 1));
 }
 
 /// What a leader does to a header.

@@ -26,11 +26,7 @@ impl Held {
     }
 
     fn of(genesis: Block) -> Self {
-        Self {
-            tip: ChainTip::genesis(&genesis).unwrap(),
-            blocks: vec![genesis],
-            certified: Vec::new(),
-        }
+        Self { tip: ChainTip::genesis(&genesis).unwrap(), blocks: vec![genesis], certified: Vec::new() }
     }
 
     /// With another block; what it holds depends on `number`.
@@ -117,11 +113,7 @@ fn one_chain_may_be_the_beginning_of_the_other() {
     assert_eq!((report.height, places(&shorter)), (Height(4), [Some(2), None, Some(3)]));
     let (_, longer) = long.against(&short);
     assert_eq!(places(&longer), [Some(2), Some(3), None]);
-    assert!(
-        [same, shorter, longer]
-            .iter()
-            .all(|found| !found.is_fork() && found.lies.is_empty())
-    );
+    assert!([same, shorter, longer].iter().all(|found| !found.is_fork() && found.lies.is_empty()));
 }
 
 #[test]
@@ -151,14 +143,8 @@ fn a_new_leader_may_write_what_was_never_final_anew() {
     let (report, fork) = left.against(&chain);
     assert_eq!((fork.is_fork(), liars(&fork)), (true, vec![]));
     assert_eq!(fork.ours.unwrap().id.term, Term(1));
-    assert_eq!(
-        (fork.theirs.unwrap().id.term, fork.theirs.unwrap().proposer),
-        (Term(2), Slot(1))
-    );
-    let of_left = |certified| VerifyReport {
-        certified,
-        ..left.against(&left).0
-    };
+    assert_eq!((fork.theirs.unwrap().id.term, fork.theirs.unwrap().proposer), (Term(2), Slot(1)));
+    let of_left = |certified| VerifyReport { certified, ..left.against(&left).0 };
     assert_eq!(fork.conflict(&of_left(None), &report), None);
     // Were it final as well, one of the two histories would be false.
     let conflict = fork.conflict(&of_left(Some(Height(4))), &report).unwrap();
@@ -204,9 +190,7 @@ fn a_node_is_not_accused_of_a_block_that_it_did_not_sign() {
     let mut theirs = common.grown(3);
     let last = theirs.blocks.pop().unwrap();
     let forged = key(99).sign(&last.hash());
-    theirs
-        .blocks
-        .push(Block::new(last.header().clone(), Some(forged), last.body().clone()).unwrap());
+    theirs.blocks.push(Block::new(last.header().clone(), Some(forged), last.body().clone()).unwrap());
     let (report, fork) = ours.against(&theirs);
     assert_eq!(report.findings[0].kind, "wrong_signature");
     assert_eq!((fork.is_fork(), liars(&fork)), (true, vec![]));

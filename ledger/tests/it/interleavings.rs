@@ -48,12 +48,7 @@ fn work(world: &World, wanted: &[&[(usize, Mode)]]) {
 
 /// Who may be seen at a lock: in block order, where those who only read may change places with each other.
 fn in_block_order(seen: &[usize], lock: usize, wanted: &[&[(usize, Mode)]]) -> bool {
-    let mode = |transaction: usize| {
-        wanted[transaction]
-            .iter()
-            .find(|(at, _)| *at == lock)
-            .map(|(_, mode)| *mode)
-    };
+    let mode = |transaction: usize| wanted[transaction].iter().find(|(at, _)| *at == lock).map(|(_, mode)| *mode);
     let pairs = seen.iter().enumerate();
     let mut pairs = pairs.flat_map(|(at, later)| seen[..at].iter().map(move |earlier| (*earlier, *later)));
     pairs.all(|(earlier, later)| earlier < later || mode(earlier) == Some(Shared) && mode(later) == Some(Shared))
@@ -63,18 +58,9 @@ fn check(threads: usize, wanted: &'static [&'static [(usize, Mode)]]) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(3);
     model.check(move || {
-        let count = wanted
-            .iter()
-            .flat_map(|locks| locks.iter())
-            .map(|(lock, _)| lock + 1)
-            .max()
-            .unwrap();
+        let count = wanted.iter().flat_map(|locks| locks.iter()).map(|(lock, _)| lock + 1).max().unwrap();
         let requests = wanted.iter().zip(0..).flat_map(|(locks, transaction)| {
-            locks.iter().map(move |(lock, mode)| LockRequest {
-                transaction,
-                lock: *lock,
-                mode: *mode,
-            })
+            locks.iter().map(move |(lock, mode)| LockRequest { transaction, lock: *lock, mode: *mode })
         });
         let world = Arc::new(World {
             locks: Locks::new(wanted.len(), count, requests.collect()),
@@ -98,16 +84,8 @@ fn check(threads: usize, wanted: &'static [&'static [(usize, Mode)]]) {
             list.sort_unstable();
             list
         };
-        assert_eq!(
-            sorted(&world.ran),
-            (0..wanted.len()).collect::<Vec<_>>(),
-            "each runs once"
-        );
-        assert_eq!(
-            sorted(&world.closed),
-            (0..count).collect::<Vec<_>>(),
-            "each lock is closed once"
-        );
+        assert_eq!(sorted(&world.ran), (0..wanted.len()).collect::<Vec<_>>(), "each runs once");
+        assert_eq!(sorted(&world.closed), (0..count).collect::<Vec<_>>(), "each lock is closed once");
         for (seen, lock) in world.seen.iter().zip(0..) {
             let seen = seen.lock().unwrap();
             assert!(in_block_order(&seen, lock, wanted), "lock {lock}: {seen:?}");
@@ -117,23 +95,12 @@ fn check(threads: usize, wanted: &'static [&'static [(usize, Mode)]]) {
 
 #[test]
 fn writers_of_one_key_run_in_block_order() {
-    check(
-        2,
-        &[
-            &[(0, Exclusive)],
-            &[(0, Exclusive)],
-            &[(0, Exclusive)],
-            &[(1, Exclusive)],
-        ],
-    );
+    check(2, &[&[(0, Exclusive)], &[(0, Exclusive)], &[(0, Exclusive)], &[(1, Exclusive)]]);
 }
 
 #[test]
 fn readers_share_between_writers() {
-    check(
-        3,
-        &[&[(0, Exclusive)], &[(0, Shared)], &[(0, Shared)], &[(0, Exclusive)]],
-    );
+    check(3, &[&[(0, Exclusive)], &[(0, Shared)], &[(0, Shared)], &[(0, Exclusive)]]);
     check(3, &[&[(0, Shared)], &[(0, Shared)], &[(0, Exclusive)], &[(0, Shared)]]);
 }
 
@@ -152,8 +119,5 @@ fn crossing_writers_neither_meet_nor_wait_in_a_circle() {
 
 #[test]
 fn a_transaction_that_waits_for_two_others_is_woken_once() {
-    check(
-        3,
-        &[&[(0, Exclusive)], &[(1, Exclusive)], &[(0, Exclusive), (1, Exclusive)]],
-    );
+    check(3, &[&[(0, Exclusive)], &[(1, Exclusive)], &[(0, Exclusive), (1, Exclusive)]]);
 }

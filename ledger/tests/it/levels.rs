@@ -52,10 +52,7 @@ fn a_changed_value_is_found_by_the_replay_alone_and_a_changed_transaction_by_all
         *value.last_mut().unwrap() ^= 1;
         raw.put(Family::State, &key, &value);
     });
-    assert_eq!(
-        value.map(|found| found.map(|(kind, _)| kind)),
-        [None, None, Some("changed_record")]
-    );
+    assert_eq!(value.map(|found| found.map(|(kind, _)| kind)), [None, None, Some("changed_record")]);
 
     let body = found(|raw| {
         let mut body = raw.get(Family::Bodies, &height_key(Height(17)));
@@ -124,10 +121,7 @@ fn long() -> &'static (TempDir, Filled) {
 
 /// Options that keep the progress of a verification in `scratch`.
 fn resuming(level: Level, scratch: Option<&Path>) -> VerifyOptions {
-    VerifyOptions {
-        scratch: scratch.map(Path::to_owned),
-        ..at_level(level)
-    }
+    VerifyOptions { scratch: scratch.map(Path::to_owned), ..at_level(level) }
 }
 
 fn verify_long(dir: &Path, level: Level, scratch: Option<&Path>) -> Result<VerifyReport, VerifyError> {
@@ -141,16 +135,11 @@ fn child_that_verifies() {
     let var = |name| PathBuf::from(std::env::var_os(name).unwrap());
     let level = LEVELS[std::env::var("QUIPU_LEVEL").unwrap().parse::<usize>().unwrap()];
     let options = resuming(level, Some(&var("QUIPU_SCRATCH")));
-    let _ = verify::run(
-        &var("QUIPU_COPY"),
-        &genesis(1, membership(3)),
-        options,
-        &mut |progress| {
-            println!("done {}", progress.done);
-            // Leaves time to be killed in.
-            std::thread::sleep(std::time::Duration::from_millis(50));
-        },
-    );
+    let _ = verify::run(&var("QUIPU_COPY"), &genesis(1, membership(3)), options, &mut |progress| {
+        println!("done {}", progress.done);
+        // Leaves time to be killed in.
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    });
 }
 
 /// A directory that only its owner may read, as verification requires.
@@ -189,13 +178,7 @@ fn a_killed_verification_goes_on_from_where_it_stood() {
         assert!(report.resumed > Height(50), "{level:?}: only up to {}", report.resumed);
         let whole = verify_long(long().0.path(), level, None).unwrap();
         assert_eq!((whole.resumed, whole.findings.len()), (Height(0), 0));
-        assert_eq!(
-            report,
-            VerifyReport {
-                resumed: report.resumed,
-                ..whole
-            }
-        );
+        assert_eq!(report, VerifyReport { resumed: report.resumed, ..whole });
         // And once more: all of it is known.
         let again = verify_long(long().0.path(), level, Some(scratch.path())).unwrap();
         assert_eq!((again.resumed, again.ok()), (Height(500), true));
@@ -211,11 +194,7 @@ fn saved_progress_of_another_chain_is_ignored() {
         let is_other = matches!(refused, Err(VerifyError::OtherScratch { .. }));
         // The replay was beyond what that copy has executed, so it began anew.
         let anew = matches!(&refused, Ok(report) if report.ok() && report.resumed == Height(0));
-        assert_eq!(
-            (is_other, anew),
-            (level != Level::Replay, level == Level::Replay),
-            "{refused:?}"
-        );
+        assert_eq!((is_other, anew), (level != Level::Replay, level == Level::Replay), "{refused:?}");
     }
     let scratch = closed_directory();
     let invented = Hash::of(Context::Header, &[b"never seen"]);
@@ -261,11 +240,7 @@ fn a_mark_that_blocks_were_pruned_hides_nothing_where_they_are_there() {
 #[test]
 fn a_replay_whose_state_was_changed_is_not_taken_up() {
     let scratch = closed_directory();
-    assert!(
-        verify_long(long().0.path(), Level::Replay, Some(scratch.path()))
-            .unwrap()
-            .ok()
-    );
+    assert!(verify_long(long().0.path(), Level::Replay, Some(scratch.path())).unwrap().ok());
     flip_first(&scratch.path().join("replay"), Family::State, |_| true);
     let report = verify_long(long().0.path(), Level::Replay, Some(scratch.path())).unwrap();
     assert_eq!((report.resumed, report.ok()), (Height(0), true));

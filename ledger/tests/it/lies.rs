@@ -27,10 +27,7 @@ fn another_naming(tip: &ChainTip, number: u64, executed: ExecutionCommitment) ->
 }
 
 pub fn vote_for(chain: &Chain, term: u64, candidate: u32, voter: u32, last: BlockId) -> (VoteStatement, Signature) {
-    let vote = VoteStatement {
-        last,
-        ..vote_statement(&chain.tip, Term(term), Slot(candidate), Slot(voter))
-    };
+    let vote = VoteStatement { last, ..vote_statement(&chain.tip, Term(term), Slot(candidate), Slot(voter)) };
     (vote, node_key(voter).sign(&vote.hash()))
 }
 
@@ -51,10 +48,7 @@ pub fn false_result(chain: &mut Chain) -> Misbehaviour {
     let transaction = chain.transaction(vec![put("default", "greeting", "hello")]);
     chain.append(vec![transaction]);
     let truth = chain.executed();
-    let wrong = ExecutionCommitment {
-        state_digest: Hash::from_bytes([66; 32]),
-        ..truth
-    };
+    let wrong = ExecutionCommitment { state_digest: Hash::from_bytes([66; 32]), ..truth };
     let said = SignedHeader::of(&another_naming(&chain.tip, 1, wrong)).unwrap();
     let shown = |chain: &Chain| chain.store.false_result(said.clone()).unwrap();
     assert_eq!(shown(chain), None, "nothing is named yet");
@@ -96,10 +90,7 @@ pub fn overruled(chain: &mut Chain) -> [HaltProof; 3] {
     let history = chain.store.overruled_block(&branch, &signed);
 
     let truth = chain.executed();
-    let found = ExecutionCommitment {
-        state_digest: Hash::from_bytes([66; 32]),
-        ..truth
-    };
+    let found = ExecutionCommitment { state_digest: Hash::from_bytes([66; 32]), ..truth };
     let named = next_executed(&chain.tip, truth, transactions_of(Vec::new()));
     let signed = certificate(named.header(), Term(1), &by(&[0, 3]));
     let result = chain.store.overruled_result(found, &[named.header().clone()], &signed);

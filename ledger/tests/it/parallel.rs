@@ -28,12 +28,8 @@ fn dependent() -> impl Strategy<Value = Vec<Operation>> {
         let fits = Condition::Value(level(number).into_bytes());
         vec![require("default", &account, fits), next]
     });
-    let begin = account().prop_map(|account| {
-        vec![
-            require("default", &account, Condition::Absent),
-            put("default", &account, "0"),
-        ]
-    });
+    let begin = account()
+        .prop_map(|account| vec![require("default", &account, Condition::Absent), put("default", &account, "0")]);
     let transfer = (account(), account()).prop_map(|(from, to)| {
         vec![
             require("default", &from, Condition::Present),
@@ -44,25 +40,14 @@ fn dependent() -> impl Strategy<Value = Vec<Operation>> {
         ]
     });
     let end = account().prop_map(|account| vec![delete("default", &account)]);
-    let look = (account(), account()).prop_map(|(read, written)| {
-        vec![
-            require("default", &read, Condition::Present),
-            put("default", &written, "0"),
-        ]
-    });
+    let look = (account(), account())
+        .prop_map(|(read, written)| vec![require("default", &read, Condition::Present), put("default", &written, "0")]);
     prop_oneof![3 => begin, 4 => count, 3 => transfer, 1 => end, 3 => look]
 }
 
 fn transaction() -> impl Strategy<Value = TransactionPlan> {
-    let new = (
-        dependent(),
-        prop_oneof![8 => Just(30_000_i64), 1 => Just(0), 1 => Just(70_000)],
-    );
-    let new = new.prop_map(|(operations, lifetime_ms)| TransactionPlan::New {
-        sender: 0,
-        lifetime_ms,
-        operations,
-    });
+    let new = (dependent(), prop_oneof![8 => Just(30_000_i64), 1 => Just(0), 1 => Just(70_000)]);
+    let new = new.prop_map(|(operations, lifetime_ms)| TransactionPlan::New { sender: 0, lifetime_ms, operations });
     prop_oneof![8 => new, 2 => model::transaction(), 1 => any::<usize>().prop_map(TransactionPlan::Again)]
 }
 

@@ -44,11 +44,7 @@ pub fn first_false_block(blocks: &[Block]) -> Option<Height> {
     let blocks = Vec::from_iter(blocks.iter().map(|block| hex::encode(block.encode())));
     writeln!(judge.stdin.as_mut().unwrap(), "{}", blocks.join(" ")).unwrap();
     let mut said = String::new();
-    if BufReader::new(judge.stdout.as_mut().unwrap())
-        .read_line(&mut said)
-        .unwrap()
-        == 0
-    {
+    if BufReader::new(judge.stdout.as_mut().unwrap()).read_line(&mut said).unwrap() == 0 {
         judge.stderr.as_mut().unwrap().read_to_string(&mut said).unwrap();
         panic!("the independent verifier has exited: {said}");
     }

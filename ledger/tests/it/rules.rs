@@ -54,9 +54,7 @@ fn elect(tip: &ChainTip, candidate: u32, votes: Vec<SignatureEntry>) -> Result<(
 #[test]
 fn a_chain_of_two_terms_is_accepted() {
     let tip = opened();
-    let tip = tip
-        .check(&next(&tip, transactions_of(vec![put_one(&tip, 1), put_one(&tip, 2)])))
-        .unwrap();
+    let tip = tip.check(&next(&tip, transactions_of(vec![put_one(&tip, 1), put_one(&tip, 2)]))).unwrap();
     let tip = tip.check(&next(&tip, transactions_of(Vec::new()))).unwrap();
     let tip = tip.check(&opening(&tip, Term(4), 1, &[0, 1])).unwrap();
     let tip = tip.check(&next(&tip, transactions_of(vec![put_one(&tip, 3)]))).unwrap();
@@ -120,21 +118,13 @@ fn the_executed_height_never_falls_and_never_changes() {
         results_chain: Hash::of(Context::ResultsChain, &[]),
         ..tip.header().executed
     };
-    let tip = tip
-        .check(&next_executed(&tip, named, transactions_of(Vec::new())))
-        .unwrap();
+    let tip = tip.check(&next_executed(&tip, named, transactions_of(Vec::new()))).unwrap();
     let tip = tip.check(&next(&tip, transactions_of(Vec::new()))).unwrap();
     let fall = next_executed(&tip, ExecutionCommitment::genesis(), transactions_of(Vec::new()));
     assert_eq!(tip.check(&fall).unwrap_err().code(), "executed_falls");
-    let change = ExecutionCommitment {
-        state_root: Hash::of(Context::Executed, &[]),
-        ..named
-    };
+    let change = ExecutionCommitment { state_root: Hash::of(Context::Executed, &[]), ..named };
     let change = next_executed(&tip, change, transactions_of(Vec::new()));
-    assert_eq!(
-        tip.check(&change).unwrap_err(),
-        BlockValidationError::ExecutedChanged(Height(1))
-    );
+    assert_eq!(tip.check(&change).unwrap_err(), BlockValidationError::ExecutedChanged(Height(1)));
 }
 
 #[test]
@@ -144,10 +134,7 @@ fn a_term_begins_with_an_opening_block_only() {
     assert_eq!(code, "term_not_opened");
     let tip = opened();
     let again = opening(&tip, Term(1), 0, &[0, 1]);
-    assert_eq!(
-        tip.check(&again).unwrap_err(),
-        BlockValidationError::TermOpenedTwice(Term(1))
-    );
+    assert_eq!(tip.check(&again).unwrap_err(), BlockValidationError::TermOpenedTwice(Term(1)));
     let earlier = opening(&tip, Term(0), 0, &[0, 1]);
     assert_eq!(tip.check(&earlier).unwrap_err().code(), "term_falls");
 }
@@ -160,10 +147,7 @@ fn votes_elect_only_as_a_sorted_majority_over_the_parent() {
     check(vec![by(0), by(1)]).unwrap();
     check(vec![by(0), by(1), by(2)]).unwrap();
     assert_eq!(check(vec![by(0), by(2)]), Err(BlockValidationError::NoOwnVote(Slot(1))));
-    let marked = SignatureEntry {
-        outgoing: true,
-        ..by(2)
-    };
+    let marked = SignatureEntry { outgoing: true, ..by(2) };
     for (votes, error) in [
         (vec![by(1)], QuorumError::NoMajority { have: 1, of: 3 }),
         (vec![by(1), by(0)], QuorumError::Unsorted(Slot(0))),
@@ -194,10 +178,7 @@ fn a_learner_neither_votes_nor_proposes() {
     membership.nodes[3].role = NodeRole::Learner;
     let tip = ChainTip::genesis(&genesis(1, membership)).unwrap();
     let block = opening(&tip, Term(1), 3, &[0, 1, 3]);
-    assert_eq!(
-        tip.check(&block).unwrap_err(),
-        BlockValidationError::Votes(QuorumError::NotAVoter(Slot(3)))
-    );
+    assert_eq!(tip.check(&block).unwrap_err(), BlockValidationError::Votes(QuorumError::NotAVoter(Slot(3))));
 }
 
 #[test]
@@ -208,10 +189,7 @@ fn a_block_is_signed_by_its_proposer() {
     let unsigned = Block::new(header.clone(), None, body.clone()).unwrap();
     assert_eq!(tip.check(&unsigned).unwrap_err(), BlockValidationError::NotSigned);
     let forged = rules::seal(header, body, &node_key(1)).unwrap();
-    assert_eq!(
-        tip.check(&forged).unwrap_err(),
-        BlockValidationError::WrongSignature(Slot(0))
-    );
+    assert_eq!(tip.check(&forged).unwrap_err(), BlockValidationError::WrongSignature(Slot(0)));
 }
 
 #[test]
@@ -221,10 +199,7 @@ fn block_0_has_its_own_rules() {
         let mut header = good.header().clone();
         change(&mut header);
         let block = Block::new(header, None, good.body().clone()).unwrap();
-        assert_eq!(
-            ChainTip::genesis(&block).unwrap_err(),
-            BlockValidationError::WrongGenesis(expected)
-        );
+        assert_eq!(ChainTip::genesis(&block).unwrap_err(), BlockValidationError::WrongGenesis(expected));
     };
     check("height", &|h| h.height = Height(1));
     check("term", &|h| h.term = Term(1));
@@ -234,10 +209,7 @@ fn block_0_has_its_own_rules() {
     check("membership", &|h| h.membership = Height(1));
     check("chain_root", &|h| h.chain_root = Hash::ZERO);
     let signed = rules::seal(good.header().clone(), good.body().clone(), &node_key(0)).unwrap();
-    assert_eq!(
-        ChainTip::genesis(&signed).unwrap_err(),
-        BlockValidationError::WrongGenesis("signature")
-    );
+    assert_eq!(ChainTip::genesis(&signed).unwrap_err(), BlockValidationError::WrongGenesis("signature"));
 }
 
 #[test]
@@ -292,16 +264,11 @@ fn a_bad_transaction_is_named_by_its_place() {
     let second = next(&tip_2, transactions_of(vec![good(7), forged.clone(), forged.clone()]));
     signatures::check(&[&first]).unwrap();
     let bad = signatures::check(&[&first, &second]).unwrap_err();
-    assert_eq!(
-        (bad.height, bad.position, bad.fault),
-        (Height(3), 1, TransactionValidationError::WrongSignature)
-    );
+    assert_eq!((bad.height, bad.position, bad.fault), (Height(3), 1, TransactionValidationError::WrongSignature));
     let mut proposers = ProposerSignatures::default();
     for block in [&first, &second] {
         let signature = block.signature().copied();
-        proposers
-            .push(tip.membership(), block.header(), block.hash(), signature)
-            .unwrap();
+        proposers.push(tip.membership(), block.header(), block.hash(), signature).unwrap();
     }
     let are_good = |blocks: &[&Block], proposers: &ProposerSignatures| {
         signature::verify_batch(&signatures::collect_signatures(blocks, proposers, |_| false).unwrap())
@@ -309,9 +276,7 @@ fn a_bad_transaction_is_named_by_its_place() {
     assert!(are_good(&[&first], &proposers));
     assert!(!are_good(&[&first, &second], &proposers));
     let other = second.signature().copied();
-    proposers
-        .push(tip.membership(), first.header(), first.hash(), other)
-        .unwrap();
+    proposers.push(tip.membership(), first.header(), first.hash(), other).unwrap();
     assert!(!are_good(&[&first], &proposers));
     // Only who knows the very bytes may skip them.
     signatures::check_unverified(&[&first, &second], |tx| tx.bytes() == forged.bytes()).unwrap();
@@ -319,10 +284,7 @@ fn a_bad_transaction_is_named_by_its_place() {
     let stranger = transaction(NetworkId(Hash::ZERO), 0, 1, TimeMs(0), vec![put("default", "k", "v")]);
     let third = next(&tip, transactions_of(vec![good(1), stranger]));
     let bad = signatures::check_unverified(&[&third], |_| true).unwrap_err();
-    assert_eq!(
-        (bad.height, bad.position, bad.fault),
-        (Height(2), 1, TransactionValidationError::WrongNetwork)
-    );
+    assert_eq!((bad.height, bad.position, bad.fault), (Height(2), 1, TransactionValidationError::WrongNetwork));
 }
 
 /// A request to replace node 2 by node 3, node 1's key by another one, with two approvals.
@@ -338,10 +300,7 @@ fn request(tip: &ChainTip) -> SignedRequest {
 fn approve(request: ChangeRequest) -> SignedRequest {
     let hash = request.hash();
     let approvals = [0, 2].map(|number| (format!("org-{number}"), administrator_key(number).sign(&hash)));
-    SignedRequest {
-        request,
-        approvals: approvals.to_vec(),
-    }
+    SignedRequest { request, approvals: approvals.to_vec() }
 }
 
 fn joint_of(request: SignedRequest, before: &Membership) -> MembershipRecord {
@@ -372,18 +331,11 @@ fn a_change_goes_through_joint_and_final() {
     assert_eq!(elect(vec![own, by(1, &new_key, false)]), too_few);
     assert_eq!(elect(vec![own, by(2, &node_key(2), true)]), too_few);
     let doubled = Err(BlockValidationError::Votes(QuorumError::NotOutgoing(Slot(0))));
-    assert_eq!(
-        elect(vec![own, by(0, &node_key(0), true), by(1, &new_key, false)]),
-        doubled
-    );
+    assert_eq!(elect(vec![own, by(0, &node_key(0), true), by(1, &new_key, false)]), doubled);
 
     // Final needs a certificate of both majorities in Joint's own term.
     let after = request.request.membership.clone();
-    assert_eq!(
-        joint.membership().parameters,
-        before.parameters,
-        "they change with Final"
-    );
+    assert_eq!(joint.membership().parameters, before.parameters, "they change with Final");
     let finish = |view, signers: &[(u32, bool, SecretKey)], after: &Membership| {
         let record = MembershipRecord::Final {
             membership: after.clone(),
@@ -397,23 +349,14 @@ fn a_change_goes_through_joint_and_final() {
     let done = finish(Term(1), &both, &after).unwrap();
     assert_eq!(*done.membership().as_ref(), after);
     assert_eq!(finish(Term(2), &both, &after).unwrap_err().code(), "wrong_certificate");
-    assert_eq!(
-        finish(Term(1), &both[..2], &after).unwrap_err().code(),
-        "wrong_certificate"
-    );
+    assert_eq!(finish(Term(1), &both[..2], &after).unwrap_err().code(), "wrong_certificate");
     assert_eq!(finish(Term(1), &both, &before).unwrap_err().code(), "wrong_change");
     let rewritten = certificate(joint_block.header(), Term(1), &both);
-    assert_eq!(
-        certificate::verify(&rewritten, tip.header(), tip.membership()),
-        Err(CertificateError::WrongBlock)
-    );
+    assert_eq!(certificate::verify(&rewritten, tip.header(), tip.membership()), Err(CertificateError::WrongBlock));
 
     // Slot 2 has left: its votes and blocks count no more.
     let stale = opening(&done, Term(2), 0, &[0, 2]);
-    assert_eq!(
-        done.check(&stale).unwrap_err(),
-        BlockValidationError::Votes(QuorumError::NotAVoter(Slot(2)))
-    );
+    assert_eq!(done.check(&stale).unwrap_err(), BlockValidationError::Votes(QuorumError::NotAVoter(Slot(2))));
     done.check(&opening(&done, Term(2), 0, &[0, 3])).unwrap();
 }
 
@@ -447,37 +390,16 @@ fn a_change_that_was_not_requested_is_refused() {
         change(&mut request);
         joint_of(approve(request), &before)
     };
-    check(
-        "a genesis record is only allowed at height 0",
-        MembershipRecord::Genesis(before.clone()),
-    );
-    check(
-        "the approval of `org-0` is not signed by its key",
-        changed(&|r| r.request.nonce = [6; 16]),
-    );
+    check("a genesis record is only allowed at height 0", MembershipRecord::Genesis(before.clone()));
+    check("the approval of `org-0` is not signed by its key", changed(&|r| r.request.nonce = [6; 16]));
     check("1 approvals, 2 are needed", changed(&|r| drop(r.approvals.pop())));
-    check(
-        "the approval of `org-0` is out of order or duplicated",
-        changed(&|r| r.approvals.swap(0, 1)),
-    );
-    check(
-        "`org-9` is not an organisation of the network",
-        changed(&|r| r.approvals[1].0 = "org-9".into()),
-    );
-    check(
-        "the request is for another network",
-        resigned(&|r| r.network = NetworkId(Hash::ZERO)),
-    );
+    check("the approval of `org-0` is out of order or duplicated", changed(&|r| r.approvals.swap(0, 1)));
+    check("`org-9` is not an organisation of the network", changed(&|r| r.approvals[1].0 = "org-9".into()));
+    check("the request is for another network", resigned(&|r| r.network = NetworkId(Hash::ZERO)));
     check("the request expired at 5", resigned(&|r| r.expires_at = TimeMs(5)));
     let unexpected = "the request expects membership block 0, which is not the one in force";
     check(unexpected, resigned(&|r| r.expected_hash = Hash::ZERO));
-    let MembershipRecord::Joint {
-        mut membership,
-        request,
-    } = joint_of(asked.clone(), &before)
-    else {
-        panic!()
-    };
+    let MembershipRecord::Joint { mut membership, request } = joint_of(asked.clone(), &before) else { panic!() };
     membership.outgoing.pop();
     let unlike =
         "the joint membership must have the requested nodes, the current voters as outgoing, and no other changes";
@@ -533,10 +455,7 @@ fn a_certificate_counts_all_majorities() {
 fn a_certificate_in_a_body_is_of_an_ancestor_and_valid() {
     let tip = opened();
     let signers = by(&[0, 2]);
-    let carrying = |certificate| Body {
-        certificate: Some(certificate),
-        ..transactions_of(Vec::new())
-    };
+    let carrying = |certificate| Body { certificate: Some(certificate), ..transactions_of(Vec::new()) };
     let check = |certificate| tip.check(&next(&tip, carrying(certificate))).map(|_| ());
     let good = certificate(tip.header(), Term(1), &signers);
     check(good.clone()).unwrap();
@@ -544,14 +463,8 @@ fn a_certificate_in_a_body_is_of_an_ancestor_and_valid() {
     assert_eq!(check(few).unwrap_err().code(), "wrong_certificate");
     let mut of_stranger = good.clone();
     of_stranger.hash = Hash::ZERO;
-    assert_eq!(
-        check(of_stranger).unwrap_err(),
-        BlockValidationError::CertificateOfStranger(Height(1))
-    );
+    assert_eq!(check(of_stranger).unwrap_err(), BlockValidationError::CertificateOfStranger(Height(1)));
     let mut of_itself = good;
     of_itself.height = Height(2);
-    assert_eq!(
-        check(of_itself).unwrap_err(),
-        BlockValidationError::CertificateOfStranger(Height(2))
-    );
+    assert_eq!(check(of_itself).unwrap_err(), BlockValidationError::CertificateOfStranger(Height(2)));
 }

@@ -18,11 +18,7 @@ struct Stream {
 
 impl Stream {
     fn new(change: fn(Height, &mut RawBlock)) -> Self {
-        Self {
-            blocks: original().1.blocks.clone(),
-            change,
-            read: Vec::new(),
-        }
+        Self { blocks: original().1.blocks.clone(), change, read: Vec::new() }
     }
 
     fn verify(&mut self) -> VerifyReport {
@@ -58,10 +54,7 @@ fn blocks_alone_are_verified_and_each_is_asked_for_once() {
     let mut stream = Stream::new(|_, _| {});
     let report = stream.verify();
     assert_eq!(report.findings, vec![]);
-    assert_eq!(
-        (report.height, report.executed, report.certified),
-        (TIP, TIP, Some(CERTIFIED))
-    );
+    assert_eq!((report.height, report.executed, report.certified), (TIP, TIP, Some(CERTIFIED)));
     assert_eq!(report.tip, stream.blocks.last().unwrap().hash());
     let once: Vec<Height> = (0..=TIP.next().get()).map(Height).collect();
     assert_eq!(stream.read, once);
@@ -98,10 +91,7 @@ fn a_stream_gives_the_same_findings_as_a_copy() {
             certificate.signatures.pop();
         }
     });
-    assert_eq!(
-        certificate,
-        ("wrong_stored_certificate", FindingLocation::Height(CERTIFIED), TIP)
-    );
+    assert_eq!(certificate, ("wrong_stored_certificate", FindingLocation::Height(CERTIFIED), TIP));
 }
 
 #[test]

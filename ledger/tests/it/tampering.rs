@@ -36,18 +36,12 @@ fn the_untouched_copy_is_sound() {
     })
     .unwrap();
     assert_eq!(report.findings, vec![]);
-    assert_eq!(
-        (report.height, report.executed, report.committed),
-        (TIP, EXECUTED, EXECUTED)
-    );
+    assert_eq!((report.height, report.executed, report.committed), (TIP, EXECUTED, EXECUTED));
     assert_eq!(report.tip, filled.blocks.last().unwrap().hash());
     let transactions = filled.blocks.iter().flat_map(Block::transactions);
     assert_eq!(report.transactions, transactions.count() as u64);
     assert!(report.transactions > 400);
-    assert_eq!(
-        (report.certified, report.not_certified(), report.not_committed()),
-        (Some(CERTIFIED), 12, 2)
-    );
+    assert_eq!((report.certified, report.not_certified(), report.not_committed()), (Some(CERTIFIED), 12, 2));
     assert_eq!(steps.last().unwrap().done, TIP.get() + 1);
     assert!(listing(dir.path()) == before, "verification wrote into the copy");
 }
@@ -56,12 +50,7 @@ fn the_untouched_copy_is_sound() {
 fn the_store_has_every_kind_of_record() {
     let raw = Raw::new();
     for family in Family::ALL {
-        assert_eq!(
-            raw.records(family).is_empty(),
-            RETIRED.contains(&family),
-            "{}",
-            family.name()
-        );
+        assert_eq!(raw.records(family).is_empty(), RETIRED.contains(&family), "{}", family.name());
     }
     let outcomes: std::collections::BTreeSet<String> = raw
         .records(Family::Results)
@@ -81,12 +70,7 @@ fn a_changed_record_of_the_chain_is_named_by_its_height() {
                 let mut changed = value.clone();
                 changed[at] ^= 1;
                 let report = Raw::with(family, &key, &changed).verify();
-                assert_eq!(
-                    report.findings[0].place,
-                    place(family, &key),
-                    "{} byte {at}",
-                    report.findings[0]
-                );
+                assert_eq!(report.findings[0].place, place(family, &key), "{} byte {at}", report.findings[0]);
             }
         }
     }
@@ -163,9 +147,7 @@ fn a_forged_signature_of_a_proposer_is_named() {
 #[test]
 fn an_election_without_its_votes_is_named_even_if_the_leader_signs_it() {
     let block = block_at(SECOND_OPENING);
-    let Items::Votes(votes) = block.body().items.clone() else {
-        panic!()
-    };
+    let Items::Votes(votes) = block.body().items.clone() else { panic!() };
     let mut stray = votes.clone();
     stray[0].signature = stray[1].signature;
     let mut swapped = votes.clone();
@@ -224,10 +206,7 @@ fn a_forbidden_block_at_the_tip_is_named() {
         check(kind, &seal(&|header| header.executed = named));
     }
     check("term_not_opened", &seal(&|header| header.term = Term(9)));
-    check(
-        "wrong_chain_root",
-        &seal(&|header| header.chain_root = header.body_root),
-    );
+    check("wrong_chain_root", &seal(&|header| header.chain_root = header.body_root));
 
     let mut transactions = last.transactions().to_vec();
     let mut bytes = transactions[3].bytes().to_vec();
@@ -236,10 +215,7 @@ fn a_forbidden_block_at_the_tip_is_named() {
     let body = transactions_of(transactions);
     let mut header = last.header().clone();
     header.body_root = body.root();
-    check(
-        "wrong_transaction_signature",
-        &rules::seal(header, body, &node_key(1)).unwrap(),
-    );
+    check("wrong_transaction_signature", &rules::seal(header, body, &node_key(1)).unwrap());
 }
 
 #[test]
@@ -411,13 +387,7 @@ fn records_of_meta_are_named() {
     let check = |kind: &str, name: &[u8], value: &[u8]| {
         Raw::with(Family::Meta, name, value).finds(kind, &place(Family::Meta, name));
     };
-    for name in [
-        meta::EXECUTED,
-        meta::LATTICE,
-        meta::FRONTIER,
-        meta::NETWORK,
-        meta::INCARNATION,
-    ] {
+    for name in [meta::EXECUTED, meta::LATTICE, meta::FRONTIER, meta::NETWORK, meta::INCARNATION] {
         Raw::without(Family::Meta, name).finds("missing_record", &place(Family::Meta, name));
         check("changed_record", name, b"?");
     }
@@ -439,18 +409,9 @@ fn records_of_meta_are_named() {
 fn a_quadruple_that_was_changed_is_named() {
     let executed: ExecutionCommitment = codec::decode(&Raw::new().get(Family::Meta, meta::EXECUTED), 256).unwrap();
     for changed in [
-        ExecutionCommitment {
-            height: Height(39),
-            ..executed
-        },
-        ExecutionCommitment {
-            state_digest: Hash::ZERO,
-            ..executed
-        },
-        ExecutionCommitment {
-            results_chain: Hash::of(Context::ResultsChain, &[]),
-            ..executed
-        },
+        ExecutionCommitment { height: Height(39), ..executed },
+        ExecutionCommitment { state_digest: Hash::ZERO, ..executed },
+        ExecutionCommitment { results_chain: Hash::of(Context::ResultsChain, &[]), ..executed },
     ] {
         Raw::with(Family::Meta, meta::EXECUTED, &codec::encode(&changed))
             .finds("changed_record", &key("meta/executed"));

@@ -61,24 +61,13 @@ fn chain(dir: &std::path::Path) -> (Vec<Block>, Store) {
         blocks.push(block);
     }
     drop(executor);
-    let promise = PeerWatermarkRecord {
-        start: 300,
-        vote: Term(3),
-        accepted: blocks[6].id(),
-        accepted_in: Term(3),
-    };
-    let vote = VoteRecord {
-        term: Term(3),
-        voted_for: Some(Slot(1)),
-    };
+    let promise = PeerWatermarkRecord { start: 300, vote: Term(3), accepted: blocks[6].id(), accepted_in: Term(3) };
+    let vote = VoteRecord { term: Term(3), voted_for: Some(Slot(1)) };
     let changes = [
         LogChange::Vote(vote),
         LogChange::CommitHint(Height(6)),
         LogChange::Start(2),
-        LogChange::Signed(SignedRecord {
-            view: Term(3),
-            block: blocks[6].id(),
-        }),
+        LogChange::Signed(SignedRecord { view: Term(3), block: blocks[6].id() }),
         LogChange::Remember { peer: Slot(1), promise },
         LogChange::Certify(blocks[6].body().certificate.clone().unwrap()),
     ];
@@ -95,53 +84,20 @@ fn transactions(tip: &ChainTip, blocks: &[Block]) -> Vec<SignedTransaction> {
     let wrong_version = Condition::Version(version_at(1, 300));
     if tip.id().height == Height(1) {
         return vec![
-            make(
-                0,
-                1,
-                vec![
-                    put("default", "a", "first"),
-                    put("default", "b", ""),
-                    put("default", "gone", "soon"),
-                ],
-            ),
-            make(
-                1,
-                2,
-                vec![
-                    require("audit", "x", Condition::Absent),
-                    put("audit", "x", "1"),
-                    put("audit", "x", "2"),
-                ],
-            ),
+            make(0, 1, vec![put("default", "a", "first"), put("default", "b", ""), put("default", "gone", "soon")]),
+            make(1, 2, vec![require("audit", "x", Condition::Absent), put("audit", "x", "1"), put("audit", "x", "2")]),
             make(0, 3, vec![require("default", "a", wrong_version)]),
             make(2, 4, vec![put("default", "c", "not permitted")]),
             make(9, 5, vec![put("default", "c", "of a stranger")]),
             transaction(network, 0, 6, time, vec![put("default", "c", "expired")]),
             transaction(network, 0, 7, time.plus(60_001), vec![put("default", "c", "too far")]),
-            transaction(
-                network,
-                0,
-                8,
-                time.plus(4_000),
-                vec![require("default", "a", Condition::Present)],
-            ),
+            transaction(network, 0, 8, time.plus(4_000), vec![require("default", "a", Condition::Present)]),
         ];
     }
     let written = Condition::Version(version_at(2, 0));
     vec![
-        make(
-            0,
-            9,
-            vec![require("default", "a", written), put("default", "a", "second")],
-        ),
-        make(
-            0,
-            10,
-            vec![
-                require("default", "b", Condition::Value(Vec::new())),
-                delete("default", "gone"),
-            ],
-        ),
+        make(0, 9, vec![require("default", "a", written), put("default", "a", "second")]),
+        make(0, 10, vec![require("default", "b", Condition::Value(Vec::new())), delete("default", "gone")]),
         blocks[2].transactions()[0].clone(),
         blocks[2].transactions()[5].clone(),
     ]
@@ -187,9 +143,8 @@ fn hashes() -> Value {
         })
     });
     let trees = (0..8_u64).map(|count| {
-        let leaves: Vec<Hash> = (0..count)
-            .map(|number| rules::chain_leaf(&Hash::of(Context::Header, &[&number.to_le_bytes()])))
-            .collect();
+        let leaves: Vec<Hash> =
+            (0..count).map(|number| rules::chain_leaf(&Hash::of(Context::Header, &[&number.to_le_bytes()]))).collect();
         let mut frontier = Frontier::new();
         leaves.iter().for_each(|leaf| frontier.push(*leaf));
         json!({
@@ -204,11 +159,7 @@ fn hashes() -> Value {
 }
 
 fn keys() -> Value {
-    let named = [
-        ("node 0", node_key(0)),
-        ("organisation 0", administrator_key(0)),
-        ("member 0", member_key(0)),
-    ];
+    let named = [("node 0", node_key(0)), ("organisation 0", administrator_key(0)), ("member 0", member_key(0))];
     let vectors = named.iter().map(|(name, key)| {
         let message = Hash::of(Context::Transaction, &[b"quipu"]);
         json!({
@@ -223,9 +174,7 @@ fn keys() -> Value {
 
 fn votes(blocks: &[Block]) -> Value {
     let (last, opening) = (blocks[3].id(), &blocks[4]);
-    let Items::Votes(votes) = &opening.body().items else {
-        panic!()
-    };
+    let Items::Votes(votes) = &opening.body().items else { panic!() };
     let vectors = votes.iter().map(|entry| {
         let statement = VoteStatement {
             network: opening.header().network,
@@ -261,14 +210,8 @@ fn change(blocks: &[Block]) -> Value {
     let request = change_request(&tip, START.plus(60_000), after.clone());
     let hash = request.hash();
     let approvals = [0, 2].map(|number| (format!("org-{number}"), administrator_key(number).sign(&hash)));
-    let signed = SignedRequest {
-        request: request.clone(),
-        approvals: approvals.to_vec(),
-    };
-    let joint = MembershipRecord::Joint {
-        membership: before.joined_with(&after),
-        request: signed,
-    };
+    let signed = SignedRequest { request: request.clone(), approvals: approvals.to_vec() };
+    let joint = MembershipRecord::Joint { membership: before.joined_with(&after), request: signed };
     let last = MembershipRecord::Final {
         membership: after,
         joint: Height(7),
@@ -296,10 +239,7 @@ fn recovery(blocks: &[Block]) -> Value {
     };
     let hash = request.hash();
     let approvals = [0, 2].map(|number| (format!("org-{number}"), administrator_key(number).sign(&hash)));
-    let signed = SignedRecovery {
-        request: request.clone(),
-        approvals: approvals.to_vec(),
-    };
+    let signed = SignedRecovery { request: request.clone(), approvals: approvals.to_vec() };
     let mut body = membership_of(tip.recover(signed).unwrap());
     body.certificate = Some(certificate(tip.header(), Term(3), &by(&[1, 2])));
     let (term, time) = (tip.header().term.plus(RECOVERY_TERM_JUMP), tip.header().time.plus(1000));
@@ -422,17 +362,10 @@ fn execution(blocks: &[Block], store: &Store) -> Value {
     let heights = blocks.iter().map(|block| {
         let height = block.header().height;
         let record = store.view().unwrap().results(height).unwrap().unwrap();
-        let results = block
-            .transactions()
-            .iter()
-            .zip(&record.outcomes)
-            .map(|(transaction, outcome)| {
-                let result = TransactionResult {
-                    id: transaction.id(),
-                    outcome: *outcome,
-                };
-                json!({ "result": encoded(&result), "leaf": result.leaf().to_string(), "code": code(outcome) })
-            });
+        let results = block.transactions().iter().zip(&record.outcomes).map(|(transaction, outcome)| {
+            let result = TransactionResult { id: transaction.id(), outcome: *outcome };
+            json!({ "result": encoded(&result), "leaf": result.leaf().to_string(), "code": code(outcome) })
+        });
         json!({
             "height": height.get(),
             "results": results.collect::<Vec<_>>(),
@@ -446,10 +379,8 @@ fn execution(blocks: &[Block], store: &Store) -> Value {
         .unwrap()
         .map(|record| record.unwrap())
         .map(|(key, value)| {
-            hex(DigestMode::Hashes.element(
-                &StateKey::from_bytes(&key).unwrap(),
-                decode_state_value(&value).unwrap().as_ref(),
-            ))
+            hex(DigestMode::Hashes
+                .element(&StateKey::from_bytes(&key).unwrap(), decode_state_value(&value).unwrap().as_ref()))
         })
         .collect();
     let mut lattice = LtHash::new();
@@ -509,10 +440,7 @@ fn refused(blocks: &[Block]) -> Value {
         let decoded = codec::decode::<quipu_ledger::block::Header>(bytes, 512);
         assert!(decoded.is_err(), "{what}");
     }
-    cases
-        .iter()
-        .map(|(what, bytes)| json!({ "what": what, "header": hex(bytes) }))
-        .collect()
+    cases.iter().map(|(what, bytes)| json!({ "what": what, "header": hex(bytes) })).collect()
 }
 
 #[test]
@@ -568,11 +496,7 @@ fn an_independent_verifier_agrees() {
     let digest = serde_json::from_str::<Value>(&kept).unwrap()["execution"]["heights"][5]["state_digest"].clone();
     let digest = digest.as_str().unwrap();
     let changed = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(
-        changed.path(),
-        kept.replace(digest, &digest.chars().rev().collect::<String>()),
-    )
-    .unwrap();
+    std::fs::write(changed.path(), kept.replace(digest, &digest.chars().rev().collect::<String>())).unwrap();
     assert!(!python::verify_vectors(changed.path()).status.success());
 }
 

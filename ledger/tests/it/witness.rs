@@ -16,24 +16,14 @@ const NETWORK: NetworkId = NetworkId(Hash::from_bytes([1; 32]));
 
 /// A policy of the keys with the numbers below `count`, if it is valid.
 fn policy(threshold: usize, count: u8) -> Option<WitnessPolicy> {
-    let witness = |number| Witness {
-        name: format!("w{number}"),
-        key: key(number).public(),
-        address: None,
-    };
+    let witness = |number| Witness { name: format!("w{number}"), key: key(number).public(), address: None };
     WitnessPolicy::new(NETWORK, threshold, (0..count).map(witness).collect()).ok()
 }
 
 fn cosign(signers: impl IntoIterator<Item = u8>, height: u64, time: u64) -> Cosignatures {
     let (height, hash, time) = (Height(height), Hash::from_bytes([2; 32]), TimeMs(time));
     let entries = signers.into_iter().map(key).map(|key| {
-        let statement = WitnessStatement {
-            network: NETWORK,
-            witness: key.public(),
-            height,
-            hash,
-            time,
-        };
+        let statement = WitnessStatement { network: NETWORK, witness: key.public(), height, hash, time };
         (key.public(), time, key.sign(&statement.hash()))
     });
     Cosignatures::new(NETWORK, height, hash, entries.collect())
@@ -84,15 +74,9 @@ fn the_largest_cosignatures_fit_the_size_limit() {
 #[test]
 fn cosignatures_that_were_never_decoded_are_checked_too() {
     let policy = policy(2, 3).unwrap();
-    let future = Cosignatures {
-        version: 2,
-        ..cosign([0, 1], 1, 2)
-    };
+    let future = Cosignatures { version: 2, ..cosign([0, 1], 1, 2) };
     for malformed in [cosign([0, 1, 1], 1, 2), cosign(0..33, 1, 2), future] {
-        assert!(matches!(
-            malformed.verify(&policy, NETWORK),
-            Err(CosignatureError::Malformed(_))
-        ));
+        assert!(matches!(malformed.verify(&policy, NETWORK), Err(CosignatureError::Malformed(_))));
     }
 }
 
@@ -114,11 +98,8 @@ fn header_batches_extend_a_tip_without_earlier_headers() {
         for _ in 0..length {
             let block = next(&chain, transactions_of(Vec::new()));
             chain = chain.extend(&block).unwrap();
-            let link = HeaderLink {
-                header: codec::encode(block.header()),
-                signature: block.signature().copied(),
-                body: None,
-            };
+            let link =
+                HeaderLink { header: codec::encode(block.header()), signature: block.signature().copied(), body: None };
             expected.push((block.header().height, block.hash(), link));
         }
         let voters = [1, 2].map(|slot| (slot, false, node_key(slot)));

@@ -42,20 +42,10 @@ pub(crate) async fn run(net: &Path, asset: &str, out: &mut impl Write) -> Result
         Ok(submit(&client, &transaction, TIMEOUT).await?.outcome)
     };
     let (namespace, key) = (Namespace::new("default")?, format!("asset/{asset}"));
-    let require = |condition| Operation::Require {
-        namespace: namespace.clone(),
-        key: key.clone().into(),
-        condition,
-    };
-    let put = |key: &str, value: &str| Operation::Put {
-        namespace: namespace.clone(),
-        key: key.into(),
-        value: value.into(),
-    };
-    let delete = |key: &str| Operation::Delete {
-        namespace: namespace.clone(),
-        key: key.into(),
-    };
+    let require = |condition| Operation::Require { namespace: namespace.clone(), key: key.clone().into(), condition };
+    let put =
+        |key: &str, value: &str| Operation::Put { namespace: namespace.clone(), key: key.into(), value: value.into() };
+    let delete = |key: &str| Operation::Delete { namespace: namespace.clone(), key: key.into() };
     let index = |owner| format!("owner/{owner}/{asset}");
 
     // Register the asset, unless it exists.
@@ -131,10 +121,7 @@ async fn list_owners(client: &Client, namespace: &Namespace, key: &str, out: &mu
         let transaction = block.transactions().get(usize::try_from(change.version.position)?);
         let sender = transaction.ok_or("the block lacks the transaction")?.body().sender;
         let in_force = reader.block(block.header().membership).await?;
-        let member = in_force
-            .block()
-            .membership()
-            .and_then(|members| members.member(&sender));
+        let member = in_force.block().membership().and_then(|members| members.member(&sender));
         let member = &member.ok_or("the sender was not a member")?.name;
         let owner = String::from_utf8(change.value.unwrap_or_default().into_vec())?;
         let time = write_time(block.header().time);
@@ -153,10 +140,7 @@ async fn prove(client: &Client, genesis: &Block, key: StateKey) -> Result<String
         limit: 1,
         consistency: Consistency::Linearizable,
     };
-    let demands = VerifyPolicy {
-        trust: None,
-        not_before: Some(TimeMs(now_ms()?.saturating_sub(60_000))),
-    };
+    let demands = VerifyPolicy { trust: None, not_before: Some(TimeMs(now_ms()?.saturating_sub(60_000))) };
     for _ in 0..300 {
         match client.call(call.clone(), TIMEOUT).await? {
             ResponseBody::StateProof { proof } => {

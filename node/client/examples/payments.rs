@@ -42,11 +42,7 @@ pub(crate) async fn run(dir: &Path, name: &str, out: &mut impl Write) -> Result<
     let account = |text| Account::parse(text, &membership);
     let id = |purpose| Name::new(format!("{name}-{purpose}"));
     let decimals = 2.try_into()?;
-    let definition = AssetDefinition {
-        issuer: account("mint")?,
-        decimals,
-        cap: None,
-    };
+    let definition = AssetDefinition { issuer: account("mint")?, decimals, cap: None };
     let transfer = |amount, from, to| -> Result<AssetAction> {
         let (from, to, amount) = (account(from)?, account(to)?, decimals.parse(amount)?);
         Ok(AssetAction::Transfer(Payment { from, to, amount }))

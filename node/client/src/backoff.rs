@@ -21,11 +21,7 @@ impl Backoff {
     /// Starts the timeout.
     #[must_use]
     pub fn new(timeout: Duration) -> Self {
-        Self {
-            started: Instant::now(),
-            timeout,
-            delay: Duration::from_millis(1),
-        }
+        Self { started: Instant::now(), timeout, delay: Duration::from_millis(1) }
     }
 
     /// Waits before the next attempt. Returns false at once if the timeout has passed.

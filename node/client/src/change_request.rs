@@ -127,11 +127,7 @@ impl<T: AdminRequest> RequestFile<T> {
     pub fn new(before: Block, signed: T) -> Option<Self> {
         let membership = before.membership()?.clone();
         let is_referenced = signed.expected() == (before.header().height, before.hash());
-        is_referenced.then_some(Self {
-            before,
-            membership,
-            signed,
-        })
+        is_referenced.then_some(Self { before, membership, signed })
     }
 
     /// Whether the file at `path` begins with the header of this request type. The rest of the file is not checked.
@@ -192,10 +188,7 @@ impl<T> RequestFile<T> {
 }
 
 fn read_with<T>(path: &Path, parse: fn(&str) -> Result<T, RequestParseError>) -> Result<T, RequestFileError> {
-    let invalid = |what: String| RequestFileError::NoRequest {
-        path: path.to_owned(),
-        what,
-    };
+    let invalid = |what: String| RequestFileError::NoRequest { path: path.to_owned(), what };
     let read_error = io_error(path, "read");
     if fs::metadata(path).map_err(&read_error)?.len() > MAX_FILE_BYTES {
         return Err(invalid("the file is too large for a request".to_owned()));
@@ -209,9 +202,7 @@ fn parse_text<T: Serialize + DeserializeOwned>(
     text: &str,
     header: &'static str,
 ) -> Result<(Block, T), RequestParseError> {
-    let mut lines = text
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.trim().is_empty());
+    let mut lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty());
     if lines.next() != Some(header) {
         return Err(RequestParseError::WrongHeader { expected: header });
     }
@@ -266,11 +257,7 @@ enum RequestParseError {
 }
 
 fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) -> RequestFileError {
-    move |source| RequestFileError::File {
-        path: path.to_owned(),
-        action,
-        source,
-    }
+    move |source| RequestFileError::File { path: path.to_owned(), action, source }
 }
 
 #[cfg(test)]
@@ -335,10 +322,7 @@ mod tests {
             String::from_utf8(bytes).unwrap()
         };
         let block_ends = text.find("\nrequest").unwrap();
-        assert!(
-            (0..block_ends).all(|at| !parse(&changed(at))),
-            "a changed block is another one"
-        );
+        assert!((0..block_ends).all(|at| !parse(&changed(at))), "a changed block is another one");
         assert!(!parse(&format!("{text}request 00\n")));
     }
 

@@ -114,12 +114,7 @@ pub struct Endpoint {
 
 impl From<&membership::Node> for Endpoint {
     fn from(node: &membership::Node) -> Self {
-        Self {
-            slot: node.slot,
-            name: node.name.clone(),
-            address: node.address.clone(),
-            key: node.key,
-        }
+        Self { slot: node.slot, name: node.name.clone(), address: node.address.clone(), key: node.key }
     }
 }
 
@@ -258,12 +253,7 @@ struct RoutedRequest<'a> {
 
 impl<'a> RoutedRequest<'a> {
     const fn new(body: &'a AnyRequestBody, only: Option<Slot>) -> Self {
-        Self {
-            body,
-            only,
-            transaction: None,
-            returns_busy: false,
-        }
+        Self { body, only, transaction: None, returns_busy: false }
     }
 }
 
@@ -317,10 +307,7 @@ impl Client {
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
         Self::build(
-            (
-                contacts::apply_contacts(endpoints, contacts).collect(),
-                Affinity::Leader,
-            ),
+            (contacts::apply_contacts(endpoints, contacts).collect(), Affinity::Leader),
             None,
             identity,
             settings,
@@ -399,9 +386,7 @@ impl Client {
         if matches!(body, RequestBody::Await { .. } | RequestBody::AwaitCertified { .. }) {
             return Box::pin(self.long_poll(body, timeout)).await;
         }
-        let response = self
-            .run_request(RoutedRequest::new(&AnyRequestBody::Base(body), None), timeout)
-            .await?;
+        let response = self.run_request(RoutedRequest::new(&AnyRequestBody::Base(body), None), timeout).await?;
         let router = self.router();
         if let (ResponseBody::Status(status), Affinity::Leader) = (&response, router.affinity)
             && let Some(leader) = status.leader.and_then(|slot| router.position(slot))
@@ -423,8 +408,7 @@ impl Client {
         body: RequestBody,
         timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
-        self.run_request(RoutedRequest::new(&AnyRequestBody::Base(body), Some(slot)), timeout)
-            .await
+        self.run_request(RoutedRequest::new(&AnyRequestBody::Base(body), Some(slot)), timeout).await
     }
 
     /// Returns the time of the newest certified block, verified from the genesis.
@@ -457,10 +441,7 @@ impl Client {
     pub async fn resolve_names(&self) -> Vec<String> {
         let router = self.router();
         let resolved = join_all(router.nodes.iter().map(|node| first_answer(&node.names))).await;
-        resolved
-            .into_iter()
-            .filter_map(|names| Some(names.err()?.to_string()))
-            .collect()
+        resolved.into_iter().filter_map(|names| Some(names.err()?.to_string())).collect()
     }
 
     /// The position, among the client's endpoints, of the node that the next request is sent to first.
@@ -516,10 +497,7 @@ impl Client {
     #[must_use]
     pub fn busy(&self) -> Option<u64> {
         let router = self.router();
-        router
-            .nodes
-            .get(router.preferred.load(Ordering::Relaxed))?
-            .throttle_delay_ms()
+        router.nodes.get(router.preferred.load(Ordering::Relaxed))?.throttle_delay_ms()
     }
 
     async fn send_transaction(
@@ -531,14 +509,9 @@ impl Client {
         if returns_busy && let Some(retry_after_ms) = self.busy() {
             return Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms }));
         }
-        let body = AnyRequestBody::Base(RequestBody::Submit {
-            transaction: transaction.bytes().to_vec(),
-        });
-        let request = RoutedRequest {
-            transaction: Some(transaction.id()),
-            returns_busy,
-            ..RoutedRequest::new(&body, None)
-        };
+        let body = AnyRequestBody::Base(RequestBody::Submit { transaction: transaction.bytes().to_vec() });
+        let request =
+            RoutedRequest { transaction: Some(transaction.id()), returns_busy, ..RoutedRequest::new(&body, None) };
         let affinity = self.router().affinity;
         let response = match affinity {
             Affinity::OwnNodes { count: 1.. } => {
@@ -580,21 +553,13 @@ impl Client {
             let only = only.transpose()?;
             let nodes = only.map_or(router.nodes.as_slice(), std::slice::from_ref);
             let attempts = RetryState::new(nodes.iter().map(|node| &node.endpoint), request.transaction);
-            let mut attempts = attempts
-                .with_return_busy(request.returns_busy)
-                .with_maybe_accepted(maybe_accepted);
+            let mut attempts = attempts.with_return_busy(request.returns_busy).with_maybe_accepted(maybe_accepted);
             loop {
                 let result = match only {
                     Some(node) => {
-                        router
-                            .call_single_node(node, request.body, &mut attempts, deadline, follow_from)
-                            .await
+                        router.call_single_node(node, request.body, &mut attempts, deadline, follow_from).await
                     }
-                    None => {
-                        router
-                            .call_with_failover(request.body, &mut attempts, deadline, follow_from)
-                            .await
-                    }
+                    None => router.call_with_failover(request.body, &mut attempts, deadline, follow_from).await,
                 };
                 match result {
                     Ok(response) => return Ok(response),
@@ -631,15 +596,7 @@ impl Client {
         let router = |routes| RequestRouter::new(routes, Arc::clone(&outdated.dialler), outdated.key);
         for (address, key) in outdated.take_key_mismatches() {
             let (slot, name, address) = (Slot::ZERO, "the node".to_owned(), address.to_string());
-            let unverified = RemoteNode::new(
-                Endpoint {
-                    slot,
-                    name,
-                    address,
-                    key,
-                },
-                Vec::new(),
-            );
+            let unverified = RemoteNode::new(Endpoint { slot, name, address, key }, Vec::new());
             let Ok(unverified) = router((vec![unverified], Affinity::Leader)) else {
                 continue;
             };

@@ -153,10 +153,7 @@ impl Plan {
                 }
                 context.check_namesake(draft, &prepared).await?;
                 let unchanged = Box::pin(allowance::check_replaced(context, &prepared, &earlier)).await?;
-                (
-                    unchanged.into_iter().chain([prepared.to_put()]).collect(),
-                    Some(prepared),
-                )
+                (unchanged.into_iter().chain([prepared.to_put()]).collect(), Some(prepared))
             }
             Step::HandOver { namespace, key, to } => {
                 if let Some(client) = &context.client
@@ -170,10 +167,7 @@ impl Plan {
                 (owner.hand_over(&owners, key).into(), None)
             }
         };
-        self.steps.push(PlannedStep {
-            operations,
-            instruction,
-        });
+        self.steps.push(PlannedStep { operations, instruction });
         Ok(())
     }
 
@@ -270,10 +264,7 @@ impl Plan {
     #[must_use]
     pub fn other_writes(&self) -> Vec<&Operation> {
         let others = self.steps.iter().filter(|step| step.instruction.is_none());
-        others
-            .flat_map(|step| &step.operations)
-            .filter(|it| it.writes())
-            .collect()
+        others.flat_map(|step| &step.operations).filter(|it| it.writes()).collect()
     }
 
     /// If every instruction is already in effect, returns the records that show it. A refused transaction has then only

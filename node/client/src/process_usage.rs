@@ -14,23 +14,14 @@ impl ProcessUsage {
         let Ok(process) = Process::myself() else {
             return Self::default();
         };
-        let millis = |ticks: u64| {
-            ticks
-                .saturating_mul(1_000)
-                .checked_div(procfs::ticks_per_second())
-                .unwrap_or(0)
-        };
+        let millis = |ticks: u64| ticks.saturating_mul(1_000).checked_div(procfs::ticks_per_second()).unwrap_or(0);
         let bytes = |kibibytes: Option<u64>| kibibytes.unwrap_or(0).saturating_mul(1024);
         let (user, system) = process.stat().map_or((0, 0), |stat| (stat.utime, stat.stime));
-        let (resident, peak) = process
-            .status()
-            .map_or((None, None), |status| (status.vmrss, status.vmhwm));
+        let (resident, peak) = process.status().map_or((None, None), |status| (status.vmrss, status.vmhwm));
         Self {
             user_ms: millis(user),
             system_ms: millis(system),
-            written: process
-                .io()
-                .map_or(0, |io| io.write_bytes.saturating_sub(io.cancelled_write_bytes)),
+            written: process.io().map_or(0, |io| io.write_bytes.saturating_sub(io.cancelled_write_bytes)),
             resident: bytes(resident),
             resident_peak: bytes(peak),
             threads: BoundedVec::of(threads(&process)),
@@ -62,9 +53,7 @@ mod tests {
     fn this_process_uses_something() {
         let before = ProcessUsage::now();
         let mut number = 1_u64;
-        while ProcessUsage::now()
-            .user_ms
-            .saturating_add(ProcessUsage::now().system_ms)
+        while ProcessUsage::now().user_ms.saturating_add(ProcessUsage::now().system_ms)
             < before.user_ms + before.system_ms + 20
         {
             number = std::hint::black_box(number.wrapping_mul(3));

@@ -216,10 +216,7 @@ impl RequestBody {
     /// Whether this is a long poll, to which the node may respond only after several seconds.
     #[must_use]
     pub const fn waits(&self) -> bool {
-        matches!(
-            self,
-            Self::Await { .. } | Self::AwaitCertified { .. } | Self::Backup { .. }
-        )
+        matches!(self, Self::Await { .. } | Self::AwaitCertified { .. } | Self::Backup { .. })
     }
 }
 

@@ -60,12 +60,7 @@ impl SshAgent {
 
     /// The agent that listens on this Unix socket.
     pub fn at(socket: impl Into<PathBuf>) -> Self {
-        Self {
-            socket: socket.into(),
-            timeout: Self::DEFAULT_TIMEOUT,
-            is_refusal_final: false,
-            failure: Arc::default(),
-        }
+        Self { socket: socket.into(), timeout: Self::DEFAULT_TIMEOUT, is_refusal_final: false, failure: Arc::default() }
     }
 
     /// The agent that `SSH_AUTH_SOCK` names.
@@ -75,9 +70,7 @@ impl SshAgent {
     pub fn from_env() -> Result<Self, SignerError> {
         let socket = std::env::var_os("SSH_AUTH_SOCK").filter(|path| !path.is_empty());
         let detail = "there is no ssh-agent, because SSH_AUTH_SOCK is not set";
-        socket
-            .map(Self::at)
-            .ok_or_else(|| SignerError::new(SignerErrorKind::Unreachable, detail))
+        socket.map(Self::at).ok_or_else(|| SignerError::new(SignerErrorKind::Unreachable, detail))
     }
 
     /// Sets the time limit of one exchange, from connecting to the last byte of the response.
@@ -122,19 +115,12 @@ impl SshAgent {
         if !self.is_refusal_final {
             agent.failure = Arc::default();
         }
-        Ok(AgentKey {
-            agent,
-            public,
-            is_certified,
-        })
+        Ok(AgentKey { agent, public, is_certified })
     }
 
     /// The encoding under which the agent lists `public`. A plain key is shorter than a certificate, and is preferred.
     fn find(&self, public: PublicKey) -> Result<Vec<u8>, SignerError> {
-        let listed = self
-            .identities()?
-            .into_iter()
-            .filter(|listed| listed.key == Some(public));
+        let listed = self.identities()?.into_iter().filter(|listed| listed.key == Some(public));
         listed.map(|listed| listed.blob).min_by_key(Vec::len).ok_or_else(|| {
             // The digits may be a seed that the user has mistaken for the public key.
             let what = format!("does not list the key {:.8}...", public.to_string());
@@ -151,9 +137,7 @@ impl SshAgent {
             _ => self.error(kind, &format!("{what}: {error}")),
         };
         let exchange = Exchange::connect(self).map_err(|error| failed(Unreachable, "accepts no connection", error))?;
-        let response = exchange
-            .run(request)
-            .map_err(|error| failed(Other, "gave no valid response", error))?;
+        let response = exchange.run(request).map_err(|error| failed(Other, "gave no valid response", error))?;
         if response == [FAILURE] {
             return Err(self.error(Refused, "denied the request"));
         }
@@ -185,11 +169,7 @@ impl AgentKey {
     }
 
     fn sign(&self, message: &[u8]) -> Result<Signature, SignerError> {
-        let key = if self.is_certified {
-            self.agent.find(self.public)?
-        } else {
-            plain_blob(self.public)
-        };
+        let key = if self.is_certified { self.agent.find(self.public)? } else { plain_blob(self.public) };
         let flags = vec![0; 4];
         let request = [vec![SIGN_REQUEST], string(&key), string(message), flags].concat();
         verified(&self.public, message, self.agent.call(&request, parse_signature)?)
@@ -263,9 +243,7 @@ impl Exchange {
     fn run(mut self, request: &[u8]) -> io::Result<Vec<u8>> {
         let limited = |length| match length {
             0..=MAX_MESSAGE_BYTES => Ok(length),
-            _ => Err(io::Error::other(format!(
-                "a message of {length} bytes exceeds the limit of {MAX_MESSAGE_BYTES}"
-            ))),
+            _ => Err(io::Error::other(format!("a message of {length} bytes exceeds the limit of {MAX_MESSAGE_BYTES}"))),
         };
         limited(request.len())?;
         self.socket.write_all(&string(request))?;
@@ -308,10 +286,7 @@ fn take_string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
 /// Decodes an Ed25519 signature (RFC 8709, section 6).
 fn parse_ed25519(mut blob: &[u8]) -> Option<[u8; 64]> {
     let (key_type, bytes) = (take_string(&mut blob)?, take_string(&mut blob)?);
-    bytes
-        .try_into()
-        .ok()
-        .filter(|_| key_type == KEY_TYPE && blob.is_empty())
+    bytes.try_into().ok().filter(|_| key_type == KEY_TYPE && blob.is_empty())
 }
 
 fn parse_identities(response: &[u8]) -> Option<Vec<AgentIdentity>> {

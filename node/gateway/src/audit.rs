@@ -46,14 +46,9 @@ pub(crate) fn private_read(caller: &str, path: &str, result: Result<Version, &Pr
     let (request_id, trace_id) = (ids.request_id(), ids.trace_id());
     match result {
         Ok(version) => tracing::info!(caller, path, %version, request_id, trace_id, "private read"),
-        Err(problem) => tracing::info!(
-            caller,
-            path,
-            status = problem.status(),
-            request_id,
-            trace_id,
-            "private read refused"
-        ),
+        Err(problem) => {
+            tracing::info!(caller, path, status = problem.status(), request_id, trace_id, "private read refused")
+        }
     }
 }
 

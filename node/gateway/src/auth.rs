@@ -104,11 +104,7 @@ impl Authenticator {
         Ok(Self(Arc::new(Shared {
             file,
             development,
-            loaded: Mutex::new(Loaded {
-                version,
-                failed_at: None,
-                policy,
-            }),
+            loaded: Mutex::new(Loaded { version, failed_at: None, policy }),
             rate_limiter: Mutex::default(),
         })))
     }
@@ -125,11 +121,7 @@ impl Authenticator {
         let token = bearer_token(headers)?;
         let identity = self.identify(token).await?;
         self.0.rate_limiter.lock().check(&identity, Instant::now())?;
-        Ok(Caller {
-            identity,
-            token: token.into(),
-            authenticator: self.clone(),
-        })
+        Ok(Caller { identity, token: token.into(), authenticator: self.clone() })
     }
 
     async fn identify(&self, token: &str) -> Result<Arc<Identity>, Problem> {
@@ -218,10 +210,7 @@ impl Caller {
         if Some(access) <= self.identity.grant.private {
             return self.require(Access::Read, namespace);
         }
-        let detail = format!(
-            "{} needs `private = \"{access}\"` for this request in {namespace}",
-            self.id()
-        );
+        let detail = format!("{} needs `private = \"{access}\"` for this request in {namespace}", self.id());
         Err(Problem::new(FORBIDDEN, detail))
     }
 

@@ -53,9 +53,7 @@ pub(crate) async fn record(
     let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
     let reason: Reason = serde_json::from_slice(&body).unwrap_or_default();
     // A proxy appends its own peer to whatever the caller has sent.
-    let last_hop = forwarded_for
-        .as_ref()
-        .and_then(|list| list.as_bytes().rsplit(|byte| *byte == b',').next());
+    let last_hop = forwarded_for.as_ref().and_then(|list| list.as_bytes().rsplit(|byte| *byte == b',').next());
     let ids = RequestIds::current();
     tracing::warn!(
         peer = peer.map(tracing::field::display),
@@ -71,11 +69,7 @@ pub(crate) async fn record(
 
 /// The start of `text`, escaped to printable ASCII.
 fn printable(text: &[u8]) -> String {
-    text.trim_ascii()
-        .escape_ascii()
-        .take(MAX_FIELD_BYTES)
-        .map(char::from)
-        .collect()
+    text.trim_ascii().escape_ascii().take(MAX_FIELD_BYTES).map(char::from).collect()
 }
 
 #[cfg(test)]

@@ -98,9 +98,7 @@ fn read_hash<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<TokenH
 impl Config {
     fn parse(text: &str) -> Result<Self, String> {
         if let Some((number, _)) = (1..).zip(text.lines()).find(|(_, line)| has_token(line)) {
-            return Err(format!(
-                "line {number} contains a token; the file takes only its hash, in `sha256`"
-            ));
+            return Err(format!("line {number} contains a token; the file takes only its hash, in `sha256`"));
         }
         let config: Self = toml::from_str(text).map_err(|error| describe_without_values(&error, text))?;
         let mut hashes = HashSet::new();
@@ -128,13 +126,7 @@ impl Grant {
     /// A grant with the default rate limit, and without private values.
     #[must_use]
     pub const fn new(key: String, namespaces: Vec<String>, access: Access) -> Self {
-        Self {
-            key,
-            namespaces,
-            access,
-            private: None,
-            requests_per_second: None,
-        }
+        Self { key, namespaces, access, private: None, requests_per_second: None }
     }
 
     fn validate(&self) -> Result<(), String> {
@@ -196,12 +188,7 @@ fn describe_without_values(error: &toml::de::Error, text: &str) -> String {
         _ => message.clone(),
     };
     let is_syntax_error = text.parse::<toml::Table>().is_err();
-    message.extend(
-        position
-            .probable_cause()
-            .filter(|_| is_syntax_error)
-            .map(|cause| format!("; {cause}")),
-    );
+    message.extend(position.probable_cause().filter(|_| is_syntax_error).map(|cause| format!("; {cause}")));
     format!("line {}: {message}", position.line)
 }
 

@@ -126,10 +126,9 @@ impl Deliveries {
                 }
                 None
             }
-            Some(Record {
-                state: State::Answered { status, body },
-                ..
-            }) => return Ok((Reply { status, body }.with_new_key_hint(), true)),
+            Some(Record { state: State::Answered { status, body }, .. }) => {
+                return Ok((Reply { status, body }.with_new_key_hint(), true));
+            }
             Some(record) => Box::pin(settle(&record.state, amend, ledgers)).await?,
             None => None,
         };
@@ -137,11 +136,7 @@ impl Deliveries {
             (reply, End::Replayed)
         } else {
             markers.map_or(Ok(()), Markers::require_usable)?;
-            let entry = Entry {
-                store: Arc::clone(&self.store),
-                key,
-                fingerprint,
-            };
+            let entry = Entry { store: Arc::clone(&self.store), key, fingerprint };
             let write = plan.await.and_then(|write| match &slot {
                 Some(slot) => slot.mark(write),
                 None => Ok(write),
@@ -288,11 +283,7 @@ async fn deliver(
             let ledger = ledgers.first();
             let writer = ledger.writer().with_memo(write.memo).with_journal(journal);
             // A repeat sends a stored transaction unchecked, so none is signed until the namespaces are known.
-            let applied = match ledger
-                .client
-                .refuse_plain_values(&write.operations, ledger.timeout)
-                .await
-            {
+            let applied = match ledger.client.refuse_plain_values(&write.operations, ledger.timeout).await {
                 Ok(()) => Box::pin(apply(&writer, &write.operations, write.is_marked)).await,
                 Err(error) => Err(SendError::from(error).into()),
             };
@@ -302,10 +293,7 @@ async fn deliver(
             }
         }
     };
-    let (reply, latest) = (
-        Reply::of(&result, &write.origins, is_sharded),
-        attempts.latest.lock().take(),
-    );
+    let (reply, latest) = (Reply::of(&result, &write.origins, is_sharded), attempts.latest.lock().take());
     let Err(error) = &result else {
         return Ok((amend(reply, &write.operations), End::Final));
     };
@@ -369,8 +357,5 @@ fn unknown(cause: impl Display) -> Problem {
 /// The cause names local paths, so it goes only to the log.
 fn store_failure(cause: impl Display) -> Problem {
     tracing::error!(%cause, "the store of idempotency keys has failed");
-    retryable(
-        STORE_UNAVAILABLE,
-        "its disk may be full; the gateway's log has the cause",
-    )
+    retryable(STORE_UNAVAILABLE, "its disk may be full; the gateway's log has the cause")
 }

@@ -40,9 +40,7 @@ pub(crate) async fn live() -> &'static str {
 )]
 pub(crate) async fn ready(State(gateway): State<Gateway>) -> Result<&'static str, Problem> {
     if gateway.deliveries.is_failing() {
-        return Err(unavailable(
-            "the store or the namespace of idempotency keys is unusable; see the gateway's log",
-        ));
+        return Err(unavailable("the store or the namespace of idempotency keys is unusable; see the gateway's log"));
     }
     let mut last = gateway.readiness.0.lock().await;
     if last.is_none_or(|(at, _)| at.elapsed() > MAX_AGE) {
@@ -51,9 +49,7 @@ pub(crate) async fn ready(State(gateway): State<Gateway>) -> Result<&'static str
     }
     match *last {
         Some((_, true)) => Ok("ok\n"),
-        _ => Err(unavailable(
-            "the ledger is unreachable, has no leader, or knows none of the gateway's keys",
-        )),
+        _ => Err(unavailable("the ledger is unreachable, has no leader, or knows none of the gateway's keys")),
     }
 }
 

@@ -56,12 +56,7 @@ impl Layout {
 
 impl Member {
     pub(crate) fn new(planner: Box<dyn Planner>, markers: Arc<OnceLock<Markers>>) -> Self {
-        Self {
-            ledgers: planner.ledgers().clone(),
-            planner,
-            markers,
-            layouts: Mutex::default(),
-        }
+        Self { ledgers: planner.ledgers().clone(), planner, markers, layouts: Mutex::default() }
     }
 
     /// Where the gateway keeps markers, if it does.
@@ -78,22 +73,15 @@ impl Member {
         let cached = self.layouts.lock().get(namespace).cloned();
         match cached.filter(|layout| layout.suffices_for(access)) {
             Some(layout) => Ok(layout),
-            None => Box::pin(self.read_layout(namespace))
-                .await
-                .map_err(|error| reply::problem(&error)),
+            None => Box::pin(self.read_layout(namespace)).await.map_err(|error| reply::problem(&error)),
         }
     }
 
     async fn read_layout(&self, namespace: &Namespace) -> Result<Layout, LinkedError> {
         let (first, read_at) = (self.ledgers.first(), Instant::now());
-        let (policy, shards) = tokio::join!(
-            first.client.policy(namespace, first.timeout),
-            self.ledgers.shards(namespace)
-        );
-        let (policy, shards) = (
-            policy.map_err(|error| LinkedError::Read(first.name.clone(), error))?,
-            shards?,
-        );
+        let (policy, shards) =
+            tokio::join!(first.client.policy(namespace, first.timeout), self.ledgers.shards(namespace));
+        let (policy, shards) = (policy.map_err(|error| LinkedError::Read(first.name.clone(), error))?, shards?);
         let mut layouts = self.layouts.lock();
         if layouts.len() >= MAX_LAYOUTS {
             layouts.retain(|_, layout| layout.suffices_for(Access::Write));

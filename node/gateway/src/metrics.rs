@@ -25,9 +25,7 @@ use crate::auth_log::{self, AuthLog, Origin};
 use crate::state::Gateway;
 
 /// The upper bounds of the buckets of durations, in seconds.
-const BUCKETS: [f64; 13] = [
-    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0,
-];
+const BUCKETS: [f64; 13] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0];
 
 type Label<T> = [(&'static str, T); 1];
 
@@ -92,10 +90,7 @@ pub(crate) async fn record(
     request: Request,
     mut router: Router,
 ) -> Result<Response, Infallible> {
-    let (kind, started) = (
-        [("kind", kind_of(request.method(), request.uri().path()))],
-        Instant::now(),
-    );
+    let (kind, started) = ([("kind", kind_of(request.method(), request.uri().path()))], Instant::now());
     let origin = Origin::of(&request);
     let mut response = router.call(request).await?;
     if response.status() == StatusCode::UNAUTHORIZED {
@@ -103,10 +98,7 @@ pub(crate) async fn record(
     }
     let status = [("status", response.status().as_u16())];
     metrics.requests.get_or_create(&(kind, status)).inc();
-    metrics
-        .durations
-        .get_or_create(&kind)
-        .observe(started.elapsed().as_secs_f64());
+    metrics.durations.get_or_create(&kind).observe(started.elapsed().as_secs_f64());
     Ok(response)
 }
 

@@ -22,24 +22,15 @@ const COMMON_ERRORS: [(&str, &str); 6] = [
     ("403", "The token or its member key lacks permission"),
     ("404", "Not found"),
     ("429", "Too many requests; retry after the time in Retry-After"),
-    (
-        "503",
-        "Unavailable, or the outcome is unknown; retry a write only with the same Idempotency-Key",
-    ),
+    ("503", "Unavailable, or the outcome is unknown; retry a write only with the same Idempotency-Key"),
 ];
 
 /// Further error responses of the writes.
 const WRITE_ERRORS: [(&str, &str); 4] = [
     ("408", "The request did not arrive in time"),
-    (
-        "409",
-        "A request with this Idempotency-Key is in progress, or a key is locked or has changed; retry",
-    ),
+    ("409", "A request with this Idempotency-Key is in progress, or a key is locked or has changed; retry"),
     ("413", "The request is too large"),
-    (
-        "415",
-        "The Content-Type is missing or not supported, or the body has a Content-Encoding",
-    ),
+    ("415", "The Content-Type is missing or not supported, or the body has a Content-Encoding"),
 ];
 
 const RETRY_AFTER: &str = "Retry-After";
@@ -79,17 +70,12 @@ fn document() -> Document {
     components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
     for (path, item) in &mut document.paths.paths {
         let writes = [&mut item.post, &mut item.put, &mut item.delete].into_iter().flatten();
-        for (operation, is_write) in writes
-            .map(|it| (it, true))
-            .chain(item.get.as_mut().map(|it| (it, false)))
-        {
+        for (operation, is_write) in writes.map(|it| (it, true)).chain(item.get.as_mut().map(|it| (it, false))) {
             let common = COMMON_ERRORS.iter().filter(|_| path.starts_with("/v1/"));
             let of_writes = WRITE_ERRORS.iter().filter(|_| is_write);
             let responses = &mut operation.responses.responses;
             for (status, description) in common.chain(of_writes) {
-                responses
-                    .entry((*status).to_owned())
-                    .or_insert_with(|| Response::new(*description).into());
+                responses.entry((*status).to_owned()).or_insert_with(|| Response::new(*description).into());
             }
             for (name, status, description) in RESPONSE_HEADERS.into_iter().filter(|_| path.starts_with("/v1/")) {
                 if let Some(RefOr::T(response)) = responses.get_mut(status).filter(|_| is_write || name == RETRY_AFTER)

@@ -50,11 +50,7 @@ impl PrivateValues {
     /// # Errors
     /// As [`Identity::load`].
     pub fn new(vault: Vault, identity_file: PathBuf) -> Result<Self, PrivateError> {
-        Identity::load(&identity_file).map(|_| Self {
-            vault,
-            identity_file,
-            calls: Semaphore::new(MAX_VAULT_CALLS),
-        })
+        Identity::load(&identity_file).map(|_| Self { vault, identity_file, calls: Semaphore::new(MAX_VAULT_CALLS) })
     }
 }
 
@@ -139,14 +135,10 @@ fn problem(member: &Member, error: PrivateError) -> Problem {
         PrivateError::Identity(_) | PrivateError::Vault(..) | PrivateError::Mismatch(_) => {
             tracing::error!(code, error = text, "cannot serve a private value");
             let (status, hint) = match error {
-                PrivateError::Mismatch(_) => (
-                    StatusCode::BAD_GATEWAY,
-                    "ask the gateway's operator to repair the vault",
-                ),
-                _ => (
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "retry later; for a write, send the same Idempotency-Key",
-                ),
+                PrivateError::Mismatch(_) => {
+                    (StatusCode::BAD_GATEWAY, "ask the gateway's operator to repair the vault")
+                }
+                _ => (StatusCode::SERVICE_UNAVAILABLE, "retry later; for a write, send the same Idempotency-Key"),
             };
             return Problem::new((code, status, title, hint), "the gateway's log has the cause");
         }

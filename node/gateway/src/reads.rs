@@ -59,10 +59,7 @@ const ROUTES: [(&str, Kind); 32] = [
     ("/v1/assets/{namespace}/{asset}", Kind::Records),
     ("/v1/assets/{namespace}/{asset}/accounts", Kind::Records),
     ("/v1/assets/{namespace}/{asset}/accounts/{account}", Kind::Records),
-    (
-        "/v1/assets/{namespace}/{asset}/accounts/{account}/statement",
-        Kind::Records,
-    ),
+    ("/v1/assets/{namespace}/{asset}/accounts/{account}/statement", Kind::Records),
     ("/v1/assets/{namespace}/{asset}/holds", Kind::Records),
     ("/v1/assets/{namespace}/{asset}/allowances", Kind::Records),
     ("/v1/instructions/{namespace}/{owner}/{id}", Kind::Records),
@@ -93,24 +90,9 @@ pub(crate) const RESPONSE_HEADERS: [(&str, &str); 2] =
 
 /// The schema, name, type and description of each field that the gateway adds to a node's answers.
 const ADDED_FIELDS: [(&str, &str, Type, &str); 3] = [
-    (
-        "Transaction",
-        "redacted",
-        Type::Boolean,
-        "True if the operations in other namespaces are omitted.",
-    ),
-    (
-        "ValueView",
-        "shard",
-        Type::String,
-        "The shard to which the heights refer.",
-    ),
-    (
-        "HistoryPage",
-        "shard",
-        Type::String,
-        "The shard to which the heights refer.",
-    ),
+    ("Transaction", "redacted", Type::Boolean, "True if the operations in other namespaces are omitted."),
+    ("ValueView", "shard", Type::String, "The shard to which the heights refer."),
+    ("HistoryPage", "shard", Type::String, "The shard to which the heights refer."),
 ];
 
 impl Kind {
@@ -132,10 +114,7 @@ impl Kind {
 pub(crate) fn routes() -> Router<Gateway> {
     ROUTES.into_iter().fold(Router::new(), |router, (path, kind)| {
         let handler = move |State(gateway), caller, memory, params, uri, headers| async move {
-            (
-                RESPONSE_HEADERS,
-                serve(kind, gateway, caller, memory, params, (uri, headers)).await,
-            )
+            (RESPONSE_HEADERS, serve(kind, gateway, caller, memory, params, (uri, headers)).await)
         };
         router.route(path, get(handler))
     })
@@ -163,9 +142,7 @@ pub(crate) fn document() -> OpenApi {
             let shard = shard.schema(Some(String::schema())).build();
             operation.parameters.get_or_insert_default().push(shard.into());
         }
-        document
-            .paths
-            .add_path_operation(path, vec![HttpMethod::Get], operation);
+        document.paths.add_path_operation(path, vec![HttpMethod::Get], operation);
     }
     let schemas = &mut document.components.get_or_insert_default().schemas;
     for (name, field, kind, description) in ADDED_FIELDS {

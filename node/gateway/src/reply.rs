@@ -22,12 +22,7 @@ const RETRY_HINT: &str = "retry after the time in Retry-After; for a write, send
 /// The code for a failed condition that the gateway has added to the caller's operations.
 const OUTDATED: &str = "conflict";
 /// Refusals that a retry can overcome. The gateway routes keys itself, so `NotRouted` shows an outdated cache.
-const TEMPORARY: [Detail; 4] = [
-    Detail::Locked,
-    Detail::WrongShard,
-    Detail::NotRouted,
-    Detail::IntentExpired,
-];
+const TEMPORARY: [Detail; 4] = [Detail::Locked, Detail::WrongShard, Detail::NotRouted, Detail::IntentExpired];
 
 pub(crate) const PLAIN_VALUE: &str = "plain_value";
 /// What `first_outcome` shows of a reply. The other fields may describe namespaces that the caller has since lost.
@@ -39,12 +34,8 @@ const KEY_REUSED: ProblemType = (
     "The Idempotency-Key belongs to another request",
     "`first_outcome` shows what became of the first request; repeat that unchanged, or use a new key for a new request",
 );
-const UNAVAILABLE: ProblemType = (
-    "unavailable",
-    StatusCode::SERVICE_UNAVAILABLE,
-    "Temporarily unavailable",
-    RETRY_HINT,
-);
+const UNAVAILABLE: ProblemType =
+    ("unavailable", StatusCode::SERVICE_UNAVAILABLE, "Temporarily unavailable", RETRY_HINT);
 const OUTCOME_UNKNOWN: ProblemType = (
     "outcome_unknown",
     StatusCode::SERVICE_UNAVAILABLE,
@@ -123,10 +114,7 @@ pub(crate) struct Reply {
 impl Reply {
     /// `origins` has, for each operation of the transaction, its index in the request.
     pub(crate) fn of(result: &Result<Written, LinkedError>, origins: &[Option<u32>], is_sharded: bool) -> Self {
-        let mut view = WriteResult {
-            status: "applied",
-            ..WriteResult::default()
-        };
+        let mut view = WriteResult { status: "applied", ..WriteResult::default() };
         match result {
             Ok(Written::Transaction(ledger, applied)) => {
                 (view.id, view.already) = (applied.id.map(Digest::from), applied.repeated);
@@ -243,21 +231,11 @@ impl From<Problem> for Reply {
 impl IntoResponse for Reply {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let kind = if status.is_success() {
-            "application/json"
-        } else {
-            "application/problem+json"
-        };
-        let mut response = (
-            status,
-            [(header::CONTENT_TYPE, HeaderValue::from_static(kind))],
-            self.body,
-        )
-            .into_response();
+        let kind = if status.is_success() { "application/json" } else { "application/problem+json" };
+        let mut response =
+            (status, [(header::CONTENT_TYPE, HeaderValue::from_static(kind))], self.body).into_response();
         if matches!(status, StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE) {
-            response
-                .headers_mut()
-                .insert(header::RETRY_AFTER, (RETRY_MS / 1000).into());
+            response.headers_mut().insert(header::RETRY_AFTER, (RETRY_MS / 1000).into());
         }
         response
     }
@@ -299,11 +277,7 @@ impl Refusal {
         let is_outdated =
             matches!(reason, Some(Reason::RequirementFailed { .. })) && error.detail().is_none() && origin.is_none();
         Self {
-            problem: if is_outdated {
-                conflict(OUTDATED, error.to_string())
-            } else {
-                problem(error)
-            },
+            problem: if is_outdated { conflict(OUTDATED, error.to_string()) } else { problem(error) },
             id: id.map(Digest::from),
             intent: match error {
                 LinkedError::InDoubt(id, _) | LinkedError::Aborted(id, _) | LinkedError::RuleFailed(id, _) => {
@@ -382,10 +356,7 @@ pub(crate) fn problem(error: &LinkedError) -> Problem {
 
 fn read_problem(error: &ReadError, text: String) -> Problem {
     match error {
-        ReadError::Client(ClientError::Refused {
-            code: CloseCode::Stranger,
-            ..
-        }) => Rejection::UnknownMember.into(),
+        ReadError::Client(ClientError::Refused { code: CloseCode::Stranger, .. }) => Rejection::UnknownMember.into(),
         ReadError::Client(cause) if cause.signer_error().is_some() => signer_failed(&text, NO_HANDSHAKE),
         ReadError::Unavailable(cause @ (Unavailable::Invalid(_) | Unavailable::NotKnownHere { .. })) => {
             cause.clone().into()
@@ -420,10 +391,7 @@ mod tests {
     fn a_failed_handshake_does_not_pass_for_an_unsigned_transaction() {
         let declined = SignerError::new(SignerErrorKind::Refused, "declined");
         let handshake = ClientError::Setup(format!("cannot connect: {declined}"));
-        for (error, is_unsigned) in [
-            (WriteError::Signer(declined), true),
-            (ReadError::from(handshake).into(), false),
-        ] {
+        for (error, is_unsigned) in [(WriteError::Signer(declined), true), (ReadError::from(handshake).into(), false)] {
             let reply = Reply::of(&Err(LinkedError::Write(String::new(), error)), &[], false);
             let problem: Value = serde_json::from_slice(&reply.body).unwrap();
             assert_eq!(problem["code"], SIGNER_UNAVAILABLE.0);

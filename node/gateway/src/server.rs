@@ -201,11 +201,7 @@ impl Server {
     /// The base URL, with the port that was bound.
     #[must_use]
     pub fn url(&self) -> String {
-        let scheme = if self.gateway.settings.tls.is_some() {
-            "https"
-        } else {
-            "http"
-        };
+        let scheme = if self.gateway.settings.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}", self.gateway.listener.address())
     }
 
@@ -227,10 +223,7 @@ impl Server {
             Instant::now()
         });
         let all_writes = gateway.writes.acquire_many(gateway.settings.max_connections.into());
-        if timeout(DRAIN_TIMEOUT.saturating_sub(stopped_at.elapsed()), all_writes)
-            .await
-            .is_err()
-        {
+        if timeout(DRAIN_TIMEOUT.saturating_sub(stopped_at.elapsed()), all_writes).await.is_err() {
             tracing::warn!("some writes have no outcome yet; their callers must retry with the same idempotency key");
         }
         join_all(gateway.open_members().iter().map(|member| member.ledgers.close())).await;
@@ -256,9 +249,7 @@ fn notify(state: NotifyState<'_>) {
 
 fn router(gateway: &Gateway, metrics: Arc<Metrics>) -> Router {
     let scrape = move |_: Caller, State(gateway): State<Gateway>| std::future::ready(metrics.response(&gateway));
-    let private = get(private::read::get)
-        .put(routes::put_private)
-        .delete(routes::erase_private);
+    let private = get(private::read::get).put(routes::put_private).delete(routes::erase_private);
     let no_store = map_response(async |response: Response| (reads::RESPONSE_HEADERS, response));
     reads::routes()
         .route("/v1/private/{namespace}/{*key}", private.route_layer(no_store))

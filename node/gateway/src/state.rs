@@ -103,11 +103,7 @@ impl Gateway {
     }
 
     pub(crate) fn open_members(&self) -> Vec<Arc<Member>> {
-        self.members
-            .lock()
-            .values()
-            .filter_map(|slot| slot.member.get().cloned())
-            .collect()
+        self.members.lock().values().filter_map(|slot| slot.member.get().cloned()).collect()
     }
 }
 

@@ -119,9 +119,7 @@ impl WriteRequest {
     async fn run(self, decode: Decode) -> Result<Response, Problem> {
         let gateway = self.gateway.clone();
         // Boxed here, because Tokio copies a task's future several times.
-        gateway
-            .detach(async move { Box::pin(self.execute(decode)).await })
-            .await
+        gateway.detach(async move { Box::pin(self.execute(decode)).await }).await
     }
 
     async fn execute(&self, decode: Decode) -> Result<Response, Problem> {
@@ -133,10 +131,7 @@ impl WriteRequest {
             return Err(Problem::invalid(format!("`memo` has more than {MAX_MEMO_BYTES} bytes")));
         }
         let member = self.gateway.member(caller, self.received_at).await?;
-        let draft = member
-            .planner
-            .parse(envelope.source, &envelope.namespace)
-            .map_err(Problem::invalid)?;
+        let draft = member.planner.parse(envelope.source, &envelope.namespace).map_err(Problem::invalid)?;
         // This includes requires: one reveals a value, and in an intent it locks its key.
         let namespaces = draft.namespaces();
         for namespace in &namespaces {
@@ -153,9 +148,7 @@ impl WriteRequest {
             };
             plan(&member, self, &*draft, &namespaces, options, memo.clone())
         };
-        let (reply, is_replay) = self
-            .deliver(&member, &namespaces, request, |reply, _| reply, plan)
-            .await?;
+        let (reply, is_replay) = self.deliver(&member, &namespaces, request, |reply, _| reply, plan).await?;
         self.respond(&member, reply, is_replay).await
     }
 
@@ -191,9 +184,7 @@ impl WriteRequest {
         }
         let mut response = reply.into_response();
         if is_replay {
-            response
-                .headers_mut()
-                .insert("idempotent-replayed", HeaderValue::from_static("true"));
+            response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
         }
         Ok(response)
     }
@@ -230,11 +221,5 @@ async fn plan(
         let text = format!("the operations have {bytes} bytes, and a transaction at most {MAX_TRANSACTION_BYTES}");
         return Err(Problem::new(TOO_LARGE, text));
     }
-    Ok(Write {
-        operations,
-        memo,
-        shards,
-        origins,
-        ..Write::default()
-    })
+    Ok(Write { operations, memo, shards, origins, ..Write::default() })
 }

@@ -43,13 +43,7 @@ impl Batch {
             bytes: 0,
             buffer: Row::default(),
         };
-        Self {
-            end: start.clone(),
-            start,
-            transactions: 0,
-            blocks_bytes: 0,
-            changes,
-        }
+        Self { end: start.clone(), start, transactions: 0, blocks_bytes: 0, changes }
     }
 
     /// Adds the next block, which the caller has verified. `after` is the context after it.
@@ -131,10 +125,7 @@ impl RowSink for Changes {
         let Some(sql_table) = CHAIN_TABLES.get(&table) else {
             return Ok(());
         };
-        let cells = NamedCells {
-            columns: &sql_table.columns,
-            cells: [parts, appended].concat().concat(),
-        };
+        let cells = NamedCells { columns: &sql_table.columns, cells: [parts, appended].concat().concat() };
         self.encode(table, &cells);
         let row = self.copy_row();
         self.appended.entry(table).or_default().push(row);
@@ -174,8 +165,7 @@ impl Changes {
         let change = if let Cell::Binary(value) = cells.get("value") {
             let json = json::field(self.dialect, value);
             if let Some(Err(reason)) = json {
-                self.omissions
-                    .push(OMISSIONS.row_beside(&self.buffer, self.dialect, &[Cell::text(reason)]));
+                self.omissions.push(OMISSIONS.row_beside(&self.buffer, self.dialect, &[Cell::text(reason)]));
             }
             self.buffer.push_field(json.and_then(Result::ok).as_deref());
             StateChange::Put(self.copy_row())
@@ -199,20 +189,12 @@ struct NamedCells<'a> {
 
 impl<'a> NamedCells<'a> {
     fn get(&self, name: &str) -> Cell<'a> {
-        let found = self
-            .columns
-            .iter()
-            .zip(&self.cells)
-            .find(|(column, _)| column.name == name);
+        let found = self.columns.iter().zip(&self.cells).find(|(column, _)| column.name == name);
         found.map_or(Cell::Null, |(_, cell)| *cell)
     }
 
     fn bytes(&self, column: &str) -> &'a [u8] {
-        if let Cell::Binary(bytes) = self.get(column) {
-            bytes
-        } else {
-            &[]
-        }
+        if let Cell::Binary(bytes) = self.get(column) { bytes } else { &[] }
     }
 
     /// A name as the tables store it.

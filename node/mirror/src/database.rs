@@ -103,12 +103,7 @@ impl Database {
     /// A database that is not connected yet.
     #[must_use]
     pub const fn new(target: Target) -> Self {
-        Self {
-            target,
-            session: None,
-            known: None,
-            warn: None,
-        }
+        Self { target, session: None, known: None, warn: None }
     }
 
     pub(crate) fn with_options(mut self, warn: Warn, expects_tables: bool) -> Self {
@@ -165,11 +160,7 @@ impl Database {
     pub(crate) fn rings(&mut self, position: &Position) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let columns = ["ledger", "namespace"].map(|name| Column::new(name, ColumnType::Text));
         let rows = self.transaction(Access::Read, |Session { connection, sql }| {
-            let binary = if sql.dialect == Dialect::Postgres {
-                "bytea"
-            } else {
-                "BLOB"
-            };
+            let binary = if sql.dialect == Dialect::Postgres { "bytea" } else { "BLOB" };
             let range = format!("key >= CAST('ring/' AS {binary}) AND key < CAST('ring0' AS {binary})");
             let statement = format!("SELECT key, value {} AND {range}", sql.matching(STATE.name, &columns));
             connection.query(&statement, &columns, &[&Row::of(&[position.name(), SYSTEM_NAMESPACE])])
@@ -221,15 +212,11 @@ impl Session {
 
     fn positions(&self) -> Result<Vec<Position>> {
         if self.version()?.is_some_and(|version| version < SCHEMA_VERSION) {
-            return Err(MirrorError::Unavailable(
-                "its tables have gone back to an earlier schema version".to_owned(),
-            ));
+            return Err(MirrorError::Unavailable("its tables have gone back to an earlier schema version".to_owned()));
         }
         self.check_last_blocks()?;
         let (prefix, columns) = (&self.sql.prefix, names(&POSITIONS.columns));
-        let rows = self
-            .connection
-            .select(&format!("SELECT {columns} FROM {prefix}quipu_mirror ORDER BY ledger"))?;
+        let rows = self.connection.select(&format!("SELECT {columns} FROM {prefix}quipu_mirror ORDER BY ledger"))?;
         let positions: Option<_> = rows.iter().map(|row| Position::of_row(self.sql.dialect, row)).collect();
         positions.ok_or_else(|| MirrorError::Damaged("a row of `quipu_mirror` has been changed".to_owned()))
     }
@@ -252,9 +239,7 @@ impl Session {
             }
             self.sql.insert(&POSITIONS)
         };
-        let moved = self
-            .connection
-            .query(&format!("{statement} RETURNING 1"), columns, &[end]);
+        let moved = self.connection.query(&format!("{statement} RETURNING 1"), columns, &[end]);
         let is_moved = !moved.map_err(|error| error.in_table(POSITIONS.name))?.is_empty();
         let last_block = |position: &Position| position.context().map(|context| context.tip().id());
         let is_start = |stored: &Position| last_block(stored) == last_block(start);
@@ -268,17 +253,12 @@ impl Session {
     fn write(&self, changes: &Changes) -> Result<()> {
         for (source, table) in CHAIN_TABLES.iter() {
             let rows = Vec::from_iter(changes.appended.get(source).into_iter().flatten());
-            self.connection
-                .append(&self.sql, table, &rows)
-                .map_err(|error| error.in_table(table.name))?;
+            self.connection.append(&self.sql, table, &rows).map_err(|error| error.in_table(table.name))?;
         }
-        let omitted = self
-            .connection
-            .append(&self.sql, &OMISSIONS, &Vec::from_iter(&changes.omissions));
+        let omitted = self.connection.append(&self.sql, &OMISSIONS, &Vec::from_iter(&changes.omissions));
         omitted.map_err(|error| error.in_table(OMISSIONS.name))?;
         self.write_state(changes).map_err(|error| error.in_table(STATE.name))?;
-        self.write_balances(&changes.balances)
-            .map_err(|error| error.in_table(BALANCES.name))
+        self.write_balances(&changes.balances).map_err(|error| error.in_table(BALANCES.name))
     }
 
     fn write_state(&self, changes: &Changes) -> Result<()> {
@@ -298,24 +278,14 @@ impl Session {
     /// `holds` has the batch's own rows by now.
     fn write_balances(&self, changes: &BalanceChanges) -> Result<()> {
         let select = |amounts: &str, table: &str, key: &[Column], rows: &[Row]| {
-            let statement = format!(
-                "SELECT {}, {amounts} {}",
-                names(&BALANCES.key),
-                self.sql.matching(table, key)
-            );
+            let statement = format!("SELECT {}, {amounts} {}", names(&BALANCES.key), self.sql.matching(table, key));
             self.connection.query(&statement, key, &Vec::from_iter(rows))
         };
-        let (balance, release) = (
-            "CAST(available AS text), CAST(held AS text)",
-            "CAST(amount AS text), '-' || amount",
-        );
+        let (balance, release) = ("CAST(available AS text), CAST(held AS text)", "CAST(amount AS text), '-' || amount");
         let mut stored = select(balance, BALANCES.name, &BALANCES.key, &changes.keys())?;
         stored.extend(select(release, "holds", &HOLD_KEY, &changes.closed_holds)?);
         let damaged = || MirrorError::Damaged("a row of `balances` or `holds` has been changed or deleted".to_owned());
-        let rows = changes
-            .clone()
-            .into_rows(self.sql.dialect, &stored)
-            .ok_or_else(damaged)?;
+        let rows = changes.clone().into_rows(self.sql.dialect, &stored).ok_or_else(damaged)?;
         self.connection.upsert(&self.sql, &BALANCES, &Vec::from_iter(&rows))
     }
 }

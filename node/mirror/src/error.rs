@@ -44,11 +44,7 @@ impl MirrorError {
     pub(crate) fn of_database(message: &dyn Display, is_transient: bool) -> Self {
         let message = message.to_string().replace(char::is_control, " ");
         let message = message.chars().take(MAX_MESSAGE_CHARS).collect();
-        if is_transient {
-            Self::Unavailable(message)
-        } else {
-            Self::Refused(message)
-        }
+        if is_transient { Self::Unavailable(message) } else { Self::Refused(message) }
     }
 
     /// Adds the table that refused a change.

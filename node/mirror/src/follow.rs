@@ -77,13 +77,7 @@ impl Mirror {
         let mut database = Database::new(target).with_options(Arc::clone(&warn), options.wait_for_tables);
         let thread = std::thread::Builder::new().name("database".to_owned());
         thread.spawn(move || queue.into_iter().for_each(|job| job(&mut database)))?;
-        Ok(Self {
-            options,
-            warn,
-            jobs,
-            statuses: Mutex::default(),
-            rings: Mutex::default(),
-        })
+        Ok(Self { options, warn, jobs, statuses: Mutex::default(), rings: Mutex::default() })
     }
 
     /// Copies the first of `ledgers` and the other shards of its namespaces, until the database has every write that
@@ -144,9 +138,7 @@ impl Mirror {
     }
 
     fn status(&self, network: NetworkId) -> MappedMutexGuard<'_, LedgerStatus> {
-        MutexGuard::map(self.statuses.lock(), |all| {
-            all.entry(network).or_insert_with(|| LedgerStatus::new(network))
-        })
+        MutexGuard::map(self.statuses.lock(), |all| all.entry(network).or_insert_with(|| LedgerStatus::new(network)))
     }
 
     fn warn(&self, network: NetworkId, text: impl std::fmt::Display) {

@@ -50,13 +50,7 @@ impl Position {
     pub(crate) fn before_genesis(dialect: Dialect, name: &str, network: NetworkId, shards: &[NetworkId]) -> Self {
         let name = Some(name).filter(|name| (1..=MAX_LEDGER_NAME_BYTES).contains(&name.len()));
         let name = name.map_or_else(|| network.to_string(), escaped_text);
-        Self {
-            dialect,
-            name,
-            network,
-            shards: shards.to_vec(),
-            context: None,
-        }
+        Self { dialect, name, network, shards: shards.to_vec(), context: None }
     }
 
     /// The stored position of this ledger. If there is none, this one, under a name that no other ledger has.

@@ -32,13 +32,7 @@ impl Row {
     /// The start of a one-dimensional PostgreSQL array. Its elements follow as fields.
     pub(crate) fn array(element: &Type, count: usize) -> Self {
         let (dimensions, has_nulls, first_index) = (1, 1, 1);
-        let header = [
-            dimensions,
-            has_nulls,
-            element.oid().cast_signed(),
-            length(count),
-            first_index,
-        ];
+        let header = [dimensions, has_nulls, element.oid().cast_signed(), length(count), first_index];
         Self(header.map(i32::to_be_bytes).concat())
     }
 
@@ -89,9 +83,7 @@ impl Row {
             (Cell::Decimal(units), Dialect::Sqlite) => push(units.to_string().as_bytes()),
             (Cell::List(names), Dialect::Postgres) => {
                 let mut array = Self::array(&Type::TEXT, names.len());
-                names
-                    .iter()
-                    .for_each(|name| array.push_field(Some(&escaped(name.as_bytes()))));
+                names.iter().for_each(|name| array.push_field(Some(&escaped(name.as_bytes()))));
                 push(array.bytes());
             }
             (Cell::List(names), Dialect::Sqlite) => {
@@ -132,9 +124,5 @@ fn numeric(units: i128) -> Vec<u8> {
         (*digit, rest) = ((rest % 10_000) as u16, rest / 10_000);
     }
     let (count, first_exponent, sign, scale) = (10, 9, if units < 0 { 0x4000 } else { 0 }, 0);
-    [count, first_exponent, sign, scale]
-        .into_iter()
-        .chain(digits)
-        .flat_map(u16::to_be_bytes)
-        .collect()
+    [count, first_exponent, sign, scale].into_iter().chain(digits).flat_map(u16::to_be_bytes).collect()
 }

@@ -30,44 +30,25 @@ pub(crate) static CHAIN_TABLES: LazyLock<BTreeMap<Table, SqlTable>> = LazyLock::
         (Table::Writes, OPERATION),
         (Table::Assets, OPERATION),
         (Table::Accounts, OPERATION),
-        (
-            Table::Postings,
-            &["ledger", "height", "position", "operation", "account_id"],
-        ),
+        (Table::Postings, &["ledger", "height", "position", "operation", "account_id"]),
         (Table::Holds, OPERATION),
         (Table::RefundedPayments, OPERATION),
         (Table::StatusChanges, OPERATION),
         (Table::IssuerChanges, OPERATION),
     ];
-    keys.map(|(table, key)| (table, SqlTable::new(table.name(), parquet_columns(table), key)))
-        .into()
+    keys.map(|(table, key)| (table, SqlTable::new(table.name(), parquet_columns(table), key))).into()
 });
 
 pub(crate) static STATE: LazyLock<SqlTable> = LazyLock::new(|| {
-    let json = Column {
-        is_optional: true,
-        ..Column::new(VALUE_JSON, Text)
-    };
-    SqlTable::new(
-        "state",
-        parquet_columns(Table::Writes).chain([json]),
-        &["ledger", "namespace", "key"],
-    )
+    let json = Column { is_optional: true, ..Column::new(VALUE_JSON, Text) };
+    SqlTable::new("state", parquet_columns(Table::Writes).chain([json]), &["ledger", "namespace", "key"])
 });
 
 /// The writes whose value is JSON that `value_json` cannot hold.
 pub(crate) static OMISSIONS: LazyLock<SqlTable> = LazyLock::new(|| {
-    let is_kept = |column: &Column| {
-        [OPERATION, &["namespace", "key", "key_text"]]
-            .concat()
-            .contains(&column.name)
-    };
+    let is_kept = |column: &Column| [OPERATION, &["namespace", "key", "key_text"]].concat().contains(&column.name);
     let columns = parquet_columns(Table::Writes).filter(is_kept);
-    SqlTable::new(
-        "json_omissions",
-        columns.chain([Column::new("reason", Text)]),
-        OPERATION,
-    )
+    SqlTable::new("json_omissions", columns.chain([Column::new("reason", Text)]), OPERATION)
 });
 
 pub(crate) static BALANCES: LazyLock<SqlTable> = LazyLock::new(|| {
@@ -110,10 +91,10 @@ pub(crate) fn chain_table(table: Table) -> &'static SqlTable {
 }
 
 fn parquet_columns(table: Table) -> impl Iterator<Item = Column> {
-    table.columns().into_iter().map(|column| Column {
-        is_optional: column.is_optional,
-        ..Column::new(column.name, column.kind)
-    })
+    table
+        .columns()
+        .into_iter()
+        .map(|column| Column { is_optional: column.is_optional, ..Column::new(column.name, column.kind) })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,11 +112,7 @@ pub(crate) struct Column {
 
 impl Column {
     pub(crate) const fn new(name: &'static str, kind: ColumnType) -> Self {
-        Self {
-            name,
-            kind,
-            is_optional: false,
-        }
+        Self { name, kind, is_optional: false }
     }
 
     fn definition(&self, dialect: Dialect) -> String {
@@ -150,11 +127,7 @@ impl Column {
             List => ("text[]", "TEXT"),
         };
         let kind = if dialect == Dialect::Postgres { postgres } else { sqlite };
-        format!(
-            "{} {kind}{}",
-            self.name,
-            if self.is_optional { "" } else { " NOT NULL" }
-        )
+        format!("{} {kind}{}", self.name, if self.is_optional { "" } else { " NOT NULL" })
     }
 }
 
@@ -168,30 +141,22 @@ pub(crate) struct SqlTable {
 impl SqlTable {
     fn new(name: &'static str, columns: impl IntoIterator<Item = Column>, key: &[&str]) -> Self {
         let columns = Vec::from_iter(columns);
-        let find = |name: &&str| {
-            *columns
-                .iter()
-                .find(|column| column.name == *name)
-                .expect("a key consists of columns")
-        };
+        let find =
+            |name: &&str| *columns.iter().find(|column| column.name == *name).expect("a key consists of columns");
         let key = key.iter().map(find).collect();
         Self { name, columns, key }
     }
 
     /// The field of one of this table's rows, or `None` if the table has no such column.
     pub(crate) fn field<'r>(&self, row: &'r Row, name: &str) -> Option<Option<&'r [u8]>> {
-        row.fields()
-            .nth(self.columns.iter().position(|column| column.name == name)?)
+        row.fields().nth(self.columns.iter().position(|column| column.name == name)?)
     }
 
     /// A row that has the fields of a row of `writes` in the columns of the same name, and `cells` in the others.
     pub(crate) fn row_beside(&self, write: &Row, dialect: Dialect, cells: &[Cell<'_>]) -> Row {
         let (mut row, mut cells) = (Row::default(), cells.iter().copied());
         for column in &self.columns {
-            match chain_table(Table::Writes)
-                .field(write, column.name)
-                .ok_or_else(|| cells.next())
-            {
+            match chain_table(Table::Writes).field(write, column.name).ok_or_else(|| cells.next()) {
                 Ok(field) => row.push_field(field),
                 Err(Some(Cell::Binary(name))) => row.push_field(Some(&escaped(name))),
                 Err(cell) => row.push(dialect, cell.unwrap_or(Cell::Null)),
@@ -225,11 +190,7 @@ impl Sql {
     }
 
     fn create_table(&self, SqlTable { name, columns, key }: &SqlTable) -> String {
-        let (prefix, columns, key) = (
-            &self.prefix,
-            list(columns, |it| it.definition(self.dialect)),
-            names(key),
-        );
+        let (prefix, columns, key) = (&self.prefix, list(columns, |it| it.definition(self.dialect)), names(key));
         format!("CREATE TABLE {prefix}{name} ({columns}, CONSTRAINT quipu_{name}_key PRIMARY KEY ({key}));")
     }
 
@@ -274,30 +235,16 @@ impl Sql {
     }
 
     pub(crate) fn insert(&self, SqlTable { name, columns, .. }: &SqlTable) -> String {
-        format!(
-            "INSERT INTO {}{name} ({}) {}",
-            self.prefix,
-            names(columns),
-            self.input(columns)
-        )
+        format!("INSERT INTO {}{name} ({}) {}", self.prefix, names(columns), self.input(columns))
     }
 
     /// Replaces the row that has the key of an input row. Only for SQLite.
     pub(crate) fn update(table: &SqlTable) -> String {
         let [key, others] = [true, false].map(|is_key| {
-            let columns = table
-                .columns
-                .iter()
-                .zip(1_usize..)
-                .filter(|(it, _)| table.is_key(it) == is_key);
+            let columns = table.columns.iter().zip(1_usize..).filter(|(it, _)| table.is_key(it) == is_key);
             Vec::from_iter(columns.map(|(column, number)| format!("{} = ?{number}", column.name)))
         });
-        format!(
-            "UPDATE {} SET {} WHERE {}",
-            table.name,
-            others.join(", "),
-            key.join(" AND ")
-        )
+        format!("UPDATE {} SET {} WHERE {}", table.name, others.join(", "), key.join(" AND "))
     }
 
     pub(crate) fn upsert(&self, table: &SqlTable) -> String {

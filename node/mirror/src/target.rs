@@ -93,10 +93,7 @@ impl Target {
         schema: Option<&str>,
         environment: &dyn Fn(&str) -> Option<OsString>,
     ) -> Result<Self, MirrorError> {
-        ensure(
-            (1..=MAX_TARGET_BYTES).contains(&text.len()),
-            "the database's URL or path must have 1 to 4,096 bytes",
-        )?;
+        ensure((1..=MAX_TARGET_BYTES).contains(&text.len()), "the database's URL or path must have 1 to 4,096 bytes")?;
         if let Some(("postgres" | "postgresql", rest)) = text.to_str().and_then(|text| text.split_once("://")) {
             let server = Server::new(&Parameters::new(rest, environment)?, schema.unwrap_or("quipu"))?;
             return Ok(Self(Location::Postgres(server.into())));
@@ -206,16 +203,9 @@ fn is_path(text: &str) -> bool {
 
 fn hosts(parameters: &Parameters<'_>) -> Result<Vec<Host>, MirrorError> {
     let [names, ports] = ["host", "port"].map(|name| Vec::from_iter(parameters.get(name).unwrap_or("").split(',')));
-    ensure(
-        !names.contains(&""),
-        "the URL or PGHOST needs at least one host, or ?host=DIRECTORY for a Unix socket",
-    )?;
+    ensure(!names.contains(&""), "the URL or PGHOST needs at least one host, or ?host=DIRECTORY for a Unix socket")?;
     let host = |(&name, &port): (&&str, &&str)| {
-        let port = if port.is_empty() {
-            Ok(5432)
-        } else {
-            port.parse().map(NonZeroU16::get)
-        };
+        let port = if port.is_empty() { Ok(5432) } else { port.parse().map(NonZeroU16::get) };
         let port = port.ok().filter(|_| [1, names.len()].contains(&ports.len()));
         Ok(Host {
             name: name.to_owned(),
@@ -240,10 +230,8 @@ fn ssl_mode(host: &str, parameters: &Parameters<'_>) -> Result<SslMode, MirrorEr
         None | Some("verify-full" | "verify-ca" | "require") => {
             ensure(!is_socket, "a Unix socket has no TLS; leave sslmode out").map(|()| SslMode::Require)
         }
-        Some(_) => Err(parameters.invalid(
-            "sslmode",
-            "verify-full, verify-ca or disable; the mirror never falls back to plain text",
-        )),
+        Some(_) => Err(parameters
+            .invalid("sslmode", "verify-full, verify-ca or disable; the mirror never falls back to plain text")),
     }
 }
 
@@ -255,9 +243,7 @@ pub(crate) fn read_file(path: &Path, option: &str, limit: u64) -> Result<Zeroizi
         Ok(_) => format!("it has more than {limit} bytes"),
         Err(error) => error.to_string(),
     };
-    Err(MirrorError::Refused(format!(
-        "cannot read the file of {option}: {cause}"
-    )))
+    Err(MirrorError::Refused(format!("cannot read the file of {option}: {cause}")))
 }
 
 fn usage(message: &str) -> MirrorError {

@@ -161,10 +161,7 @@ impl Verifier {
         {
             self.certify(certificate)?;
             if self.certified < *joint {
-                return Err(invalid(
-                    block.header().height,
-                    "it ends an uncertified membership change",
-                ));
+                return Err(invalid(block.header().height, "it ends an uncertified membership change"));
             }
         }
         Ok(())

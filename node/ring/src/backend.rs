@@ -74,11 +74,7 @@ impl Ring {
     /// Uploads a segment to the peers that should hold it.
     fn place(&self, held: Held, contents: OpenCopy<'_>) -> io::Result<()> {
         let name = held.name;
-        let placement = self.spread(&LocalCopy {
-            held,
-            contents: Some(contents),
-            owner: None,
-        })?;
+        let placement = self.spread(&LocalCopy { held, contents: Some(contents), owner: None })?;
         if placement.copies.is_empty() {
             let failures = placement.failures.iter().take(MAX_LISTED_FAILURES);
             let failures = Vec::from_iter(failures.map(String::as_str)).join("; ");
@@ -99,10 +95,7 @@ impl Backend for Ring {
             Some(first) => Vec::from_iter(self.choose(Height(first))?.map(|choice| choice.held)),
             None => self.segments(&self.inventory()?)?,
         };
-        let objects = segments.into_iter().map(|held| StoredObject {
-            name: held.name.to_string(),
-            bytes: held.bytes,
-        });
+        let objects = segments.into_iter().map(|held| StoredObject { name: held.name.to_string(), bytes: held.bytes });
         Ok(objects.filter(|object| object.name.starts_with(prefix)).collect())
     }
 
@@ -140,11 +133,7 @@ impl Backend for Ring {
     }
 
     fn write_segment(&self, segment: &SegmentUpload<'_>) -> io::Result<()> {
-        let held = Held {
-            name: segment.name,
-            bytes: segment.bytes,
-            checksum: segment.index_checksum,
-        };
+        let held = Held { name: segment.name, bytes: segment.bytes, checksum: segment.index_checksum };
         self.place(held, segment.contents)
     }
 

@@ -45,9 +45,7 @@ impl Ring {
     /// If the ring cannot be reached.
     pub fn copies(&self, height: Height) -> io::Result<Vec<HeldCopy>> {
         let first = self.segment_length()?.segment_of(height).first;
-        Ok(self
-            .collect_claims(first, |candidates| candidates.len() >= MAX_CANDIDATES)?
-            .copies)
+        Ok(self.collect_claims(first, |candidates| candidates.len() >= MAX_CANDIDATES)?.copies)
     }
 
     fn collect_claims(&self, first: Height, is_enough: fn(&[Candidate<String>]) -> bool) -> io::Result<Claims> {
@@ -63,11 +61,7 @@ impl Ring {
             }
             candidates.push(Candidate {
                 organisation: neighbour.organisation,
-                copy: if copy.is_some() {
-                    CopyState::Intact
-                } else {
-                    CopyState::Unusable
-                },
+                copy: if copy.is_some() { CopyState::Intact } else { CopyState::Unusable },
             });
             copies.extend(copy);
         }
@@ -94,11 +88,7 @@ impl Ring {
     /// If the index is damaged, or the peer fails.
     pub fn open_copy(&self, copy: &HeldCopy) -> Result<Option<Segment>, ArchiveError> {
         let length = self.segment_length().map_err(|error| self.unavailable(error))?;
-        let backend = RemoteCopy {
-            transport: Arc::clone(&self.transport),
-            peer: copy.peer.clone(),
-            held: copy.held,
-        };
+        let backend = RemoteCopy { transport: Arc::clone(&self.transport), peer: copy.peer.clone(), held: copy.held };
         let archive = Archive::without_manifest(Arc::new(backend), self.network, length);
         let segment = Segment::open(&archive, copy.held.name)?;
         Ok(segment.filter(|segment| segment.index_checksum() == copy.held.checksum))
@@ -173,9 +163,7 @@ impl Ring {
         };
         let Some(expected) = expected else { return Ok(false) };
         let checked = check_neighbours(Some(expected), segment.name(), Some(start.digest()));
-        checked
-            .map(|()| true)
-            .map_err(|finding| VerifyError::Invalid(finding.to_string()))
+        checked.map(|()| true).map_err(|finding| VerifyError::Invalid(finding.to_string()))
     }
 
     /// Reads the full segment that ends with `last`, and returns the digest of the context after it. Its own context is
@@ -194,9 +182,7 @@ impl Ring {
                 self.cache.set_context_after(last, end);
                 return Ok(Some(end));
             }
-            let verified = self
-                .open_existing(copy)
-                .and_then(|segment| verify_segment(segment, &*self.ledger));
+            let verified = self.open_existing(copy).and_then(|segment| verify_segment(segment, &*self.ledger));
             if matches!(verified, Ok(()) | Err(VerifyError::Unconfirmed(_))) {
                 ends.insert(end);
             }
@@ -208,11 +194,7 @@ impl Ring {
     /// Checks a copy's index and a random part of its frames. An index other than `trusted` is verified in full, once.
     /// Damage is reported.
     pub(crate) fn spot_check(&self, copy: &HeldCopy, trusted: Held) -> Result<(), VerifyError> {
-        let verified = if copy.held == trusted {
-            Ok(())
-        } else {
-            self.verify_copy(copy)
-        };
+        let verified = if copy.held == trusted { Ok(()) } else { self.verify_copy(copy) };
         let checked = verified.and_then(|()| Ok(self.open_existing(copy)?.spot_check(random())?));
         checked.inspect_err(|error| self.report_if_invalid(copy, error))
     }

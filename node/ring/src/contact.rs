@@ -34,10 +34,7 @@ impl ContactRecord {
     pub(crate) fn locate(self, network: NetworkId) -> Option<PeerContact> {
         let is_valid = self.index < MAX_PEERS_PER_MEMBER && check_address(&self.address).is_ok();
         let parts: [&[u8]; 3] = [network.0.as_bytes(), self.key.as_bytes(), &[self.index]];
-        is_valid.then_some(PeerContact {
-            position: position_of(Hash::of(Context::RingPeer, &parts)),
-            record: self,
-        })
+        is_valid.then_some(PeerContact { position: position_of(Hash::of(Context::RingPeer, &parts)), record: self })
     }
 }
 
@@ -100,13 +97,9 @@ fn position_of(hash: Hash) -> Position {
 /// A message for the user, if there are more than 64 or one is not a `host:port`.
 pub fn check_addresses(addresses: &[String]) -> Result<(), String> {
     if addresses.len() > MAX_ADDRESSES {
-        return Err(format!(
-            "give at most {MAX_ADDRESSES} peers; one that is running is enough"
-        ));
+        return Err(format!("give at most {MAX_ADDRESSES} peers; one that is running is enough"));
     }
-    addresses
-        .iter()
-        .try_for_each(|address| check_address(address).map_err(|problem| problem.to_string()))
+    addresses.iter().try_for_each(|address| check_address(address).map_err(|problem| problem.to_string()))
 }
 
 #[cfg(test)]
@@ -133,13 +126,7 @@ mod tests {
     /// Stored segments are found by these positions, so they must never change.
     #[test]
     fn positions_are_fixed() {
-        let positions = [
-            locate(3, "a.example:1").unwrap(),
-            segment_position(NETWORK, Height(1024)),
-        ];
-        assert_eq!(
-            positions.map(|position| position.to_string()),
-            ["15448fe9fd0f76e9", "e3fb2b71a7e7c8b1"]
-        );
+        let positions = [locate(3, "a.example:1").unwrap(), segment_position(NETWORK, Height(1024))];
+        assert_eq!(positions.map(|position| position.to_string()), ["15448fe9fd0f76e9", "e3fb2b71a7e7c8b1"]);
     }
 }

@@ -25,17 +25,12 @@ impl Backend for RemoteCopy {
     }
 
     fn read(&self, _: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
-        self.transport
-            .read(&self.peer, self.held, range)
-            .map_err(io::Error::other)
+        self.transport.read(&self.peer, self.held, range).map_err(io::Error::other)
     }
 
     fn read_tail(&self, _: &str, length: u64) -> io::Result<(Vec<u8>, u64)> {
         let bytes = self.held.bytes;
-        match self
-            .transport
-            .read(&self.peer, self.held, bytes.saturating_sub(length)..bytes)
-        {
+        match self.transport.read(&self.peer, self.held, bytes.saturating_sub(length)..bytes) {
             Err(CallError::Refused(Refusal::NotFound)) => Err(ErrorKind::NotFound.into()),
             tail => Ok((tail.map_err(io::Error::other)?, bytes)),
         }

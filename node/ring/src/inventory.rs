@@ -51,30 +51,19 @@ impl Ring {
     pub(crate) fn inventory(&self) -> io::Result<Inventory> {
         let with_organisation =
             |peer: PeerContact| self.organisation(&peer.key()).map(|organisation| (peer, organisation));
-        let (length, peers) = (
-            self.segment_length()?,
-            Vec::from_iter(self.peers()?.into_iter().filter_map(with_organisation)),
-        );
+        let (length, peers) =
+            (self.segment_length()?, Vec::from_iter(self.peers()?.into_iter().filter_map(with_organisation)));
         let height = self.ledger.height().unwrap_or(Height::MAX);
         let answers = stream::iter(&peers).map(|(peer, _)| self.copies_of(peer, length, height));
         let answers: Vec<_> = self.block_on(answers.buffered(CONCURRENT_REQUESTS).collect());
-        let mut inventory = Inventory {
-            peers: Vec::new(),
-            copies: BTreeMap::new(),
-        };
+        let mut inventory = Inventory { peers: Vec::new(), copies: BTreeMap::new() };
         for ((peer, organisation), answer) in peers.into_iter().zip(answers) {
             for held in answer.iter().flatten().copied() {
                 let (peer, organisation) = (peer.clone(), organisation.clone());
                 let copies = inventory.copies.entry(held.name.first).or_default();
-                copies.push(HeldCopy {
-                    peer,
-                    organisation,
-                    held,
-                });
+                copies.push(HeldCopy { peer, organisation, held });
             }
-            inventory
-                .peers
-                .push((peer, organisation, answer.map(|held| held.len())));
+            inventory.peers.push((peer, organisation, answer.map(|held| held.len())));
         }
         match inventory.peers.first() {
             Some((peer, _, Err(error))) if inventory.organisations().is_empty() => {
@@ -98,9 +87,7 @@ impl Ring {
                 return Err(CallError::Unexpected);
             };
             let is_valid = page.is_sorted_by(|one, next| one.name.first < next.name.first)
-                && page
-                    .iter()
-                    .all(|held| held.name.first >= from && held.name.fits(length));
+                && page.iter().all(|held| held.name.first >= from && held.name.fits(length));
             all.extend(&page);
             if !is_valid || all.len() > MAX_SEGMENTS_PER_PEER {
                 return Err(CallError::Unexpected);

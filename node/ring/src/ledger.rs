@@ -71,12 +71,7 @@ impl RemoteLedger {
     pub fn new(network: KnownNetwork, membership_block: Block, key: &SecretKey) -> io::Result<Self> {
         let network = network.with_trusted_membership(membership_block.clone());
         let state = State::new(network.clone(), membership_block, key).map_err(io::Error::other)?;
-        Ok(Self {
-            runtime: runtime()?,
-            network,
-            key: key.clone(),
-            state: Mutex::new(state),
-        })
+        Ok(Self { runtime: runtime()?, network, key: key.clone(), state: Mutex::new(state) })
     }
 
     /// Asks for the current membership, and returns its block if it differs from the known one.
@@ -181,15 +176,10 @@ impl Ledger for RemoteLedger {
         if state.hashes.len() >= MAX_CACHED_HASHES {
             state.hashes.clear();
         }
-        let headers = batch
-            .links
-            .iter()
-            .filter_map(|link| codec::decode::<Header>(&link.header, MAX_HEADER_BYTES).ok());
-        state
-            .hashes
-            .extend(headers.map(|header| (header.height, header.hash())));
+        let headers =
+            batch.links.iter().filter_map(|link| codec::decode::<Header>(&link.header, MAX_HEADER_BYTES).ok());
+        state.hashes.extend(headers.map(|header| (header.height, header.hash())));
         let hash = state.hashes.get(&height).copied();
-        hash.map(Some)
-            .ok_or_else(|| "the node sent other headers than those requested".to_owned())
+        hash.map(Some).ok_or_else(|| "the node sent other headers than those requested".to_owned())
     }
 }

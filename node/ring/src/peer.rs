@@ -181,10 +181,8 @@ impl ArchivePeer {
         let own = own_contact(&settings)?;
         let network = settings.genesis.header().network;
         if settings.is_leaving && !PeerDirectory::exists(&settings.dir) {
-            let text = format!(
-                "no peer has run in {}, so there is nothing to hand over; check --dir",
-                settings.dir.display()
-            );
+            let text =
+                format!("no peer has run in {}, so there is nothing to hand over; check --dir", settings.dir.display());
             return Err(PeerError::Settings(text));
         }
         let directory = PeerDirectory::open(&settings.dir, network)?;
@@ -200,12 +198,7 @@ impl ArchivePeer {
             on_damage: Box::new(move |damage| recorder.record(damage)),
         });
         let ring = Arc::new(ring.map_err(|error| PeerError::Settings(error.to_string()))?);
-        let neighbours = Vec::from_iter(
-            directory
-                .neighbours()
-                .into_iter()
-                .filter_map(|record| ring.locate(record)),
-        );
+        let neighbours = Vec::from_iter(directory.neighbours().into_iter().filter_map(|record| ring.locate(record)));
         ring.remember(neighbours.iter().cloned());
         let length = agree_on_length(&settings, &directory, &ring)?;
         if settings.join.is_empty() && neighbours.is_empty() {
@@ -242,10 +235,7 @@ impl ArchivePeer {
             ("accept", accepting),
             ("chord", runtime.spawn(overlay::drive(Arc::clone(&shared)))),
             ("introduce", runtime.spawn(introduce)),
-            (
-                "reachability",
-                runtime.spawn(overlay::warn_if_unreachable(Arc::clone(&shared))),
-            ),
+            ("reachability", runtime.spawn(overlay::warn_if_unreachable(Arc::clone(&shared)))),
         ] {
             runtime.spawn(report_panic(name, task, finish.clone()));
         }
@@ -260,11 +250,7 @@ impl ArchivePeer {
         }
         let (position, segments) = (shared.own.position(), shared.store.firsts().len());
         tracing::info!(address = %shared.own, index = settings.index, %position, segments, "archive peer started");
-        Ok(Self {
-            shared,
-            endpoint,
-            outcome,
-        })
+        Ok(Self { shared, endpoint, outcome })
     }
 
     /// Returns a function that reads the peer's current figures.
@@ -319,11 +305,7 @@ async fn report_panic(name: &'static str, task: JoinHandle<()>, finish: mpsc::Un
 
 fn own_contact(settings: &PeerSettings) -> Result<PeerContact, PeerError> {
     crate::check_addresses(std::slice::from_ref(&settings.address)).map_err(PeerError::Settings)?;
-    let record = ContactRecord {
-        key: settings.key.public(),
-        index: settings.index,
-        address: settings.address.clone(),
-    };
+    let record = ContactRecord { key: settings.key.public(), index: settings.index, address: settings.address.clone() };
     let too_large = || PeerError::Settings(format!("the index must be below {MAX_PEERS_PER_MEMBER}"));
     record.locate(settings.genesis.header().network).ok_or_else(too_large)
 }
@@ -350,13 +332,7 @@ fn open_ledger(settings: &PeerSettings, directory: &PeerDirectory) -> Result<Rem
 }
 
 const fn is_refusal(error: &ClientError) -> bool {
-    matches!(
-        error,
-        ClientError::Refused {
-            code: CloseCode::Stranger,
-            ..
-        }
-    )
+    matches!(error, ClientError::Refused { code: CloseCode::Stranger, .. })
 }
 
 /// Takes the segment length from the directory or from the ring, or else founds a ring.
@@ -365,10 +341,7 @@ fn agree_on_length(
     directory: &PeerDirectory,
     ring: &Ring,
 ) -> Result<SegmentLength, PeerError> {
-    let (stored, others) = (
-        directory.segment_length(),
-        settings.join.iter().any(|peer| *peer != settings.address),
-    );
+    let (stored, others) = (directory.segment_length(), settings.join.iter().any(|peer| *peer != settings.address));
     let mut has_warned = false;
     let of_ring = loop {
         match others.then(|| ring.segment_length()).transpose() {
@@ -386,9 +359,7 @@ fn agree_on_length(
         ("the ring", of_ring),
         ("--segment-blocks", settings.segment_length),
     ];
-    let mut known = sources
-        .into_iter()
-        .filter_map(|(source, length)| Some((source, length?)));
+    let mut known = sources.into_iter().filter_map(|(source, length)| Some((source, length?)));
     let (source, length) = known.next().unwrap_or(("", stored.unwrap_or(SegmentLength::DEFAULT)));
     if let Some((other, differs)) = known.find(|(_, other)| *other != length) {
         let text =
@@ -407,11 +378,7 @@ fn follow_membership(shared: &Shared) -> Result<(), PeerError> {
         thread::sleep(shared.interval.saturating_mul(MEMBERSHIP_INTERVALS));
         let refreshed = shared.ledger.refresh();
         let was_reachable = shared.is_ledger_reachable.swap(refreshed.is_ok(), Ordering::Relaxed);
-        refusals = if refreshed.as_ref().is_err_and(is_refusal) {
-            refusals.saturating_add(1)
-        } else {
-            0
-        };
+        refusals = if refreshed.as_ref().is_err_and(is_refusal) { refusals.saturating_add(1) } else { 0 };
         match refreshed {
             Ok(Some(block)) => {
                 tracing::info!(height = %block.header().height, "the membership has changed");
@@ -421,9 +388,7 @@ fn follow_membership(shared: &Shared) -> Result<(), PeerError> {
             Err(error) if was_reachable => tracing::warn!(%error, "cannot follow the membership; keeping the last one"),
             _ => {}
         }
-        let saved = unsaved
-            .as_ref()
-            .map_or(Ok(()), |block| shared.directory.save_membership(block));
+        let saved = unsaved.as_ref().map_or(Ok(()), |block| shared.directory.save_membership(block));
         let was_unsaved = shared.is_membership_unsaved.swap(saved.is_err(), Ordering::Relaxed);
         match saved {
             Ok(()) => unsaved = None,

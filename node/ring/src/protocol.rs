@@ -47,10 +47,7 @@ pub(crate) enum Request {
     /// Gets a [`Response::Description`].
     Describe,
     /// Gets a [`Response::Chord`]. `from` is absent if the caller is not a peer.
-    Chord {
-        from: Option<Sender>,
-        request: quipu_chord::Request,
-    },
+    Chord { from: Option<Sender>, request: quipu_chord::Request },
     /// Asks for the peer's copy of the segment that starts at this height. Gets a [`Response::Holding`].
     Holding(Height),
     /// Lists the sound copies from this height on. Gets a [`Response::Inventory`].
@@ -160,11 +157,7 @@ pub(crate) struct Held {
 
 impl Held {
     pub(crate) const fn of(segment: &Segment) -> Self {
-        Self {
-            name: segment.name(),
-            bytes: segment.bytes(),
-            checksum: segment.index_checksum(),
-        }
+        Self { name: segment.name(), bytes: segment.bytes(), checksum: segment.index_checksum() }
     }
 }
 
@@ -214,11 +207,7 @@ pub struct Damage {
 
 impl Damage {
     pub(crate) fn new(peer: &PeerContact, segment: SegmentName, reason: &dyn fmt::Display) -> Self {
-        Self {
-            peer: peer.clone(),
-            segment,
-            reason: Reason(&reason.to_string()).to_string(),
-        }
+        Self { peer: peer.clone(), segment, reason: Reason(&reason.to_string()).to_string() }
     }
 }
 
@@ -239,15 +228,8 @@ mod tests {
     }
 
     fn largest_responses() -> [Response; 3] {
-        let name = SegmentName {
-            first: Height::MAX,
-            last: Height::MAX,
-        };
-        let held = Held {
-            name,
-            bytes: u64::MAX,
-            checksum: Hash::from_bytes([1; 32]),
-        };
+        let name = SegmentName { first: Height::MAX, last: Height::MAX };
+        let held = Held { name, bytes: u64::MAX, checksum: Hash::from_bytes([1; 32]) };
         let reason = Reason(&"\u{10ffff}".repeat(1000)).to_string();
         let description = Description {
             contact: record(),

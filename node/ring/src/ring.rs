@@ -134,11 +134,7 @@ impl Ring {
     pub(crate) fn organisation(&self, key: &PublicKey) -> Option<String> {
         let membership = self.ledger.membership();
         let known = membership.member(key).map(|member| member.organisation.clone());
-        known.or_else(|| {
-            self.ledger
-                .is_membership_outdated()
-                .then(|| UNKNOWN_ORGANISATION.to_owned())
-        })
+        known.or_else(|| self.ledger.is_membership_outdated().then(|| UNKNOWN_ORGANISATION.to_owned()))
     }
 
     /// The peer of a record, unless the record is invalid or its key is not a member's.
@@ -187,9 +183,7 @@ impl Ring {
         let is_linked = found.iter().any(|(_, description)| !description.is_alone);
         found.retain(|(_, description)| description.is_alone != is_linked);
         let organisations_with = |blocks: u64| {
-            let agreeing = found
-                .iter()
-                .filter(|(_, description)| description.segment_blocks == blocks);
+            let agreeing = found.iter().filter(|(_, description)| description.segment_blocks == blocks);
             BTreeSet::from_iter(agreeing.map(|(peer, _)| self.organisation(&peer.key()))).len()
         };
         let known = *self.length.lock();
@@ -240,21 +234,12 @@ impl Ring {
 
     /// The peers in ring order from `position` on, without those that do not answer.
     pub(crate) fn walk(&self, position: Position) -> io::Result<PeerWalk<'_>> {
-        Ok(PeerWalk {
-            ring: self,
-            position,
-            walk: Walk::new(position, self.entries()?),
-            may_restart: true,
-        })
+        Ok(PeerWalk { ring: self, position, walk: Walk::new(position, self.entries()?), may_restart: true })
     }
 
     /// The peers in ring order from the position of the segment that starts at `first`.
     pub(crate) fn survey(&self, first: Height) -> io::Result<Survey<'_>> {
-        Ok(Survey {
-            peers: self.walk(segment_position(self.network, first))?,
-            first,
-            asked: Vec::new().into_iter(),
-        })
+        Ok(Survey { peers: self.walk(segment_position(self.network, first))?, first, asked: Vec::new().into_iter() })
     }
 
     /// Asks `peer` about the segment that starts at `first`. A claim about another segment counts as no answer.
@@ -294,8 +279,7 @@ impl PeerWalk<'_> {
                 Step::Ask(peer, request) => {
                     let asked = self.ring.ask(&peer, None, request);
                     let response = self.ring.block_on(asked);
-                    self.ring
-                        .remember(response.as_ref().map(|response| response.own.clone()));
+                    self.ring.remember(response.as_ref().map(|response| response.own.clone()));
                     self.walk.on_response(response);
                 }
                 Step::Peer(peer) => {
@@ -306,9 +290,7 @@ impl PeerWalk<'_> {
                 Step::Failed if std::mem::take(&mut self.may_restart) => {
                     self.ring.entries.lock().take();
                     let entries = self.ring.entries()?;
-                    entries
-                        .iter()
-                        .for_each(|entry| self.ring.transport.forget_failure(entry));
+                    entries.iter().for_each(|entry| self.ring.transport.forget_failure(entry));
                     self.walk = Walk::new(self.position, entries);
                 }
                 Step::Failed => return Err(io::Error::other("a lookup failed, because the peers do not answer")),

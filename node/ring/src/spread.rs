@@ -63,17 +63,10 @@ impl Ring {
             while !quipu_chord::is_enough(&candidates)
                 && let Some(neighbour) = survey.next()?
             {
-                let copy = match local
-                    .owner
-                    .filter(|(owner, _)| owner.position() == neighbour.peer.position())
-                {
+                let copy = match local.owner.filter(|(owner, _)| owner.position() == neighbour.peer.position()) {
                     Some((_, may_keep)) => {
                         own = Some(candidates.len());
-                        if may_keep && may_send {
-                            CopyState::Intact
-                        } else {
-                            CopyState::Unusable
-                        }
+                        if may_keep && may_send { CopyState::Intact } else { CopyState::Unusable }
                     }
                     None => placement.state(&neighbour.peer, self.examine(&neighbour, local.held)),
                 };
@@ -132,10 +125,7 @@ impl Ring {
         let started = Instant::now();
         loop {
             let mut contents = open().map_err(|error| error.to_string())?;
-            match self
-                .transport
-                .store(&neighbour.peer, local.name, local.bytes, &mut contents)
-            {
+            match self.transport.store(&neighbour.peer, local.name, local.bytes, &mut contents) {
                 Ok(()) => break,
                 Err(CallError::Refused(Refusal::Busy)) if started.elapsed() < MAX_BUSY_WAIT => {
                     thread::sleep(BUSY_RETRY_DELAY);
@@ -173,9 +163,8 @@ impl Placement {
         };
         let holders: Vec<usize> = quipu_chord::holders(candidates).into_iter().filter(is_intact).collect();
         let organisations = holders.iter().filter_map(|index| neighbours.get(*index));
-        let running = neighbours
-            .iter()
-            .filter(|neighbour| neighbour.holding.as_ref().is_ok_and(|holding| !holding.is_leaving));
+        let running =
+            neighbours.iter().filter(|neighbour| neighbour.holding.as_ref().is_ok_and(|holding| !holding.is_leaving));
         self.is_complete = is_fully_replicated(
             organisations.map(|holder| holder.organisation.as_str()),
             running.map(|neighbour| neighbour.organisation.as_str()),

@@ -29,10 +29,7 @@ use crate::protocol::{
 };
 
 /// A connection that is not used closes by itself, so no table of connections needs to be cleaned up.
-pub(crate) const TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
-    idle: Duration::from_secs(30),
-    keep_alive: None,
-};
+pub(crate) const TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts { idle: Duration::from_secs(30), keep_alive: None };
 /// How long requests to a peer fail at once after it did not answer.
 const FAILURE_MEMORY: Duration = Duration::from_secs(5);
 /// The same after a transfer has stalled, which costs much more time.
@@ -190,9 +187,7 @@ impl Transport {
         bytes: u64,
         contents: &mut dyn Read,
     ) -> Result<(), CallError> {
-        let mut exchange = self
-            .runtime
-            .block_on(self.begin(peer, Request::Store { name, bytes }))?;
+        let mut exchange = self.runtime.block_on(self.begin(peer, Request::Store { name, bytes }))?;
         let uploaded = self.upload(&mut exchange, bytes, contents);
         uploaded.inspect_err(|error| self.note_stall(peer, error))
     }
@@ -221,13 +216,9 @@ impl Transport {
                 return Err(CallError::Timeout);
             }
             // The send buffer may still hold megabytes, but the peer reports progress while they arrive.
-            exchange.response = self
-                .runtime
-                .block_on(next_response(&mut exchange.frames, CHUNK_TIMEOUT))?;
+            exchange.response = self.runtime.block_on(next_response(&mut exchange.frames, CHUNK_TIMEOUT))?;
         }
-        (exchange.response == Response::Done)
-            .then_some(())
-            .ok_or(CallError::Unexpected)
+        (exchange.response == Response::Done).then_some(()).ok_or(CallError::Unexpected)
     }
 
     fn note_stall(&self, peer: &PeerContact, error: &CallError) {
@@ -255,11 +246,7 @@ impl Transport {
             None => self.exchange_on_new_connection(peer, request).await,
         };
         if let Err(error @ (CallError::Timeout | CallError::Connection(_) | CallError::OtherKey(_))) = &result {
-            self.remember(
-                key,
-                address,
-                Link::Failed(Instant::now(), FAILURE_MEMORY, error.clone()),
-            );
+            self.remember(key, address, Link::Failed(Instant::now(), FAILURE_MEMORY, error.clone()));
         }
         result
     }
@@ -280,12 +267,10 @@ impl Transport {
             let response = next_response(&mut frames, RESPONSE_TIMEOUT).await?;
             Ok(Exchange { response, send, frames })
         };
-        exchange.await.map_err(
-            |error| match connection.close_reason().as_ref().and_then(CloseCode::from_error) {
-                Some(CloseCode::Stranger) => CallError::NotMember,
-                _ => error,
-            },
-        )
+        exchange.await.map_err(|error| match connection.close_reason().as_ref().and_then(CloseCode::from_error) {
+            Some(CloseCode::Stranger) => CallError::NotMember,
+            _ => error,
+        })
     }
 
     fn remember(&self, key: PublicKey, address: &str, link: Link) {
@@ -307,9 +292,7 @@ impl Transport {
             let mut config = quinn::ClientConfig::new(Arc::new(tls));
             config.transport_config(Arc::new(quic::client_config(TIMEOUTS)));
             let socket = self.sockets.socket_for(address).map_err(CallError::of)?;
-            let connecting = socket
-                .connect_with(config, address, SERVER_NAME)
-                .map_err(CallError::of)?;
+            let connecting = socket.connect_with(config, address, SERVER_NAME).map_err(CallError::of)?;
             let connected = within(RESPONSE_TIMEOUT, async { connecting.await.map_err(explain) }).await;
             connected.map_err(|error| unexpected_key.get().map_or(error, |key| CallError::OtherKey(*key)))
         };

@@ -112,10 +112,7 @@ impl AdminServer {
         };
         tokio::spawn(listener::serve(listener, context, stopped));
         tracing::info!(%address, "admin server listening");
-        Ok(Some(Self {
-            address,
-            _stops_when_dropped: stop,
-        }))
+        Ok(Some(Self { address, _stops_when_dropped: stop }))
     }
 
     /// The address that the server is bound to.

@@ -256,11 +256,7 @@ impl HttpServer {
     ) -> Result<Self, HttpError> {
         let credentials = credentials.map_or_else(|| Credentials::load(dir, settings), Ok)?;
         // Reads that wait for the archive must not use up the threads for local reads.
-        let archive_threads = if service.store.has_archive() {
-            MAX_WAITING_READS
-        } else {
-            0
-        };
+        let archive_threads = if service.store.has_archive() { MAX_WAITING_READS } else { 0 };
         let runtime = Builder::new_multi_thread()
             .worker_threads(WORKER_THREADS)
             .max_blocking_threads(MAX_BLOCKING_THREADS.saturating_add(archive_threads))
@@ -298,13 +294,7 @@ impl HttpServer {
         };
         let serving = runtime.spawn(listener::serve(listener, listener_context, stopped));
         drop(context);
-        Ok(Self {
-            address,
-            subscriptions,
-            stop,
-            listener_task: serving,
-            runtime: Some(runtime),
-        })
+        Ok(Self { address, subscriptions, stop, listener_task: serving, runtime: Some(runtime) })
     }
 
     /// The address that the server is bound to.
@@ -336,10 +326,7 @@ fn lower_thread_priority() {
 
 fn router(settings: &HttpSettings, api: &Api) -> Router {
     let ledger = Router::new()
-        .route(
-            "/v1/transactions",
-            post(routes::transactions::submit).get(routes::search::by_id_prefix),
-        )
+        .route("/v1/transactions", post(routes::transactions::submit).get(routes::search::by_id_prefix))
         .route("/v1/transactions/{id}", get(routes::transactions::get))
         .route("/v1/transactions/{id}/receipt", get(routes::transactions::receipt))
         .route("/v1/activity", get(routes::activity::list))
@@ -354,23 +341,11 @@ fn router(settings: &HttpSettings, api: &Api) -> Router {
         .route("/v1/assets/{namespace}", get(routes::assets::list))
         .route("/v1/assets/{namespace}/{asset}", get(routes::assets::get))
         .route("/v1/assets/{namespace}/{asset}/accounts", get(routes::accounts::list))
-        .route(
-            "/v1/assets/{namespace}/{asset}/accounts/{account}",
-            get(routes::accounts::get),
-        )
-        .route(
-            "/v1/assets/{namespace}/{asset}/accounts/{account}/statement",
-            get(routes::statement::get),
-        )
-        .route(
-            "/v1/assets/{namespace}/{asset}/allowances",
-            get(routes::allowances::list),
-        )
+        .route("/v1/assets/{namespace}/{asset}/accounts/{account}", get(routes::accounts::get))
+        .route("/v1/assets/{namespace}/{asset}/accounts/{account}/statement", get(routes::statement::get))
+        .route("/v1/assets/{namespace}/{asset}/allowances", get(routes::allowances::list))
         .route("/v1/assets/{namespace}/{asset}/holds", get(routes::accounts::holds))
-        .route(
-            "/v1/instructions/{namespace}/{owner}/{id}",
-            get(routes::instructions::get),
-        )
+        .route("/v1/instructions/{namespace}/{owner}/{id}", get(routes::instructions::get))
         .route("/v1/rules/{namespace}", get(routes::rules::get))
         // `try` is also a valid name of a namespace.
         .route("/v1/rules/try", post(routes::rule_trial::post).get(routes::rules::get))
@@ -394,11 +369,7 @@ fn router(settings: &HttpSettings, api: &Api) -> Router {
         .fallback(routes::explorer::serve);
     let router = router.layer(from_fn_with_state(api.clone(), auth::check_request));
     // CORS is the outermost layer, so that an allowed origin can also read error responses.
-    let router = if settings.origins.is_empty() {
-        router
-    } else {
-        router.layer(cors(settings))
-    };
+    let router = if settings.origins.is_empty() { router } else { router.layer(cors(settings)) };
     router.with_state(api.clone())
 }
 
@@ -408,10 +379,7 @@ pub(crate) async fn wrong_method(method: Method, uri: Uri) -> Problem {
 
 /// The CORS policy for the configured origins.
 fn cors(settings: &HttpSettings) -> CorsLayer {
-    let origins = settings
-        .origins
-        .iter()
-        .filter_map(|origin| HeaderValue::from_str(origin).ok());
+    let origins = settings.origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok());
     // Tracing libraries send `tracestate` along with `traceparent`.
     let [last_event, trace_state] = ["last-event-id", "tracestate"].map(HeaderName::from_static);
     let exposed = ["quipu-height", "quipu-version", "quipu-in-doubt"].map(HeaderName::from_static);
@@ -427,11 +395,6 @@ fn cors(settings: &HttpSettings) -> CorsLayer {
             TRACEPARENT,
             trace_state,
         ])
-        .expose_headers(
-            exposed
-                .into_iter()
-                .chain([header::RETRY_AFTER, REQUEST_ID, TRACEPARENT])
-                .collect::<Vec<_>>(),
-        )
+        .expose_headers(exposed.into_iter().chain([header::RETRY_AFTER, REQUEST_ID, TRACEPARENT]).collect::<Vec<_>>())
         .max_age(CORS_MAX_AGE)
 }

@@ -118,9 +118,7 @@ impl ClientService {
         match (self.unavailable_reason(), self.own_key()) {
             (None, Some(own_key)) => self.door.offer_from(address, own_key, transaction, reply),
             (unavailable, _) => {
-                reply.respond(ResponseBody::Unavailable(
-                    unavailable.unwrap_or(Unavailable::NotAMember),
-                ));
+                reply.respond(ResponseBody::Unavailable(unavailable.unwrap_or(Unavailable::NotAMember)));
             }
         }
     }
@@ -146,49 +144,20 @@ impl ClientService {
             | RequestBody::Supply(_) => invalid("this request type is not supported on this path"),
             RequestBody::Lookup { id, expires_at } => self.serve_lookup(|| self.lookup(id, expires_at)).await,
             RequestBody::Prove { id, newest, since } => {
-                self.serve_lookup(|| self.prove(id, ReceiptOptions { newest, since }))
-                    .await
+                self.serve_lookup(|| self.prove(id, ReceiptOptions { newest, since })).await
             }
-            RequestBody::ProveState {
-                question,
-                at,
-                since,
-                limit,
-                consistency,
-            } => {
-                self.serve_read(consistency, || self.prove_state(question, at, since, limit))
-                    .await
+            RequestBody::ProveState { question, at, since, limit, consistency } => {
+                self.serve_read(consistency, || self.prove_state(question, at, since, limit)).await
             }
-            RequestBody::Get {
-                namespace,
-                key,
-                at,
-                consistency,
-            } => {
-                self.confirm_and_serve(consistency, || self.get(&namespace, &key, at))
-                    .await
+            RequestBody::Get { namespace, key, at, consistency } => {
+                self.confirm_and_serve(consistency, || self.get(&namespace, &key, at)).await
             }
-            RequestBody::Scan {
-                namespace,
-                prefix,
-                after,
-                at,
-                limit,
-                consistency,
-            } => {
+            RequestBody::Scan { namespace, prefix, after, at, limit, consistency } => {
                 let range = KeyRange::new(namespace, prefix);
-                self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit))
-                    .await
+                self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit)).await
             }
-            RequestBody::History {
-                namespace,
-                key,
-                after,
-                limit,
-                consistency,
-            } => {
-                self.serve_read(consistency, || self.history((&namespace, &key), (after, false), limit))
-                    .await
+            RequestBody::History { namespace, key, after, limit, consistency } => {
+                self.serve_read(consistency, || self.history((&namespace, &key), (after, false), limit)).await
             }
             RequestBody::Block { height } => self.serve_from_store(|| self.block(height)),
             RequestBody::Await { after } => {
@@ -224,10 +193,8 @@ impl ClientService {
             }
         };
         let (sender, receiver) = oneshot::channel();
-        let change = LoopEvent::Change {
-            request: Box::new(request),
-            reply: Responder::new(|result| drop(sender.send(result))),
-        };
+        let change =
+            LoopEvent::Change { request: Box::new(request), reply: Responder::new(|result| drop(sender.send(result))) };
         if self.events.try_send(change).is_err() {
             return ResponseBody::Unavailable(Unavailable::Busy);
         }
@@ -247,18 +214,9 @@ impl ClientService {
             Unavailable::NotLeader
         } else if let Some(slot) = to.filter(|slot| !membership.voters().any(|voter| voter.slot == *slot)) {
             Unavailable::Invalid(format!("slot {slot} is not a voter"))
-        } else if let Some(next) = self
-            .next_in_turn(&membership)
-            .filter(|next| to.is_some_and(|to| to != *next))
-        {
-            Unavailable::Invalid(format!(
-                "the voters of a BFT chain lead in turn, and slot {next} is next"
-            ))
-        } else if self
-            .events
-            .try_send(LoopEvent::Replica(Event::Transfer { to }))
-            .is_err()
-        {
+        } else if let Some(next) = self.next_in_turn(&membership).filter(|next| to.is_some_and(|to| to != *next)) {
+            Unavailable::Invalid(format!("the voters of a BFT chain lead in turn, and slot {next} is next"))
+        } else if self.events.try_send(LoopEvent::Replica(Event::Transfer { to })).is_err() {
             Unavailable::Busy
         } else {
             return ResponseBody::Transferring;
@@ -314,8 +272,7 @@ impl ClientService {
         consistency: Consistency,
         read: impl FnOnce() -> Result<ResponseBody, StoreError>,
     ) -> ResponseBody {
-        self.confirm_and_serve(consistency, || self.serve_from_store(read))
-            .await
+        self.confirm_and_serve(consistency, || self.serve_from_store(read)).await
     }
 
     async fn confirm_and_serve(&self, consistency: Consistency, serve: impl FnOnce() -> ResponseBody) -> ResponseBody {
@@ -344,9 +301,7 @@ impl ClientService {
             return Err(Unavailable::DiskFull { node });
         }
         let (sender, receiver) = oneshot::channel();
-        self.events
-            .try_send(LoopEvent::Read(sender))
-            .map_err(|_| Unavailable::Busy)?;
+        self.events.try_send(LoopEvent::Read(sender)).map_err(|_| Unavailable::Busy)?;
         let trace = self.status.slow_writes.as_ref().map(|log| log.trace_read());
         let confirmation = receiver.await;
         if let Some(mut trace) = trace {
@@ -413,9 +368,7 @@ impl ClientService {
             return Ok(ResponseBody::Never { height });
         }
         if self.status.time() >= expires_at {
-            let _busy = self
-                .events
-                .try_send(LoopEvent::Replica(Event::Expire { time: expires_at }));
+            let _busy = self.events.try_send(LoopEvent::Replica(Event::Expire { time: expires_at }));
         }
         Ok(ResponseBody::Possible { time, height })
     }
@@ -475,11 +428,7 @@ impl ClientService {
                 value: item.value.map(serde_bytes::ByteBuf::from),
             })
             .collect();
-        Ok(ResponseBody::Versions {
-            versions,
-            next: page.next,
-            height: view.height(),
-        })
+        Ok(ResponseBody::Versions { versions, next: page.next, height: view.height() })
     }
 
     fn membership(&self) -> Result<ResponseBody, StoreError> {
@@ -498,11 +447,7 @@ impl ClientService {
             let encoded = self.store.block(requested)?.map(|block| block.encode().into());
             (encoded, outcomes(&view, requested)?)
         };
-        Ok(ResponseBody::Block {
-            block,
-            outcomes,
-            height: executed,
-        })
+        Ok(ResponseBody::Block { block, outcomes, height: executed })
     }
 }
 
@@ -524,10 +469,7 @@ fn read_value(
         Some(at) => view.get_at(namespace, key, at)?,
         None => view.get(namespace, key)?,
     };
-    Ok(ResponseBody::Value {
-        entry: found.map(Entry::from),
-        height: at.unwrap_or(height),
-    })
+    Ok(ResponseBody::Value { entry: found.map(Entry::from), height: at.unwrap_or(height) })
 }
 
 fn invalid(reason: impl Into<String>) -> ResponseBody {

@@ -210,16 +210,11 @@ impl ShortSegment {
     fn resumed(writer: &ArchiveWriter) -> Result<Self, ArchiveError> {
         let last = writer.stored().map(|last| writer.archive().segment(last)).transpose()?;
         let bytes = last.map_or(0, |segment| usize::try_from(segment.bytes()).unwrap_or(usize::MAX));
-        Ok(Self {
-            bytes,
-            stored_bytes: bytes,
-            stored_at: None,
-        })
+        Ok(Self { bytes, stored_bytes: bytes, stored_at: None })
     }
 
     fn is_due(&self, interval: Duration) -> bool {
-        self.stored_at
-            .is_none_or(|at| self.is_due_after(at.elapsed(), interval))
+        self.stored_at.is_none_or(|at| self.is_due_after(at.elapsed(), interval))
     }
 
     fn is_due_after(&self, waited: Duration, interval: Duration) -> bool {
@@ -240,11 +235,7 @@ mod tests {
     fn a_growing_segment_is_uploaded_only_a_few_times_over() {
         const MIB: usize = 1024 * 1024;
         let interval = Duration::from_secs(30);
-        let mut tail = ShortSegment {
-            bytes: MIB,
-            stored_bytes: MIB,
-            stored_at: None,
-        };
+        let mut tail = ShortSegment { bytes: MIB, stored_bytes: MIB, stored_at: None };
         assert!(tail.is_due_after(interval, interval) && !tail.is_due_after(interval / 2, interval));
         let mut uploaded = 0;
         for mib in 1..=1024 {

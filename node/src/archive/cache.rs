@@ -14,12 +14,7 @@ pub(super) struct Cache<V> {
 
 impl<V: Clone> Cache<V> {
     pub(super) const fn new(capacity: usize) -> Self {
-        Self {
-            values: BTreeMap::new(),
-            order: VecDeque::new(),
-            size: 0,
-            capacity,
-        }
+        Self { values: BTreeMap::new(), order: VecDeque::new(), size: 0, capacity }
     }
 
     pub(super) fn get(&self, key: Height) -> Option<V> {

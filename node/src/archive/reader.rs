@@ -87,11 +87,7 @@ impl CachingReader {
         let busy = || "too many reads are waiting for the archive".to_owned();
         let _permit = self.waiting.try_acquire().map_err(|_| busy())?;
         let (reply, answer) = crossbeam_channel::bounded(1);
-        let job = Job {
-            height,
-            queued_at: Instant::now(),
-            reply,
-        };
+        let job = Job { height, queued_at: Instant::now(), reply };
         self.jobs.0.try_send(job).map_err(|_| busy())?;
         let timeout = match self.is_stalled.load(Ordering::Relaxed) {
             true => self.timeout().min(STALLED_TIMEOUT),
@@ -163,9 +159,7 @@ impl BlockArchive for CachingReader {
             Err(reason) => reason,
         };
         let error = format_args!("block {height}: {reason}");
-        stats
-            .reads
-            .record("cannot read a pruned block from the archive", &error);
+        stats.reads.record("cannot read a pruned block from the archive", &error);
         Err(reason)
     }
 }

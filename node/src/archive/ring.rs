@@ -63,9 +63,7 @@ impl NodeRing {
             on_damage: Box::new(move |damage| {
                 let (peer, key) = (&damage.peer, damage.peer.key());
                 let error = format_args!("{peer} (key {key}), {}: {}", damage.segment, damage.reason);
-                stats
-                    .copies
-                    .record("an archive peer has a damaged copy; using another", &error);
+                stats.copies.record("an archive peer has a damaged copy; using another", &error);
             }),
         })?);
         Ok(Self { client, members })
@@ -84,10 +82,7 @@ impl NodeRing {
         let with_members = BTreeSet::from_iter(membership.members.iter().map(|member| &member.organisation));
         let required_organisations = with_members.len().min(required);
         let (mut copies, mut organisations) = (0_usize, BTreeSet::new());
-        let unavailable = |error| ArchiveError::Unavailable {
-            place: self.client.to_string(),
-            error,
-        };
+        let unavailable = |error| ArchiveError::Unavailable { place: self.client.to_string(), error };
         for copy in self.client.copies(last).map_err(unavailable)? {
             let adds_organisation =
                 organisations.len() < required_organisations && !organisations.contains(&copy.organisation);
@@ -102,8 +97,7 @@ impl NodeRing {
                 }
                 Err(ArchivingError::Archive(ArchiveError::Damaged(finding))) => self.client.report(&copy, &finding),
                 Err(ArchivingError::Differs(height)) => {
-                    self.client
-                        .report(&copy, &format_args!("its block {height} differs from this node's"));
+                    self.client.report(&copy, &format_args!("its block {height} differs from this node's"));
                 }
                 Ok(None) | Err(ArchivingError::Archive(_)) => {}
                 Err(error) => return Err(error),

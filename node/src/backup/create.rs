@@ -69,15 +69,9 @@ impl BackupDir {
             disk_monitor::space_for_copy(store, &dir, self.write_buffer_bytes.min(buffered)).map_err(io_error(&dir))?;
         if space.free < space.needed.saturating_add(self.min_free) {
             let floor = self.min_free;
-            return Err(CreateBackupError::NoSpace {
-                dir,
-                room: space,
-                floor,
-            });
+            return Err(CreateBackupError::NoSpace { dir, room: space, floor });
         }
-        let settings = NodeSettings::read(&self.node_dir)
-            .ok()
-            .or_else(|| self.initial_settings.clone());
+        let settings = NodeSettings::read(&self.node_dir).ok().or_else(|| self.initial_settings.clone());
         let result = write_backup(&temp_dir, store, node, settings, progress).and_then(|manifest| {
             let name = format!("{}-{node}", write_time(now).replace(':', "-"));
             let final_dir = dir.join(name);

@@ -114,10 +114,8 @@ pub fn restore_with(
     progress: BackupProgress<'_>,
 ) -> Result<RestoredNode, RestoreError> {
     let manifest = BackupManifest::read(backup)?;
-    let document = ceremony::read_complete(genesis).map_err(|error| RestoreError::Genesis {
-        path: genesis.to_owned(),
-        message: error.to_string(),
-    })?;
+    let document = ceremony::read_complete(genesis)
+        .map_err(|error| RestoreError::Genesis { path: genesis.to_owned(), message: error.to_string() })?;
     let (found, expected) = (manifest.standing.network, document.network_id());
     if found != expected {
         return Err(RestoreError::WrongNetwork { found, expected });
@@ -129,11 +127,7 @@ pub fn restore_with(
     let staging = Staging::create(dir).map_err(io_error(dir))?;
     let genesis_bytes = fs::read(genesis).map_err(io_error(genesis))?;
     let has_genesis = fs::read(dir.join(GENESIS_FILE)).is_ok_and(|existing| existing == genesis_bytes);
-    let allowed: &[&str] = if has_genesis {
-        &[DATA_DIR, GENESIS_FILE]
-    } else {
-        &[DATA_DIR]
-    };
+    let allowed: &[&str] = if has_genesis { &[DATA_DIR, GENESIS_FILE] } else { &[DATA_DIR] };
     if !staging.is_vacant(allowed).map_err(io_error(dir))? {
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
@@ -147,9 +141,7 @@ pub fn restore_with(
     node_dir::mark_used(&data, public.incarnation)?;
     if !has_genesis {
         let copy = staging.path().join(GENESIS_FILE);
-        fs::write(&copy, genesis_bytes)
-            .and_then(|()| File::open(&copy)?.sync_all())
-            .map_err(io_error(&copy))?;
+        fs::write(&copy, genesis_bytes).and_then(|()| File::open(&copy)?.sync_all()).map_err(io_error(&copy))?;
     }
     staging.publish(CONFIG_FILE).map_err(io_error(dir))?;
     Ok(RestoredNode { public, manifest })

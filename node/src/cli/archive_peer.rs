@@ -107,9 +107,7 @@ impl ArchivePeerArgs {
                 peer = started => peer.context("the start of the archive peer panicked")??,
                 () = &mut stop => return Ok(()),
             };
-            let admin = self
-                .operations
-                .map(|listen| PeerAdminServer::start(listen, peer.metrics()));
+            let admin = self.operations.map(|listen| PeerAdminServer::start(listen, peer.metrics()));
             let _admin = admin.transpose()?;
             peer.run_until(stop).await?;
             tracing::info!("archive peer stopped");
@@ -134,9 +132,7 @@ fn parse_size(text: &str) -> Result<u64, String> {
         _ => return Err(expected()),
     };
     let number: u64 = number.parse().map_err(|_| expected())?;
-    base.checked_pow(power)
-        .and_then(|scale| number.checked_mul(scale))
-        .ok_or_else(|| "it is too large".to_owned())
+    base.checked_pow(power).and_then(|scale| number.checked_mul(scale)).ok_or_else(|| "it is too large".to_owned())
 }
 
 #[cfg(test)]

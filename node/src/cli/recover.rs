@@ -100,16 +100,10 @@ const fn voter_advice(certificates: bool) -> &'static str {
 /// Describes the tips of this node and its peers, and which blocks a recovery from this node would lose.
 fn describe_survivor(survivor: &Survivor) -> String {
     let (tip, certified) = (survivor.tip.id(), survivor.certified());
-    let mut text = format!(
-        "{}\tends with block {} of term {}, {}",
-        survivor.node.name, tip.height, tip.term, tip.hash
-    );
+    let mut text = format!("{}\tends with block {} of term {}, {}", survivor.node.name, tip.height, tip.term, tip.hash);
     for ProbedPeer { node, status } in &survivor.others {
         text.push_str(&match status.as_ref().map(|status| status.tip) {
-            Some(tip) => format!(
-                "\n{}\treachable, its tip is block {} of term {}",
-                node.name, tip.height, tip.term
-            ),
+            Some(tip) => format!("\n{}\treachable, its tip is block {} of term {}", node.name, tip.height, tip.term),
             None => format!("\n{}\tdoes not respond", node.name),
         });
     }
@@ -135,10 +129,7 @@ fn describe_survivor(survivor: &Survivor) -> String {
         tip.height
     ));
     if !survivor.tip.membership().parameters.certificates {
-        text.push_str(&format!(
-            "\nIf the network continues from this node, {}",
-            voter_advice(false)
-        ));
+        text.push_str(&format!("\nIf the network continues from this node, {}", voter_advice(false)));
     }
     text
 }

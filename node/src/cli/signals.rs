@@ -35,7 +35,5 @@ pub(super) async fn reload_on(mut hangups: Signal, reloader: Reloader) {
 
 /// Resolves at the first SIGTERM or SIGINT.
 pub(super) fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()>> {
-    Ok(Shutdown::listen()
-        .context("cannot handle SIGTERM and SIGINT")?
-        .requested())
+    Ok(Shutdown::listen().context("cannot handle SIGTERM and SIGINT")?.requested())
 }

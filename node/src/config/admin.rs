@@ -61,19 +61,9 @@ mod tests {
     #[test]
     fn a_token_does_not_travel_where_others_can_read_it() {
         let with = |listen: &str, tls: bool, tokens: usize| {
-            let token = Token {
-                name: "one".to_owned(),
-                sha256: [0; 32],
-            };
-            let tls = tls.then(|| Tls {
-                certificate: "a".into(),
-                key: "b".into(),
-            });
-            let config = AdminConfig {
-                listen: Some(listen.parse().unwrap()),
-                tls,
-                tokens: vec![token; tokens],
-            };
+            let token = Token { name: "one".to_owned(), sha256: [0; 32] };
+            let tls = tls.then(|| Tls { certificate: "a".into(), key: "b".into() });
+            let config = AdminConfig { listen: Some(listen.parse().unwrap()), tls, tokens: vec![token; tokens] };
             config.check().is_ok()
         };
         assert!(with("127.0.0.1:7500", false, 1) && with("0.0.0.0:7500", false, 0) && with("0.0.0.0:7500", true, 1));

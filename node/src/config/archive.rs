@@ -171,8 +171,7 @@ impl ArchiveConfig {
         if let Some(seconds) = self.s3_timeout_seconds {
             check_range("archive.s3_timeout_seconds", seconds, 1..=600)?;
         }
-        self.segment_length()
-            .map_err(|error| invalid("segment_blocks", error))?;
+        self.segment_length().map_err(|error| invalid("segment_blocks", error))?;
         match self.location(dir).map_err(|error| invalid("place", error))? {
             Location::Directory(path) => self.check_directory(dir, &path),
             Location::Ring { peers } => {
@@ -293,16 +292,10 @@ mod tests {
     #[test]
     fn an_unusable_setting_is_named() {
         assert_eq!(check("place = 'archive'\nsegment_blocks = 8"), Ok(()));
-        assert_eq!(
-            check("place = 's3://old/a'\ns3_endpoint = 'http://127.0.0.1:9'"),
-            Ok(())
-        );
+        assert_eq!(check("place = 's3://old/a'\ns3_endpoint = 'http://127.0.0.1:9'"), Ok(()));
         for (section, named) in [
             ("", "place"),
-            (
-                "place = 'old'\ndirectory_timeout_seconds = 0",
-                "archive.directory_timeout",
-            ),
+            ("place = 'old'\ndirectory_timeout_seconds = 0", "archive.directory_timeout"),
             ("place = 'old'\ns3_sse = 'aws:kms'", "s3_ settings"),
             ("place = 's3://old'\ns3_sse = 'kms'", "aws:kms"),
             ("place = 's3://old'\ns3_timeout_seconds = 601", "archive.s3_timeout"),
@@ -318,15 +311,9 @@ mod tests {
             ("place = 'old'\nread_timeout_ms = 0", "archive.read_timeout_ms"),
             ("place = 'old'\ncache_mib = 0", "archive.cache_mib"),
             ("place = 's3://old'\ns3_endpoint = 'host:9000'", "archive.s3_endpoint"),
-            (
-                "place = 's3://old'\ns3_endpoint = 'http://a:hunter2@host'",
-                "archive.s3_endpoint",
-            ),
+            ("place = 's3://old'\ns3_endpoint = 'http://a:hunter2@host'", "archive.s3_endpoint"),
             ("place = 's3://old'\ns3_region = 'a b'", "archive.s3_region"),
-            (
-                "place = 's3://old'\ns3_credentials = 'anonymous'\ns3_credentials_file = 'k'",
-                "needs",
-            ),
+            ("place = 's3://old'\ns3_credentials = 'anonymous'\ns3_credentials_file = 'k'", "needs"),
         ] {
             let error = check(section).unwrap_err();
             assert!(error.contains(named) && !error.contains("hunter2"), "{error}");
@@ -339,9 +326,7 @@ mod tests {
             "AWS_ACCESS_KEY_ID=a\r\nexport AWS_SECRET_ACCESS_KEY=\"b=\"\r\n",
             "[default]\n# aws_access_key_id = old\naws_access_key_id = a\naws_secret_access_key = b=",
         ] {
-            let Ok(S3Credentials::Key { id, secret, token }) = parse_credentials(text) else {
-                panic!("{text}")
-            };
+            let Ok(S3Credentials::Key { id, secret, token }) = parse_credentials(text) else { panic!("{text}") };
             assert_eq!((id.as_str(), secret.as_str(), token), ("a", "b=", None));
             assert!(parse_credentials(&format!("{text}\n{text}")).is_err());
             assert!(parse_credentials(&format!("{text}{}", "\n".repeat(MAX_CREDENTIALS_BYTES))).is_err());

@@ -54,10 +54,7 @@ pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), SyntaxErr
     let located = |mut error: toml::de::Error| {
         error.set_input(Some(&mask_secrets(text)));
         let offset = error.span().map_or(0, |span| span.start);
-        SyntaxError::Toml {
-            error: Box::new(error),
-            cause: super::text::probable_cause(text, offset),
-        }
+        SyntaxError::Toml { error: Box::new(error), cause: super::text::probable_cause(text, offset) }
     };
     let mut base = DeTable::parse(text).map_err(located)?;
     let moved = SECTIONS.iter().filter_map(|name| base.get_mut().remove_entry(*name));

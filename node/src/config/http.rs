@@ -119,21 +119,13 @@ impl HttpSettings {
             return Err(InvalidSetting::HttpUnprotected(self.listen));
         }
         if !(1..=MAX_CONNECTIONS_LIMIT).contains(&self.max_connections) {
-            return Err(InvalidSetting::HttpConnections {
-                max: MAX_CONNECTIONS_LIMIT,
-            });
+            return Err(InvalidSetting::HttpConnections { max: MAX_CONNECTIONS_LIMIT });
         }
-        for (field, count) in [
-            ("hosts", self.hosts.len()),
-            ("origins", self.origins.len()),
-            ("tokens", self.tokens.len()),
-        ] {
+        for (field, count) in
+            [("hosts", self.hosts.len()), ("origins", self.origins.len()), ("tokens", self.tokens.len())]
+        {
             if count > MAX_LIST_ENTRIES {
-                return Err(InvalidSetting::HttpListTooLong {
-                    field,
-                    count,
-                    max: MAX_LIST_ENTRIES,
-                });
+                return Err(InvalidSetting::HttpListTooLong { field, count, max: MAX_LIST_ENTRIES });
             }
         }
         if let Some(host) = self.hosts.iter().find(|host| !is_host_name(host)) {
@@ -167,10 +159,7 @@ mod tests {
     use super::*;
 
     fn open() -> HttpSettings {
-        HttpSettings {
-            listen: SocketAddr::from(([0, 0, 0, 0], 7400)),
-            ..HttpSettings::local(7400)
-        }
+        HttpSettings { listen: SocketAddr::from(([0, 0, 0, 0], 7400)), ..HttpSettings::local(7400) }
     }
 
     #[test]
@@ -188,25 +177,13 @@ mod tests {
 
     #[test]
     fn a_public_listener_needs_tls_and_a_token() {
-        let tls = Some(Tls {
-            certificate: "a".into(),
-            key: "b".into(),
-        });
-        let tokens = vec![Token {
-            name: "one".to_owned(),
-            sha256: [0; 32],
-        }];
+        let tls = Some(Tls { certificate: "a".into(), key: "b".into() });
+        let tokens = vec![Token { name: "one".to_owned(), sha256: [0; 32] }];
         assert!(HttpSettings::local(7400).check().is_ok());
         assert!(open().check().unwrap_err().contains("other machines"));
-        let half = HttpSettings {
-            tls: tls.clone(),
-            ..open()
-        };
+        let half = HttpSettings { tls: tls.clone(), ..open() };
         assert!(half.check().is_err());
-        let other_half = HttpSettings {
-            tokens: tokens.clone(),
-            ..open()
-        };
+        let other_half = HttpSettings { tokens: tokens.clone(), ..open() };
         assert!(other_half.check().is_err());
         assert_eq!(HttpSettings { tls, tokens, ..open() }.check(), Ok(()));
     }
@@ -218,11 +195,7 @@ mod tests {
             origins: vec![origin.to_owned()],
             ..HttpSettings::local(1)
         };
-        assert!(
-            with("node1.example.org", "https://app.example.org:8443")
-                .check()
-                .is_ok()
-        );
+        assert!(with("node1.example.org", "https://app.example.org:8443").check().is_ok());
         for host in ["https://node1", "node1:80", "Node1", ""] {
             assert!(with(host, "https://a").check().is_err(), "{host}");
         }

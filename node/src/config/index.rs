@@ -14,9 +14,7 @@ pub struct IndexConfig {
 
 impl Default for IndexConfig {
     fn default() -> Self {
-        Self {
-            memory_mib: Store::DEFAULT_INDEX_MEMORY >> 20,
-        }
+        Self { memory_mib: Store::DEFAULT_INDEX_MEMORY >> 20 }
     }
 }
 

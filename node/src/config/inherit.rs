@@ -42,10 +42,7 @@ pub struct NewConfig {
 
 impl From<&ConfigFile> for NewConfig {
     fn from(config: &ConfigFile) -> Self {
-        Self {
-            text: config.to_toml(),
-            notes: Vec::new(),
-        }
+        Self { text: config.to_toml(), notes: Vec::new() }
     }
 }
 
@@ -58,11 +55,7 @@ impl NodeSettings {
         if source.join(MANIFEST_FILE).is_file() {
             return Self::of_backup(source)?.ok_or_else(|| invalid(source, "this backup holds no settings"));
         }
-        let path = if source.is_dir() {
-            source.join(CONFIG_FILE)
-        } else {
-            source.to_owned()
-        };
+        let path = if source.is_dir() { source.join(CONFIG_FILE) } else { source.to_owned() };
         let path = path::absolute(&path).unwrap_or(path);
         let (dir, text) = (path.parent().unwrap_or(&path), super::read_text(&path)?);
         super::parse(&text, &path, dir)?;
@@ -83,8 +76,7 @@ impl NodeSettings {
             BackupError::System { path, source } => ConfigError::Read { path, source },
             _ => invalid(&path, "its content does not match the hash in its first line"),
         })?;
-        text.map(|text| toml::from_str(&text).map_err(|error| invalid(&path, error)))
-            .transpose()
+        text.map(|text| toml::from_str(&text).map_err(|error| invalid(&path, error))).transpose()
     }
 
     pub(crate) fn write_to_backup(&self, dir: &Path) -> Result<(), BackupError> {
@@ -104,10 +96,7 @@ impl NodeSettings {
     ) -> Result<NewConfig, ConfigError> {
         let mut notes = self.move_listeners(listen, operations);
         notes.extend(PATHS.iter().filter_map(|name| self.locate(name, dir)));
-        if ["http.tokens", "operations.tokens"]
-            .iter()
-            .any(|name| setting(&mut self.node, name).is_some())
-        {
+        if ["http.tokens", "operations.tokens"].iter().any(|name| setting(&mut self.node, name).is_some()) {
             notes.push(
                 "the old node's access tokens are valid here; remove any that have been revoked since".to_owned(),
             );
@@ -126,10 +115,7 @@ impl NodeSettings {
         let (defaults, mut notes) = (node_dir::default_config(listen), Vec::new());
         for (name, default) in [
             ("http.listen", defaults.http.map(|http| http.listen)),
-            (
-                "operations.listen",
-                defaults.operations.listen.filter(|_| operations.is_none()),
-            ),
+            ("operations.listen", defaults.operations.listen.filter(|_| operations.is_none())),
         ] {
             if let Some(value) = setting(&mut self.node, name)
                 && let Some((old, new)) = address(value).zip(default).filter(|(old, new)| old != new)
@@ -163,10 +149,7 @@ impl NodeSettings {
             ));
         };
         *value = old.display().to_string().into();
-        Some(format!(
-            "{name} is now {}, where the old node has it; do not delete that",
-            old.display()
-        ))
+        Some(format!("{name} is now {}, where the old node has it; do not delete that", old.display()))
     }
 }
 
@@ -196,10 +179,7 @@ mod tests {
     fn only_addresses_and_relative_paths_change() {
         let (old, settings) = old_node();
         let inherit = |listen: &str| {
-            let new = settings
-                .clone()
-                .for_node(&old.path().join("new"), listen.parse().unwrap(), None)
-                .unwrap();
+            let new = settings.clone().for_node(&old.path().join("new"), listen.parse().unwrap(), None).unwrap();
             (crate::config::extra::parse(&new.text).unwrap(), new.notes.concat())
         };
         let (same, notes) = inherit("0.0.0.0:7400");

@@ -14,10 +14,7 @@ pub(super) enum SyntaxError {
     NotUtf8 { line: usize },
     /// `cause` is the probable cause, if the line has one that is hard to see.
     #[error("{}", super::text::with_cause(error.to_string(), *cause))]
-    Toml {
-        error: Box<toml::de::Error>,
-        cause: Option<&'static str>,
-    },
+    Toml { error: Box<toml::de::Error>, cause: Option<&'static str> },
 }
 
 /// A setting has a value that is not allowed. The message names the setting and says how to correct it.
@@ -48,11 +45,7 @@ pub(crate) enum InvalidSetting {
     #[error("http.max_connections: must be 1 to {max}")]
     HttpConnections { max: usize },
     #[error("http.{field}: {count} entries are listed, at most {max} are allowed")]
-    HttpListTooLong {
-        field: &'static str,
-        count: usize,
-        max: usize,
-    },
+    HttpListTooLong { field: &'static str, count: usize, max: usize },
     #[error("http.hosts: '{0}' is not a valid host name; give it without scheme and port, like node1.example.org")]
     HttpHost(String),
     #[error(

@@ -150,9 +150,7 @@ pub fn init_from(options: &InitOptions, config: &NewConfig) -> Result<NodeFile, 
 /// Writes the files of a new node into `staging`.
 pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &NewConfig) -> Result<NodeFile, InitError> {
     staging.subdirectory(DATA_DIR).map_err(|source| match source.kind() {
-        std::io::ErrorKind::AlreadyExists => InitError::Exists {
-            dir: options.dir.clone(),
-        },
+        std::io::ErrorKind::AlreadyExists => InitError::Exists { dir: options.dir.clone() },
         _ => file_error(&options.dir.join(DATA_DIR))(source),
     })?;
     let dir = staging.path();
@@ -161,12 +159,8 @@ pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &NewConfig
     let incarnation = Incarnation(random::bytes().map_err(|error| InitError::Random(error.to_string()))?);
     key_file::write(&dir.join(KEY_FILE), &key, options.passphrase.as_deref())?;
     write_incarnation(&data, incarnation, false)?;
-    let public = NodeFile {
-        name: options.name.clone(),
-        key: key.public(),
-        incarnation,
-        address: options.address.clone(),
-    };
+    let public =
+        NodeFile { name: options.name.clone(), key: key.public(), incarnation, address: options.address.clone() };
     public.write(&dir.join(PUBLIC_FILE)).map_err(public_error)?;
     write_new(&dir.join(CONFIG_FILE), &config.text)?;
     atomic_file::sync_dir(dir).map_err(file_error(dir))?;
@@ -181,11 +175,7 @@ pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &NewConfig
 pub fn generate_next_key(dir: &Path, address: Option<String>, passphrase: Option<&str>) -> Result<NodeFile, InitError> {
     let current = NodeFile::read(&dir.join(PUBLIC_FILE)).map_err(public_error)?;
     let key = SecretKey::generate().map_err(|error| InitError::Random(error.to_string()))?;
-    let public = NodeFile {
-        key: key.public(),
-        address: address.unwrap_or(current.address),
-        ..current
-    };
+    let public = NodeFile { key: key.public(), address: address.unwrap_or(current.address), ..current };
     key_file::write(&dir.join(NEXT_KEY_FILE), &key, passphrase)?;
     public.write(&dir.join(NEXT_PUBLIC_FILE)).map_err(public_error)?;
     Ok(public)
@@ -234,10 +224,7 @@ pub fn read_incarnation(data: &Path) -> Result<(Incarnation, bool), InitError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(InitError::NoIncarnation { path }),
         Err(source) => return Err(InitError::File { path, source }),
     };
-    let malformed = |message: String| InitError::NotAnIncarnation {
-        path: path.clone(),
-        message,
-    };
+    let malformed = |message: String| InitError::NotAnIncarnation { path: path.clone(), message };
     let file: IncarnationFile = toml::from_str(&text).map_err(|error| malformed(error.to_string()))?;
     if file.format != 1 {
         return Err(malformed(format!("unsupported format version {}", file.format)));
@@ -256,11 +243,7 @@ pub fn mark_used(data: &Path, incarnation: Incarnation) -> Result<(), InitError>
 }
 
 fn write_incarnation(data: &Path, incarnation: Incarnation, used: bool) -> Result<(), InitError> {
-    let file = IncarnationFile {
-        format: 1,
-        incarnation: incarnation.to_string(),
-        used,
-    };
+    let file = IncarnationFile { format: 1, incarnation: incarnation.to_string(), used };
     let text = toml::to_string(&file).unwrap_or_default();
     let path = data.join(INCARNATION_FILE);
     atomic_file::write(&path, text.as_bytes(), WriteOptions::default()).map_err(file_error(&path))

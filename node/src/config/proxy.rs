@@ -31,11 +31,7 @@ pub struct Proxy {
 
 impl Default for Proxy {
     fn default() -> Self {
-        Self {
-            trusted: Vec::new(),
-            allow_tls12: false,
-            idle_seconds: 15,
-        }
+        Self { trusted: Vec::new(), allow_tls12: false, idle_seconds: 15 }
     }
 }
 
@@ -64,11 +60,7 @@ impl Proxy {
     /// Settings that trust no proxy's headers. Returns `None` unless `idle_time` is 1 to 7200 whole seconds.
     #[must_use]
     pub fn new(allow_tls12: bool, idle_time: Duration) -> Option<Self> {
-        let proxy = Self {
-            trusted: Vec::new(),
-            allow_tls12,
-            idle_seconds: idle_time.as_secs(),
-        };
+        let proxy = Self { trusted: Vec::new(), allow_tls12, idle_seconds: idle_time.as_secs() };
         (proxy.idle_time() == idle_time && proxy.check().is_ok()).then_some(proxy)
     }
 
@@ -137,10 +129,7 @@ mod tests {
         assert_eq!(client("127.0.0.1", &[]), "127.0.0.1");
         assert_eq!(client("::ffff:127.0.0.1", &[b"192.0.2.2:4000"]), "192.0.2.2");
         assert_eq!(client("fd00::1", &[b"[2001:db8::1]"]), "2001:db8::1");
-        assert_eq!(
-            client("127.0.0.1", &[b"192.0.2.9, 192.0.2.2", b"10.1.1.1"]),
-            "192.0.2.2"
-        );
+        assert_eq!(client("127.0.0.1", &[b"192.0.2.9, 192.0.2.2", b"10.1.1.1"]), "192.0.2.2");
         assert_eq!(client("127.0.0.1", &[b"192.0.2.9, unknown, 10.1.1.1"]), "10.1.1.1");
     }
 

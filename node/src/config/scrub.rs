@@ -18,9 +18,6 @@ impl ScrubRate {
     /// Returns the given rate with the default pause between passes.
     #[must_use]
     pub const fn of(bytes_per_second: u64) -> Self {
-        Self {
-            bytes_per_second,
-            rest: PAUSE_BETWEEN_PASSES,
-        }
+        Self { bytes_per_second, rest: PAUSE_BETWEEN_PASSES }
     }
 }

@@ -47,12 +47,7 @@ impl Staging {
             let text = "another process is writing to it; wait for that process to finish";
             return Err(io::Error::new(ErrorKind::ResourceBusy, text));
         }
-        let staging = Self {
-            dir: dir.to_owned(),
-            path: dir.join(STAGING_DIR),
-            created,
-            _lock: lock,
-        };
+        let staging = Self { dir: dir.to_owned(), path: dir.join(STAGING_DIR), created, _lock: lock };
         staging.clear().map_err(|error| {
             let text = format!("{STAGING_DIR} is left from an interrupted attempt and cannot be removed: {error}");
             io::Error::new(error.kind(), text)
@@ -171,9 +166,7 @@ impl Staging {
             return Ok(());
         }
         let plan = fs::read(&plan_file)?;
-        let entries = plan
-            .split(|byte| *byte == 0)
-            .map(|entry| Path::new(OsStr::from_bytes(entry)));
+        let entries = plan.split(|byte| *byte == 0).map(|entry| Path::new(OsStr::from_bytes(entry)));
         let entries: Vec<&Path> = entries.filter(|entry| is_below(entry)).collect();
         if let Some(marker) = entries.last()
             && exists(&self.staged(marker))?

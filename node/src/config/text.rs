@@ -12,9 +12,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<&str, SyntaxError> {
     }
     str::from_utf8(bytes).map_err(|error| {
         let line = bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n');
-        SyntaxError::NotUtf8 {
-            line: line.count().saturating_add(1),
-        }
+        SyntaxError::NotUtf8 { line: line.count().saturating_add(1) }
     })
 }
 
@@ -42,16 +40,7 @@ pub(super) fn with_cause(message: String, cause: Option<&str>) -> String {
 /// A warning about a mistyped log level. The filter parser treats an unknown word as a module name, so a typo silently
 /// disables logging.
 pub(super) fn log_level_warning(filter: &str) -> Option<String> {
-    const NOT_LEVELS: [&str; 8] = [
-        "warning",
-        "err",
-        "errors",
-        "fatal",
-        "critical",
-        "verbose",
-        "information",
-        "all",
-    ];
+    const NOT_LEVELS: [&str; 8] = ["warning", "err", "errors", "fatal", "critical", "verbose", "information", "all"];
     let is_module_letter = |letter: char| letter.is_ascii_alphanumeric() || "_:-".contains(letter);
     let is_mistyped = |word: &&str| !word.chars().all(is_module_letter) || NOT_LEVELS.contains(&&*word.to_lowercase());
     // Span filters, in brackets, have a syntax of their own.
@@ -68,11 +57,7 @@ mod tests {
 
     fn read(rest: &[u8]) -> Result<Vec<String>, String> {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(
-            dir.path().join(CONFIG_FILE),
-            [rest, b"\nlisten = \"127.0.0.1:7400\"\n"].concat(),
-        )
-        .unwrap();
+        std::fs::write(dir.path().join(CONFIG_FILE), [rest, b"\nlisten = \"127.0.0.1:7400\"\n"].concat()).unwrap();
         let (config, _) = read_all(dir.path()).map_err(|error| error.to_string())?;
         Ok(config.warnings())
     }

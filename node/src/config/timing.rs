@@ -63,10 +63,7 @@ impl Timing {
         check_range("timing.slow_write_ms", self.slow_write_ms, 0..=millis(SUBMIT_WAIT))?;
         let max_heartbeat_ms = self.election_ms / HEARTBEATS_PER_ELECTION;
         if !(TICK_MS..=max_heartbeat_ms).contains(&self.heartbeat_ms) {
-            return Err(InvalidSetting::Heartbeat {
-                min: TICK_MS,
-                max: max_heartbeat_ms,
-            });
+            return Err(InvalidSetting::Heartbeat { min: TICK_MS, max: max_heartbeat_ms });
         }
         Ok(())
     }

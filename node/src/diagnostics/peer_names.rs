@@ -16,11 +16,7 @@ pub(crate) fn learn(membership: &Membership) {
 }
 
 pub(crate) fn get(slot: Slot) -> String {
-    NAMES
-        .lock()
-        .get(&slot)
-        .cloned()
-        .unwrap_or_else(|| format!("slot {slot}"))
+    NAMES.lock().get(&slot).cloned().unwrap_or_else(|| format!("slot {slot}"))
 }
 
 /// The names separated by commas, or `None` if there are no slots.

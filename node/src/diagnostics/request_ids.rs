@@ -34,13 +34,7 @@ impl RequestIds {
         let only_parent = parents.next().filter(|_| parents.next().is_none());
         let traceparent = only_parent.map(sanitise).filter(|text| is_traceparent(text));
         let has_any = request.is_some() || traceparent.is_some();
-        Self(has_any.then(|| {
-            Arc::new(Ids {
-                request,
-                traceparent,
-                transaction: OnceLock::new(),
-            })
-        }))
+        Self(has_any.then(|| Arc::new(Ids { request, traceparent, transaction: OnceLock::new() })))
     }
 
     /// The ids of the request that the current task serves.
@@ -95,9 +89,7 @@ impl RequestIds {
 fn sanitise(value: &HeaderValue) -> String {
     let is_safe = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\');
     let bytes = value.as_bytes().iter().take(MAX_ID_BYTES);
-    bytes
-        .map(|byte| if is_safe(*byte) { char::from(*byte) } else { '_' })
-        .collect()
+    bytes.map(|byte| if is_safe(*byte) { char::from(*byte) } else { '_' }).collect()
 }
 
 fn is_traceparent(text: &str) -> bool {

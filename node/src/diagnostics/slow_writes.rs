@@ -29,15 +29,7 @@ pub(crate) const DEFAULT_THRESHOLD_MS: u64 = 500;
 const SUMMARY_DELAY: Duration = Duration::from_secs(1);
 /// At least this many slow writes are remembered, which is more than can be pending at once.
 const REMEMBERED_IDS: usize = 25_000;
-const STAGES: [&str; 7] = [
-    "admission",
-    "queue",
-    "ordering",
-    "disk",
-    "commit",
-    "execution",
-    "response",
-];
+const STAGES: [&str; 7] = ["admission", "queue", "ordering", "disk", "commit", "execution", "response"];
 
 /// `timing.slow_write_ms`, which a reload can change. Clones share the value.
 #[derive(Clone, Debug)]
@@ -96,11 +88,7 @@ impl LogState {
         if self.limiter.admit(now).is_some() {
             return true;
         }
-        let suppressed = self.suppressed.get_or_insert(Suppressed {
-            since: now,
-            count: 0,
-            slowest: (total, id),
-        });
+        let suppressed = self.suppressed.get_or_insert(Suppressed { since: now, count: 0, slowest: (total, id) });
         suppressed.count = suppressed.count.saturating_add(1);
         suppressed.slowest = suppressed.slowest.max((total, id));
         false
@@ -109,11 +97,7 @@ impl LogState {
 
 impl SlowWriteLog {
     pub(crate) fn new(threshold: SlowWriteThreshold, members: watch::Receiver<Arc<Membership>>) -> Self {
-        Self {
-            threshold,
-            members,
-            state: Mutex::default(),
-        }
+        Self { threshold, members, state: Mutex::default() }
     }
 
     pub(crate) fn trace(self: &Arc<Self>, transaction: &SignedTransaction) -> Box<WriteTrace> {
@@ -133,23 +117,14 @@ impl SlowWriteLog {
 
     /// Starts to time a linearizable read.
     pub(crate) fn trace_read(&self) -> ReadTrace<'_> {
-        ReadTrace {
-            log: self,
-            started: Instant::now(),
-            is_confirmed: None,
-        }
+        ReadTrace { log: self, started: Instant::now(), is_confirmed: None }
     }
 
     /// Logs the number of suppressed writes when that is due, or at once if the node `is_stopping`.
     pub(crate) fn report_suppressed(&self, is_stopping: bool) {
         let is_due = |suppressed: &mut Suppressed| is_stopping || suppressed.since.elapsed() >= SUMMARY_DELAY;
         let due = self.state.lock().suppressed.take_if(is_due);
-        if let Some(Suppressed {
-            count,
-            slowest: (total, id),
-            ..
-        }) = due
-        {
+        if let Some(Suppressed { count, slowest: (total, id), .. }) = due {
             tracing::warn!(suppressed = count, slowest_id = %id, slowest_ms = millis(total),
                 "more writes were slow than the log can list");
         }
@@ -240,35 +215,11 @@ impl WriteTrace {
     }
 
     fn write_line(&self, received: Instant, total_ms: u64, ids: &RequestIds, response: &ResponseBody) {
-        let BlockTimes {
-            appended,
-            durable,
-            committed,
-            executed,
-        } = self.block;
-        let ends = [
-            self.admitted,
-            self.submitted,
-            appended,
-            durable,
-            committed,
-            executed,
-            None,
-        ];
-        let stages = split(
-            total_ms,
-            ends.map(|end| Some(millis(end?.saturating_duration_since(received)))),
-        );
+        let BlockTimes { appended, durable, committed, executed } = self.block;
+        let ends = [self.admitted, self.submitted, appended, durable, committed, executed, None];
+        let stages = split(total_ms, ends.map(|end| Some(millis(end?.saturating_duration_since(received)))));
         let slowest_stage = stages.iter().zip(STAGES).max().map(|(_, name)| name);
-        let [
-            admission_ms,
-            queue_ms,
-            ordering_ms,
-            disk_ms,
-            commit_ms,
-            execution_ms,
-            response_ms,
-        ] = stages;
+        let [admission_ms, queue_ms, ordering_ms, disk_ms, commit_ms, execution_ms, response_ms] = stages;
         let (membership, (outcome, reason)) = (Arc::clone(&self.log.members.borrow()), outcome(response));
         let member = membership.member(&self.sender).map(|member| member.name.to_string());
         let terms = self.first_term.zip(self.last_term);
@@ -331,10 +282,7 @@ mod tests {
 
     #[test]
     fn overlapping_and_unfinished_stages_add_up_to_the_total() {
-        assert_eq!(
-            split(100, [Some(10), Some(70), Some(20), Some(95), None]),
-            [10, 60, 0, 25, 5]
-        );
+        assert_eq!(split(100, [Some(10), Some(70), Some(20), Some(95), None]), [10, 60, 0, 25, 5]);
         assert_eq!(split(100, [Some(10), None, Some(20), None]), [10, 90, 0, 0]);
         assert_eq!(split(100, [Some(101), None]), [100, 0]);
     }

@@ -56,13 +56,7 @@ impl Bypass {
 
     /// An append that is invalid or reveals misbehaviour is left to the validation thread, which reports it.
     fn validate(&self, event: &InboundEvent) -> Option<Event> {
-        let &InboundEvent::Peer(PeerEvent::Frame {
-            from,
-            session,
-            ref frame,
-            since,
-        }) = event
-        else {
+        let &InboundEvent::Peer(PeerEvent::Frame { from, session, ref frame, since }) = event else {
             return None;
         };
         let message = match &**frame {
@@ -129,9 +123,7 @@ mod tests {
             tip_updates: DropOldestQueue::new(1),
         }));
         let bypass = Bypass::default();
-        bypass
-            .validator
-            .get_or_init(|| (Arc::downgrade(&validator), Arc::default()));
+        bypass.validator.get_or_init(|| (Arc::downgrade(&validator), Arc::default()));
         assert!(offer(&bypass, tip, earlier));
         offer(&bypass, tip, blocks)
     }
@@ -146,12 +138,7 @@ mod tests {
             sign_at: Height::ZERO,
         };
         let (frame, since) = (Box::new(PeerFrame::Engine(Message::Append(append))), Instant::now());
-        let event = PeerEvent::Frame {
-            from: Slot(1),
-            session: SessionId(1),
-            frame,
-            since,
-        };
+        let event = PeerEvent::Frame { from: Slot(1), session: SessionId(1), frame, since };
         bypass.offer(&InboundEvent::Peer(event)).is_some()
     }
 
@@ -169,10 +156,7 @@ mod tests {
         assert!(!bypasses(&genesis, &chain), "too large");
         let rival = fixture::opening(&genesis, Term(1), 1, &[1, 3]);
         assert!(!bypasses_after(&genesis, &chain[..1], &[rival]), "equivocation");
-        assert!(
-            !bypasses(&genesis, &[fixture::opening(&genesis, Term(1), 1, &[1])]),
-            "too few votes"
-        );
+        assert!(!bypasses(&genesis, &[fixture::opening(&genesis, Term(1), 1, &[1])]), "too few votes");
         assert!(!bypasses(&tip, &chain[..1]), "only the store has that height");
     }
 }

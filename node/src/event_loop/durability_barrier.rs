@@ -18,10 +18,7 @@ pub struct DurabilityBarrier<T> {
 
 impl<T> Default for DurabilityBarrier<T> {
     fn default() -> Self {
-        Self {
-            waiting: VecDeque::new(),
-            durable: None,
-        }
+        Self { waiting: VecDeque::new(), durable: None }
     }
 }
 
@@ -42,11 +39,7 @@ impl<T> DurabilityBarrier<T> {
     pub fn release(&mut self, seq: PersistSeq) -> impl Iterator<Item = T> + '_ {
         self.durable = self.durable.max(Some(seq));
         // The engine refers to its writes in order, so the search can stop at the first message that must still wait.
-        std::iter::from_fn(move || {
-            self.waiting
-                .pop_front_if(|(after, _)| *after <= seq)
-                .map(|(_, message)| message)
-        })
+        std::iter::from_fn(move || self.waiting.pop_front_if(|(after, _)| *after <= seq).map(|(_, message)| message))
     }
 }
 
@@ -59,11 +52,7 @@ mod tests {
         let mut gate = DurabilityBarrier::default();
         assert_eq!(gate.pass_or_hold(None, "a contact"), Some("a contact"));
         for (after, message) in [(1, "vote"), (1, "hello"), (2, "accepted"), (4, "accepted later")] {
-            assert_eq!(
-                gate.pass_or_hold(Some(PersistSeq(after)), message),
-                None,
-                "nothing is durable yet"
-            );
+            assert_eq!(gate.pass_or_hold(Some(PersistSeq(after)), message), None, "nothing is durable yet");
         }
         assert_eq!(gate.release(PersistSeq(1)).collect::<Vec<_>>(), ["vote", "hello"]);
         assert_eq!(gate.pass_or_hold(Some(PersistSeq(1)), "again"), Some("again"));

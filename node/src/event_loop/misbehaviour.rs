@@ -47,9 +47,7 @@ impl EventLoop {
             tracing::error!(%leader, leader_name = peer_names::get(leader),
                 "the leader's execution result differs from the one this node computed");
         }
-        header
-            .into_iter()
-            .for_each(|header| self.send_evidence_candidate(EvidenceCandidate::Result(header)));
+        header.into_iter().for_each(|header| self.send_evidence_candidate(EvidenceCandidate::Result(header)));
     }
 
     /// Passes a candidate to the evidence thread, or drops it if that thread's queue is full.

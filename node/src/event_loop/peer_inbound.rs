@@ -54,31 +54,18 @@ pub fn validate_frame(
         },
         PeerFrame::Forward(transactions) => FrameRoute::ToAdmission(transactions),
         PeerFrame::ReadIndex { number } => FrameRoute::On(Event::ReadIndex { from, session, number }),
-        PeerFrame::ReadHeight { number, height } => FrameRoute::On(Event::ReadHeight {
-            from,
-            session,
-            number,
-            height,
-        }),
+        PeerFrame::ReadHeight { number, height } => FrameRoute::On(Event::ReadHeight { from, session, number, height }),
         PeerFrame::Clock { time } => FrameRoute::On(Event::Clock { from, session, time }),
         PeerFrame::Expire { time } => FrameRoute::On(Event::Expire { time }),
-        PeerFrame::Busy {
-            transactions,
-            retry_after_ms,
-        } => FrameRoute::On(Event::Busy {
-            from,
-            session,
-            transactions,
-            retry_after_ms,
-        }),
-        PeerFrame::Signed {
-            block,
-            outgoing,
-            signature,
-        } => match validator.validate_commit_signature(from, block, outgoing, signature) {
-            Ok(signed) => signed.map_or(FrameRoute::Left, |signed| FrameRoute::On(Event::Signed(signed))),
-            Err(error) => FrameRoute::Faulty(error),
-        },
+        PeerFrame::Busy { transactions, retry_after_ms } => {
+            FrameRoute::On(Event::Busy { from, session, transactions, retry_after_ms })
+        }
+        PeerFrame::Signed { block, outgoing, signature } => {
+            match validator.validate_commit_signature(from, block, outgoing, signature) {
+                Ok(signed) => signed.map_or(FrameRoute::Left, |signed| FrameRoute::On(Event::Signed(signed))),
+                Err(error) => FrameRoute::Faulty(error),
+            }
+        }
         PeerFrame::Certified { certificate, header } => {
             match validator.validate_certificate(stored, &certificate, header.map(|header| *header)) {
                 Ok(true) => FrameRoute::On(Event::Certified(*certificate)),
@@ -155,12 +142,9 @@ impl ValidationThread<'_> {
     ) -> impl Iterator<Item = PeerInput> + use<> {
         let input = match event {
             InboundEvent::Peer(event) => self.route(validator, event).map(PeerInput::from),
-            InboundEvent::FrameV3 {
-                from,
-                session,
-                frame,
-                since,
-            } => self.route_v3(validator, from, session, *frame, since),
+            InboundEvent::FrameV3 { from, session, frame, since } => {
+                self.route_v3(validator, from, session, *frame, since)
+            }
         };
         let fork = validator.take_fork().map(Box::new).map(Event::Contradicted);
         let candidates = validator.take_evidence_candidates().into_iter();
@@ -172,22 +156,13 @@ impl ValidationThread<'_> {
         match event {
             PeerEvent::Up { slot, session } => Some(Event::PeerUp { peer: slot, session }),
             PeerEvent::Down { slot, session } => Some(Event::PeerDown { peer: slot, session }),
-            PeerEvent::Frame {
-                from,
-                session,
-                frame,
-                since,
-            } => match with_latency_recorded(self.stages, since, || {
+            PeerEvent::Frame { from, session, frame, since } => match with_latency_recorded(self.stages, since, || {
                 validate_frame(validator, self.stored, from, session, *frame)
             }) {
                 FrameRoute::On(event) => Some(event),
                 FrameRoute::ToAdmission(transactions) => {
                     let dropped = self.ingress.offer_forwarded(from, session, transactions);
-                    (!dropped.is_empty()).then_some(Event::NoRoom {
-                        slot: from,
-                        session,
-                        transactions: dropped,
-                    })
+                    (!dropped.is_empty()).then_some(Event::NoRoom { slot: from, session, transactions: dropped })
                 }
                 FrameRoute::Left => None,
                 FrameRoute::Faulty(error) => Some(self.report_faulty(from, &error)),
@@ -235,25 +210,14 @@ pub fn run(
     ingress: &IngressSender,
     stages: &PipelineLatencies,
 ) {
-    let mut validator = FrameValidator {
-        validator,
-        tip_updates: tip_updates.clone(),
-    };
-    let mut thread = ValidationThread {
-        stored,
-        ingress,
-        stages,
-        misbehaviour_log: LogThrottle::default(),
-    };
+    let mut validator = FrameValidator { validator, tip_updates: tip_updates.clone() };
+    let mut thread = ValidationThread { stored, ingress, stages, misbehaviour_log: LogThrottle::default() };
     let send = |input| match input {
         PeerInput::Event(event) => events.send(event).is_ok(),
         PeerInput::FrameV3 { .. } => true,
     };
     while let Some(event) = peer_events.blocking_recv() {
-        if !thread
-            .validate(validator.current(), InboundEvent::Peer(event))
-            .all(send)
-        {
+        if !thread.validate(validator.current(), InboundEvent::Peer(event)).all(send) {
             return;
         }
     }

@@ -59,10 +59,7 @@ impl LoopPort {
     /// Returns the port and the queue that [`Self::run`] needs.
     pub(crate) fn new() -> (Self, Receiver<QueuedInput>) {
         let (inputs, queue) = crossbeam_channel::unbounded();
-        let shared = Arc::new(SharedLoop {
-            event_loop: Mutex::new(None),
-            queued: AtomicUsize::new(0),
-        });
+        let shared = Arc::new(SharedLoop { event_loop: Mutex::new(None), queued: AtomicUsize::new(0) });
         (Self { shared, inputs }, queue)
     }
 
@@ -72,13 +69,7 @@ impl LoopPort {
             input,
             |event_loop| event_loop.is_lightly_loaded(),
             |event_loop, input| {
-                event_loop.iterate(
-                    EventBatch {
-                        inputs: vec![input],
-                        ..EventBatch::default()
-                    },
-                    false,
-                );
+                event_loop.iterate(EventBatch { inputs: vec![input], ..EventBatch::default() }, false);
             },
         );
         queued.is_none_or(|input| self.inputs.send(input).is_ok())
@@ -104,13 +95,7 @@ impl LoopPort {
             batch,
             |event_loop| is_small && event_loop.is_lightly_loaded(),
             |event_loop, batch| {
-                event_loop.iterate(
-                    EventBatch {
-                        admitted: Some(batch),
-                        ..EventBatch::default()
-                    },
-                    false,
-                );
+                event_loop.iterate(EventBatch { admitted: Some(batch), ..EventBatch::default() }, false);
             },
         );
         queued.is_none_or(|batch| queue.send(batch).is_ok())
@@ -129,12 +114,7 @@ impl LoopPort {
             let (timeout, with_transactions) = (event_loop.until_tick(), event_loop.can_accept_transactions());
             *self.shared.event_loop.lock() = Some(event_loop);
             let batch = inbox.wait(queue, timeout, with_transactions);
-            event_loop = self
-                .shared
-                .event_loop
-                .lock()
-                .take()
-                .expect("only this thread takes the loop");
+            event_loop = self.shared.event_loop.lock().take().expect("only this thread takes the loop");
             if let Some(reason) = event_loop.poll_exit() {
                 return reason;
             }
@@ -155,10 +135,7 @@ mod tests {
 
     #[test]
     fn an_input_runs_at_once_only_if_the_loop_is_idle_and_nothing_waits() {
-        let shared = SharedLoop {
-            event_loop: Mutex::new(Some(Vec::new())),
-            queued: AtomicUsize::new(0),
-        };
+        let shared = SharedLoop { event_loop: Mutex::new(Some(Vec::new())), queued: AtomicUsize::new(0) };
         let offer = |input: u8, is_ready: bool| shared.try_run(input, |_| is_ready, Vec::push);
         let take_queued = || shared.queued.swap(0, Ordering::AcqRel);
         assert_eq!(offer(1, true), None);

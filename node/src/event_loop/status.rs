@@ -47,9 +47,7 @@ impl EventLoop {
                 self.handles.status.count_leader_change();
             }
             self.logged_role = Some(current_role);
-            let leader = status
-                .leader
-                .map_or_else(|| "none".to_owned(), |leader| leader.to_string());
+            let leader = status.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
             tracing::info!(role = role_name(status.role), term = %status.term, leader, tip = %status.tip,
                 leader_name = status.leader.map(peer_names::get), "role, term or leader changed");
         }
@@ -90,10 +88,7 @@ impl EventLoop {
             node.executed = executed;
             node.waiting = waiting;
             node.clock = clock;
-            node.disk.lost = node
-                .disk
-                .lost
-                .filter(|_| status.role == Role::Waiting || status.role == Role::Recovering);
+            node.disk.lost = node.disk.lost.filter(|_| status.role == Role::Waiting || status.role == Role::Recovering);
             node.disk.damaged = corruption.damaged.load(Ordering::Relaxed);
             node.disk.repaired = corruption.repaired.load(Ordering::Relaxed);
             node.disk.scrubbed = corruption.scrubbed.load(Ordering::Relaxed);

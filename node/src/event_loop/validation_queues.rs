@@ -34,9 +34,7 @@ impl ValidationQueues {
     ) -> Arc<Mutex<FrameValidator>> {
         let validator = Arc::new(Mutex::new(validator));
         if let Some(bypass) = &self.bypass {
-            bypass
-                .validator
-                .get_or_init(|| (Arc::downgrade(&validator), Arc::clone(stages)));
+            bypass.validator.get_or_init(|| (Arc::downgrade(&validator), Arc::clone(stages)));
         }
         validator
     }
@@ -68,11 +66,7 @@ pub(crate) fn validation_queues(engine: EngineKind, validated: LoopPort) -> (Inb
     let (peer_events, inbound) = mpsc::channel();
     let has_unsigned_acks = matches!(engine, EngineKind::Raft | EngineKind::Paxos);
     let bypass = has_unsigned_acks.then(Arc::<Bypass>::default);
-    let queues = ValidationQueues {
-        inbound,
-        validated: validated.clone(),
-        bypass: bypass.clone(),
-    };
+    let queues = ValidationQueues { inbound, validated: validated.clone(), bypass: bypass.clone() };
     let deliver = move |event, permit| match bypass.as_ref().and_then(|bypass| bypass.offer(&event)) {
         Some(event) => validated.send((event.into(), Some(permit))),
         None => peer_events.send((event, permit)).is_ok(),
@@ -110,29 +104,17 @@ mod tests {
     }
 
     fn ack() -> AppendAck {
-        AppendAck {
-            term: Term(1),
-            upto: BlockId::default(),
-            executed: ExecutionReport::default(),
-            read_token: 5,
-        }
+        AppendAck { term: Term(1), upto: BlockId::default(), executed: ExecutionReport::default(), read_token: 5 }
     }
 
     #[test]
     fn a_flooding_peer_fills_only_its_own_quota_and_is_overtaken() {
         let (port, delivered) = LoopPort::new();
         let (sender, queues) = validation_queues(EngineKind::Raft, port);
-        let flood = || {
-            (0..1_000)
-                .take_while(|number| offer(&sender, 1, read(*number), 10))
-                .count()
-        };
+        let flood = || (0..1_000).take_while(|number| offer(&sender, 1, read(*number), 10)).count();
         assert_eq!(flood(), PEER_QUOTA_EVENTS);
         assert!(offer(&sender, 2, read(1_000), MAX_PEER_FRAME_BYTES));
-        assert!(
-            !offer(&sender, 2, read(1_001), 10),
-            "a large frame takes the whole quota"
-        );
+        assert!(!offer(&sender, 2, read(1_001), 10), "a large frame takes the whole quota");
 
         let (served, order) = mpsc::channel();
         std::thread::spawn(move || {

@@ -104,9 +104,7 @@ impl EquivocationDetector {
     /// Records the votes in an opening block that extends `parent`. The votes must have been verified; the proposer's
     /// signature need not have been.
     pub fn record_opening_votes(&mut self, block: &Block, parent: BlockId) {
-        votes_in(block, parent)
-            .into_iter()
-            .for_each(|vote| self.record_vote(vote));
+        votes_in(block, parent).into_iter().for_each(|vote| self.record_vote(vote));
     }
 
     /// Records a verified vote.

@@ -55,11 +55,8 @@ impl CertifiedFork {
     /// Saves the evidence. Returns the reason for which the node must halt, or `None` if it can continue.
     #[must_use]
     pub fn report(&self, store: &Store) -> Option<String> {
-        let must_halt = if self.held.is_bft() {
-            self.is_by_current_voters(store) == Some(true)
-        } else {
-            self.is_executed(store)
-        };
+        let must_halt =
+            if self.held.is_bft() { self.is_by_current_voters(store) == Some(true) } else { self.is_executed(store) };
         if must_halt {
             return Some(self.save_evidence(store));
         }
@@ -152,9 +149,7 @@ impl CertifiedFork {
             }
         }
         let accused = files.accused();
-        let descriptions = accused
-            .iter()
-            .map(|accused| format!(". {} ({})", accused.lie, accused.file));
+        let descriptions = accused.iter().map(|accused| format!(". {} ({})", accused.lie, accused.file));
         descriptions.collect()
     }
 }
@@ -217,9 +212,7 @@ impl ForkTracker {
         let differs = |(hash, _): &(Hash, Header)| *hash != shown.header.hash();
         let (_, held) = stored.header(shown.header.height).filter(differs)?;
         let (_, last) = stored.header(certificate.height.min(tip_height))?;
-        let membership = stored
-            .membership(last.membership)
-            .filter(|_| last.membership == certified.membership)?;
+        let membership = stored.membership(last.membership).filter(|_| last.membership == certified.membership)?;
         certificate::verify(certificate, certified, &membership).ok()?;
         Some(CertifiedFork {
             held,
@@ -272,20 +265,14 @@ mod tests {
         let change = |tip: &ChainTip, voters: &[u32]| {
             let request = fixture::change_request(tip, TimeMs::ZERO, fixture::with_nodes(voters));
             let approvals = Vec::new();
-            fixture::next(
-                tip,
-                fixture::membership_of(tip.begin_change(SignedRequest { request, approvals })),
-            )
+            fixture::next(tip, fixture::membership_of(tip.begin_change(SignedRequest { request, approvals })))
         };
         let recover = |tip: &ChainTip| {
             let (request, approvals) = (fixture::recovery_request(tip, TimeMs::ZERO, Slot(1)), Vec::new());
             fixture::recovery_block(tip, SignedRecovery { request, approvals }, 1, &fixture::node_key(1))
         };
         let four = [1, 2, 3, 4];
-        assert!(halts(&four, |tip| fixture::next(
-            tip,
-            fixture::transactions_of(Vec::new())
-        )));
+        assert!(halts(&four, |tip| fixture::next(tip, fixture::transactions_of(Vec::new()))));
         assert!(halts(&four, |tip| change(tip, &four)));
         assert!(!halts(&four, |tip| change(tip, &[1, 2, 3])));
         assert!(!halts(&four, recover) && !halts(&[1], recover));

@@ -53,9 +53,7 @@ impl Keyring {
     /// keyring holds it.
     #[must_use]
     pub fn for_block(&self, slot: Slot, membership: &Membership) -> &SecretKey {
-        voter_keys(slot, membership)
-            .find_map(|(_, key)| self.find(&key))
-            .unwrap_or(&self.in_use)
+        voter_keys(slot, membership).find_map(|(_, key)| self.find(&key)).unwrap_or(&self.in_use)
     }
 
     /// Like [`Self::sign`], but signs with every key because the membership is unknown. The recipient keeps the
@@ -63,27 +61,19 @@ impl Keyring {
     #[must_use]
     pub fn sign_all(&self, slot: Slot, hash: &Hash) -> Vec<SignatureEntry> {
         let next = self.next.as_ref().map(|next| sign_entry(slot, true, next, hash));
-        [sign_entry(slot, false, &self.in_use, hash)]
-            .into_iter()
-            .chain(next)
-            .collect()
+        [sign_entry(slot, false, &self.in_use, hash)].into_iter().chain(next).collect()
     }
 
     /// Signs `hash` once with each key that `membership` lists for `slot` and that this keyring holds.
     #[must_use]
     pub fn sign(&self, slot: Slot, membership: &Membership, hash: &Hash) -> Vec<SignatureEntry> {
         let held = voter_keys(slot, membership).filter_map(|(outgoing, key)| Some((outgoing, self.find(&key)?)));
-        held.map(|(outgoing, key)| sign_entry(slot, outgoing, key, hash))
-            .collect()
+        held.map(|(outgoing, key)| sign_entry(slot, outgoing, key, hash)).collect()
     }
 }
 
 fn sign_entry(slot: Slot, outgoing: bool, key: &SecretKey, hash: &Hash) -> SignatureEntry {
-    SignatureEntry {
-        slot,
-        outgoing,
-        signature: key.sign(hash),
-    }
+    SignatureEntry { slot, outgoing, signature: key.sign(hash) }
 }
 
 /// Returns the keys that `membership` lists for the voter `slot`, each with a flag that is set for an outgoing key. A

@@ -147,11 +147,7 @@ impl Admitter {
         is_upgraded: bool,
     ) -> Result<SignedTransaction, Box<ResponseBody>> {
         let checked = rules.check_at_level(transaction, is_upgraded, |id| {
-            let found = if executed {
-                find_transaction_status(&self.store, id)
-            } else {
-                Ok(None)
-            };
+            let found = if executed { find_transaction_status(&self.store, id) } else { Ok(None) };
             found.map_err(|error| store_error_to_unavailable(&error))
         });
         checked.map_err(|response| match *response {
@@ -202,10 +198,7 @@ impl AdmissionRules<'_> {
         let transaction = SignedTransaction::decode(bytes).map_err(|error| reject(decode_error_to_rejection(error)))?;
         let body = transaction.body();
         if body.network != self.network {
-            return Err(reject(Rejection::WrongNetwork {
-                given: body.network,
-                here: self.network,
-            }));
+            return Err(reject(Rejection::WrongNetwork { given: body.network, here: self.network }));
         }
         Ok(transaction)
     }
@@ -237,17 +230,11 @@ impl AdmissionRules<'_> {
         }
         let (body, now) = (transaction.body(), self.now);
         if body.expires_at <= now {
-            return Err(reject(Rejection::Expired {
-                expires_at: body.expires_at,
-                now,
-            }));
+            return Err(reject(Rejection::Expired { expires_at: body.expires_at, now }));
         }
         let latest = self.membership.parameters.end_of_lifetime(now);
         if body.expires_at > latest {
-            return Err(reject(Rejection::ExpiryTooFar {
-                expires_at: body.expires_at,
-                latest,
-            }));
+            return Err(reject(Rejection::ExpiryTooFar { expires_at: body.expires_at, latest }));
         }
         execute::check_admissible(body, self.membership, is_upgraded)
             .map_err(|reason| reject(permission_rejection(&transaction, reason)))?;
@@ -275,12 +262,7 @@ pub fn find_transaction_status(store: &Store, id: TransactionId) -> Result<Optio
         return Ok(None);
     };
     let block = store.block_id(found.version.height)?.unwrap_or_default();
-    Ok(Some(TransactionStatus {
-        id,
-        version: found.version,
-        outcome: found.result.outcome,
-        block: block.hash,
-    }))
+    Ok(Some(TransactionStatus { id, version: found.version, outcome: found.result.outcome, block: block.hash }))
 }
 
 fn decode_error_to_rejection(error: DecodeError) -> Rejection {
@@ -299,10 +281,7 @@ fn permission_rejection(transaction: &SignedTransaction, reason: Reason) -> Reje
             let operations = &transaction.body().operations;
             let found = usize::try_from(operation).ok().and_then(|index| operations.get(index));
             match found {
-                Some(found) => Rejection::NotPermitted {
-                    operation,
-                    namespace: found.namespace().clone(),
-                },
+                Some(found) => Rejection::NotPermitted { operation, namespace: found.namespace().clone() },
                 None => Rejection::UnknownMember,
             }
         }
@@ -329,10 +308,7 @@ mod tests {
         let admitter = Admitter {
             store: chain.begun(&dir.path().join("data"), Height(20)),
             members: members.clone(),
-            status: Arc::new(SharedStatus::new(
-                status(Slot(1), ExecutionCommitment::default(), None),
-                TimeMs::ZERO,
-            )),
+            status: Arc::new(SharedStatus::new(status(Slot(1), ExecutionCommitment::default(), None), TimeMs::ZERO)),
             verified: Arc::default(),
             admitted: crossbeam_channel::bounded(1).0,
             stages: Arc::default(),
@@ -341,16 +317,9 @@ mod tests {
         let sender = chain.blocks[2].transactions()[0].body().sender;
         // Block 1 has no transaction; the whole chain is of long ago.
         let answers = [1, 7, 30, 31, 1, 20, 3, 21].map(|height| {
-            let bytes = chain.blocks[height]
-                .transactions()
-                .first()
-                .map(|found| found.bytes().to_vec());
+            let bytes = chain.blocks[height].transactions().first().map(|found| found.bytes().to_vec());
             let (answer, answered) = oneshot::channel();
-            door.offer(
-                sender,
-                bytes.unwrap_or_default(),
-                Responder::new(|with| drop(answer.send(with))),
-            );
+            door.offer(sender, bytes.unwrap_or_default(), Responder::new(|with| drop(answer.send(with))));
             answered
         });
         assert!(admitter.serve(&inside));

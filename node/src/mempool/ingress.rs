@@ -112,9 +112,7 @@ impl DrainRate {
         // If the last batch emptied the queue, there is no backlog to measure and the sample is zero.
         let (since, served) = self.last.unwrap_or((now, 0));
         let elapsed_nanos = u64::try_from(now.duration_since(since).as_nanos()).unwrap_or(u64::MAX);
-        let nanos_each = elapsed_nanos
-            .checked_div(u64::try_from(served).unwrap_or(u64::MAX))
-            .unwrap_or(0);
+        let nanos_each = elapsed_nanos.checked_div(u64::try_from(served).unwrap_or(u64::MAX)).unwrap_or(0);
         self.nanos = (self.nanos / 8).saturating_mul(7).saturating_add(nanos_each / 8);
         self.last = (remaining > 0).then_some((now, count));
     }
@@ -167,16 +165,9 @@ impl IngressSender {
             has_receiver: true,
         }));
         let (wakeup_sender, wakeup_receiver) = mpsc::sync_channel(1);
-        let receiver = IngressReceiver {
-            queue: Arc::clone(&queue),
-            wakeup: wakeup_receiver,
-            readers: Mutex::default(),
-        };
-        let sender = Self {
-            members,
-            queue,
-            wakeup: wakeup_sender,
-        };
+        let receiver =
+            IngressReceiver { queue: Arc::clone(&queue), wakeup: wakeup_receiver, readers: Mutex::default() };
+        let sender = Self { members, queue, wakeup: wakeup_sender };
         (sender, receiver)
     }
 
@@ -201,30 +192,20 @@ impl IngressSender {
     fn push(&self, sub_queue: SubQueueKey, key: PublicKey, bytes: Vec<u8>, reply: Responder) {
         let (length, since) = (bytes.len(), Instant::now());
         let submitter = Submitter::Client { key, reply };
-        let queued = QueuedTransaction {
-            bytes,
-            bringer: submitter,
-            since,
-        };
+        let queued = QueuedTransaction { bytes, bringer: submitter, since };
         let mut queue = self.queue.lock();
         if !queue.has_receiver {
             return; // dropping the responder tells the client that the node is stopping
         }
         let in_time = queue.drain_rate.wait_ms(queue.waiting.ahead(&sub_queue)) <= ADMISSION_WAIT_MS;
-        let pushed = if in_time {
-            queue.waiting.push(sub_queue, queued, length)
-        } else {
-            Err(queued)
-        };
+        let pushed = if in_time { queue.waiting.push(sub_queue, queued, length) } else { Err(queued) };
         let Err(rejected) = pushed else {
             drop(queue);
             return self.notify();
         };
         let wait = queue.drain_rate.wait_ms(queue.waiting.held().items);
         drop(queue);
-        let busy = Rejection::Busy {
-            retry_after_ms: wait.clamp(RETRY_AFTER_MS, MAX_RETRY_AFTER_MS),
-        };
+        let busy = Rejection::Busy { retry_after_ms: wait.clamp(RETRY_AFTER_MS, MAX_RETRY_AFTER_MS) };
         rejected.bringer.reply(ResponseBody::Rejected(busy));
     }
 
@@ -249,20 +230,8 @@ impl IngressSender {
             let member = sender.filter(|sender| members.member(sender).is_some());
             let sub_queue = member.map_or(SubQueueKey::Peer(slot), |member| SubQueueKey::Forwarded(slot, member));
             let (length, submitter) = (bytes.len(), Submitter::Peer { slot, session });
-            let pushed = queue.waiting.push(
-                sub_queue,
-                QueuedTransaction {
-                    bytes,
-                    bringer: submitter,
-                    since,
-                },
-                length,
-            );
-            dropped.extend(
-                pushed
-                    .err()
-                    .and_then(|dropped| SignedTransaction::id_of(&dropped.bytes)),
-            );
+            let pushed = queue.waiting.push(sub_queue, QueuedTransaction { bytes, bringer: submitter, since }, length);
+            dropped.extend(pushed.err().and_then(|dropped| SignedTransaction::id_of(&dropped.bytes)));
         }
         drop(queue);
         self.notify();
@@ -369,12 +338,7 @@ mod tests {
 
     fn signed(seed: u8) -> SignedTransaction {
         let key = fixture::key(seed);
-        let body = fixture::body_of(
-            &key,
-            NetworkId::default(),
-            TimeMs(1),
-            vec![fixture::delete("default", "k")],
-        );
+        let body = fixture::body_of(&key, NetworkId::default(), TimeMs(1), vec![fixture::delete("default", "k")]);
         SignedTransaction::sign(body, &key).unwrap()
     }
 
@@ -403,10 +367,7 @@ mod tests {
         assert!(waiting.try_recv().is_err(), "there is room for others");
         let first = inside.next_batch().unwrap();
         assert_eq!(first.len(), ADMISSION_BATCH);
-        assert!(
-            first.iter().any(|admission| admission.bytes == [2; 100]),
-            "its turn comes soon"
-        );
+        assert!(first.iter().any(|admission| admission.bytes == [2; 100]), "its turn comes soon");
     }
 
     #[test]
@@ -418,10 +379,7 @@ mod tests {
             offers.position(|mut answered| answered.try_recv().is_ok()).unwrap()
         };
         assert_eq!(let_in(1), 26, "so many go in a quarter of a second, at 10 ms each");
-        assert!(
-            let_in(2) > 10,
-            "who comes new waits for its own share of those before it"
-        );
+        assert!(let_in(2) > 10, "who comes new waits for its own share of those before it");
         let mut last = 0;
         for _ in 0..20 {
             while inside.next_batch().is_some_and(|batch| batch.len() == ADMISSION_BATCH) {}
@@ -462,10 +420,7 @@ mod tests {
             answered
         };
         let _waiting: Vec<_> = (0..FLOOD).map(|_| from([10, 0, 0, 1])).collect();
-        assert!(matches!(
-            from([10, 0, 0, 1]).try_recv(),
-            Ok(ResponseBody::Rejected(Rejection::Busy { .. }))
-        ));
+        assert!(matches!(from([10, 0, 0, 1]).try_recv(), Ok(ResponseBody::Rejected(Rejection::Busy { .. }))));
         assert!(from([10, 0, 0, 2]).try_recv().is_err(), "it waits");
         assert!(offer(&door, key(9), vec![1; 100]).try_recv().is_err());
     }
@@ -489,14 +444,8 @@ mod tests {
     fn a_peer_that_makes_up_senders_takes_nothing_from_them_elsewhere_and_is_found_out() {
         let (door, inside) = opened();
         forward(&door, 1, 1, FLOOD);
-        assert!(
-            forward(&door, 2, 1, 10).is_empty(),
-            "its lane behind an honest peer is another"
-        );
-        assert!(
-            offer(&door, key(1), vec![1; 100]).try_recv().is_err(),
-            "and so is its own"
-        );
+        assert!(forward(&door, 2, 1, 10).is_empty(), "its lane behind an honest peer is another");
+        assert!(offer(&door, key(1), vec![1; 100]).try_recv().is_err(), "and so is its own");
         inside.mark_untrusted(Slot(1));
         forward(&door, 1, 2, FLOOD);
         let refused: usize = (3..=10).map(|seed| forward(&door, 1, seed, 10).len()).sum();

@@ -34,10 +34,7 @@ impl Mempool {
     /// Creates an empty mempool with a capacity of `limit`.
     #[must_use]
     pub fn new(limit: Capacity) -> Self {
-        Self {
-            queue: FairQueue::new(limit),
-            ids: IdSet::default(),
-        }
+        Self { queue: FairQueue::new(limit), ids: IdSet::default() }
     }
 
     /// Queues a transaction, unless it is a duplicate or exceeds its sender's quota.

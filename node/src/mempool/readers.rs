@@ -69,16 +69,10 @@ impl ReaderLimits {
             return Ok(None);
         }
         let (view, step) = (store.view()?, Step::of(&body.operations));
-        let serves_writer = step
-            .as_ref()
-            .map(|step| serves_writer(step, membership, &view))
-            .transpose()?;
+        let serves_writer = step.as_ref().map(|step| serves_writer(step, membership, &view)).transpose()?;
         // With links, such a step may be needed to release locks on another ledger.
         if serves_writer == Some(false) && !view.may_have_locks() {
-            return Ok(Some(Rejection::NotPermitted {
-                operation: 0,
-                namespace: system_namespace(),
-            }));
+            return Ok(Some(Rejection::NotPermitted { operation: 0, namespace: system_namespace() }));
         }
         let allowance = self.0.entry(body.sender).or_insert_with(|| Allowance {
             debt: Duration::ZERO,
@@ -93,9 +87,7 @@ impl ReaderLimits {
         allowance.update(&view, executed_time);
         if allowance.is_used_up() {
             if !allowance.refundable.is_empty() {
-                return Ok(Some(Rejection::Busy {
-                    retry_after_ms: REFUND_RETRY_AFTER_MS,
-                }));
+                return Ok(Some(Rejection::Busy { retry_after_ms: REFUND_RETRY_AFTER_MS }));
             }
             if !std::mem::replace(&mut allowance.has_warned, true) {
                 tracing::warn!(
@@ -103,9 +95,7 @@ impl ReaderLimits {
                     "a member without grants has used up its allowance of transactions"
                 );
             }
-            return Ok(Some(Rejection::Busy {
-                retry_after_ms: MAX_RETRY_AFTER_MS,
-            }));
+            return Ok(Some(Rejection::Busy { retry_after_ms: MAX_RETRY_AFTER_MS }));
         }
         let units = transaction.bytes().len().div_ceil(READER_UNIT_BYTES);
         let charge = READER_UNIT_INTERVAL.saturating_mul(units.try_into().unwrap_or(u32::MAX));
@@ -150,9 +140,7 @@ impl Allowance {
 
 fn is_writer(key: &PublicKey, membership: &Membership) -> bool {
     let mut namespaces = membership.namespaces.iter();
-    membership
-        .member(key)
-        .is_some_and(|member| namespaces.any(|listed| membership.may_write(member, &listed.name)))
+    membership.member(key).is_some_and(|member| namespaces.any(|listed| membership.may_write(member, &listed.name)))
 }
 
 /// Whether the step can be applied only if a writer has signed its intent, or if it follows from an earlier record.
@@ -164,10 +152,7 @@ fn serves_writer(step: &Step, membership: &Membership, view: &ReadView<'_>) -> R
         }
         // An expired intent is aborted without signatures, so it may be an invented one.
         Step::Decide { intent, proofs, .. } => {
-            !proofs.is_empty()
-                || view
-                    .get(&system_namespace(), &StatusRecord::key(intent.id()))?
-                    .is_some()
+            !proofs.is_empty() || view.get(&system_namespace(), &StatusRecord::key(intent.id()))?.is_some()
         }
         _ => true,
     })

@@ -24,16 +24,8 @@ use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::PEER_ALPN_3;
 
 /// The protocols that a node accepts. It picks the first one that the other side offers.
-pub(crate) const PROTOCOLS: [&[u8]; 8] = [
-    PEER_ALPN_3,
-    PEER_ALPN_2,
-    PEER_ALPN,
-    BULK_ALPN,
-    CLIENT_ALPN_4,
-    CLIENT_ALPN_3,
-    CLIENT_ALPN_2,
-    CLIENT_ALPN,
-];
+pub(crate) const PROTOCOLS: [&[u8]; 8] =
+    [PEER_ALPN_3, PEER_ALPN_2, PEER_ALPN, BULK_ALPN, CLIENT_ALPN_4, CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN];
 
 /// Accepts connections until the network is closed.
 pub(crate) async fn run(context: Arc<NetworkContext>) {
@@ -84,11 +76,7 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
         CLIENT_ALPN | CLIENT_ALPN_2 | CLIENT_ALPN_3 | CLIENT_ALPN_4 => serve_client(&context, key, connection).await,
         PEER_ALPN | PEER_ALPN_2 | PEER_ALPN_3 => {
             if let Some(slot) = authorise_peer(&context, key, &connection) {
-                let dialler = RemotePeer {
-                    slot,
-                    key,
-                    dialled: None,
-                };
+                let dialler = RemotePeer { slot, key, dialled: None };
                 session::run(&context, dialler, connection).await;
             }
         }

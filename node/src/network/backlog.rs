@@ -26,11 +26,7 @@ pub(super) struct ByteTotals {
 pub(super) fn transmitted(connection: &quinn::Connection) -> u64 {
     let stats = connection.stats();
     let overhead = stats.udp_tx.datagrams.saturating_mul(DATAGRAM_OVERHEAD);
-    stats
-        .udp_tx
-        .bytes
-        .saturating_sub(overhead)
-        .saturating_sub(stats.path.lost_bytes)
+    stats.udp_tx.bytes.saturating_sub(overhead).saturating_sub(stats.path.lost_bytes)
 }
 
 /// An estimate of the bytes that a session has yet to transmit.
@@ -47,10 +43,7 @@ impl Backlog {
         let queued = totals.queued.saturating_sub(self.last.queued);
         // The total falls when packets are declared lost. Their retransmission then does not count twice.
         let transmitted = totals.transmitted.saturating_sub(self.last.transmitted);
-        self.last = ByteTotals {
-            transmitted: totals.transmitted.max(self.last.transmitted),
-            ..totals
-        };
+        self.last = ByteTotals { transmitted: totals.transmitted.max(self.last.transmitted), ..totals };
         let had_backlog = self.bytes > 0;
         self.bytes = self.bytes.saturating_add(queued).saturating_sub(transmitted);
         if had_backlog && transmitted >= PROGRESS_BYTES {

@@ -41,11 +41,7 @@ pub(crate) async fn maintain(
 ) -> CloseWith {
     loop {
         if let Ok(connection) = connect(&context, &address, &[BULK_ALPN]).await {
-            match timeout(
-                context.settings.handshake_timeout,
-                handshake_outgoing(&context, &session, &connection),
-            )
-            .await
+            match timeout(context.settings.handshake_timeout, handshake_outgoing(&context, &session, &connection)).await
             {
                 Ok(Ok(bulk)) => {
                     session.bulk_connections.send(bulk).await.ok()?;
@@ -70,11 +66,7 @@ async fn handshake_outgoing(
     if tag != session.tag {
         return Err(Some(CloseCode::Protocol));
     }
-    Ok(BulkConnection {
-        connection: connection.clone(),
-        stream,
-        reader,
-    })
+    Ok(BulkConnection { connection: connection.clone(), stream, reader })
 }
 
 /// The accepting side's handshake: finds the session by its tag, and attaches the connection to it.
@@ -84,16 +76,8 @@ pub(crate) async fn handshake_incoming(context: &NetworkContext, slot: Slot, con
         let (reader, tag) = receive_tag(context, slot, connection).await?;
         let session = context.peers.find(slot, &tag).ok_or(Some(CloseCode::Replaced))?;
         let stream = send_tag(context, slot, &tag, connection).await?;
-        let bulk = BulkConnection {
-            connection: connection.clone(),
-            stream,
-            reader,
-        };
-        session
-            .bulk_connections
-            .send(bulk)
-            .await
-            .map_err(|_| Some(CloseCode::Replaced))
+        let bulk = BulkConnection { connection: connection.clone(), stream, reader };
+        session.bulk_connections.send(bulk).await.map_err(|_| Some(CloseCode::Replaced))
     };
     let code = match timeout(context.settings.handshake_timeout, attach).await {
         Ok(Ok(())) => return,

@@ -77,11 +77,7 @@ impl ConnectionBudget {
         Some(RequestPermit {
             _pending: Arc::clone(&self.pending).try_acquire_owned().ok()?,
             _request_bytes: Arc::clone(&self.request_bytes).try_acquire_many_owned(bytes).ok()?,
-            _long_poll: if is_long_poll {
-                Some(Arc::clone(&self.long_polls).try_acquire_owned().ok()?)
-            } else {
-                None
-            },
+            _long_poll: if is_long_poll { Some(Arc::clone(&self.long_polls).try_acquire_owned().ok()?) } else { None },
         })
     }
 }
@@ -112,12 +108,8 @@ pub(crate) async fn run(context: &Arc<NetworkContext>, caller: PublicKey, connec
     let (outgoing, responses) = mpsc::unbounded_channel();
     let mut writer = tokio::spawn(write(send_stream, responses));
     let mut tasks = JoinSet::new();
-    let mut client = ClientConnection {
-        caller,
-        handler: Arc::clone(&context.handler),
-        budget: ConnectionBudget::new(),
-        outgoing,
-    };
+    let mut client =
+        ClientConnection { caller, handler: Arc::clone(&context.handler), budget: ConnectionBudget::new(), outgoing };
     let reader = FrameReader::new(recv_stream, MAX_REQUEST_BYTES);
     let (close_with, drain) = tokio::select! {
         close_with = client.read(reader, &mut tasks) => (close_with, close_with.is_none()),
@@ -182,11 +174,7 @@ impl ClientConnection {
             let reply = Responder::new(move |response| {
                 let frame = encode(number, response);
                 let (_request_permit, _response_permit) = (Some(permit), None);
-                let _gone = outgoing.send(QueuedResponse {
-                    frame,
-                    _request_permit,
-                    _response_permit,
-                });
+                let _gone = outgoing.send(QueuedResponse { frame, _request_permit, _response_permit });
             });
             return self.handler.submit(caller, transaction, reply);
         }
@@ -205,32 +193,22 @@ impl ClientConnection {
             let spare = reservation.num_permits().saturating_sub(frame.len());
             drop(reservation.split(spare));
             let (_request_permit, _response_permit) = (Some(permit), Some(reservation));
-            let _gone = outgoing.send(QueuedResponse {
-                frame,
-                _request_permit,
-                _response_permit,
-            });
+            let _gone = outgoing.send(QueuedResponse { frame, _request_permit, _response_permit });
         });
     }
 
     /// Responds with *busy*. If the client is not reading its responses, this waits, which stops reading its requests.
     async fn respond_busy(&self, number: u64, body: &AnyRequestBody) -> Option<()> {
         let response = match body {
-            AnyRequestBody::Base(RequestBody::Submit { .. }) => ResponseBody::Rejected(Rejection::Busy {
-                retry_after_ms: RETRY_AFTER_MS,
-            }),
+            AnyRequestBody::Base(RequestBody::Submit { .. }) => {
+                ResponseBody::Rejected(Rejection::Busy { retry_after_ms: RETRY_AFTER_MS })
+            }
             _ => ResponseBody::Unavailable(Unavailable::Busy),
         };
         let _response_permit = Some(Arc::clone(&self.budget.busy_responses).acquire_owned().await.ok()?);
         let frame = encode(number, response);
         let _request_permit = None;
-        self.outgoing
-            .send(QueuedResponse {
-                frame,
-                _request_permit,
-                _response_permit,
-            })
-            .ok()
+        self.outgoing.send(QueuedResponse { frame, _request_permit, _response_permit }).ok()
     }
 }
 
@@ -271,23 +249,14 @@ const fn max_base_response_bytes(body: &RequestBody) -> usize {
 
 /// Encodes a response, or an error response if it would exceed the size limit.
 fn encode(number: u64, response: ResponseBody) -> Bytes {
-    let bytes = codec::encode(&Response {
-        number,
-        answer: response,
-    });
+    let bytes = codec::encode(&Response { number, answer: response });
     if bytes.len() <= MAX_RESPONSE_BYTES {
         return bytes.into();
     }
-    let detail = format!(
-        "the response would have {} bytes, which exceeds the limit; request less at a time",
-        bytes.len()
-    );
+    let detail =
+        format!("the response would have {} bytes, which exceeds the limit; request less at a time", bytes.len());
     let response = ResponseBody::Unavailable(Unavailable::Invalid(detail));
-    codec::encode(&Response {
-        number,
-        answer: response,
-    })
-    .into()
+    codec::encode(&Response { number, answer: response }).into()
 }
 
 /// Writes responses until the channel closes or the stream fails.

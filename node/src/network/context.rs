@@ -42,10 +42,7 @@ pub(crate) struct NetworkContext {
 impl NetworkContext {
     /// The idle timeout and keep-alive interval from the settings.
     pub(crate) const fn timeouts(&self) -> ConnectionTimeouts {
-        ConnectionTimeouts {
-            idle: self.settings.idle_timeout,
-            keep_alive: Some(self.settings.keep_alive),
-        }
+        ConnectionTimeouts { idle: self.settings.idle_timeout, keep_alive: Some(self.settings.keep_alive) }
     }
 
     /// Waits until the network is closing, and returns the close code.
@@ -105,10 +102,7 @@ impl ClientConnections {
         }
         counts.total = counts.total.saturating_add(1);
         counts.by_key.insert(key, key_count.saturating_add(1));
-        Some(ClientPermit {
-            clients: Arc::clone(self),
-            key,
-        })
+        Some(ClientPermit { clients: Arc::clone(self), key })
     }
 }
 
@@ -123,12 +117,7 @@ impl Drop for ClientPermit {
     fn drop(&mut self) {
         let mut counts = self.clients.0.lock();
         counts.total = counts.total.saturating_sub(1);
-        let remaining = counts
-            .by_key
-            .get(&self.key)
-            .copied()
-            .unwrap_or_default()
-            .saturating_sub(1);
+        let remaining = counts.by_key.get(&self.key).copied().unwrap_or_default().saturating_sub(1);
         if remaining == 0 {
             counts.by_key.remove(&self.key);
         } else {

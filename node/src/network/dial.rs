@@ -94,11 +94,7 @@ async fn maintain_session(context: Arc<NetworkContext>, slot: Slot) {
         backoff = match dialled {
             Ok(connection) => {
                 let start = Instant::now();
-                let peer = RemotePeer {
-                    slot,
-                    key: peer.key,
-                    dialled: Some(peer),
-                };
+                let peer = RemotePeer { slot, key: peer.key, dialled: Some(peer) };
                 let handle = connection.clone();
                 let was_up = session::run(&context, peer, connection).await;
                 if was_up {
@@ -106,18 +102,10 @@ async fn maintain_session(context: Arc<NetworkContext>, slot: Slot) {
                 } else {
                     log_dial_error(slot, &address, &close_error(&handle), &mut logged);
                 }
-                if was_up && start.elapsed() > STABLE_SESSION_TIME {
-                    MIN_BACKOFF
-                } else {
-                    next_backoff(backoff)
-                }
+                if was_up && start.elapsed() > STABLE_SESSION_TIME { MIN_BACKOFF } else { next_backoff(backoff) }
             }
             Err(error) => {
-                let next = if matches!(error, DialError::NoResponse) {
-                    MIN_BACKOFF
-                } else {
-                    next_backoff(backoff)
-                };
+                let next = if matches!(error, DialError::NoResponse) { MIN_BACKOFF } else { next_backoff(backoff) };
                 log_dial_error(slot, &address, &error, &mut logged);
                 next
             }
@@ -184,10 +172,7 @@ pub(crate) async fn connect(
     first_to_connect(addresses, dial).await.map_err(|errors| {
         // Prefer an explicit error from one address to a timeout from another.
         let is_timeout = |error: &DialError| matches!(error, DialError::NoResponse);
-        errors
-            .into_iter()
-            .min_by_key(is_timeout)
-            .unwrap_or(DialError::NoResponse)
+        errors.into_iter().min_by_key(is_timeout).unwrap_or(DialError::NoResponse)
     })
 }
 
@@ -198,10 +183,7 @@ async fn handshake(
     alpns: &[&[u8]],
 ) -> Result<quinn::Connection, DialError> {
     let refused = |error: &dyn std::fmt::Display| DialError::Refused(format!("{address}: {error}"));
-    let (crypto, unexpected_key) = context
-        .identity
-        .client_offering(key, alpns)
-        .map_err(|error| refused(&error))?;
+    let (crypto, unexpected_key) = context.identity.client_offering(key, alpns).map_err(|error| refused(&error))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(quic::dial_config(context.timeouts())));
     let local_address = context.endpoint.local_addr().map_err(|error| refused(&error))?;

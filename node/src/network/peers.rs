@@ -107,9 +107,7 @@ impl PeerSession {
 
     fn stats(&self) -> SessionStats {
         let quic = self.connection.stats();
-        let queued_bytes = [&self.control, &self.log, &self.bulk]
-            .map(SendQueue::queued_bytes)
-            .into_iter();
+        let queued_bytes = [&self.control, &self.log, &self.bulk].map(SendQueue::queued_bytes).into_iter();
         let queued_bytes = queued_bytes.fold(0_usize, usize::saturating_add);
         SessionStats {
             slot: self.slot,
@@ -218,9 +216,7 @@ impl Peers {
         let current = current.filter(|current| current.has_v3 || !PeerFrameV3::is_marked(&frame));
         let length = u64::try_from(frame.len()).unwrap_or(u64::MAX);
         let queued = current.filter(|current| current.id == session && current.queue(class).push(frame));
-        queued
-            .map(|current| current.queued.fetch_add(length, Ordering::Relaxed))
-            .is_some()
+        queued.map(|current| current.queued.fetch_add(length, Ordering::Relaxed)).is_some()
     }
 
     /// The peers whose links are transmitting a backlog. Call it once every [`super::backlog::SAMPLE_INTERVAL`].
@@ -233,10 +229,7 @@ impl Peers {
     /// The peers whose links work in both directions, ordered by slot. Call it several times a second.
     pub(super) fn reachable(&self, now: Instant) -> Vec<ReachablePeer> {
         let sessions: Vec<_> = self.0.lock().current.values().cloned().collect();
-        let mut peers: Vec<_> = sessions
-            .iter()
-            .filter_map(|session| session.as_reachable(now))
-            .collect();
+        let mut peers: Vec<_> = sessions.iter().filter_map(|session| session.as_reachable(now)).collect();
         peers.sort_unstable_by_key(|peer| peer.slot);
         peers
     }
@@ -273,10 +266,7 @@ impl Peers {
             ended: watch::Sender::new(false),
         });
         let replaced = sessions.current.insert(slot, Arc::clone(&session));
-        let guard = SessionGuard {
-            peers: self.clone(),
-            session,
-        };
+        let guard = SessionGuard { peers: self.clone(), session };
         Some((guard, replaced))
     }
 
@@ -288,11 +278,7 @@ impl Peers {
 
     fn unregister(&self, session: &PeerSession) {
         let mut sessions = self.0.lock();
-        if sessions
-            .current
-            .get(&session.slot)
-            .is_some_and(|current| current.id == session.id)
-        {
+        if sessions.current.get(&session.slot).is_some_and(|current| current.id == session.id) {
             sessions.current.remove(&session.slot);
         }
     }

@@ -34,10 +34,7 @@ pub(super) struct LinkState {
 impl LinkState {
     /// The state of a new session, whose handshake has just shown that the link works.
     pub(super) const fn new(now: Instant) -> Self {
-        Self {
-            acknowledgements: (0, now),
-            report: None,
-        }
+        Self { acknowledgements: (0, now), report: None }
     }
 
     /// Takes the connection's count of received acknowledgements, and returns whether it has grown recently.
@@ -91,12 +88,7 @@ pub(crate) struct LinkMonitor {
 
 impl LinkMonitor {
     pub(crate) const fn new(slot: Slot, engine: OrderingEngine) -> Self {
-        Self {
-            slot,
-            engine,
-            checked_at: None,
-            reported: None,
-        }
+        Self { slot, engine, checked_at: None, reported: None }
     }
 
     /// If a check is due, sends the reports that are due and returns all that this node knows.
@@ -138,10 +130,7 @@ impl LinkMonitor {
 
 /// Adds what peers say about other nodes. That never replaces what a node says about itself.
 fn with_relayed_entries(direct: &LinkTable, reachable: &[ReachablePeer]) -> LinkTable {
-    let relayed = reachable
-        .iter()
-        .flat_map(|peer| &peer.report)
-        .flat_map(LinkTable::nodes);
+    let relayed = reachable.iter().flat_map(|peer| &peer.report).flat_map(LinkTable::nodes);
     direct.nodes().iter().chain(relayed).collect()
 }
 
@@ -154,11 +143,7 @@ mod tests {
     }
 
     fn peer(slot: u32, report: Option<&[NodeLinks]>) -> ReachablePeer {
-        ReachablePeer {
-            slot: Slot(slot),
-            session: SessionId(1),
-            report: report.map(LinkTable::from_iter),
-        }
+        ReachablePeer { slot: Slot(slot), session: SessionId(1), report: report.map(LinkTable::from_iter) }
     }
 
     #[test]
@@ -178,23 +163,14 @@ mod tests {
     fn a_node_relays_only_what_it_has_directly_and_the_recipient_lacks() {
         let monitor = LinkMonitor::new(Slot(1), OrderingEngine::Paxos);
         let reachable = [
-            peer(
-                2,
-                Some(&[entry(2, &[1, 3, 9]), entry(9, &[2]), entry(3, &[]), entry(1, &[])]),
-            ),
+            peer(2, Some(&[entry(2, &[1, 3, 9]), entry(9, &[2]), entry(3, &[]), entry(1, &[])])),
             peer(3, Some(&[entry(3, &[1, 2])])),
             peer(4, None),
             peer(5, Some(&[])),
         ];
         let direct = monitor.direct_entries(&reachable);
-        let (own, released) = (
-            entry(1, &[2, 3, 4, 5]),
-            NodeLinks::unreported(Slot(4), OrderingEngine::Raft),
-        );
-        assert_eq!(
-            monitor.report_for(Slot(3), &direct).nodes(),
-            [own.clone(), released.clone()]
-        );
+        let (own, released) = (entry(1, &[2, 3, 4, 5]), NodeLinks::unreported(Slot(4), OrderingEngine::Raft));
+        assert_eq!(monitor.report_for(Slot(3), &direct).nodes(), [own.clone(), released.clone()]);
         assert_eq!(
             with_relayed_entries(&direct, &reachable).nodes(),
             [own, entry(2, &[1, 3, 9]), entry(3, &[1, 2]), released, entry(9, &[2])]

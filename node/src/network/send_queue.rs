@@ -31,11 +31,7 @@ struct QueuedFrames {
 impl SendQueue {
     /// Creates a queue with a capacity of `cap` bytes.
     pub(crate) fn new(cap: usize) -> Self {
-        Self {
-            cap,
-            queued: Mutex::default(),
-            not_empty: Notify::new(),
-        }
+        Self { cap, queued: Mutex::default(), not_empty: Notify::new() }
     }
 
     /// Appends a frame. Returns false if it does not fit.

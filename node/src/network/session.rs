@@ -63,11 +63,7 @@ struct SessionStreams {
 
 /// Runs a session on an authenticated connection until it ends. Returns whether the session came up.
 pub(crate) async fn run(context: &Arc<NetworkContext>, peer: RemotePeer, connection: quinn::Connection) -> bool {
-    let opened = timeout(
-        context.settings.handshake_timeout,
-        open(context, peer.slot, &connection),
-    )
-    .await;
+    let opened = timeout(context.settings.handshake_timeout, open(context, peer.slot, &connection)).await;
     let streams = match opened {
         Ok(Ok(streams)) => streams,
         Ok(Err(close_with)) => {
@@ -87,9 +83,7 @@ pub(crate) async fn run(context: &Arc<NetworkContext>, peer: RemotePeer, connect
         return false;
     }
     let (bulk_sender, bulk_connections) = mpsc::channel(1);
-    let registered = context
-        .peers
-        .register(peer.slot, streams.level, tag, connection.clone(), bulk_sender);
+    let registered = context.peers.register(peer.slot, streams.level, tag, connection.clone(), bulk_sender);
     let Some((guard, replaced)) = registered else {
         return false;
     };
@@ -130,9 +124,7 @@ async fn report_and_drive(
     tracing::info!(peer = %slot, session = id.0, reason, code = ?close_with, peer_name = peer_names::get(slot),
         "peer is down");
     guard.unregister();
-    let down = context
-        .events
-        .send(InboundEvent::Peer(PeerEvent::Down { slot, session: id }), 0);
+    let down = context.events.send(InboundEvent::Peer(PeerEvent::Down { slot, session: id }), 0);
     tokio::pin!(down);
     tokio::select! {
         _ = &mut down => {}
@@ -149,10 +141,7 @@ async fn open(
     slot: Slot,
     connection: &quinn::Connection,
 ) -> Result<SessionStreams, CloseWith> {
-    let reports_level = matches!(
-        negotiated_protocol(connection).as_deref(),
-        Some(PEER_ALPN_2 | PEER_ALPN_3)
-    );
+    let reports_level = matches!(negotiated_protocol(connection).as_deref(), Some(PEER_ALPN_2 | PEER_ALPN_3));
     // Refuse before the preamble, so that a released node does not take the session for established.
     if !reports_level && !context.peers.admit(slot, Level::INITIAL, connection) {
         return Err(None);
@@ -174,22 +163,12 @@ async fn open(
     } else {
         Level::INITIAL
     };
-    Ok(SessionStreams {
-        control,
-        log,
-        first,
-        level,
-    })
+    Ok(SessionStreams { control, log, first, level })
 }
 
 /// The preamble that this node sends at the start of every stream to the peer `to`.
 pub(crate) fn preamble(context: &NetworkContext, to: Slot) -> Preamble {
-    Preamble {
-        version: PEER_VERSION,
-        network: context.settings.network,
-        from: context.settings.slot,
-        to,
-    }
+    Preamble { version: PEER_VERSION, network: context.settings.network, from: context.settings.slot, to }
 }
 
 /// Opens a stream and writes its first bytes.
@@ -206,11 +185,7 @@ pub(crate) async fn accept(
     stream: RecvStream,
 ) -> Result<FrameReader<RecvStream>, CloseWith> {
     let mut reader = FrameReader::new(stream, MAX_PREAMBLE_BYTES);
-    let expected = Preamble {
-        from,
-        to: context.settings.slot,
-        ..preamble(context, from)
-    };
+    let expected = Preamble { from, to: context.settings.slot, ..preamble(context, from) };
     match reader.next_value::<Preamble>().await {
         Ok(Some(given)) if given == expected => Ok(reader),
         Ok(Some(given)) => {
@@ -237,9 +212,7 @@ async fn drive(
     mut bulk_connections: mpsc::Receiver<BulkConnection>,
 ) -> CloseWith {
     let mut main_tasks = JoinSet::new();
-    let SessionStreams {
-        control, log, first, ..
-    } = streams;
+    let SessionStreams { control, log, first, .. } = streams;
     let writer_session = Arc::clone(session);
     main_tasks.spawn(async move { write(control, &writer_session.control).await });
     let writer_session = Arc::clone(session);
@@ -282,16 +255,11 @@ struct ActiveBulk {
 impl ActiveBulk {
     async fn replace(&mut self, context: &Arc<NetworkContext>, session: &Arc<PeerSession>, new_bulk: BulkConnection) {
         self.stop(CloseCode::Replaced).await;
-        let BulkConnection {
-            connection,
-            stream,
-            reader,
-        } = new_bulk;
+        let BulkConnection { connection, stream, reader } = new_bulk;
         session.use_bulk(connection.clone());
         self.connection = Some(connection);
         let writer_session = Arc::clone(session);
-        self.tasks
-            .spawn(async move { write(stream, &writer_session.bulk).await });
+        self.tasks.spawn(async move { write(stream, &writer_session.bulk).await });
         self.tasks.spawn(read(Arc::clone(context), Arc::clone(session), reader));
     }
 

@@ -101,30 +101,18 @@ impl Node {
         let (events, incoming) = mpsc::channel(64);
         let slot = settings.slot;
         // A runtime of its own, so that it can be killed: nothing more is sent then.
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let entered = runtime.enter();
         let network = Network::start(settings, &key(slot.0), receiver, events, calls).unwrap();
         drop(entered);
-        Self {
-            slot,
-            network,
-            events: incoming,
-            directory: sender,
-            runtime: Own(Some(runtime)),
-        }
+        Self { slot, network, events: incoming, directory: sender, runtime: Own(Some(runtime)) }
     }
 
     /// As kill -9 does: no packet leaves any more, the socket is free again.
     pub(crate) async fn kill(mut self) -> SocketAddr {
         let address = self.network.local_addr();
         let runtime = self.runtime.0.take().unwrap();
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(Duration::from_secs(5)))
-            .await
-            .unwrap();
+        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(Duration::from_secs(5))).await.unwrap();
         address
     }
 
@@ -207,10 +195,7 @@ pub(crate) fn clock(time: u64) -> PeerFrame {
 }
 
 pub(crate) fn read_height(number: u64) -> PeerFrame {
-    PeerFrame::ReadHeight {
-        number,
-        height: Some(Height(number)),
-    }
+    PeerFrame::ReadHeight { number, height: Some(Height(number)) }
 }
 
 /// A party that does as the test says: a connection with any key, to any protocol.
@@ -259,9 +244,7 @@ impl Raw {
 
     /// Waits for the end and says with which code the node closed.
     pub(crate) async fn code(&self) -> Option<CloseCode> {
-        let error = timeout(Duration::from_secs(5), self.connection.closed())
-            .await
-            .expect("closed within 5 s");
+        let error = timeout(Duration::from_secs(5), self.connection.closed()).await.expect("closed within 5 s");
         CloseCode::from_error(&error)
     }
 
@@ -280,12 +263,7 @@ pub(crate) fn peer_at(slot: u32, address: String) -> PeerAddress {
 
 /// What node 1 sends first to the node in the slot `to`.
 pub(crate) fn preamble_to(to: u32) -> Preamble {
-    Preamble {
-        version: PEER_VERSION,
-        network: network_id(),
-        from: Slot(1),
-        to: Slot(to),
-    }
+    Preamble { version: PEER_VERSION, network: network_id(), from: Slot(1), to: Slot(to) }
 }
 
 /// A directory with this peer and no members.
@@ -296,10 +274,7 @@ pub(crate) fn directory_with(peer: PeerAddress) -> ConnectionDirectory {
 
 /// A directory with these members and no peers.
 pub(crate) fn directory_of(members: &[u32]) -> ConnectionDirectory {
-    ConnectionDirectory {
-        peers: vec![],
-        members: members.iter().map(|member| key(*member).public()).collect(),
-    }
+    ConnectionDirectory { peers: vec![], members: members.iter().map(|member| key(*member).public()).collect() }
 }
 
 /// Answers nothing until it is released.

@@ -40,11 +40,7 @@ pub(crate) fn phase_digest(phase: Phase, statement: &CommitStatement) -> Hash {
 pub(crate) fn to_engine_certificate(certificate: &Certificate) -> QuorumCertificate {
     QuorumCertificate {
         phase: Phase::Commit,
-        block: BlockId {
-            height: certificate.height,
-            term: certificate.view,
-            hash: certificate.hash,
-        },
+        block: BlockId { height: certificate.height, term: certificate.view, hash: certificate.hash },
         signatures: to_voter_signatures(&certificate.signatures),
     }
 }
@@ -59,10 +55,7 @@ pub(crate) fn to_voter_signatures(entries: &[SignatureEntry]) -> Vec<VoterSignat
 }
 
 pub(crate) fn to_signature_entries(signatures: &[VoterSignature]) -> Vec<SignatureEntry> {
-    let convert = |each: &VoterSignature| SignatureEntry {
-        slot: each.slot,
-        outgoing: each.outgoing,
-        signature: each.signature,
-    };
+    let convert =
+        |each: &VoterSignature| SignatureEntry { slot: each.slot, outgoing: each.outgoing, signature: each.signature };
     signatures.iter().map(convert).collect()
 }

@@ -42,22 +42,14 @@ impl ChainBlock {
     /// block has only one encoding.
     #[must_use]
     pub fn received(block: Block, encoded: Vec<u8>, tip: Arc<ChainTip>) -> Self {
-        Self {
-            block,
-            encoded: Bytes::from(encoded),
-            tip: Some(tip),
-        }
+        Self { block, encoded: Bytes::from(encoded), tip: Some(tip) }
     }
 
     /// Wraps a block without a chain tip, such as one that is read from the store only to be sent to a peer.
     #[must_use]
     pub fn stored(block: Block) -> Self {
         let encoded = Bytes::from(block.encode());
-        Self {
-            block,
-            encoded,
-            tip: None,
-        }
+        Self { block, encoded, tip: None }
     }
 
     /// Returns the ledger block.
@@ -101,12 +93,7 @@ pub fn to_configuration(membership: &Membership) -> Configuration {
     Configuration {
         voters: membership.voters().map(|node| node.slot).collect(),
         outgoing: membership.outgoing.iter().map(|node| node.slot).collect(),
-        learners: membership
-            .nodes
-            .iter()
-            .filter(|node| node.role == NodeRole::Learner)
-            .map(|node| node.slot)
-            .collect(),
+        learners: membership.nodes.iter().filter(|node| node.role == NodeRole::Learner).map(|node| node.slot).collect(),
     }
 }
 
@@ -151,27 +138,10 @@ pub fn take_blocks<B>(mut append: Append<B>) -> (Append<B>, Vec<B>) {
 
 /// Returns the append with its blocks replaced by `blocks`.
 #[must_use]
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "the append's own blocks are dropped and replaced"
-)]
+#[expect(clippy::needless_pass_by_value, reason = "the append's own blocks are dropped and replaced")]
 pub fn with_blocks<A, B>(append: Append<A>, blocks: Vec<B>) -> Append<B> {
-    let Append {
-        term,
-        previous,
-        blocks: _,
-        commit,
-        read_token,
-        sign_at,
-    } = append;
-    Append {
-        term,
-        previous,
-        blocks,
-        commit,
-        read_token,
-        sign_at,
-    }
+    let Append { term, previous, blocks: _, commit, read_token, sign_at } = append;
+    Append { term, previous, blocks, commit, read_token, sign_at }
 }
 
 /// Limits the leader's commit point to `last`, the last block that is passed to the engine. This is safe because every

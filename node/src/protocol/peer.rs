@@ -76,10 +76,7 @@ impl<'de, const MIN: usize> Deserialize<'de> for MinLengthBytes<MIN> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes: Vec<u8> = serde_bytes::deserialize(deserializer)?;
         if bytes.len() < MIN {
-            return Err(serde::de::Error::invalid_length(
-                bytes.len(),
-                &"a complete block or transaction",
-            ));
+            return Err(serde::de::Error::invalid_length(bytes.len(), &"a complete block or transaction"));
         }
         Ok(Self(bytes))
     }

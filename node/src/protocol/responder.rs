@@ -24,12 +24,7 @@ impl Responder {
     /// Creates a handle and starts timing the request. `callback` is called once with the response, and must not block.
     #[must_use]
     pub fn new(callback: impl FnOnce(ResponseBody) + Send + 'static) -> Self {
-        Self {
-            callback: Some(Box::new(callback)),
-            since: Instant::now(),
-            ids: RequestIds::default(),
-            trace: None,
-        }
+        Self { callback: Some(Box::new(callback)), since: Instant::now(), ids: RequestIds::default(), trace: None }
     }
 
     /// Sets the ids that the log shows if the request is slow.
@@ -72,9 +67,7 @@ impl Drop for Responder {
 
 impl fmt::Debug for Responder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Responder")
-            .field("since", &self.since)
-            .finish_non_exhaustive()
+        f.debug_struct("Responder").field("since", &self.since).finish_non_exhaustive()
     }
 }
 
@@ -94,9 +87,6 @@ mod tests {
         reply().respond(ResponseBody::Pending);
         drop(reply());
         let stopping = ResponseBody::Unavailable(Unavailable::Stopping);
-        assert_eq!(
-            answers.try_iter().collect::<Vec<_>>(),
-            [ResponseBody::Pending, stopping]
-        );
+        assert_eq!(answers.try_iter().collect::<Vec<_>>(), [ResponseBody::Pending, stopping]);
     }
 }

@@ -16,10 +16,7 @@ pub struct DropOldestQueue<T> {
 
 impl<T> Clone for DropOldestQueue<T> {
     fn clone(&self) -> Self {
-        Self {
-            capacity: self.capacity,
-            waiting: Arc::clone(&self.waiting),
-        }
+        Self { capacity: self.capacity, waiting: Arc::clone(&self.waiting) }
     }
 }
 
@@ -27,10 +24,7 @@ impl<T> DropOldestQueue<T> {
     /// Creates a queue that holds at most `capacity` items.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
-        Self {
-            capacity,
-            waiting: Arc::default(),
-        }
+        Self { capacity, waiting: Arc::default() }
     }
 
     /// Appends an item, dropping the oldest if the queue is full.

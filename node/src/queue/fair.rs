@@ -54,11 +54,7 @@ impl<K: Copy + Eq + Hash> Quotas<K> {
     /// Creates quotas for a total capacity of `limit`, all of it unused.
     #[must_use]
     pub fn new(limit: Capacity) -> Self {
-        Self {
-            limit,
-            used: Capacity::default(),
-            by_sender: HashMap::default(),
-        }
+        Self { limit, used: Capacity::default(), by_sender: HashMap::default() }
     }
 
     /// Returns whether `sender` may add an item of `bytes` bytes. An item of zero bytes is checked only against the
@@ -80,10 +76,7 @@ impl<K: Copy + Eq + Hash> Quotas<K> {
     /// Releases one item of `bytes` bytes that was charged to `sender`.
     pub fn release(&mut self, sender: &K, bytes: usize) {
         self.used.remove(bytes);
-        let usage = self
-            .by_sender
-            .get_mut(sender)
-            .expect("a sender that releases capacity has acquired some");
+        let usage = self.by_sender.get_mut(sender).expect("a sender that releases capacity has acquired some");
         usage.remove(bytes);
         if usage.items == 0 {
             self.by_sender.remove(sender);
@@ -118,11 +111,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     /// Creates an empty queue with a total capacity of `limit`.
     #[must_use]
     pub fn new(limit: Capacity) -> Self {
-        Self {
-            quotas: Quotas::new(limit),
-            sub_queues: HashMap::default(),
-            schedule: VecDeque::new(),
-        }
+        Self { quotas: Quotas::new(limit), sub_queues: HashMap::default(), schedule: VecDeque::new() }
     }
 
     /// Queues an item of `bytes` bytes for `sender`.
@@ -137,10 +126,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         let schedule = &mut self.schedule;
         let sub_queue = self.sub_queues.entry(sender).or_insert_with(|| {
             schedule.push_back(sender);
-            SubQueue {
-                waiting: VecDeque::new(),
-                credit: QUANTUM,
-            }
+            SubQueue { waiting: VecDeque::new(), credit: QUANTUM }
         });
         sub_queue.waiting.push_back((item, bytes));
         Ok(())
@@ -152,10 +138,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         loop {
             // This is the only place that may report an empty queue. A failed lookup below is a broken invariant.
             let sender = *self.schedule.front()?;
-            let sub_queue = self
-                .sub_queues
-                .get_mut(&sender)
-                .expect("every scheduled sender has a sub-queue");
+            let sub_queue = self.sub_queues.get_mut(&sender).expect("every scheduled sender has a sub-queue");
             let bytes = sub_queue.waiting.front().map(|(_, bytes)| *bytes).expect(NOT_EMPTY);
             let cost = bytes.saturating_add(ITEM_COST);
             if let Some(remaining) = sub_queue.credit.checked_sub(cost) {
@@ -177,10 +160,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     /// queued as `sender` does.
     #[must_use]
     pub fn ahead(&self, sender: &K) -> usize {
-        let queued = self
-            .sub_queues
-            .get(sender)
-            .map_or(0, |sub_queue| sub_queue.waiting.len());
+        let queued = self.sub_queues.get(sender).map_or(0, |sub_queue| sub_queue.waiting.len());
         queued.saturating_mul(self.sub_queues.len()).min(self.quotas.used.items)
     }
 
@@ -204,10 +184,7 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Capacity = Capacity {
-        items: 120,
-        bytes: 1 << 20,
-    };
+    const LIMIT: Capacity = Capacity { items: 120, bytes: 1 << 20 };
 
     fn flood(queue: &mut FairQueue<u8, usize>, sender: u8) -> usize {
         (0..).take_while(|item| queue.push(sender, *item, 100).is_ok()).count()
@@ -232,27 +209,18 @@ mod tests {
 
     #[test]
     fn a_sender_with_a_short_queue_is_served_among_senders_with_long_ones() {
-        let mut queue = FairQueue::new(Capacity {
-            items: 10_000,
-            bytes: 1 << 24,
-        });
+        let mut queue = FairQueue::new(Capacity { items: 10_000, bytes: 1 << 24 });
         for item in 0..3_000 {
             queue.push(1, item, 300).unwrap();
         }
         queue.push(2, 7_000, 300).unwrap();
         let place = (0..).find(|_| queue.pop() == Some((7_000, 300))).unwrap();
-        assert!(
-            place < 2 * QUANTUM / (300 + ITEM_COST),
-            "it was served as number {place}"
-        );
+        assert!(place < 2 * QUANTUM / (300 + ITEM_COST), "it was served as number {place}");
     }
 
     #[test]
     fn large_items_and_small_ones_get_the_same_bytes() {
-        let mut queue = FairQueue::new(Capacity {
-            items: 10_000,
-            bytes: 1 << 26,
-        });
+        let mut queue = FairQueue::new(Capacity { items: 10_000, bytes: 1 << 26 });
         for item in 0..4_000 {
             queue.push(1, item, 1_000).unwrap();
         }

@@ -18,10 +18,7 @@ pub(crate) struct TimeSharedQueue<K, T> {
 
 impl<K: Copy + Ord, T> TimeSharedQueue<K, T> {
     pub(crate) const fn new() -> Self {
-        Self {
-            senders: BTreeMap::new(),
-            virtual_time: Duration::ZERO,
-        }
+        Self { senders: BTreeMap::new(), virtual_time: Duration::ZERO }
     }
 
     pub(crate) fn push(&mut self, sender: K, item: T) {

@@ -37,10 +37,7 @@ pub(crate) struct NodeSigner {
 
 impl Signer<ChainBlock> for NodeSigner {
     fn sign_block(&self, phase: Phase, block: &ChainBlock) -> Vec<VoterSignature> {
-        let Some(tip) = block
-            .tip()
-            .filter(|tip| self.keys.has_all_keys(self.slot, tip.membership()))
-        else {
+        let Some(tip) = block.tip().filter(|tip| self.keys.has_all_keys(self.slot, tip.membership())) else {
             return Vec::new();
         };
         let digest = phase_digest(phase, &CommitSignature::statement(tip));
@@ -48,17 +45,9 @@ impl Signer<ChainBlock> for NodeSigner {
     }
 
     fn sign_vote(&self, term: Term, candidate: Slot, last: BlockId) -> VoteSignature {
-        let statement = VoteStatement {
-            network: self.network,
-            engine: EngineId::Raft,
-            term,
-            candidate,
-            voter: self.slot,
-            last,
-        };
-        VoteSignature(quipu_ledger::codec::encode(
-            &self.keys.sign_all(self.slot, &statement.hash()),
-        ))
+        let statement =
+            VoteStatement { network: self.network, engine: EngineId::Raft, term, candidate, voter: self.slot, last };
+        VoteSignature(quipu_ledger::codec::encode(&self.keys.sign_all(self.slot, &statement.hash())))
     }
 }
 
@@ -126,24 +115,13 @@ impl Replica {
     pub(super) fn perform_bft_outputs(&mut self, out: &mut Vec<Action>) {
         for output in self.engine.take_bft_outputs() {
             match output {
-                BftOutput::Send {
-                    to,
-                    session,
-                    class,
-                    message,
-                } => {
+                BftOutput::Send { to, session, class, message } => {
                     if matches!(message, BftMessage::Fetch(_)) {
                         // The validator may need this tip for the response, and may have evicted it.
                         out.push(Action::Recall(self.chain.committed_tip().clone()));
                     }
                     let frame = PeerFrameV3::Bft(bft_to_wire(message)).encode();
-                    out.push(Action::Send {
-                        to,
-                        session,
-                        class,
-                        frame,
-                        after: None,
-                    });
+                    out.push(Action::Send { to, session, class, frame, after: None });
                 }
                 BftOutput::Lock { seq, lock } => self.locks.push((seq, lock)),
                 BftOutput::Certified(certificate) => {
@@ -158,9 +136,9 @@ impl Replica {
                     let asked_first = node.map_or_else(|| by.to_string(), |node| node.name.clone());
                     tracing::info!(%term, reason = complaint.name(), asked_first, "the term has ended");
                 }
-                _ => out.push(Action::Halt(
-                    "the BFT engine asked for an action that this node does not know".to_owned(),
-                )),
+                _ => {
+                    out.push(Action::Halt("the BFT engine asked for an action that this node does not know".to_owned()))
+                }
             }
         }
     }
@@ -174,10 +152,9 @@ impl Replica {
             let leader = block.header().proposer;
             match verdict {
                 Verdict::Pass => {}
-                Verdict::WrongResults => out.push(Action::Distrusted {
-                    leader,
-                    said: SignedHeader::of(block).map(Box::new),
-                }),
+                Verdict::WrongResults => {
+                    out.push(Action::Distrusted { leader, said: SignedHeader::of(block).map(Box::new) })
+                }
                 Verdict::Refuse => tracing::error!(%leader, leader_name = peer_names::get(leader), block = %block.id(),
                     "refused a block that names uncertified results, or needs a protocol level that this node lacks"),
             }
@@ -194,18 +171,12 @@ impl Replica {
             Some(parent) => parent.block().header(),
             None => self.chain.at_height(block.id().height.previous()?)?.header(),
         };
-        let raised = self
-            .governance
-            .at_tip()
-            .after_append(block.block(), block.tip()?.membership());
+        let raised = self.governance.at_tip().after_append(block.block(), block.tip()?.membership());
         if raised.is_some_and(|raised| raised.level() > Level::HIGHEST) {
             return Some(Verdict::Refuse);
         }
         if header.executed != parent.executed {
-            if block
-                .certificate()
-                .is_none_or(|carried| carried.block.height < header.executed.height)
-            {
+            if block.certificate().is_none_or(|carried| carried.block.height < header.executed.height) {
                 return Some(Verdict::Refuse);
             }
             match self.execution_quorum.commitment_at(header.executed.height) {
@@ -218,16 +189,8 @@ impl Replica {
         let is_ahead = header.time != parent.time && header.time.since(time) > MAX_TIME_AHEAD_MS;
         // An earlier time would make a transaction with a long lifetime fail permanently, so that gets less slack.
         let latest = block.tip()?.membership().parameters.end_of_lifetime(header.time);
-        let outlives = block
-            .block()
-            .transactions()
-            .iter()
-            .any(|each| each.body().expires_at > latest);
-        let max_behind_ms = self.timing.scaled(if outlives {
-            MAX_TIME_AHEAD_MS
-        } else {
-            MAX_TIME_BEHIND_MS
-        });
+        let outlives = block.block().transactions().iter().any(|each| each.body().expires_at > latest);
+        let max_behind_ms = self.timing.scaled(if outlives { MAX_TIME_AHEAD_MS } else { MAX_TIME_BEHIND_MS });
         let is_behind = time.since(header.time) > max_behind_ms && has_expiring_items(&block.block().body().items);
         let is_paced = !block.is_opening() && self.must_pace(header.height);
         (!is_ahead && !is_behind && !is_paced).then_some(Verdict::Pass)

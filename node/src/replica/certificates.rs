@@ -128,18 +128,12 @@ impl Replica {
         let digest = CommitSignature::statement(&tip).digest();
         let entries = self.keys.sign(self.slot, tip.membership(), &digest).into_iter();
         if self.role == Role::Leader {
-            let signed = |entry| CommitSignature {
-                tip: Arc::clone(&tip),
-                entry,
-            };
+            let signed = |entry| CommitSignature { tip: Arc::clone(&tip), entry };
             self.certificates.own_signatures = Some((after.unwrap_or(PersistSeq(0)), entries.map(signed).collect()));
         } else if let Some((leader, session)) = self.leader_session() {
             out.extend(entries.map(|entry| {
-                let signed = PeerFrame::Signed {
-                    block: tip.id(),
-                    outgoing: entry.outgoing,
-                    signature: entry.signature,
-                };
+                let signed =
+                    PeerFrame::Signed { block: tip.id(), outgoing: entry.outgoing, signature: entry.signature };
                 Action::Send {
                     to: leader,
                     session,
@@ -155,8 +149,7 @@ impl Replica {
     pub(super) fn count_own_signature(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         let durable = self.certificates.durable.unwrap_or(PersistSeq(0));
         if let Some((_, own)) = self.certificates.own_signatures.take_if(|(after, _)| *after <= durable) {
-            own.into_iter()
-                .for_each(|signed| self.on_commit_signature(context, signed, out));
+            own.into_iter().for_each(|signed| self.on_commit_signature(context, signed, out));
         }
     }
 
@@ -177,9 +170,7 @@ impl Replica {
         }
         let signatures = &mut self.certificates.signatures;
         signatures.insert((entry.slot, entry.outgoing), (block, entry.signature));
-        let of_block = signatures
-            .iter()
-            .filter(|(_, (signed_block, _))| *signed_block == block);
+        let of_block = signatures.iter().filter(|(_, (signed_block, _))| *signed_block == block);
         let entry = |((slot, outgoing), (_, signature)): (&(Slot, bool), &(BlockId, Signature))| SignatureEntry {
             slot: *slot,
             outgoing: *outgoing,
@@ -236,11 +227,7 @@ impl Replica {
     /// Stores a valid certificate if it is the newest so far and its block is in the local chain.
     pub(super) fn store_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
         let (height, hash) = (certificate.height, certificate.hash);
-        let block = BlockId {
-            height,
-            term: certificate.view,
-            hash,
-        };
+        let block = BlockId { height, term: certificate.view, hash };
         // A certificate for a block that has not arrived yet can be ignored, because peers resend it.
         if height > self.certified() && height <= self.chain.tip().id().height && self.has_block(block) {
             let local = self.engine.block(height).filter(|local| local.id() == block);
@@ -254,10 +241,7 @@ impl Replica {
     /// An uncommitted block may be replaced, and the engine may already have replaced it before the store was updated.
     pub(super) fn on_certified_fork(&self, fork: Box<CertifiedFork>, out: &mut Vec<Action>) {
         let height = fork.held.height;
-        let replaced = self
-            .engine
-            .block(height)
-            .is_some_and(|local| local.id().hash == fork.shown.header.hash());
+        let replaced = self.engine.block(height).is_some_and(|local| local.id().hash == fork.shown.header.hash());
         if height <= self.committed.height && !replaced {
             out.push(Action::Contradicted(fork));
         }
@@ -273,20 +257,15 @@ impl Replica {
     /// engine needs it in every block.
     pub(super) fn certificate_to_carry(&self) -> Option<Certificate> {
         let newest = self.certificates.newest.as_ref();
-        newest
-            .filter(|newest| newest.height > self.certificates.carried || self.is_bft())
-            .cloned()
+        newest.filter(|newest| newest.height > self.certificates.carried || self.is_bft()).cloned()
     }
 
     /// On the leader: requests signatures for the block being proposed, if a request is due. This way an isolated block
     /// is certified as soon as it is committed.
     pub(super) fn request_signatures_if_due(&mut self, now: Tick) {
         let collector = &self.certificates;
-        let interval_ms = if collector.is_collecting {
-            self.timing.scaled(CERTIFY_AGAIN_MS)
-        } else {
-            CERTIFY_INTERVAL_MS
-        };
+        let interval_ms =
+            if collector.is_collecting { self.timing.scaled(CERTIFY_AGAIN_MS) } else { CERTIFY_INTERVAL_MS };
         let has_requested = collector.requested_at != Tick(0);
         if !has_requested || now.since(collector.requested_at) >= interval_ms {
             self.request_signatures(now);

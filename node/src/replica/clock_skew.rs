@@ -101,11 +101,8 @@ impl ClockTracker {
             self.accept_wall_clock();
         }
         let agreed = (!are_far_apart(theirs, self.own())).then(|| theirs.min(self.own()));
-        let clock = PeerClock {
-            offset: theirs,
-            received_at: now,
-            agreed: agreed.or_else(|| self.peers.get(&peer)?.agreed),
-        };
+        let clock =
+            PeerClock { offset: theirs, received_at: now, agreed: agreed.or_else(|| self.peers.get(&peer)?.agreed) };
         self.peers.insert(peer, clock);
     }
 
@@ -149,10 +146,7 @@ impl ClockTracker {
     /// How the wall clock compares with the median.
     pub(super) fn status(&self) -> ClockStatus {
         let median = self.median(self.wall);
-        ClockStatus {
-            ahead_ms: self.wall.saturating_sub(median),
-            wrong: are_far_apart(self.wall, median),
-        }
+        ClockStatus { ahead_ms: self.wall.saturating_sub(median), wrong: are_far_apart(self.wall, median) }
     }
 
     /// The local clock. During a jump it is the earlier reading, because a block time that is too early does no lasting
@@ -190,9 +184,7 @@ fn is_far_ahead(one: i64, other: i64) -> bool {
 }
 
 fn offset(time: TimeMs, now: Tick) -> i64 {
-    i64::try_from(time.get())
-        .unwrap_or(i64::MAX)
-        .saturating_sub_unsigned(now.0)
+    i64::try_from(time.get()).unwrap_or(i64::MAX).saturating_sub_unsigned(now.0)
 }
 
 fn time(offset: i64, now: Tick) -> TimeMs {

@@ -31,11 +31,7 @@ impl Replica {
         let keeps_certified = covered.all(|block| self.has_block(block.id()));
         let proven = executed.max(keeps_certified.then(|| self.certified()));
         // No block has this hash, so the engine commits by height, and only on the branch of the message.
-        BlockId {
-            height: claim.height.min(proven.unwrap_or_default()),
-            hash: Hash::ZERO,
-            ..claim
-        }
+        BlockId { height: claim.height.min(proven.unwrap_or_default()), hash: Hash::ZERO, ..claim }
     }
 
     /// Lowers the `claim` in a Paxos heartbeat reply if it names a local block, which the engine would commit at once.

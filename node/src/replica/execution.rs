@@ -43,10 +43,7 @@ impl Replica {
         while self.dispatched < end {
             self.dispatched = self.dispatched.next();
             let block = self.engine.block(self.dispatched).map(|block| block.block().clone());
-            out.push(Action::Execute {
-                height: self.dispatched,
-                block,
-            });
+            out.push(Action::Execute { height: self.dispatched, block });
         }
     }
 
@@ -57,32 +54,22 @@ impl Replica {
         out: &mut Vec<Action>,
     ) {
         let height = block.id.height;
-        assert_eq!(
-            height,
-            self.execution_quorum.executed_height().next(),
-            "blocks are executed in order"
-        );
+        assert_eq!(height, self.execution_quorum.executed_height().next(), "blocks are executed in order");
         assert!(height <= self.committed.height, "only committed blocks are executed");
         self.execution_quorum.record_local_result(block.executed);
         self.executed_time = block.time;
         if let Some(committed) = self.engine.block(self.committed.height) {
-            self.execution_quorum
-                .discard_below(committed.block().header().executed.height);
+            self.execution_quorum.discard_below(committed.block().header().executed.height);
         }
         self.proposer.executed(&block.results);
-        let report = ExecutionReport {
-            height,
-            digest: block.executed.hash(),
-        };
+        let report = ExecutionReport { height, digest: block.executed.hash() };
         self.step_engine(context, Input::Executed { report }, out);
         self.respond_to_executed(block, out);
         self.release_reads(height, out);
         self.retry_deferred(context, out);
         self.retry_held_suffix(context, out);
         if self.role == Role::Leader
-            && self
-                .execution_quorum
-                .is_in_minority(&to_configuration(self.chain.tip().membership()).voters)
+            && self.execution_quorum.is_in_minority(&to_configuration(self.chain.tip().membership()).voters)
         {
             self.transfer_leadership(context, TransferCause::ResultsDiffer, out);
         }

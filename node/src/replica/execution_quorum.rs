@@ -29,12 +29,7 @@ pub(super) struct ExecutionQuorum {
 impl ExecutionQuorum {
     /// Starts from the execution commitments in the store. `own` must not be empty.
     pub(super) fn new(own: BTreeMap<Height, ExecutionCommitment>) -> Self {
-        Self {
-            own,
-            agreed: BTreeMap::new(),
-            ahead: BTreeMap::new(),
-            differing: BTreeSet::new(),
-        }
+        Self { own, agreed: BTreeMap::new(), ahead: BTreeMap::new(), differing: BTreeSet::new() }
     }
 
     /// Returns this node's execution commitment at `height`, if it has been computed and is still retained.
@@ -114,13 +109,7 @@ impl ExecutionQuorum {
     fn quorum_height(&self, own_slot: Slot, own_height: Height, voters: &BTreeSet<Slot>, rule: QuorumRule) -> Height {
         let mut heights: Vec<Height> = voters
             .iter()
-            .map(|slot| {
-                if *slot == own_slot {
-                    own_height
-                } else {
-                    self.agreed.get(slot).copied().unwrap_or_default()
-                }
-            })
+            .map(|slot| if *slot == own_slot { own_height } else { self.agreed.get(slot).copied().unwrap_or_default() })
             .collect();
         heights.sort_unstable_by(|a, b| b.cmp(a));
         let last_of_quorum = rule.size(voters.len()).saturating_sub(1);
@@ -148,17 +137,11 @@ mod tests {
     }
 
     fn report(height: u64, byte: u8) -> ExecutionReport {
-        ExecutionReport {
-            height: Height(height),
-            digest: quadruple(height, byte).hash(),
-        }
+        ExecutionReport { height: Height(height), digest: quadruple(height, byte).hash() }
     }
 
     fn three_voters() -> Configuration {
-        Configuration {
-            voters: [Slot(1), Slot(2), Slot(3)].into(),
-            ..Configuration::default()
-        }
+        Configuration { voters: [Slot(1), Slot(2), Slot(3)].into(), ..Configuration::default() }
     }
 
     fn executed_to(height: u64) -> ExecutionQuorum {
@@ -169,10 +152,7 @@ mod tests {
 
     /// The height that the leader in slot 1 would name in its next block.
     fn named(agreement: &ExecutionQuorum) -> Height {
-        agreement
-            .quorum_commitment(Slot(1), &three_voters(), QuorumRule::Majority)
-            .unwrap()
-            .height
+        agreement.quorum_commitment(Slot(1), &three_voters(), QuorumRule::Majority).unwrap().height
     }
 
     /// Regression: the first leader took its peers' silence for other results, and stepped down.

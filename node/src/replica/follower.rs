@@ -196,10 +196,7 @@ impl Replica {
             BlockDisposition::Mismatch => {
                 let header = rest.first().and_then(|block| SignedHeader::of(block.block()));
                 let header = header.map(Box::new);
-                out.push(Action::Distrusted {
-                    leader: from,
-                    said: header,
-                });
+                out.push(Action::Distrusted { leader: from, said: header });
                 self.step_engine(context, Input::Distrust { leader: from }, out);
                 None
             }
@@ -273,24 +270,11 @@ impl Replica {
         append: Append<ChainBlock>,
         out: &mut Vec<Action>,
     ) {
-        self.step_engine(
-            context,
-            Input::Receive {
-                from,
-                session,
-                message: Message::Append(append),
-            },
-            out,
-        );
+        self.step_engine(context, Input::Receive { from, session, message: Message::Append(append) }, out);
     }
 }
 
 /// Returns `append` as a heartbeat: without blocks, and positioned at `previous`, which the engine already has.
 fn to_heartbeat(append: &Append<ChainBlock>, previous: BlockId) -> Append<ChainBlock> {
-    Append {
-        previous,
-        blocks: Vec::new(),
-        commit: clamp_commit(append.commit, previous),
-        ..append.clone()
-    }
+    Append { previous, blocks: Vec::new(), commit: clamp_commit(append.commit, previous), ..append.clone() }
 }

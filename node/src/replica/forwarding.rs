@@ -47,14 +47,9 @@ impl Replica {
             out.push(Action::AnswerFromIndex { ticket, id });
             return;
         }
-        let busy = Rejection::Busy {
-            retry_after_ms: RETRY_AFTER_MS,
-        };
+        let busy = Rejection::Busy { retry_after_ms: RETRY_AFTER_MS };
         if !self.waiting.has_capacity(&transaction, &key) {
-            out.push(Action::Reject {
-                ticket,
-                rejection: busy,
-            });
+            out.push(Action::Reject { ticket, rejection: busy });
             return;
         }
         if self.waiting.join(&id, ticket, key) {
@@ -63,10 +58,7 @@ impl Replica {
         let is_leader = self.role == Role::Leader;
         if is_leader && !self.proposer.in_chain(&id) && self.mempool.add(transaction.clone()) == MempoolAddResult::Full
         {
-            out.push(Action::Reject {
-                ticket,
-                rejection: busy,
-            });
+            out.push(Action::Reject { ticket, rejection: busy });
             return;
         }
         let (seq, pending) = self.waiting.insert(transaction, ticket);
@@ -98,13 +90,7 @@ impl Replica {
         let mut send = |batch: &mut Vec<_>, size: &mut usize| {
             let frame = crate::protocol::peer::encode_frame(&PeerFrame::Forward(std::mem::take(batch)));
             *size = 0;
-            out.push(Action::Send {
-                to: leader,
-                session,
-                class: StreamClass::Log,
-                frame,
-                after: None,
-            });
+            out.push(Action::Send { to: leader, session, class: StreamClass::Log, frame, after: None });
         };
         for seq in std::mem::take(&mut self.waiting.outbox) {
             let Some(pending) = self.waiting.get_mut(seq) else {
@@ -156,25 +142,16 @@ impl Replica {
     /// Responds with *busy* to the clients of these transactions, except for those that another send may have
     /// delivered.
     fn reject_as_busy(&mut self, transactions: &[TransactionId], retry_after_ms: u64, out: &mut Vec<Action>) {
-        for rejected in transactions
-            .iter()
-            .filter_map(|id| self.waiting.remove_if_sent_once(id))
-        {
+        for rejected in transactions.iter().filter_map(|id| self.waiting.remove_if_sent_once(id)) {
             let rejection = Rejection::Busy { retry_after_ms };
-            out.extend(rejected.tickets().map(|ticket| Action::Reject {
-                ticket,
-                rejection: rejection.clone(),
-            }));
+            out.extend(rejected.tickets().map(|ticket| Action::Reject { ticket, rejection: rejection.clone() }));
         }
     }
 
     /// Tells peers which of their forwarded transactions were dropped for lack of capacity.
     pub(super) fn send_busy_reports(&mut self, out: &mut Vec<Action>) {
         for ((slot, session), transactions) in std::mem::take(&mut self.dropped_forwards) {
-            let busy = PeerFrame::Busy {
-                transactions,
-                retry_after_ms: RETRY_AFTER_MS,
-            };
+            let busy = PeerFrame::Busy { transactions, retry_after_ms: RETRY_AFTER_MS };
             out.push(send_control_frame(slot, session, &busy));
         }
     }
@@ -192,16 +169,9 @@ impl Replica {
                 out.push(if result.outcome == Outcome::Failed(Reason::Duplicate) {
                     Action::AnswerFromIndex { ticket, id: result.id }
                 } else {
-                    let version = Version {
-                        height: block.id.height,
-                        position,
-                    };
-                    let receipt = TransactionStatus {
-                        id: result.id,
-                        version,
-                        outcome: result.outcome,
-                        block: block.id.hash,
-                    };
+                    let version = Version { height: block.id.height, position };
+                    let receipt =
+                        TransactionStatus { id: result.id, version, outcome: result.outcome, block: block.id.hash };
                     Action::Answer { ticket, receipt }
                 });
             }
@@ -220,9 +190,7 @@ impl Replica {
         let time = self.time(context.now);
         // If the outbox is not empty, no leader is reachable, so there is no point in adding resends.
         let nothing_to_send = self.waiting.outbox.is_empty();
-        let is_link_idle = self
-            .leader_link_busy
-            .is_none_or(|busy| context.now.since(busy) >= FORWARD_AGAIN_MS);
+        let is_link_idle = self.leader_link_busy.is_none_or(|busy| context.now.since(busy) >= FORWARD_AGAIN_MS);
         let mut overdue: Option<TimeMs> = None;
         let mut expired = Vec::new();
         let mut timed_out = Vec::new();
@@ -242,14 +210,8 @@ impl Replica {
                 continue;
             };
             let expires_at = pending.transaction.body().expires_at;
-            let rejection = Rejection::Expired {
-                expires_at,
-                now: executed_time,
-            };
-            out.extend(pending.tickets().map(|ticket| Action::Reject {
-                ticket,
-                rejection: rejection.clone(),
-            }));
+            let rejection = Rejection::Expired { expires_at, now: executed_time };
+            out.extend(pending.tickets().map(|ticket| Action::Reject { ticket, rejection: rejection.clone() }));
         }
         if let Some(time) = overdue.max(self.work.overdue_block_time()) {
             self.request_block_at(time, out);

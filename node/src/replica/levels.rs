@@ -32,11 +32,8 @@ impl LogGovernance {
     }
 
     pub(super) fn on_append(&mut self, block: &ChainBlock) {
-        let next = block
-            .tip()
-            .and_then(|tip| self.at_tip().after_append(block.block(), tip.membership()));
-        self.changes
-            .extend(next.map(|next| (block.block().header().height, next)));
+        let next = block.tip().and_then(|tip| self.at_tip().after_append(block.block(), tip.membership()));
+        self.changes.extend(next.map(|next| (block.block().header().height, next)));
     }
 
     pub(super) fn on_truncate(&mut self, from: Height) {
@@ -65,11 +62,7 @@ impl Replica {
     /// then neither commit nor truncate.
     #[must_use]
     pub fn required_level(&self) -> Level {
-        let height = if self.is_bft() {
-            self.committed.height
-        } else {
-            Height::MAX
-        };
+        let height = if self.is_bft() { self.committed.height } else { Height::MAX };
         self.governance.at(height).level()
     }
 

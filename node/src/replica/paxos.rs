@@ -99,11 +99,7 @@ impl Replica {
     pub(super) fn send_paxos_outputs(&mut self, out: &mut Vec<Action>) {
         for output in self.engine.take_paxos_outputs() {
             if let PaxosMessage::SuffixRequest(request) = output.message {
-                let source = Some(DownloadSource {
-                    peer: output.to,
-                    session: output.session,
-                    target: request.target,
-                });
+                let source = Some(DownloadSource { peer: output.to, session: output.session, target: request.target });
                 if self.download.source != source {
                     self.download = Download { source, held: None };
                 }
@@ -180,16 +176,7 @@ impl Replica {
         let blocks: Vec<ChainBlock> = suffix.blocks.drain(..passed).collect();
         let last = blocks.last().map_or(suffix.previous, ChainBlock::id);
         let commit = self.proven_commit(suffix.commit, &blocks, &suffix.blocks);
-        self.pass_part(
-            context,
-            source,
-            Suffix {
-                blocks,
-                commit,
-                ..suffix
-            },
-            out,
-        );
+        self.pass_part(context, source, Suffix { blocks, commit, ..suffix }, out);
         suffix.previous = last;
         // The engine takes no blocks of a download that it has ended.
         if !self.has_block(last) || self.download.source != Some(source) {
@@ -237,11 +224,7 @@ impl Replica {
         part: Suffix<ChainBlock>,
         out: &mut Vec<Action>,
     ) {
-        let input = PaxosInput {
-            from: source.peer,
-            session: source.session,
-            message: PaxosMessage::Suffix(part),
-        };
+        let input = PaxosInput { from: source.peer, session: source.session, message: PaxosMessage::Suffix(part) };
         self.step_paxos(context, input, out);
     }
 
@@ -249,8 +232,7 @@ impl Replica {
     fn step_paxos(&mut self, context: &mut StepContext<'_>, input: PaxosInput<ChainBlock>, out: &mut Vec<Action>) {
         self.drain_engine_inputs(context, out);
         let mut outputs = Vec::new();
-        self.engine
-            .receive_paxos(context.now, context.entropy, input, &mut outputs);
+        self.engine.receive_paxos(context.now, context.entropy, input, &mut outputs);
         self.on_engine_outputs(context, outputs, out);
         self.drain_engine_inputs(context, out);
     }

@@ -138,10 +138,7 @@ impl PendingTransactions {
         let Some(pending) = pending else {
             return false;
         };
-        pending.requests.push(PendingRequest {
-            ticket,
-            charged_to: caller,
-        });
+        pending.requests.push(PendingRequest { ticket, charged_to: caller });
         self.quotas.acquire(caller, 0);
         true
     }
@@ -158,10 +155,7 @@ impl PendingTransactions {
         self.by_id.insert(transaction.id(), self.last);
         let pending = PendingTransaction {
             transaction,
-            requests: vec![PendingRequest {
-                ticket,
-                charged_to: signer,
-            }],
+            requests: vec![PendingRequest { ticket, charged_to: signer }],
             sent: None,
             send_count: 0,
             unordered_since: None,
@@ -172,10 +166,7 @@ impl PendingTransactions {
     /// Removes a transaction whose outcome is known, and releases its quota.
     pub(super) fn remove(&mut self, id: &TransactionId) -> Option<PendingTransaction> {
         let seq = self.by_id.remove(id)?;
-        let pending = self
-            .all
-            .remove(&seq)
-            .expect("every indexed id has a pending transaction");
+        let pending = self.all.remove(&seq).expect("every indexed id has a pending transaction");
         let mut bytes = pending.transaction.bytes().len();
         for request in &pending.requests {
             self.quotas.release(&request.charged_to, bytes);
@@ -232,11 +223,7 @@ mod tests {
             waiting.insert(next, Ticket(0));
         }
         let share = PENDING_CAPACITY.bytes / 2 / length;
-        assert!(
-            begun.len().abs_diff(share) <= 1,
-            "{} of {share} of one sender",
-            begun.len()
-        );
+        assert!(begun.len().abs_diff(share) <= 1, "{} of {share} of one sender", begun.len());
         let mut tickets = begun.len();
         while waiting.has_capacity(&begun[0], &sender) {
             assert!(waiting.join(&begun[0].id(), Ticket(tickets as u64), sender));
@@ -262,11 +249,7 @@ mod tests {
         assert!(!waiting.has_capacity(&first, &other), "it has its share and no more");
         assert!(waiting.has_capacity(&transaction(2, 100), &sender));
         let settled = waiting.remove(&first.id()).unwrap();
-        assert_eq!(
-            settled.tickets().count(),
-            PENDING_CAPACITY.items / 2 + 1,
-            "and the first one"
-        );
+        assert_eq!(settled.tickets().count(), PENDING_CAPACITY.items / 2 + 1, "and the first one");
         assert_eq!(waiting.quotas.used(), Capacity::default());
     }
 
@@ -280,10 +263,7 @@ mod tests {
         assert!(!unsettled.is_due(Tick(FORWARD_AGAIN_MS)));
         assert!(unsettled.is_due(Tick(1 + FORWARD_AGAIN_MS)));
         unsettled.mark_sent(Tick(1 + FORWARD_AGAIN_MS));
-        assert!(
-            waiting.remove_if_sent_once(&twice.id()).is_none(),
-            "the first sending may be in a block"
-        );
+        assert!(waiting.remove_if_sent_once(&twice.id()).is_none(), "the first sending may be in a block");
         let refused = waiting.remove_if_sent_once(&once.id()).unwrap();
         assert_eq!(refused.tickets().collect::<Vec<_>>(), [Ticket(1)]);
         assert!(waiting.remove_if_sent_once(&once.id()).is_none(), "it is told once");
@@ -300,10 +280,8 @@ mod tests {
         waiting.remove(&came[7].id());
         waiting.resend_all();
         let outbox = std::mem::take(&mut waiting.outbox);
-        let sent: Vec<_> = outbox
-            .into_iter()
-            .map(|arrival| waiting.get_mut(arrival).unwrap().transaction.id())
-            .collect();
+        let sent: Vec<_> =
+            outbox.into_iter().map(|arrival| waiting.get_mut(arrival).unwrap().transaction.id()).collect();
         let left = came.iter().enumerate().filter(|(nonce, _)| *nonce != 7);
         assert_eq!(sent, left.map(|(_, transaction)| transaction.id()).collect::<Vec<_>>());
     }

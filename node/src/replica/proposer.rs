@@ -172,15 +172,8 @@ impl Replica {
             voter: self.slot,
             last: proposal.parent,
         };
-        let mut entries = self
-            .keys
-            .sign(self.slot, self.chain.tip().membership(), &own_vote.hash());
-        entries.extend(
-            votes
-                .iter()
-                .filter_map(|(_, signature)| decode_vote_entries(signature))
-                .flatten(),
-        );
+        let mut entries = self.keys.sign(self.slot, self.chain.tip().membership(), &own_vote.hash());
+        entries.extend(votes.iter().filter_map(|(_, signature)| decode_vote_entries(signature)).flatten());
         entries.sort_unstable_by_key(|entry| (entry.slot, entry.outgoing));
         entries.dedup_by_key(|entry| (entry.slot, entry.outgoing));
         self.collect_unexecuted_ids();
@@ -197,9 +190,7 @@ impl Replica {
         let mut height = self.execution_quorum.executed_height().next();
         while height <= self.chain.tip().id().height {
             if let Some(block) = self.engine.block(height) {
-                self.proposer
-                    .in_chain
-                    .extend(block.block().transactions().iter().map(SignedTransaction::id));
+                self.proposer.in_chain.extend(block.block().transactions().iter().map(SignedTransaction::id));
             }
             height = height.next();
         }
@@ -235,11 +226,8 @@ impl Replica {
             let time = self.block_time(context);
             let latest = self.chain.tip().membership().parameters.latest_expiry(time);
             let (proposer, expiries) = (&self.proposer, time.next()..=latest);
-            let mut taken = self
-                .mempool
-                .take(&expiries, MAX_BLOCK_TRANSACTIONS, BLOCK_CUT_BYTES, |id| {
-                    proposer.in_chain(id)
-                });
+            let mut taken =
+                self.mempool.take(&expiries, MAX_BLOCK_TRANSACTIONS, BLOCK_CUT_BYTES, |id| proposer.in_chain(id));
             self.hold_blocked_upgrades(context.now, time, &mut taken);
             if taken.is_empty() && !self.is_empty_block_due(context) {
                 return;
@@ -303,11 +291,7 @@ impl Replica {
     fn next_commitment(&self) -> ExecutionCommitment {
         let parent = self.chain.tip().header().executed;
         self.execution_quorum
-            .quorum_commitment(
-                self.slot,
-                &to_configuration(self.chain.tip().membership()),
-                self.quorum_rule(),
-            )
+            .quorum_commitment(self.slot, &to_configuration(self.chain.tip().membership()), self.quorum_rule())
             .filter(|executed| executed.height > parent.height)
             .filter(|executed| !self.is_bft() || executed.height <= self.certified())
             .copied()
@@ -345,14 +329,8 @@ impl Replica {
         items: Items,
     ) -> Result<ChainBlock, BuildError> {
         let time = self.time_for(context, &items);
-        let body = Body {
-            items,
-            certificate: self.certificate_to_carry(),
-        };
-        let header = self
-            .chain
-            .tip()
-            .next(term, time, self.slot, self.next_commitment(), &body);
+        let body = Body { items, certificate: self.certificate_to_carry() };
+        let header = self.chain.tip().next(term, time, self.slot, self.next_commitment(), &body);
         let key = self.keys.for_block(self.slot, self.chain.tip().membership());
         let block: Block = rules::seal(header, body, key)?;
         let tip: ChainTip = self.chain.tip().extend(&block)?;

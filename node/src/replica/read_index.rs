@@ -21,11 +21,7 @@ const READ_INDEX_RETRY_MS: u64 = 200;
 #[derive(Clone, Copy, Debug)]
 enum ReadOrigin {
     Client(Ticket),
-    Peer {
-        slot: Slot,
-        session: SessionId,
-        number: u64,
-    },
+    Peer { slot: Slot, session: SessionId, number: u64 },
 }
 
 /// A client's read, and its arrival time.
@@ -72,10 +68,7 @@ impl LinearizableReads {
 impl Replica {
     pub(super) fn on_read(&mut self, context: &mut StepContext<'_>, ticket: Ticket, out: &mut Vec<Action>) {
         if self.reads.len() >= MAX_PENDING_READS {
-            out.push(Action::ReadNow {
-                ticket,
-                confirmed: false,
-            });
+            out.push(Action::ReadNow { ticket, confirmed: false });
             return;
         }
         self.reads.waiting.push((ticket, context.now));
@@ -104,11 +97,7 @@ impl Replica {
             return;
         }
         let number = self.reads.next_number();
-        let request = ReadIndexRequest {
-            leader,
-            sent_at: now,
-            readers: std::mem::take(&mut self.reads.waiting),
-        };
+        let request = ReadIndexRequest { leader, sent_at: now, readers: std::mem::take(&mut self.reads.waiting) };
         self.reads.requests.insert(number, request);
         let (slot, session) = leader;
         out.push(send_control_frame(slot, session, &PeerFrame::ReadIndex { number }));
@@ -136,11 +125,7 @@ impl Replica {
         out: &mut Vec<Action>,
     ) {
         if self.role != Role::Leader || self.reads.len() >= MAX_PENDING_READS {
-            out.push(send_control_frame(
-                slot,
-                session,
-                &PeerFrame::ReadHeight { number, height: None },
-            ));
+            out.push(send_control_frame(slot, session, &PeerFrame::ReadHeight { number, height: None }));
             return;
         }
         let origin = ReadOrigin::Peer { slot, session, number };
@@ -154,11 +139,7 @@ impl Replica {
         };
         match origin {
             ReadOrigin::Peer { slot, session, number } => {
-                out.push(send_control_frame(
-                    slot,
-                    session,
-                    &PeerFrame::ReadHeight { number, height },
-                ));
+                out.push(send_control_frame(slot, session, &PeerFrame::ReadHeight { number, height }));
             }
             ReadOrigin::Client(ticket) => self.resolve_read((ticket, since), height, out),
         }
@@ -188,10 +169,9 @@ impl Replica {
 
     fn resolve_read(&mut self, reader: PendingRead, height: Option<Height>, out: &mut Vec<Action>) {
         match height {
-            Some(height) if height <= self.execution_quorum.executed_height() => out.push(Action::ReadNow {
-                ticket: reader.0,
-                confirmed: true,
-            }),
+            Some(height) if height <= self.execution_quorum.executed_height() => {
+                out.push(Action::ReadNow { ticket: reader.0, confirmed: true })
+            }
             Some(height) => {
                 let number = self.reads.next_number();
                 self.reads.confirmed.insert((height, number), reader);
@@ -204,10 +184,7 @@ impl Replica {
     pub(super) fn release_reads(&mut self, height: Height, out: &mut Vec<Action>) {
         let later = self.reads.confirmed.split_off(&(height.next(), 0));
         let due = std::mem::replace(&mut self.reads.confirmed, later);
-        out.extend(due.into_values().map(|(ticket, _)| Action::ReadNow {
-            ticket,
-            confirmed: true,
-        }));
+        out.extend(due.into_values().map(|(ticket, _)| Action::ReadNow { ticket, confirmed: true }));
     }
 
     /// Fails the reads that have timed out, including confirmed ones that wait for lagging execution or a block repair.
@@ -223,10 +200,7 @@ impl Replica {
             expired.extend(late.map(|(ticket, _)| ticket));
         };
         expire(&mut reads.waiting);
-        reads
-            .requests
-            .values_mut()
-            .for_each(|request| expire(&mut request.readers));
+        reads.requests.values_mut().for_each(|request| expire(&mut request.readers));
         reads.requests.retain(|_, request| !late(&request.sent_at));
         let confirming = reads.confirming.extract_if(.., |_, (_, since)| late(since));
         expired.extend(confirming.filter_map(|(_, (origin, _))| match origin {
@@ -235,10 +209,7 @@ impl Replica {
         }));
         let unexecuted = reads.confirmed.extract_if(.., |_, (_, since)| late(since));
         expired.extend(unexecuted.map(|(_, (ticket, _))| ticket));
-        out.extend(expired.into_iter().map(|ticket| Action::ReadNow {
-            ticket,
-            confirmed: false,
-        }));
+        out.extend(expired.into_iter().map(|ticket| Action::ReadNow { ticket, confirmed: false }));
         self.confirm_reads(context, out);
     }
 }

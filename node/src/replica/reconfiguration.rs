@@ -49,17 +49,11 @@ impl Replica {
         let items = Items::Membership(Box::new(tip.begin_change(request)));
         let block = self.build_block(context, proposal.term, items);
         let block = block.map_err(|error| ChangeRejection::Invalid(error.to_string()))?;
-        tip.check_stored(block.block())
-            .map_err(|invalid| ChangeRejection::Invalid(invalid.to_string()))?;
+        tip.check_stored(block.block()).map_err(|invalid| ChangeRejection::Invalid(invalid.to_string()))?;
         addresses::check_distinct(tip.membership(), &requested)
             .map_err(|duplicate| ChangeRejection::Invalid(duplicate.to_string()))?;
         let peers = self.engine.status().peers;
-        let liveness = PeerLiveness {
-            own: self.slot,
-            peers: &peers,
-            now: context.now,
-            rule: self.quorum_rule(),
-        };
+        let liveness = PeerLiveness { own: self.slot, peers: &peers, now: context.now, rule: self.quorum_rule() };
         liveness.check_change(tip.membership(), &requested)?;
         if proposal.change != AllowedChange::Joint {
             return Err(ChangeRejection::NotYet);
@@ -81,21 +75,11 @@ impl Replica {
         }
         let invalid = |error: &dyn std::error::Error| ChangeRejection::Invalid(error.to_string());
         addresses::check_distinct(tip.membership(), &request.request.membership).map_err(|error| invalid(&error))?;
-        let body = Body {
-            items: Items::Membership(Box::new(tip.begin_change(request))),
-            certificate: None,
-        };
+        let body = Body { items: Items::Membership(Box::new(tip.begin_change(request))), certificate: None };
         let parent = tip.header();
-        let header = tip.next(
-            parent.term,
-            self.block_time(context),
-            parent.proposer,
-            parent.executed,
-            &body,
-        );
+        let header = tip.next(parent.term, self.block_time(context), parent.proposer, parent.executed, &body);
         let block = Block::new(header, None, body).map_err(|error| invalid(&error))?;
-        tip.check_except_signature(&block, &NoAncestors)
-            .map_err(|error| invalid(&error))?;
+        tip.check_except_signature(&block, &NoAncestors).map_err(|error| invalid(&error))?;
         self.await_change(context.now);
         Ok(())
     }
@@ -114,9 +98,7 @@ impl Replica {
         {
             return;
         }
-        let record = self
-            .newest_certificate()
-            .and_then(|newest| self.chain.tip().end_change(newest));
+        let record = self.newest_certificate().and_then(|newest| self.chain.tip().end_change(newest));
         if let Some(record) = record {
             self.propose(context, Items::Membership(Box::new(record)), out);
             self.drain_engine_inputs(context, out);
@@ -153,10 +135,7 @@ impl PeerLiveness<'_> {
     /// Checks that every new voter has caught up, and that the responsive voters form a quorum in both memberships.
     fn check_change(&self, current: &Membership, requested: &Membership) -> Result<(), ChangeRejection> {
         let is_voter = |slot: Slot| current.voters().any(|voter| voter.slot == slot);
-        if let Some(lagging) = requested
-            .voters()
-            .find(|node| !is_voter(node.slot) && !self.is_caught_up(node.slot))
-        {
+        if let Some(lagging) = requested.voters().find(|node| !is_voter(node.slot) && !self.is_caught_up(node.slot)) {
             let node = lagging.name.clone();
             return Err(ChangeRejection::Behind { node });
         }

@@ -67,9 +67,7 @@ impl MismatchedBranch {
 impl Replica {
     /// Whether `block` is in the rejected branch.
     pub(super) fn is_mismatched(&self, block: BlockId) -> bool {
-        self.mismatched
-            .as_ref()
-            .is_some_and(|branch| branch.contains(block.hash))
+        self.mismatched.as_ref().is_some_and(|branch| branch.contains(block.hash))
     }
 
     /// Whether `block` is the last one of the rejected branch.
@@ -84,25 +82,19 @@ impl Replica {
         let Some(first) = blocks.first() else { return };
         let continues = |branch: &MismatchedBranch| branch.contains(first.id().hash) || branch.is_followed_by(first);
         if !self.mismatched.as_ref().is_some_and(continues) {
-            let Some(computed) = self
-                .execution_quorum
-                .commitment_at(first.block().header().executed.height)
-            else {
+            let Some(computed) = self.execution_quorum.commitment_at(first.block().header().executed.height) else {
                 return;
             };
             self.mismatched = Some(MismatchedBranch::new(*computed, first));
         }
         // Add the rest of the append, so that the branch has no gap when the leader sends more.
-        self.mismatched
-            .iter_mut()
-            .for_each(|branch| blocks.iter().for_each(|block| branch.extend(block)));
+        self.mismatched.iter_mut().for_each(|branch| blocks.iter().for_each(|block| branch.extend(block)));
     }
 
     /// Extends the rejected branch with validated blocks from a peer, and checks the certificates that they carry.
     pub(super) fn extend_mismatched_branch(&mut self, blocks: &[ChainBlock], out: &mut Vec<Action>) {
         // A different block was committed at the rejected block's height, so the leader was wrong.
-        self.mismatched
-            .take_if(|branch| branch.first_height() <= self.committed.height);
+        self.mismatched.take_if(|branch| branch.first_height() <= self.committed.height);
         let Some(branch) = &mut self.mismatched else { return };
         blocks.iter().for_each(|block| branch.extend(block));
         for block in blocks {
@@ -114,10 +106,7 @@ impl Replica {
 
     /// Halts the node if a verified certificate is for a rejected block. Returns whether it is.
     pub(super) fn halt_if_diverged(&mut self, certificate: &Certificate, out: &mut Vec<Action>) -> bool {
-        let divergence = self
-            .mismatched
-            .as_ref()
-            .and_then(|branch| branch.to_divergence(certificate));
+        let divergence = self.mismatched.as_ref().and_then(|branch| branch.to_divergence(certificate));
         let diverged = divergence.is_some();
         if diverged {
             self.mismatched = None;

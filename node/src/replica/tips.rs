@@ -25,10 +25,7 @@ pub(super) struct ChainTips {
 impl ChainTips {
     /// Starts from the tip of the committed chain.
     pub(super) fn new(base: Arc<ChainTip>) -> Self {
-        Self {
-            below: VecDeque::new(),
-            tip: base,
-        }
+        Self { below: VecDeque::new(), tip: base }
     }
 
     pub(super) fn tip(&self) -> &Arc<ChainTip> {

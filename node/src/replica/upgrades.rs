@@ -85,10 +85,7 @@ impl Replica {
         let ExtendedPeerFrame::UpgradeRefused(id, blockers) = frame;
         // A refusal by any other node or on another session is stale: the upgrade has since been forwarded again.
         // A dishonest leader must not be able to refuse other transactions in this way.
-        let is_upgrade = self
-            .waiting
-            .get(&id)
-            .is_some_and(|pending| may_be_upgrade(pending.transaction.body()));
+        let is_upgrade = self.waiting.get(&id).is_some_and(|pending| may_be_upgrade(pending.transaction.body()));
         if is_upgrade && self.leader_session() == Some((from, session)) {
             self.refuse_upgrade(id, &blockers, out);
         }
@@ -125,14 +122,8 @@ impl Replica {
             if let Some(blockers) = level.and_then(|level| self.blockers(level)) {
                 self.refuse_upgrade(id, &blockers, out);
             } else if let Some(pending) = self.waiting.remove(&id) {
-                let rejection = Rejection::NotPermitted {
-                    operation: 0,
-                    namespace,
-                };
-                out.extend(pending.tickets().map(|ticket| Action::Reject {
-                    ticket,
-                    rejection: rejection.clone(),
-                }));
+                let rejection = Rejection::NotPermitted { operation: 0, namespace };
+                out.extend(pending.tickets().map(|ticket| Action::Reject { ticket, rejection: rejection.clone() }));
             }
         }
     }
@@ -141,10 +132,7 @@ impl Replica {
     fn upgrade_levels(&self, transactions: &[VerifiedTransaction], time: TimeMs) -> Vec<Option<Level>> {
         let tip = self.chain.tip();
         // Only the network and the time of a header matter to an upgrade.
-        let header = Header {
-            time,
-            ..tip.header().clone()
-        };
+        let header = Header { time, ..tip.header().clone() };
         let governance = self.governance.at_tip();
         // Each is checked on its own, because a superseded upgrade would count if the one before it were held.
         let level = |transaction: &VerifiedTransaction| {
@@ -162,11 +150,7 @@ impl Replica {
         let is_blocker = |slot: &Slot| self.level_of(*slot).is_none_or(|highest| highest < level);
         let blockers = slots.into_iter().filter(is_blocker);
         let (too_old, disconnected): (Vec<_>, Vec<_>) = blockers.partition(|slot| self.level_of(*slot).is_some());
-        (!too_old.is_empty() || !disconnected.is_empty()).then_some(UpgradeBlockers {
-            level,
-            too_old,
-            disconnected,
-        })
+        (!too_old.is_empty() || !disconnected.is_empty()).then_some(UpgradeBlockers { level, too_old, disconnected })
     }
 
     fn has_committed_in_term(&self) -> bool {
@@ -180,10 +164,11 @@ impl Replica {
         };
         let reason = describe(blockers, self.chain.tip().membership());
         tracing::warn!(transaction = %id, reason, "refused an upgrade");
-        out.extend(pending.tickets().map(|ticket| Action::Changed {
-            ticket,
-            outcome: Err(ChangeRejection::Invalid(reason.clone())),
-        }));
+        out.extend(
+            pending
+                .tickets()
+                .map(|ticket| Action::Changed { ticket, outcome: Err(ChangeRejection::Invalid(reason.clone())) }),
+        );
     }
 
     /// Sends `frame` to every peer that can decode it.

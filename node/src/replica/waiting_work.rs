@@ -42,10 +42,7 @@ impl Replica {
     }
 
     fn change_position(&self) -> (Term, Height) {
-        (
-            self.engine.status().term,
-            self.chain.committed_tip().membership_height(),
-        )
+        (self.engine.status().term, self.chain.committed_tip().membership_height())
     }
 
     /// Stops counting the transactions that are committed with the block at `height`. This node's own execution is not the
@@ -53,11 +50,7 @@ impl Replica {
     pub(super) fn on_work_committed(&mut self, height: Height) {
         let heights = (self.committed.height.next().get()..=height.get()).map(Height);
         for block in heights.filter_map(|height| self.engine.block(height)) {
-            block
-                .block()
-                .transactions()
-                .iter()
-                .for_each(|transaction| self.waiting.mark_ordered(&transaction.id()));
+            block.block().transactions().iter().for_each(|transaction| self.waiting.mark_ordered(&transaction.id()));
         }
     }
 
@@ -72,17 +65,8 @@ impl Replica {
         }
         work.change.take_if(|(arrived_under, _)| *arrived_under != position);
         work.final_block = committed.pending_change().map(|_| work.final_block.unwrap_or(now));
-        let latest = (
-            self.proposer
-                .last_transactions()
-                .min(self.execution_quorum.executed_height()),
-            now,
-        );
-        work.results = work
-            .results
-            .into_iter()
-            .chain([latest])
-            .find(|(height, _)| header.executed.height < *height);
+        let latest = (self.proposer.last_transactions().min(self.execution_quorum.executed_height()), now);
+        work.results = work.results.into_iter().chain([latest]).find(|(height, _)| header.executed.height < *height);
         let all = [
             self.waiting.unordered_since(),
             work.block_time.and_then(|(_, since)| since),

@@ -55,9 +55,7 @@ pub fn check_write_headers(headers: &HeaderMap) -> Result<(), Problem> {
     for (header, value) in headers {
         let is_named = |name: &str| name.eq_ignore_ascii_case(header.as_str());
         if let Some((name, advice)) = REFUSED_HEADERS.iter().find(|(name, _)| is_named(name)) {
-            return Err(Problem::invalid(format!(
-                "the {name} header is not supported; {advice}"
-            )));
+            return Err(Problem::invalid(format!("the {name} header is not supported; {advice}")));
         }
         let Some((name, plain)) = CODINGS.iter().find(|(name, _)| is_named(name)) else {
             continue;
@@ -75,19 +73,14 @@ pub fn check_write_headers(headers: &HeaderMap) -> Result<(), Problem> {
 /// Parses the `Content-Type` header. It rejects unsupported types, and what [`check_write_headers`] rejects.
 pub fn body_format(headers: &HeaderMap) -> Result<BodyFormat, Problem> {
     check_write_headers(headers)?;
-    let content_type = headers
-        .get(header::CONTENT_TYPE)
-        .map(|kind| kind.to_str().unwrap_or("?"));
+    let content_type = headers.get(header::CONTENT_TYPE).map(|kind| kind.to_str().unwrap_or("?"));
     let essence = content_type.map(|kind| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
     match essence.as_deref() {
         Some("application/json") => Ok(BodyFormat::Json),
         Some("application/octet-stream") => Ok(BodyFormat::Bytes),
         _ => {
             let content_type = content_type.unwrap_or("missing");
-            Err(Problem::new(
-                WRONG_MEDIA_TYPE,
-                format!("the Content-Type header is {content_type}"),
-            ))
+            Err(Problem::new(WRONG_MEDIA_TYPE, format!("the Content-Type header is {content_type}")))
         }
     }
 }
@@ -104,29 +97,18 @@ pub(crate) async fn read_with(
     max_bytes: usize,
     mut reserve: impl FnMut(usize) -> Result<(), Problem>,
 ) -> Result<Vec<u8>, Problem> {
-    let stalled = |_| {
-        Problem::new(
-            SLOW_REQUEST,
-            format!("no byte of the body arrived for {IDLE_TIMEOUT:?}"),
-        )
-    };
+    let stalled = |_| Problem::new(SLOW_REQUEST, format!("no byte of the body arrived for {IDLE_TIMEOUT:?}"));
     let mut stream = body.into_data_stream();
     let (mut buffer, started) = (Vec::new(), Instant::now());
     while let Some(chunk) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
         let chunk: Bytes = chunk.map_err(|error| Problem::invalid(format!("the body is incomplete: {error}")))?;
         let length = buffer.len().saturating_add(chunk.len());
         if length > max_bytes {
-            return Err(Problem::new(
-                TOO_LARGE,
-                format!("the body has more than {max_bytes} bytes"),
-            ));
+            return Err(Problem::new(TOO_LARGE, format!("the body has more than {max_bytes} bytes")));
         }
         let allowance = TIME_PER_BYTE.saturating_mul(u32::try_from(length).unwrap_or(u32::MAX));
         if started.elapsed() > BASE_TIMEOUT.saturating_add(allowance) {
-            return Err(Problem::new(
-                SLOW_REQUEST,
-                "the body arrives at less than 1 kB a second",
-            ));
+            return Err(Problem::new(SLOW_REQUEST, "the body arrives at less than 1 kB a second"));
         }
         reserve(length)?;
         buffer.extend_from_slice(&chunk);
@@ -150,21 +132,13 @@ mod tests {
         let lines = values.iter().map(|value| (name, *value));
         let lines = lines.chain([("Content-Type", "application/json")]);
         body_format(
-            &lines
-                .map(|(name, value)| (name.parse::<header::HeaderName>().unwrap(), value.parse().unwrap()))
-                .collect(),
+            &lines.map(|(name, value)| (name.parse::<header::HeaderName>().unwrap(), value.parse().unwrap())).collect(),
         )
     }
 
     #[test]
     fn only_headers_that_leave_a_write_as_it_is_are_accepted() {
-        for name in [
-            "if-match",
-            "if-none-match",
-            "if-unmodified-since",
-            "content-range",
-            "x-http-method-override",
-        ] {
+        for name in ["if-match", "if-none-match", "if-unmodified-since", "content-range", "x-http-method-override"] {
             assert_eq!(format_with(name, &[""]).unwrap_err().status(), 400, "{name}");
         }
         for (name, value) in [

@@ -27,10 +27,7 @@ use super::problem::{self, Problem};
 use crate::queue::fair::{Capacity as Limit, Quotas};
 
 /// The memory limit for all bodies larger than [`SMALL_BODY_BYTES`] together.
-const MEMORY_LIMIT: Limit = Limit {
-    items: 65_536,
-    bytes: 128 * 1024 * 1024,
-};
+const MEMORY_LIMIT: Limit = Limit { items: 65_536, bytes: 128 * 1024 * 1024 };
 /// Bodies up to this many bytes do not count against the memory quota.
 pub(crate) const SMALL_BODY_BYTES: usize = 16 * 1024;
 /// The burst allowance: an idle client may send this much time's worth of requests at once.
@@ -96,10 +93,7 @@ impl AsRef<[u8]> for ReservedBody {
 
 impl ClientLimits {
     pub(crate) fn new(connections: usize, requests_per_second: u32) -> Self {
-        let limit = Limit {
-            items: connections,
-            bytes: 0,
-        };
+        let limit = Limit { items: connections, bytes: 0 };
         Self {
             connections: Mutex::new(Quotas::new(limit)),
             memory: Mutex::new(Quotas::new(MEMORY_LIMIT)),
@@ -113,10 +107,7 @@ impl ClientLimits {
         let mut quotas = self.connections.lock();
         quotas.has_room(&client, 0).then(|| {
             quotas.acquire(client, 0);
-            ConnectionPermit {
-                limits: Arc::clone(self),
-                client,
-            }
+            ConnectionPermit { limits: Arc::clone(self), client }
         })
     }
 
@@ -136,11 +127,7 @@ impl ClientLimits {
     }
 
     pub(crate) fn new_reservation(self: &Arc<Self>, client: ClientAddr) -> MemoryReservation {
-        MemoryReservation {
-            limits: Arc::clone(self),
-            client,
-            bytes: 0,
-        }
+        MemoryReservation { limits: Arc::clone(self), client, bytes: 0 }
     }
 }
 
@@ -164,10 +151,7 @@ impl ConnectionPermit {
             }
             quotas.acquire(self.client, 0);
             if !has_capacity {
-                let text = format!(
-                    "{} has too many open requests; see `max_connections` in [http]",
-                    client.0
-                );
+                let text = format!("{} has too many open requests; see `max_connections` in [http]", client.0);
                 return Err(Problem::new(problem::TOO_MANY_REQUESTS, text).with_retry_after(1000));
             }
         }
@@ -186,11 +170,7 @@ impl<S: Sync> FromRequestParts<S> for ClientAddr {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         // The listener always sets this extension. Requests without it would share the quota of one address.
-        Ok(parts
-            .extensions
-            .get()
-            .copied()
-            .unwrap_or(Self(IpAddr::V6(Ipv6Addr::UNSPECIFIED))))
+        Ok(parts.extensions.get().copied().unwrap_or(Self(IpAddr::V6(Ipv6Addr::UNSPECIFIED))))
     }
 }
 
@@ -251,10 +231,7 @@ impl MemoryReservation {
     /// Resizes the reservation to `bytes`, and keeps it until they are dropped.
     pub(crate) fn hold(mut self, bytes: Vec<u8>) -> Result<Bytes, Problem> {
         self.resize(bytes.len())?;
-        Ok(Bytes::from_owner(ReservedBody {
-            bytes,
-            _reservation: self,
-        }))
+        Ok(Bytes::from_owner(ReservedBody { bytes, _reservation: self }))
     }
 }
 
@@ -288,10 +265,7 @@ mod tests {
         let unread: Vec<_> = std::iter::from_fn(|| room(greedy, 1024 * 1024)).collect();
         assert_eq!(unread.len(), 64);
         assert!(room(modest, 1024 * 1024).is_some());
-        assert!(
-            room(greedy, SMALL_BODY_BYTES).is_some(),
-            "there is always room for a little"
-        );
+        assert!(room(greedy, SMALL_BODY_BYTES).is_some(), "there is always room for a little");
         let mut grows = room(modest, 1024 * 1024).unwrap();
         assert!(grows.resize(MEMORY_LIMIT.bytes).is_err());
         drop((seats, unread, grows));

@@ -51,11 +51,7 @@ impl Default for Credentials {
 
 impl Credentials {
     pub(crate) fn load(dir: &Path, settings: &HttpSettings) -> Result<Self, HttpError> {
-        let tls = settings
-            .tls
-            .as_ref()
-            .map(|tls| Certificate::load(dir, tls))
-            .transpose()?;
+        let tls = settings.tls.as_ref().map(|tls| Certificate::load(dir, tls)).transpose()?;
         let credentials = Self::default();
         credentials.replace(tls, &settings.tokens);
         Ok(credentials)
@@ -88,11 +84,7 @@ impl Credentials {
 
     /// A grant for any caller, if the listener requires no token.
     pub(crate) fn anonymous(&self) -> Option<AccessGrant> {
-        self.0
-            .read()
-            .anonymous
-            .as_ref()
-            .map(|sender| AccessGrant(sender.subscribe()))
+        self.0.read().anonymous.as_ref().map(|sender| AccessGrant(sender.subscribe()))
     }
 
     /// The name of the token with this SHA-256, and a grant for its holder.

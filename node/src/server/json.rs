@@ -119,29 +119,21 @@ impl From<&[u8]> for Text {
     fn from(bytes: &[u8]) -> Self {
         match str::from_utf8(bytes) {
             Ok(text) => Self::Text(text.to_owned()),
-            Err(_) => Self::Hex {
-                hex: hex::encode(bytes),
-            },
+            Err(_) => Self::Hex { hex: hex::encode(bytes) },
         }
     }
 }
 
 impl From<Version> for TransactionPosition {
     fn from(version: Version) -> Self {
-        Self {
-            height: version.height.into(),
-            position: version.position.into(),
-        }
+        Self { height: version.height.into(), position: version.position.into() }
     }
 }
 
 /// Parses `HEIGHT.POSITION`.
 pub(crate) fn parse_version(text: &[u8]) -> Option<Version> {
     let (height, position) = str::from_utf8(text).ok()?.split_once('.')?;
-    Some(Version {
-        height: height.parse().ok()?,
-        position: position.parse().ok()?,
-    })
+    Some(Version { height: height.parse().ok()?, position: position.parse().ok()? })
 }
 
 #[cfg(test)]

@@ -106,8 +106,7 @@ impl Listener {
 
     /// Uses these files for new connections, and follows their changes. After an error, nothing has changed.
     pub fn load_tls(&self, tls: &Tls) -> Result<(), HttpError> {
-        self.credentials
-            .replace(Some(Certificate::load(Path::new(""), tls)?), &[]);
+        self.credentials.replace(Some(Certificate::load(Path::new(""), tls)?), &[]);
         Ok(())
     }
 
@@ -124,8 +123,7 @@ impl Listener {
     /// An empty reservation from the quota of the request's client.
     pub fn reserve(&self, request: &Parts) -> MemoryReservation {
         let client = request.extensions.get().copied();
-        self.limits
-            .new_reservation(client.unwrap_or_else(|| self.address.ip().into()))
+        self.limits.new_reservation(client.unwrap_or_else(|| self.address.ip().into()))
     }
 
     /// Serves until `stop` changes, and then waits up to `drain` for responses in progress.
@@ -142,23 +140,15 @@ impl Listener {
         stop: watch::Receiver<bool>,
         drain: Duration,
     ) {
-        let context = ListenerContext {
-            credentials: self.credentials.clone(),
-            proxy,
-            limits: Arc::clone(&self.limits),
-            router,
-        };
+        let context =
+            ListenerContext { credentials: self.credentials.clone(), proxy, limits: Arc::clone(&self.limits), router };
         serve_and_drain(socket, context, stop, drain).await;
     }
 }
 
 /// Binds a TCP listener. Also returns the bound address, which differs from `address` if its port is 0.
 pub(super) fn bind(address: SocketAddr) -> std::io::Result<(SocketAddr, TcpListener)> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()
-    } else {
-        TcpSocket::new_v6()
-    }?;
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if address.is_ipv6() {
         // `[::]` also accepts IPv4, whatever the system's default is.
         SockRef::from(&socket).set_only_v6(false)?;

@@ -129,16 +129,9 @@ pub(crate) struct Family {
 impl Family {
     /// A counter or a gauge, with a name and a help text like those of a [`Metric`].
     pub(crate) fn new(name: &'static str, help: &str, samples: Vec<(Vec<Label>, MetricValue)>) -> Self {
-        let kind = name
-            .strip_suffix("_total")
-            .map_or(MetricKind::Gauge, |_| MetricKind::Counter);
+        let kind = name.strip_suffix("_total").map_or(MetricKind::Gauge, |_| MetricKind::Counter);
         let help = format!("{help}.");
-        Self {
-            name,
-            kind,
-            help,
-            samples,
-        }
+        Self { name, kind, help, samples }
     }
 }
 
@@ -212,9 +205,7 @@ impl MetricsServer {
         let ((address, socket), (stop, stopped)) = (listener::bind(listen)?, watch::channel(false));
         tokio::spawn(listener::serve(socket, context, stopped));
         tracing::info!(%address, "admin server listening");
-        Ok(Self {
-            _stops_when_dropped: stop,
-        })
+        Ok(Self { _stops_when_dropped: stop })
     }
 }
 
@@ -224,10 +215,8 @@ mod tests {
 
     #[test]
     fn a_name_decides_the_type_and_labels_are_escaped() {
-        let table: [Metric<&str>; 2] = [
-            metric("bytes_total", "Bytes", |name| name.len().into()),
-            metric("up", "Flag", |_| true.into()),
-        ];
+        let table: [Metric<&str>; 2] =
+            [metric("bytes_total", "Bytes", |name| name.len().into()), metric("up", "Flag", |_| true.into())];
         let page = render_each(&table, &["a\"\n"], |name| ("of", (*name).to_owned())).unwrap();
         let expected = r#"# HELP bytes Bytes.
 # TYPE bytes counter

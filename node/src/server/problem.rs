@@ -73,12 +73,8 @@ pub(crate) const WRONG_HOST: ProblemType = (
          configuration",
 );
 /// No route has this path.
-pub const NO_ROUTE: ProblemType = (
-    "no_route",
-    StatusCode::NOT_FOUND,
-    "The route does not exist",
-    "see /openapi.json for the available routes",
-);
+pub const NO_ROUTE: ProblemType =
+    ("no_route", StatusCode::NOT_FOUND, "The route does not exist", "see /openapi.json for the available routes");
 /// The requested item does not exist.
 pub const NOT_FOUND: ProblemType = (
     "not_found",
@@ -130,12 +126,8 @@ pub(crate) const NOT_CERTIFIED: ProblemType = (
     "retry in a moment, when a majority of the voters has signed the block",
 );
 /// The body or the transaction exceeds a limit.
-pub const TOO_LARGE: ProblemType = (
-    "too_large",
-    StatusCode::PAYLOAD_TOO_LARGE,
-    "The request is too large",
-    "send a smaller request",
-);
+pub const TOO_LARGE: ProblemType =
+    ("too_large", StatusCode::PAYLOAD_TOO_LARGE, "The request is too large", "send a smaller request");
 /// The route does not take this `Content-Type`.
 pub const WRONG_MEDIA_TYPE: ProblemType = (
     "wrong_media_type",
@@ -174,12 +166,7 @@ pub(crate) const NODES_NOT_READY: ProblemType = (
     "A node is not ready for the upgrade",
     "upgrade, start or remove the nodes that are named, and submit the transaction again",
 );
-const REJECTED: ProblemType = (
-    "",
-    StatusCode::UNPROCESSABLE_ENTITY,
-    "The transaction was rejected",
-    SIGN_AGAIN_HINT,
-);
+const REJECTED: ProblemType = ("", StatusCode::UNPROCESSABLE_ENTITY, "The transaction was rejected", SIGN_AGAIN_HINT);
 const NOT_ALLOWED: ProblemType = (
     "",
     StatusCode::FORBIDDEN,
@@ -301,10 +288,9 @@ impl From<Unavailable> for Problem {
             }
             Unavailable::Invalid(_) => Self::invalid(detail),
             Unavailable::Store(_) => Self::new(STORE_ERROR, detail),
-            Unavailable::NotKnownHere { from } => Self {
-                known_from: Some(Box::new(from.into())),
-                ..Self::new(NOT_KNOWN_HERE, detail)
-            },
+            Unavailable::NotKnownHere { from } => {
+                Self { known_from: Some(Box::new(from.into())), ..Self::new(NOT_KNOWN_HERE, detail) }
+            }
             Unavailable::Busy => Self::new(BUSY, detail).with_retry_after(UNAVAILABLE_RETRY_MS),
             Unavailable::NoLeader => retryable("no_leader"),
             Unavailable::Stopping => retryable("stopping"),

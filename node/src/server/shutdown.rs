@@ -13,10 +13,7 @@ pub struct Shutdown {
 impl Shutdown {
     /// Installs the handlers. It must be called on a Tokio runtime, and records every signal from then on.
     pub fn listen() -> io::Result<Self> {
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-        })
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
     /// Resolves at the first signal.

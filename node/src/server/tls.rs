@@ -75,10 +75,7 @@ struct State {
 impl Certificate {
     /// Reads the files that `tls` names, relative to `dir`, and checks that the key belongs to the certificate.
     pub(crate) fn load(dir: &Path, tls: &Tls) -> Result<Arc<Self>, HttpError> {
-        let files = Tls {
-            certificate: dir.join(&tls.certificate),
-            key: dir.join(&tls.key),
-        };
+        let files = Tls { certificate: dir.join(&tls.certificate), key: dir.join(&tls.key) };
         let contents = Contents::read(&files);
         let state = Mutex::new(State {
             acceptors: contents.parse(&files)?,
@@ -91,11 +88,7 @@ impl Certificate {
 
     pub(crate) fn acceptor(&self, allow_tls12: bool) -> TlsAcceptor {
         let acceptors = &self.state.lock().acceptors;
-        if allow_tls12 {
-            acceptors.tls12_and_13.clone()
-        } else {
-            acceptors.tls13.clone()
-        }
+        if allow_tls12 { acceptors.tls12_and_13.clone() } else { acceptors.tls13.clone() }
     }
 
     /// Whether the files cannot be used, so that an earlier certificate is served.
@@ -136,14 +129,8 @@ impl Contents {
     }
 
     fn parse(&self, Tls { certificate, key }: &Tls) -> Result<Acceptors, HttpError> {
-        let failed = |path: &Path, message: String| HttpError::Tls {
-            path: path.to_owned(),
-            message,
-        };
-        let chain = self
-            .chain
-            .as_ref()
-            .map_err(|error| failed(certificate, error.clone()))?;
+        let failed = |path: &Path, message: String| HttpError::Tls { path: path.to_owned(), message };
+        let chain = self.chain.as_ref().map_err(|error| failed(certificate, error.clone()))?;
         let chain = parse_chain(chain).map_err(|error| failed(certificate, error.to_string()))?;
         let secret = self.key.as_ref().map_err(|error| failed(key, error.clone()))?;
         let secret = parse_key(secret).map_err(|error| failed(key, error.to_string()))?;
@@ -154,23 +141,11 @@ impl Contents {
         let acceptor = |versions: &[&'static SupportedProtocolVersion]| {
             ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
                 .with_protocol_versions(versions)
-                .and_then(|config| {
-                    config
-                        .with_no_client_auth()
-                        .with_single_cert(chain.clone(), secret.clone_key())
-                })
+                .and_then(|config| config.with_no_client_auth().with_single_cert(chain.clone(), secret.clone_key()))
                 .map(|config| TlsAcceptor::from(Arc::new(config)))
-                .map_err(|error| {
-                    failed(
-                        certificate,
-                        format!("cannot be used with the key {}: {error}", key.display()),
-                    )
-                })
+                .map_err(|error| failed(certificate, format!("cannot be used with the key {}: {error}", key.display())))
         };
-        Ok(Acceptors {
-            tls13: acceptor(&[&TLS13])?,
-            tls12_and_13: acceptor(&[&TLS13, &TLS12])?,
-        })
+        Ok(Acceptors { tls13: acceptor(&[&TLS13])?, tls12_and_13: acceptor(&[&TLS13, &TLS12])? })
     }
 }
 
@@ -237,10 +212,7 @@ mod tests {
             assert!(made.unwrap().status.success());
         }
         symlink("old", path("data")).unwrap();
-        let files = Tls {
-            certificate: "data/crt".into(),
-            key: "data/key".into(),
-        };
+        let files = Tls { certificate: "data/crt".into(), key: "data/key".into() };
         let certificate = Certificate::load(dir.path(), &files).unwrap();
         // Whether the certificate is replaced, and whether it is stale afterwards.
         let refresh = || {

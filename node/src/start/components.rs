@@ -75,11 +75,7 @@ impl Components {
         watermark: LoadedWatermark,
         clock: MonotonicClock,
     ) -> Result<Self, StartError> {
-        let NodeIdentity {
-            node,
-            keys,
-            peer_membership,
-        } = identity;
+        let NodeIdentity { node, keys, peer_membership } = identity;
         let committed = MembershipAt {
             height: startup.base.membership_height(),
             membership: Arc::clone(startup.base.membership()),
@@ -89,10 +85,7 @@ impl Components {
             .with_deny(&prepared.deny, prepared.quorum_rule());
         let (events, event_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
-        let inbox = Inbox {
-            events: event_queue,
-            admitted: admitted_queue,
-        };
+        let inbox = Inbox { events: event_queue, admitted: admitted_queue };
         let evidence = EvidenceFiles::open(store.clone());
         let mut status = initial_status::starting(prepared, node, &store, &evidence, &startup, &watermark);
         let slow_writes = SlowWriteLog::new(prepared.slow_write.clone(), publisher.members().into_receiver());
@@ -128,13 +121,7 @@ impl Components {
         let tip_updates = DropOldestQueue::new(CACHED_BLOCKS);
         let stored = startup.blocks.into_iter();
         let validator = MessageValidator::new(node.slot, Arc::clone(&shared.signature_cache), startup.base, stored);
-        shared.spawn_validation(
-            validator.with_engine(engine),
-            validation,
-            &tip_updates,
-            ingress,
-            &events,
-        );
+        shared.spawn_validation(validator.with_engine(engine), validation, &tip_updates, ingress, &events);
         let node_handles = shared.monitoring_handles(&network, &ingress_gauge, &events);
         shared.spawn_disk_monitors(prepared, &events);
         shared.spawn_history_threads(prepared, node.slot, keys.in_use(), &events);
@@ -153,13 +140,7 @@ impl Components {
             inbox,
             (port, inputs),
         );
-        Ok(Self {
-            network,
-            http,
-            handles: node_handles,
-            events,
-            loop_exit,
-        })
+        Ok(Self { network, http, handles: node_handles, events, loop_exit })
     }
 
     /// The handles that health checks and metrics read.
@@ -169,13 +150,7 @@ impl Components {
 
     /// Serves until `stop` resolves or the event loop exits, then closes the listeners.
     pub(super) async fn serve(self, stop: impl Future<Output = ()>) -> Result<ExitReason, StartError> {
-        let Self {
-            network,
-            http,
-            handles: _,
-            events,
-            mut loop_exit,
-        } = self;
+        let Self { network, http, handles: _, events, mut loop_exit } = self;
         let exit = tokio::select! {
             exit = &mut loop_exit => exit,
             () = stop => {
@@ -193,9 +168,7 @@ impl Components {
         network.close(CloseCode::Stopping).await;
         match exit {
             Ok(result) => result.map_err(StartError::Halted),
-            Err(_) => Err(StartError::Halted(
-                "event loop exited unexpectedly; see the log".to_owned(),
-            )),
+            Err(_) => Err(StartError::Halted("event loop exited unexpectedly; see the log".to_owned())),
         }
     }
 }
@@ -225,13 +198,7 @@ fn open_archive(
         let ring = NodeRing::new((network, peers), (&prepared.dir, key), ledger, Arc::clone(&stats));
         ring.map(Arc::new).map_err(|error| error.to_string())
     });
-    let archive = NodeArchive {
-        config: Arc::new(config),
-        dir: prepared.dir.clone(),
-        network,
-        stats,
-        ring,
-    };
+    let archive = NodeArchive { config: Arc::new(config), dir: prepared.dir.clone(), network, stats, ring };
     let reader = CachingReader::start(archive.clone(), |work| spawn_guarded("archive-read", work));
     Some((archive, reader))
 }
@@ -396,12 +363,7 @@ impl SharedHandles {
             status: Arc::clone(&self.status),
             damages: self.corruption.clone(),
             stages: Arc::clone(&self.stages),
-            backups: BackupService::new(
-                &prepared.dir,
-                &prepared.config,
-                self.store.clone(),
-                Arc::clone(&self.status),
-            ),
+            backups: BackupService::new(&prepared.dir, &prepared.config, self.store.clone(), Arc::clone(&self.status)),
             images: SnapshotServer::new(self.store.clone(), key.clone()),
         })
     }
@@ -484,16 +446,7 @@ impl SharedHandles {
         tip_updates: DropOldestQueue<TipUpdate>,
         (peers, publisher): (Peers, MembershipPublisher),
     ) -> Handles {
-        let Self {
-            store,
-            port,
-            archive: _,
-            members: _,
-            status,
-            signature_cache: _,
-            corruption,
-            stages,
-        } = self;
+        let Self { store, port, archive: _, members: _, status, signature_cache: _, corruption, stages } = self;
         let (log, log_queue) = std::sync::mpsc::channel();
         let (executions, execution_queue) = std::sync::mpsc::channel();
         let (evidence, evidence_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
@@ -502,12 +455,8 @@ impl SharedHandles {
             evidence_files.run(&evidence_queue, &evidence_status);
         });
         let (fetcher, fetch_queue) = std::sync::mpsc::channel();
-        let writer = LogWriter {
-            store: store.clone(),
-            watermark,
-            damages: corruption.clone(),
-            stages: Arc::clone(&stages),
-        };
+        let writer =
+            LogWriter { store: store.clone(), watermark, damages: corruption.clone(), stages: Arc::clone(&stages) };
         let failures = events.clone();
         let report = move |event| port.send_event(event, &failures);
         let report_write = report.clone();
@@ -561,10 +510,7 @@ impl Drop for ThreadExitGuard {
 
 /// Spawns a thread whose exit halts the node.
 fn spawn_essential(name: &'static str, events: &Sender<LoopEvent>, work: impl FnOnce() + Send + 'static) {
-    let guard = ThreadExitGuard {
-        name,
-        events: events.clone(),
-    };
+    let guard = ThreadExitGuard { name, events: events.clone() };
     spawn(name, move || {
         let _guard = guard;
         work();

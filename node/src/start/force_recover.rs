@@ -153,10 +153,7 @@ impl Survivor {
         if !node_dir::read_incarnation(&data).map_err(StartError::from)?.1 {
             return Err(RecoverError::NoChain);
         }
-        let scratch = tempfile::tempdir().map_err(|source| StartError::File {
-            path: std::env::temp_dir(),
-            source,
-        })?;
+        let scratch = tempfile::tempdir().map_err(|source| StartError::File { path: std::env::temp_dir(), source })?;
         let store = Store::open_read_only(&data, scratch.path()).map_err(|error| open_error(data, &error))?;
         check_store_identity(prepared, &store)?;
         let recorded = WatermarkFile::read(&prepared.dir, prepared.incarnation).map_err(StartError::from)?;
@@ -203,10 +200,7 @@ impl Survivor {
     fn check_not_recovered_before(&self) -> Result<(), RecoverError> {
         let recovered = |lost: &BlockId| lost.term >= self.tip.id().term.plus(RECOVERY_TERM_JUMP);
         match self.lost.filter(recovered) {
-            Some(last) => Err(RecoverError::Again {
-                last,
-                watermark: self.dir.join(WATERMARK_FILE),
-            }),
+            Some(last) => Err(RecoverError::Again { last, watermark: self.dir.join(WATERMARK_FILE) }),
             None => Ok(()),
         }
     }
@@ -249,10 +243,7 @@ impl Survivor {
             expected_height: self.tip.membership_height(),
             expected_hash: self.tip.membership_hash(),
             survivor: self.node.slot,
-            learners: keep
-                .iter()
-                .map(|name| self.learner_slot(name))
-                .collect::<Result<_, _>>()?,
+            learners: keep.iter().map(|name| self.learner_slot(name)).collect::<Result<_, _>>()?,
         };
         let approvals = Vec::new();
         RequestFile::new(self.membership_block.clone(), SignedRecovery { request, approvals })
@@ -264,10 +255,7 @@ impl Survivor {
         let found = self.others.iter().find(|other| other.node.name == name);
         let Some(other) = found else {
             let others: Vec<&str> = self.others.iter().map(|other| other.node.name.as_str()).collect();
-            return Err(RecoverError::NoNode {
-                name: name.to_owned(),
-                others: others.join(", "),
-            });
+            return Err(RecoverError::NoNode { name: name.to_owned(), others: others.join(", ") });
         };
         let committed = other.status.as_ref().map_or(Height::ZERO, |status| status.commit);
         let tip = self.tip.id().height;
@@ -289,10 +277,7 @@ impl Survivor {
         let stored_starts = self.store.starts().map_err(|error| to_error(error.to_string()))?;
         let starts = stored_starts.max(self.watermark_starts);
         let record = self.tip.recover(request).ok_or(RecoverError::Unknown)?;
-        let body = Body {
-            items: Items::Membership(Box::new(record)),
-            certificate: self.certificate.clone(),
-        };
+        let body = Body { items: Items::Membership(Box::new(record)), certificate: self.certificate.clone() };
         let parent = self.tip.header();
         let time = clock::wall().max(parent.time);
         // If recovery is repeated on an old copy, this node must not reuse a term in which it may have signed, because
@@ -301,9 +286,7 @@ impl Survivor {
         let term = vote.term.max(parent.term).plus(term_jump);
         let header = self.tip.next(term, time, self.node.slot, parent.executed, &body);
         let block = rules::seal(header, body, &self.key).map_err(|error| to_error(error.to_string()))?;
-        self.tip
-            .check_with_ancestors(&block, &self.store)
-            .map_err(RecoverError::Refused)?;
+        self.tip.check_with_ancestors(&block, &self.store).map_err(RecoverError::Refused)?;
         let recovered = RecoverySummary::of(&block).ok_or(RecoverError::Unknown)?;
         let accepted = block.id();
         let truncation = self.first_corrupt.map(|from| LogChange::Truncate { from });
@@ -323,25 +306,15 @@ impl Survivor {
         quipu_ledger::snapshot::finish_install(&data).map_err(|error| to_error(error.to_string()))?;
         let store = Store::open_with(&data, &self.store_options).map_err(|error| open_error(data, &error))?;
         if (store.tip(), store.starts()) != (self.store.tip(), Ok(stored_starts)) {
-            return Err(store_error(
-                &store,
-                &"another process has changed it meanwhile; run the command again",
-            ));
+            return Err(store_error(&store, &"another process has changed it meanwhile; run the command again"));
         }
         let (mut file, _) = WatermarkFile::open(&self.dir, store.incarnation()).map_err(StartError::from)?;
         let written = store.write_log(&changes.collect::<Vec<_>>(), true);
         written.map_err(|error| to_error(error.to_string()))?;
-        let watermark = Watermark {
-            start: starts,
-            vote: term,
-            accepted,
-            accepted_in: term,
-        };
+        let watermark = Watermark { start: starts, vote: term, accepted, accepted_in: term };
         let synced = file.write(&watermark).and_then(|()| file.sync());
         synced.map_err(|error| {
-            to_error(format!(
-                "the recovery was applied, but the watermark file could not be written: {error}"
-            ))
+            to_error(format!("the recovery was applied, but the watermark file could not be written: {error}"))
         })?;
         Ok(recovered)
     }
@@ -374,10 +347,7 @@ fn open_error(data: PathBuf, error: &OpenError) -> StartError {
 }
 
 fn store_error(store: &Store, error: &impl ToString) -> RecoverError {
-    RecoverError::Start(StartError::Store {
-        data: store.dir().to_owned(),
-        message: error.to_string(),
-    })
+    RecoverError::Start(StartError::Store { data: store.dir().to_owned(), message: error.to_string() })
 }
 
 /// Requests the status of all other nodes in `membership`, concurrently. A denied node counts as down.

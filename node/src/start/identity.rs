@@ -46,10 +46,8 @@ enum LocalMembershipStatus {
 
 /// Finds the node's identity. If the node is not a member yet, waits until it has been added.
 pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeIdentity, StartError> {
-    let store_error = |error: StoreError| StartError::Store {
-        data: store.dir().to_owned(),
-        message: error.to_string(),
-    };
+    let store_error =
+        |error: StoreError| StartError::Store { data: store.dir().to_owned(), message: error.to_string() };
     let stored = membership_at(store, store.tip().height).map_err(store_error)?;
     let listed = match search_local_chain(prepared, store).map_err(store_error)? {
         LocalMembershipStatus::Removed(height) => return Err(StartError::Removed { height }),
@@ -57,10 +55,7 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
         LocalMembershipStatus::NeverListed => None,
     };
     let next = prepared.next_key.as_ref();
-    if let Some(node) = listed
-        .clone()
-        .filter(|node| next.is_none_or(|next| next.public() == node.key))
-    {
+    if let Some(node) = listed.clone().filter(|node| next.is_none_or(|next| next.public() == node.key)) {
         if next.is_some() {
             node_dir::adopt_next_key(&prepared.dir)?;
         }
@@ -107,17 +102,9 @@ fn with_local_keys(
     };
     let keys = Keyring::new(in_use.clone(), next.cloned());
     if keys.find(&node.key).is_none() {
-        return Err(StartError::OtherKey {
-            node: node.name,
-            expected: node.key,
-            found: key.public(),
-        });
+        return Err(StartError::OtherKey { node: node.name, expected: node.key, found: key.public() });
     }
-    Ok(NodeIdentity {
-        node,
-        keys,
-        peer_membership,
-    })
+    Ok(NodeIdentity { node, keys, peer_membership })
 }
 
 /// The record with this data directory's incarnation. In a joint membership the outgoing record is preferred, because
@@ -135,10 +122,9 @@ fn search_local_chain(prepared: &PreparedNode, store: &Store) -> Result<LocalMem
     loop {
         let current = membership_at(store, at)?;
         if let Some(node) = find_local_node(prepared, &current.membership) {
-            return Ok(removed.map_or_else(
-                || LocalMembershipStatus::Listed(node.clone()),
-                LocalMembershipStatus::Removed,
-            ));
+            return Ok(
+                removed.map_or_else(|| LocalMembershipStatus::Listed(node.clone()), LocalMembershipStatus::Removed)
+            );
         }
         // An uncommitted removal may still be truncated, so the node remains a member until it commits.
         if current.height <= committed {
@@ -157,10 +143,7 @@ pub(super) fn membership_at(store: &Store, at: Height) -> Result<MembershipAt, S
     let corruption = BlockCorruption::NoMembership;
     let block = store.block(height)?;
     let membership = block.as_ref().and_then(Block::membership);
-    let membership = membership.ok_or(StoreError::DamagedBlock {
-        height,
-        damage: corruption,
-    })?;
+    let membership = membership.ok_or(StoreError::DamagedBlock { height, damage: corruption })?;
     let membership = Arc::new(membership.clone());
     Ok(MembershipAt { height, membership })
 }
@@ -168,19 +151,15 @@ pub(super) fn membership_at(store: &Store, at: Height) -> Result<MembershipAt, S
 /// Asks the peers for the membership at their last executed block. Returns `None` if none accepts `key` and responds.
 async fn fetch_membership(prepared: &PreparedNode, trusted: Option<&Block>, key: &SecretKey) -> Option<MembershipAt> {
     let network = KnownNetwork::new(prepared.genesis.block()).with_trusted_membership(trusted?.clone());
-    let network = network
-        .with_contacts(&prepared.config.contacts)
-        .denying(&prepared.deny.keys())
-        .without(prepared.incarnation);
+    let network =
+        network.with_contacts(&prepared.config.contacts).denying(&prepared.deny.keys()).without(prepared.incarnation);
     if !prepared.genesis.is_bft() {
         return ask_for_membership(network, key, false).await;
     }
     // A proof may be out of date, so ask each known node, besides the contacts, and take the newest.
     let peers = trusted?.membership()?.nodes.iter();
     let peers = peers.filter(|node| node.incarnation != prepared.incarnation);
-    let sources = peers
-        .map(|node| network.clone().only(&node.name))
-        .chain([network.clone()]);
+    let sources = peers.map(|node| network.clone().only(&node.name)).chain([network.clone()]);
     let proven = join_all(sources.map(|source| ask_for_membership(source, key, true))).await;
     proven.into_iter().flatten().max_by_key(|proven| proven.height)
 }

@@ -26,11 +26,7 @@ pub(super) fn joining(prepared: &PreparedNode, node: &Node, store: &Store) -> Sh
         role: "joining".to_owned(),
         commit: executed.height,
         executed,
-        arriving: Some(SyncProgress {
-            step: SyncPhase::State,
-            done: 0,
-            total: 0,
-        }),
+        arriving: Some(SyncProgress { step: SyncPhase::State, done: 0, total: 0 }),
         ..from_disk(node, store, &evidence, prepared.config.min_free())
     };
     SharedStatus::new(status, TimeMs::ZERO).with_engine(prepared.extra.engine)

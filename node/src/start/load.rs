@@ -33,10 +33,7 @@ use crate::replica::{BoxedEngine, InitialState, NodeSigner};
 
 /// The storage reads that startup needs. Heights above the tip read as `None`.
 #[expect(missing_docs, reason = "as the methods of `Store` of the same names")]
-#[expect(
-    clippy::missing_errors_doc,
-    reason = "each method fails if the record is unreadable or corrupt"
-)]
+#[expect(clippy::missing_errors_doc, reason = "each method fails if the record is unreadable or corrupt")]
 pub trait StartupStorage {
     /// The error of a failed read.
     type Error: Display;
@@ -112,10 +109,7 @@ pub(super) enum LoadError<E> {
     #[error(transparent)]
     InvalidTip(BlockValidationError),
     #[error("block {height}: {fault}")]
-    InvalidBlock {
-        height: Height,
-        fault: BlockValidationError,
-    },
+    InvalidBlock { height: Height, fault: BlockValidationError },
 }
 
 type LoadResult<T, S> = Result<T, LoadError<<S as StartupStorage>::Error>>;
@@ -164,16 +158,8 @@ fn read_state<S: StartupStorage>(
     now: Tick,
     entropy: &mut dyn Entropy,
 ) -> LoadResult<StartupState, S> {
-    let StoredChain {
-        base,
-        blocks,
-        first_corrupt: cut,
-    } = read_chain(storage, executed.height)?;
-    let lacking = if has_accepted_loss(options, &base) {
-        None
-    } else {
-        recovery_target(storage, cut)?
-    };
+    let StoredChain { base, blocks, first_corrupt: cut } = read_chain(storage, executed.height)?;
+    let lacking = if has_accepted_loss(options, &base) { None } else { recovery_target(storage, cut)? };
     let tip = last_tip(&base, &blocks);
     let restored = RestoredState {
         slot: options.node.slot,
@@ -194,27 +180,15 @@ fn read_state<S: StartupStorage>(
     };
     let certificate = read_certificate(storage, &tip);
     let engine: BoxedEngine = if tip.header().is_bft() {
-        let lock = storage
-            .lock()?
-            .map(|bytes| codec::decode(&bytes, MAX_CERTIFICATE_BYTES));
+        let lock = storage.lock()?.map(|bytes| codec::decode(&bytes, MAX_CERTIFICATE_BYTES));
         let restored = RestoredBft {
             state: restored,
             lock: lock.transpose().map_err(LoadError::InvalidLock)?,
             certificate: certificate.as_ref().map(to_engine_certificate),
             leader: last_leader(storage, tip.header())?,
         };
-        let signer = NodeSigner {
-            network: tip.network(),
-            slot: options.node.slot,
-            keys: options.keys.clone(),
-        };
-        Box::new(Bft::new(
-            options.settings,
-            restored,
-            StandardRules,
-            Box::new(signer),
-            now,
-        ))
+        let signer = NodeSigner { network: tip.network(), slot: options.node.slot, keys: options.keys.clone() };
+        Box::new(Bft::new(options.settings, restored, StandardRules, Box::new(signer), now))
     } else if engine == EngineKind::Paxos {
         Box::new(Paxos::new(options.settings, restored, PaxosRules, now, entropy))
     } else {
@@ -231,14 +205,7 @@ fn read_state<S: StartupStorage>(
         executed: read_commitments(storage, base.header().executed.height, executed)?,
         executed_time: header.time,
     };
-    Ok(StartupState {
-        beginning: initial_state,
-        base,
-        blocks,
-        tip,
-        cut,
-        lacking,
-    })
+    Ok(StartupState { beginning: initial_state, base, blocks, tip, cut, lacking })
 }
 
 /// The leader of the tip's term. Only a membership block can have none, and its body is never pruned.
@@ -246,9 +213,7 @@ fn last_leader<S: StartupStorage>(storage: &S, tip: &Header) -> Result<Option<Sl
     if tip.kind != BlockKind::Membership {
         return Ok(Some(tip.proposer));
     }
-    Ok(storage
-        .block(tip.height)?
-        .and_then(|block| ChainBlock::stored(block).leader()))
+    Ok(storage.block(tip.height)?.and_then(|block| ChainBlock::stored(block).leader()))
 }
 
 /// The stored chain from the last committed block onwards.
@@ -269,11 +234,7 @@ pub(super) fn read_chain<S: StartupStorage>(storage: &S, executed: Height) -> Lo
     let base = chain_tip(storage, committed).or_else(|_| chain_tip(storage, executed))?;
     let base = Arc::new(base);
     let (blocks, cut) = blocks_above(storage, &base)?;
-    Ok(StoredChain {
-        base,
-        blocks,
-        first_corrupt: cut,
-    })
+    Ok(StoredChain { base, blocks, first_corrupt: cut })
 }
 
 /// The tip of the chain formed by `blocks` on top of `base`.
@@ -289,11 +250,7 @@ fn recovery_target<S: StartupStorage>(storage: &S, first_corrupt: Option<Height>
     let corrupt_tip = first_corrupt.map(|_| storage.tip());
     let dropped = if storage.cut_at_opening() {
         // The dropped record is unreadable. Assume a block above the tip, in the latest term that it could have had.
-        Some(BlockId {
-            height: storage.tip().height.next(),
-            term: storage.vote()?.term,
-            ..BlockId::default()
-        })
+        Some(BlockId { height: storage.tip().height.next(), term: storage.vote()?.term, ..BlockId::default() })
     } else {
         None
     };
@@ -402,10 +359,7 @@ impl StartupStorage for Store {
 
     fn vote(&self) -> Result<VoteRecord, StoreError> {
         let record = self.vote()?;
-        Ok(VoteRecord {
-            term: record.term,
-            voted_for: record.voted_for,
-        })
+        Ok(VoteRecord { term: record.term, voted_for: record.voted_for })
     }
 
     fn promises(&self) -> Result<BTreeMap<Slot, Watermark>, StoreError> {
@@ -416,10 +370,7 @@ impl StartupStorage for Store {
             accepted_in: record.accepted_in,
         };
         let records = self.peer_watermarks()?;
-        Ok(records
-            .into_iter()
-            .map(|(slot, record)| (slot, to_watermark(record)))
-            .collect())
+        Ok(records.into_iter().map(|(slot, record)| (slot, to_watermark(record))).collect())
     }
 
     fn starts(&self) -> Result<u64, StoreError> {

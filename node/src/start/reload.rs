@@ -92,29 +92,15 @@ impl Reloader {
     /// # Errors
     /// [`ReloadError`]; nothing has changed then.
     pub fn reload(&self) -> Result<(), ReloadError> {
-        let ReloaderInner {
-            dir,
-            started,
-            deny,
-            slow_write,
-            own_keys,
-            credentials,
-            logs,
-            filter_override,
-        } = &*self.0;
+        let ReloaderInner { dir, started, deny, slow_write, own_keys, credentials, logs, filter_override } = &*self.0;
         let (file, mut extra) = config::read_all(dir)?;
         check_deny(dir, &extra.deny, own_keys)?;
         extra.engine = select_engine(dir, extra.engine, started.1.engine == EngineKind::Bft)?;
-        let config = merge(&started.0, &file).map_err(|error| ConfigError::Invalid {
-            path: dir.join(CONFIG_FILE),
-            message: error.to_string(),
-        })?;
+        let config = merge(&started.0, &file)
+            .map_err(|error| ConfigError::Invalid { path: dir.join(CONFIG_FILE), message: error.to_string() })?;
         let operations = config.operations.listener();
         let mut updates = Vec::new();
-        for (settings, credentials) in [
-            (&config.http, &credentials.http),
-            (&operations, &credentials.operations),
-        ] {
+        for (settings, credentials) in [(&config.http, &credentials.http), (&operations, &credentials.operations)] {
             if let (Some(settings), Some(credentials)) = (settings, credentials) {
                 let load = |tls: &Tls| Certificate::load(dir, tls);
                 let tls = settings.tls.as_ref().map(load).transpose()?;
@@ -139,10 +125,7 @@ impl Reloader {
         if config != file || extra != started.1 {
             tracing::warn!("{CONFIG_FILE} has other changes, which take effect at the next start");
         }
-        tracing::info!(
-            slow_write_ms,
-            "reloaded the log filter, TLS certificates and tokens, and the deny list"
-        );
+        tracing::info!(slow_write_ms, "reloaded the log filter, TLS certificates and tokens, and the deny list");
         Ok(())
     }
 }
@@ -194,22 +177,11 @@ mod tests {
     fn a_file_for_loopback_cannot_expose_a_listener_that_is_remote() {
         let mut running = ConfigFile::new("127.0.0.1:7400".parse().unwrap());
         let mut file = running.clone();
-        let local = HttpSettings {
-            tls: Some(Tls {
-                certificate: "a".into(),
-                key: "b".into(),
-            }),
-            ..HttpSettings::local(7400)
-        };
-        let tokens = vec![Token {
-            name: "one".to_owned(),
-            sha256: [0; 32],
-        }];
-        running.http = Some(HttpSettings {
-            listen: "0.0.0.0:7400".parse().unwrap(),
-            tokens: tokens.clone(),
-            ..local.clone()
-        });
+        let local =
+            HttpSettings { tls: Some(Tls { certificate: "a".into(), key: "b".into() }), ..HttpSettings::local(7400) };
+        let tokens = vec![Token { name: "one".to_owned(), sha256: [0; 32] }];
+        running.http =
+            Some(HttpSettings { listen: "0.0.0.0:7400".parse().unwrap(), tokens: tokens.clone(), ..local.clone() });
         running.operations.listen = Some("0.0.0.0:7500".parse().unwrap());
         let refusal = |file: &ConfigFile| merge(&running, file).unwrap_err().to_string();
         assert!(refusal(&file).contains("removing [http]"));

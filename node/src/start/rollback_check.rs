@@ -37,15 +37,10 @@ pub(super) fn check_before_opening(prepared: &PreparedNode, data: &Path) -> Resu
     }
     let watermark = WatermarkFile::read(&prepared.dir, prepared.incarnation)?;
     let scratch = prepared.dir.join(INSPECTION_DIR);
-    let io_error = |source| StartError::File {
-        path: scratch.clone(),
-        source,
-    };
+    let io_error = |source| StartError::File { path: scratch.clone(), source };
     fs::create_dir_all(&scratch).map_err(io_error)?;
-    let store = Store::open_read_only(data, &scratch).map_err(|error| StartError::Store {
-        data: data.to_owned(),
-        message: error.to_string(),
-    })?;
+    let store = Store::open_read_only(data, &scratch)
+        .map_err(|error| StartError::Store { data: data.to_owned(), message: error.to_string() })?;
     let checked = check_sole_voter(prepared, &store, watermark);
     drop(store);
     fs::remove_dir_all(&scratch).map_err(io_error)?;
@@ -62,10 +57,8 @@ pub(super) fn check_sole_voter(
     else {
         return Ok(());
     };
-    let last = last_readable_height(store).map_err(|error| StartError::Store {
-        data: store.dir().to_owned(),
-        message: error.to_string(),
-    })?;
+    let last = last_readable_height(store)
+        .map_err(|error| StartError::Store { data: store.dir().to_owned(), message: error.to_string() })?;
     // The watermark may be older than the tip, so the log must also be intact up to its end.
     let is_intact = last == store.tip().height && !store.had_corrupt_tail();
     if is_intact && accepted.height <= last && has_block(store, accepted) {
@@ -95,12 +88,7 @@ fn is_sole_voter(prepared: &PreparedNode, membership: &Membership) -> bool {
 }
 
 fn lost_blocks(prepared: &PreparedNode, data: &Path, tip: Height, missing: u64) -> StartError {
-    StartError::LostBlocks {
-        data: data.to_owned(),
-        tip,
-        missing,
-        watermark: prepared.dir.join(WATERMARK_FILE),
-    }
+    StartError::LostBlocks { data: data.to_owned(), tip, missing, watermark: prepared.dir.join(WATERMARK_FILE) }
 }
 
 /// The watermark file and what it contained at startup.
@@ -145,10 +133,8 @@ impl LoadedWatermark {
         startup: &StartupState,
     ) -> Result<(), StartError> {
         let tip = startup.tip.id();
-        let store_error = |error: StoreError| StartError::Store {
-            data: store.dir().to_owned(),
-            message: error.to_string(),
-        };
+        let store_error =
+            |error: StoreError| StartError::Store { data: store.dir().to_owned(), message: error.to_string() };
         let recorded = self.watermark.unwrap_or_default();
         let vote = store.vote().map_err(store_error)?;
         let is_stored = recorded.accepted.height <= tip.height && has_block(store, recorded.accepted);
@@ -158,12 +144,7 @@ impl LoadedWatermark {
             return Ok(());
         }
         let lacking = startup.lacking.map_or(Height::ZERO, |id| id.height);
-        let missing = recorded
-            .accepted
-            .height
-            .max(startup.cut.unwrap_or_default())
-            .max(lacking)
-            .since(tip.height);
+        let missing = recorded.accepted.height.max(startup.cut.unwrap_or_default()).max(lacking).since(tip.height);
         // By removing the watermark file, the operator has chosen to continue without the lost blocks.
         if is_sole_voter(prepared, startup.tip.membership()) && self.watermark.is_some() {
             return Err(lost_blocks(prepared, store.dir(), tip.height, missing));

@@ -75,10 +75,7 @@ pub(super) async fn run(
     if node_identity.peer_membership.is_none() && !dir.exists() {
         return Ok(store);
     }
-    let store_error = |message: String| StartError::Store {
-        data: store.dir().to_owned(),
-        message,
-    };
+    let store_error = |message: String| StartError::Store { data: store.dir().to_owned(), message };
     let stored = identity::membership_at(&store, store.tip().height).map_err(|error| store_error(error.to_string()))?;
     let latest = node_identity.peer_membership.as_ref().unwrap_or(&stored);
     let status = Arc::new(initial_status::joining(prepared, &node_identity.node, &store));
@@ -95,11 +92,8 @@ pub(super) async fn run(
         stop: Arc::clone(&stop.0),
         min_free: prepared.config.min_free(),
     };
-    let (membership, slot, key) = (
-        Arc::clone(&latest.membership),
-        node_identity.node.slot,
-        node_identity.keys.in_use().clone(),
-    );
+    let (membership, slot, key) =
+        (Arc::clone(&latest.membership), node_identity.node.slot, node_identity.keys.in_use().clone());
     let (contacts, engine) = (prepared.config.contacts.clone(), prepared.extra.engine);
     let deny = prepared.deny.clone();
     let (done, finished) = oneshot::channel();
@@ -110,10 +104,7 @@ pub(super) async fn run(
         };
         let _ignored = done.send(result);
     });
-    spawned.map_err(|source| StartError::File {
-        path: prepared.dir.clone(),
-        source,
-    })?;
+    spawned.map_err(|source| StartError::File { path: prepared.dir.clone(), source })?;
     let store = finished
         .await
         .map_err(|_| StartError::Halted("the state-sync thread exited unexpectedly; see the log".to_owned()));
@@ -161,9 +152,7 @@ fn adopt_outer_download(outer: &Path, dir: &Path) {
 
 /// Logs and publishes why state sync failed. The lag monitor withdraws that if replication catches the node up.
 fn report_failure(store: &Store, reason: &dyn Display) {
-    store
-        .tasks()
-        .failed(CATCH_UP_TASK, &format_args!("state sync failed: {reason}"));
+    store.tasks().failed(CATCH_UP_TASK, &format_args!("state sync failed: {reason}"));
 }
 
 /// Waits until `address` can be bound. The status-only listener releases it shortly after it is closed, and the node's
@@ -214,12 +203,7 @@ struct SyncTimers {
 
 impl SyncTimers {
     const fn new(now: Instant) -> Self {
-        Self {
-            logged_at: now,
-            progressed_at: now,
-            offered_at: now,
-            timeout: PROGRESS_TIMEOUT,
-        }
+        Self { logged_at: now, progressed_at: now, offered_at: now, timeout: PROGRESS_TIMEOUT }
     }
 }
 
@@ -307,15 +291,11 @@ impl StateSyncJob {
                 return Ok(None);
             }
             let now = peers.environment().now();
-            let Some(peer_key) = peers
-                .current_key()
-                .filter(|_| now.saturating_duration_since(timers.progressed_at) < timers.timeout)
+            let Some(peer_key) =
+                peers.current_key().filter(|_| now.saturating_duration_since(timers.progressed_at) < timers.timeout)
             else {
                 let problem = peers.last_problem();
-                report_failure(
-                    local_store,
-                    &format_args!("no peer supplied a usable snapshot: {problem}"),
-                );
+                report_failure(local_store, &format_args!("no peer supplied a usable snapshot: {problem}"));
                 return Ok(None);
             };
             if source.replace(peer_key) != Some(peer_key) {
@@ -444,19 +424,15 @@ impl StateSyncJob {
     /// Publishes the progress and the free space in the node's status, and logs the progress periodically.
     fn report_progress(&self, download: &SnapshotDownload, needed: &NextFetch, logged_at: &mut Instant, now: Instant) {
         let (chunks, missing) = download.chunks();
-        let snapshot_height = download
-            .manifest()
-            .map_or(Height::ZERO, |signed| signed.manifest.height);
+        let snapshot_height = download.manifest().map_or(Height::ZERO, |signed| signed.manifest.height);
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
         let (step, done, total) = match needed {
             NextFetch::Manifest => (SyncPhase::State, 0, 0),
             NextFetch::Chunk(_) => (SyncPhase::State, count(chunks.saturating_sub(missing)), count(chunks)),
             NextFetch::Headers(first) => (SyncPhase::Headers, first.get(), snapshot_height.get().max(first.get())),
-            NextFetch::Blocks(_, last) => (
-                SyncPhase::Blocks,
-                download.tip().height.since(*last),
-                snapshot_height.get(),
-            ),
+            NextFetch::Blocks(_, last) => {
+                (SyncPhase::Blocks, download.tip().height.since(*last), snapshot_height.get())
+            }
             NextFetch::Nothing => (SyncPhase::Execution, 0, 0),
         };
         let free = download.free_space().ok();

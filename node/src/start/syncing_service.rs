@@ -69,17 +69,9 @@ pub(super) fn serve_status(
     store: &Store,
     status: Arc<SharedStatus>,
 ) -> Result<Network, NetworkError> {
-    let NodeIdentity {
-        node,
-        keys,
-        peer_membership,
-    } = identity;
-    let local_keys = LocalNodeKeys {
-        slot: node.slot,
-        key: keys.in_use().public(),
-        next_key: None,
-        next_key_file: PathBuf::new(),
-    };
+    let NodeIdentity { node, keys, peer_membership } = identity;
+    let local_keys =
+        LocalNodeKeys { slot: node.slot, key: keys.in_use().public(), next_key: None, next_key_file: PathBuf::new() };
     let publisher = MembershipPublisher::new(local_keys, local_membership.clone(), peer_membership.clone())
         .with_deny(&prepared.deny, prepared.quorum_rule());
     let settings = NetworkSettings::new(prepared.config.listen, node.slot, prepared.genesis.network_id());

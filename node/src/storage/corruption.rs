@@ -137,10 +137,7 @@ impl CorruptionReporter {
         loop {
             let error = match self.store.block(height) {
                 Ok(Some(block)) => return Ok(block),
-                Ok(None) => StoreError::DamagedBlock {
-                    height,
-                    damage: BlockCorruption::NoHeader,
-                },
+                Ok(None) => StoreError::DamagedBlock { height, damage: BlockCorruption::NoHeader },
                 Err(error) => error,
             };
             let may_be_transient = error.is_environmental() && started.elapsed() < READ_RETRY_TIMEOUT;

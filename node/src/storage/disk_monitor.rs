@@ -41,9 +41,8 @@ pub fn run(store: &Store, floor: u64, events: &Sender<LoopEvent>, status: &Share
                 threshold.update(free).map(|enough| (enough, free))
             }
             Err(error) => {
-                let sent = events.send(LoopEvent::Broken(format!(
-                    "cannot read the free space of the store's disk: {error}"
-                )));
+                let sent =
+                    events.send(LoopEvent::Broken(format!("cannot read the free space of the store's disk: {error}")));
                 return drop(sent);
             }
         };
@@ -154,11 +153,7 @@ struct FreeSpaceThreshold {
 impl FreeSpaceThreshold {
     /// Returns whether there is enough free space, or `None` if that has not changed.
     fn update(&mut self, free: u64) -> Option<bool> {
-        let required = if self.enough {
-            self.floor
-        } else {
-            resume_level(self.floor)
-        };
+        let required = if self.enough { self.floor } else { resume_level(self.floor) };
         let enough = free >= required;
         (enough != std::mem::replace(&mut self.enough, enough)).then_some(enough)
     }
@@ -173,10 +168,7 @@ mod tests {
 
     #[test]
     fn each_crossing_is_told_once_and_a_little_more_than_the_floor_ends_it() {
-        let mut watch = FreeSpaceThreshold {
-            floor: 800,
-            enough: true,
-        };
+        let mut watch = FreeSpaceThreshold { floor: 800, enough: true };
         let seen = [900, 800, 799, 0, 800, 899, 900, 800, 799].map(|free| watch.update(free));
         let told = [None, None, Some(false), None, None, None, Some(true), None, Some(false)];
         assert_eq!(seen, told);

@@ -43,14 +43,7 @@ pub fn run(
     status: &SharedStatus,
     stages: &PipelineLatencies,
 ) {
-    run_with(
-        executor,
-        corruption,
-        queue,
-        |event| events.send(event).is_ok(),
-        status,
-        stages,
-    );
+    run_with(executor, corruption, queue, |event| events.send(event).is_ok(), status, stages);
 }
 
 /// Like [`run`]. `report` returns `false` if the event loop is gone.
@@ -73,10 +66,7 @@ pub(crate) fn run_with(
                 let waited = started.saturating_duration_since(since);
                 stages.execution.queue.record(waited, count);
                 stages.execution.record_batch(started, count);
-                LoopEvent::Executed {
-                    block,
-                    since: Instant::now(),
-                }
+                LoopEvent::Executed { block, since: Instant::now() }
             }
             Err(reason) => LoopEvent::Broken(reason),
         };
@@ -100,21 +90,13 @@ fn execute(
         Some(block) => block,
         None => corruption.wait_for(height).map_err(failed)?,
     };
-    if let Some(reason) = check
-        .find_divergence(corruption.store(), block.header())
-        .map_err(failed)?
-    {
+    if let Some(reason) = check.find_divergence(corruption.store(), block.header()).map_err(failed)? {
         return Err(reason);
     }
     let output = executor.execute(&block).map_err(failed)?;
     check.record(output.executed);
     status.cache_block(&block, &output.results);
-    Ok(ExecutedBlock {
-        id: block.id(),
-        time: block.header().time,
-        executed: output.executed,
-        results: output.results,
-    })
+    Ok(ExecutedBlock { id: block.id(), time: block.header().time, executed: output.executed, results: output.results })
 }
 
 /// A request to read blocks for a lagging peer.
@@ -137,24 +119,11 @@ pub fn run_fetcher(
     queue: &Receiver<FetchRequest>,
     events: &Sender<LoopEvent>,
 ) {
-    for FetchRequest {
-        fetch,
-        first,
-        last,
-        max_bytes,
-    } in queue
-    {
+    for FetchRequest { fetch, first, last, max_bytes } in queue {
         let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
         let (previous, blocks) = read_valid_blocks(store, corruption, first, last, max_bytes);
         let blocks = blocks.into_iter().map(ChainBlock::stored).collect();
-        if events
-            .send(LoopEvent::Replica(Event::Loaded {
-                fetch,
-                previous,
-                blocks,
-            }))
-            .is_err()
-        {
+        if events.send(LoopEvent::Replica(Event::Loaded { fetch, previous, blocks })).is_err() {
             return;
         }
     }

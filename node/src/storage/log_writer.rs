@@ -126,11 +126,7 @@ struct GroupCommit {
 impl GroupCommit {
     fn from_tasks(writes: Vec<LogWriteRequest>, certificates: Vec<Certificate>) -> Self {
         let sync = writes.iter().any(|write| write.sync);
-        let mut batch = Self {
-            log: Vec::new(),
-            sync,
-            watermark: None,
-        };
+        let mut batch = Self { log: Vec::new(), sync, watermark: None };
         for operation in writes.into_iter().flat_map(|write| write.operations) {
             match operation {
                 LogOperation::Watermark(watermark) => batch.watermark = Some(watermark).filter(|_| sync),
@@ -155,10 +151,7 @@ impl LogWriter {
         locks: Option<&PendingLocks>,
         report: impl Fn(LoopEvent) -> bool,
     ) {
-        let mut watermark_sync = WatermarkSync {
-            is_per_term: locks.is_some(),
-            last: (Instant::now(), None),
-        };
+        let mut watermark_sync = WatermarkSync { is_per_term: locks.is_some(), last: (Instant::now(), None) };
         while let Ok(first) = queue.recv() {
             let mut writes = Vec::new();
             // Store every certificate, not only the newest. If certificates are too far apart, the headers between them
@@ -252,16 +245,10 @@ impl Drop for LogWriter {
 pub fn to_log_changes(operation: LogOperation<ChainBlock>) -> Vec<LogChange> {
     match operation {
         LogOperation::SetVote(vote) => {
-            vec![LogChange::Vote(VoteRecord {
-                term: vote.term,
-                voted_for: vote.voted_for,
-            })]
+            vec![LogChange::Vote(VoteRecord { term: vote.term, voted_for: vote.voted_for })]
         }
         LogOperation::Truncate { from } => vec![LogChange::Truncate { from }],
-        LogOperation::Append(blocks) => blocks
-            .iter()
-            .map(|block| LogChange::Append(block.block().clone()))
-            .collect(),
+        LogOperation::Append(blocks) => blocks.iter().map(|block| LogChange::Append(block.block().clone())).collect(),
         LogOperation::CommitHint(height) => vec![LogChange::CommitHint(height)],
         LogOperation::Remember { peer, promise } => vec![LogChange::Remember {
             peer,
@@ -290,13 +277,7 @@ mod tests {
 
     fn write(seq: u64, operations: Vec<LogOperation<ChainBlock>>, sync: bool) -> LogWriteRequest {
         let seq = PersistSeq(seq);
-        LogWriteRequest {
-            seq,
-            operations,
-            sync,
-            transactions: 0,
-            since: Instant::now(),
-        }
+        LogWriteRequest { seq, operations, sync, transactions: 0, since: Instant::now() }
     }
 
     fn writer(store: &Store, dir: &std::path::Path, events: &Sender<LoopEvent>) -> LogWriter {
@@ -323,9 +304,7 @@ mod tests {
         }
         drop(tasks);
         writer.run(&queue, &events);
-        let lost: Vec<Height> = heights()
-            .filter(|height| store.certificate(*height).unwrap().is_none())
-            .collect();
+        let lost: Vec<Height> = heights().filter(|height| store.certificate(*height).unwrap().is_none()).collect();
         assert_eq!(lost, []);
     }
 
@@ -356,27 +335,16 @@ mod tests {
 
     #[test]
     fn one_write_that_must_be_durable_makes_the_whole_drain_so_and_only_then_is_a_promise_noted() {
-        let noted = |term| {
-            LogOperation::Watermark(Watermark {
-                vote: Term(term),
-                ..Watermark::default()
-            })
-        };
+        let noted = |term| LogOperation::Watermark(Watermark { vote: Term(term), ..Watermark::default() });
         let hint = || LogOperation::CommitHint(Height(1));
         let drained = vec![write(1, vec![hint(), noted(3)], false), write(2, vec![hint()], false)];
         let lazy = GroupCommit::from_tasks(drained, Vec::new());
         assert!(!lazy.sync && lazy.watermark.is_none() && lazy.log.len() == 2);
         for place in 0..3 {
-            let drained = (0..3)
-                .map(|number| write(number, vec![hint(), noted(number)], number == place))
-                .collect();
+            let drained = (0..3).map(|number| write(number, vec![hint(), noted(number)], number == place)).collect();
             let batch = GroupCommit::from_tasks(drained, Vec::new());
             assert!(batch.sync, "the write at {place}");
-            assert_eq!(
-                batch.watermark.map(|promise| promise.vote),
-                Some(Term(2)),
-                "the last one"
-            );
+            assert_eq!(batch.watermark.map(|promise| promise.vote), Some(Term(2)), "the last one");
             assert_eq!(batch.log.len(), 3);
         }
     }

@@ -25,13 +25,7 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// Prunes periodically, until the process exits.
 pub fn run(store: &Store, retention: HistoryConfig) {
-    let pruner = Pruner {
-        store,
-        retention,
-        archive: None,
-        report: &|_| (),
-        is_disk_full: &|| false,
-    };
+    let pruner = Pruner { store, retention, archive: None, report: &|_| (), is_disk_full: &|| false };
     pruner.run();
 }
 
@@ -59,9 +53,7 @@ impl Pruner<'_> {
 
     fn interval(&self) -> Duration {
         let seconds = self.archive.map(|archive| archive.config.interval_seconds);
-        seconds.map_or(PRUNE_INTERVAL, |seconds| {
-            Duration::from_secs(seconds).min(PRUNE_INTERVAL)
-        })
+        seconds.map_or(PRUNE_INTERVAL, |seconds| Duration::from_secs(seconds).min(PRUNE_INTERVAL))
     }
 
     /// Prunes what is due, and returns the pause before the next attempt.
@@ -117,11 +109,7 @@ fn prune(
         _ => by_time.min(Height(by_blocks)),
     };
     let already_pruned = store.pruned();
-    let batch = if is_disk_full {
-        0
-    } else {
-        tip.since(keep_from).div_euclid(10)
-    };
+    let batch = if is_disk_full { 0 } else { tip.since(keep_from).div_euclid(10) };
     if keep_from.since(already_pruned) <= batch {
         return Ok(None);
     }
@@ -154,10 +142,7 @@ mod tests {
         let (reported, is_disk_full) = (RefCell::new(Vec::new()), Cell::new(false));
         let mut pruner = Pruner {
             store: &store,
-            retention: HistoryConfig {
-                keep_blocks: 81,
-                ..HistoryConfig::default()
-            },
+            retention: HistoryConfig { keep_blocks: 81, ..HistoryConfig::default() },
             archive: None,
             report: &|error| reported.borrow_mut().push(error.clone()),
             is_disk_full: &|| is_disk_full.get(),

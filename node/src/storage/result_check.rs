@@ -41,9 +41,7 @@ impl ResultCheck {
         let own = match self.0.iter().find(|own| own.height == named.height) {
             Some(own) => Some(*own),
             // A node has no digest of the states before its snapshot.
-            None => store
-                .executed_at(named.height)?
-                .filter(|own| own.state_digest != Hash::ZERO),
+            None => store.executed_at(named.height)?.filter(|own| own.state_digest != Hash::ZERO),
         };
         Ok(own.filter(|own| *own != named).map(|own| report(store, own, header)))
     }
@@ -70,12 +68,7 @@ fn with_certificate(store: &Store, found: ExecutionCommitment, named: &Header) -
     loop {
         if let Some(certificate) = store.certificate(height).ok()? {
             let named = named.clone();
-            return Some(Divergence {
-                found,
-                named,
-                above,
-                certificate,
-            });
+            return Some(Divergence { found, named, above, certificate });
         }
         height = height.next();
         above.push(store.header(height).ok()??);

@@ -84,9 +84,7 @@ pub fn run(store: &Store, rate: ScrubRate, corruption: &CorruptionReporter, scra
 fn open_uncached(store: &Store, scratch: &Path) -> Option<UncachedReader> {
     let opened = std::fs::create_dir_all(scratch).map_err(|error| error.to_string());
     let tables = opened.and_then(|()| store.tables(scratch).map_err(|error| error.to_string()));
-    tables
-        .inspect_err(|error| tracing::warn!(error, "the scrubber cannot bypass the caches; using cached reads"))
-        .ok()
+    tables.inspect_err(|error| tracing::warn!(error, "the scrubber cannot bypass the caches; using cached reads")).ok()
 }
 
 /// How a pass ended.
@@ -150,10 +148,7 @@ impl ScrubPass<'_> {
             Ok(Some(block)) if block.hash() == hash => Ok(u64::try_from(block.size()).unwrap_or(u64::MAX)),
             // The header was read, and this node does not store the body.
             Err(StoreError::NotHere { .. }) => Ok(0),
-            Ok(_) => Err(StoreError::DamagedBlock {
-                height,
-                damage: BlockCorruption::Chain,
-            }),
+            Ok(_) => Err(StoreError::DamagedBlock { height, damage: BlockCorruption::Chain }),
             Err(error) => Err(error),
         }
     }
@@ -205,11 +200,7 @@ struct ScrubThrottle {
 
 impl ScrubThrottle {
     fn new(bytes_per_second: u64) -> Self {
-        Self {
-            bytes_per_second,
-            within_rate_at: Instant::now(),
-            waited: process::run_queue_wait(),
-        }
+        Self { bytes_per_second, within_rate_at: Instant::now(), waited: process::run_queue_wait() }
     }
 
     /// Accounts for `bytes` read, and sleeps if necessary.
@@ -228,9 +219,7 @@ impl ScrubThrottle {
         let paid = self.within_rate_at.max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now));
         self.within_rate_at = paid.checked_add(cost).unwrap_or(paid);
         let rate_delay = self.within_rate_at.saturating_duration_since(now);
-        let backoff = total_wait
-            .saturating_sub(self.waited)
-            .saturating_mul(CPU_BACKOFF_FACTOR);
+        let backoff = total_wait.saturating_sub(self.waited).saturating_mul(CPU_BACKOFF_FACTOR);
         rate_delay.max(backoff.min(MAX_CPU_BACKOFF))
     }
 }
@@ -247,10 +236,7 @@ mod tests {
         let begin = budget.within_rate_at;
         assert_eq!(budget.sleep_time(1000, begin, budget.waited), SECOND);
         assert_eq!(budget.sleep_time(500, begin + SECOND, budget.waited), SECOND / 2);
-        assert_eq!(
-            budget.sleep_time(1000, begin + 3600 * SECOND, budget.waited),
-            SECOND - MAX_CATCH_UP
-        );
+        assert_eq!(budget.sleep_time(1000, begin + 3600 * SECOND, budget.waited), SECOND - MAX_CATCH_UP);
     }
 
     #[test]
@@ -258,10 +244,7 @@ mod tests {
         let mut budget = ScrubThrottle::new(u64::MAX);
         let (begin, before) = (budget.within_rate_at, budget.waited);
         assert_eq!(budget.sleep_time(1, begin, before), Duration::ZERO);
-        assert_eq!(
-            budget.sleep_time(1, begin, before + Duration::from_millis(10)),
-            Duration::from_millis(40)
-        );
+        assert_eq!(budget.sleep_time(1, begin, before + Duration::from_millis(10)), Duration::from_millis(40));
         assert_eq!(budget.sleep_time(1, begin, before + SECOND), MAX_CPU_BACKOFF);
     }
 }

@@ -87,20 +87,13 @@ impl WatermarkFile {
     /// Fails on an I/O error, or if the file is corrupt or belongs to another node.
     pub fn open(dir: &Path, incarnation: Incarnation) -> Result<(Self, Option<Watermark>), WatermarkError> {
         let path = dir.join(WATERMARK_FILE);
-        let io_error = |source| WatermarkError::File {
-            path: path.clone(),
-            source,
-        };
+        let io_error = |source| WatermarkError::File { path: path.clone(), source };
         let file = match File::options().read(true).write(true).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let file = create(&path, incarnation).map_err(io_error)?;
                 let number = 0;
-                let created = Self {
-                    file,
-                    incarnation,
-                    number,
-                };
+                let created = Self { file, incarnation, number };
                 return Ok((created, None));
             }
             Err(error) => return Err(io_error(error)),
@@ -119,30 +112,16 @@ impl WatermarkFile {
     }
 
     fn load(file: File, path: PathBuf, incarnation: Incarnation) -> Result<(Self, Option<Watermark>), WatermarkError> {
-        let io_error = |source| WatermarkError::File {
-            path: path.clone(),
-            source,
-        };
-        let slots = [
-            read_slot(&file, 0).map_err(io_error)?,
-            read_slot(&file, 1).map_err(io_error)?,
-        ];
+        let io_error = |source| WatermarkError::File { path: path.clone(), source };
+        let slots = [read_slot(&file, 0).map_err(io_error)?, read_slot(&file, 1).map_err(io_error)?];
         let last = slots.into_iter().flatten().max_by_key(|slot| slot.number);
         let Some(last) = last else {
             return Err(WatermarkError::Damaged { path });
         };
         if last.incarnation != incarnation {
-            return Err(WatermarkError::Foreign {
-                path,
-                found: last.incarnation,
-                here: incarnation,
-            });
+            return Err(WatermarkError::Foreign { path, found: last.incarnation, here: incarnation });
         }
-        let opened = Self {
-            file,
-            incarnation,
-            number: last.number,
-        };
+        let opened = Self { file, incarnation, number: last.number };
         Ok((opened, Some(last.watermark)))
     }
 
@@ -152,11 +131,7 @@ impl WatermarkFile {
     /// Fails on an I/O error. The previous watermark remains intact.
     pub fn write(&mut self, watermark: &Watermark) -> io::Result<()> {
         let number = self.number.wrapping_add(1);
-        let slot = WatermarkSlot {
-            number,
-            incarnation: self.incarnation,
-            watermark: *watermark,
-        };
+        let slot = WatermarkSlot { number, incarnation: self.incarnation, watermark: *watermark };
         self.file.write_all_at(&slot.encode(), offset(number))?;
         self.number = number;
         Ok(())
@@ -173,11 +148,7 @@ impl WatermarkFile {
 
 /// Creates the file atomically and at its full size, so that later writes need no additional disk space.
 fn create(path: &Path, incarnation: Incarnation) -> io::Result<File> {
-    let first = WatermarkSlot {
-        number: 0,
-        incarnation,
-        watermark: Watermark::default(),
-    };
+    let first = WatermarkSlot { number: 0, incarnation, watermark: Watermark::default() };
     let mut bytes = first.encode().to_vec();
     bytes.resize(FILE_BYTES, 0);
     atomic_file::write(path, &bytes, WriteOptions::default())?;
@@ -186,11 +157,7 @@ fn create(path: &Path, incarnation: Incarnation) -> io::Result<File> {
 
 /// Returns the file offset of the write with this sequence number.
 const fn offset(number: u64) -> u64 {
-    if number.is_multiple_of(2) {
-        0
-    } else {
-        SECOND_SLOT_OFFSET as u64
-    }
+    if number.is_multiple_of(2) { 0 } else { SECOND_SLOT_OFFSET as u64 }
 }
 
 /// Reads the slot that the write with sequence number `number` uses. Returns `None` if the slot is not intact.
@@ -213,12 +180,7 @@ struct WatermarkSlot {
 
 impl WatermarkSlot {
     fn encode(&self) -> [u8; SLOT_BYTES] {
-        let Watermark {
-            start,
-            vote,
-            accepted,
-            accepted_in,
-        } = &self.watermark;
+        let Watermark { start, vote, accepted, accepted_in } = &self.watermark;
         let content = [
             VERSION.to_be_bytes().as_slice(),
             &self.number.to_be_bytes(),
@@ -233,10 +195,7 @@ impl WatermarkSlot {
         .concat();
         let checksum = Hash::of(Context::Watermark, &[&content]);
         let mut bytes = [0; SLOT_BYTES];
-        bytes
-            .iter_mut()
-            .zip(content.iter().chain(checksum.as_bytes()))
-            .for_each(|(to, from)| *to = *from);
+        bytes.iter_mut().zip(content.iter().chain(checksum.as_bytes())).for_each(|(to, from)| *to = *from);
         bytes
     }
 
@@ -260,12 +219,7 @@ impl WatermarkSlot {
         Some(Self {
             number: sequence,
             incarnation,
-            watermark: Watermark {
-                start,
-                vote,
-                accepted: BlockId { height, term, hash },
-                accepted_in,
-            },
+            watermark: Watermark { start, vote, accepted: BlockId { height, term, hash }, accepted_in },
         })
     }
 }
@@ -290,11 +244,7 @@ mod tests {
         Watermark {
             start: 3,
             vote: Term(5),
-            accepted: BlockId {
-                height: Height(height),
-                term: Term(4),
-                hash: Hash::from_bytes([9; 32]),
-            },
+            accepted: BlockId { height: Height(height), term: Term(4), hash: Hash::from_bytes([9; 32]) },
             accepted_in: Term(5),
         }
     }
@@ -307,11 +257,7 @@ mod tests {
             watermark: Watermark {
                 start: numbers.1,
                 vote: Term(numbers.2),
-                accepted: BlockId {
-                    height: Height(numbers.3),
-                    term: Term(numbers.4),
-                    hash: Hash::from_bytes(hash),
-                },
+                accepted: BlockId { height: Height(numbers.3), term: Term(numbers.4), hash: Hash::from_bytes(hash) },
                 accepted_in: Term(numbers.5),
             },
         })

@@ -28,11 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The progress to report until the [`Backfiller`] has started, or `None` if there is nothing to backfill.
 pub(crate) fn initial_progress(store: &Store) -> Option<SyncProgress> {
-    store.gap().map(|gap| SyncProgress {
-        step: SyncPhase::History,
-        done: 0,
-        total: gap.last.height.get(),
-    })
+    store.gap().map(|gap| SyncProgress { step: SyncPhase::History, done: 0, total: gap.last.height.get() })
 }
 
 /// Downloads the blocks that state sync skipped.
@@ -64,10 +60,7 @@ impl Backfiller {
         tracing::info!(below = %total, "backfilling blocks below the snapshot");
         let mut has_warned = false;
         loop {
-            let result = self
-                .store
-                .tasks()
-                .attempt(TASK, || self.fetch_all(archive, total.get()));
+            let result = self.store.tasks().attempt(TASK, || self.fetch_all(archive, total.get()));
             let Some(gap) = self.store.gap() else { break };
             if result.is_ok() && !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(last = %gap.last.height,
@@ -94,9 +87,7 @@ impl Backfiller {
         });
         match (from_peers, archive) {
             (from_peers, Some(archive)) if self.store.gap().is_some() => {
-                let peers = from_peers
-                    .err()
-                    .unwrap_or_else(|| "the peers have pruned the next block".to_owned());
+                let peers = from_peers.err().unwrap_or_else(|| "the peers have pruned the next block".to_owned());
                 let read = self.read_archive(archive, total);
                 read.map_err(|error| format!("cannot backfill from the peers or the archive: {peers}; {error}"))
             }
@@ -107,15 +98,12 @@ impl Backfiller {
     /// Backfill must not use the space that the store needs for its flushes.
     fn check_disk(&self) -> Result<(), String> {
         let full = self.status.disk_full();
-        full.map_or(Ok(()), |_| {
-            Err("the disk has less than disk.min_free_mib free".to_owned())
-        })
+        full.map_or(Ok(()), |_| Err("the disk has less than disk.min_free_mib free".to_owned()))
     }
 
     fn publish_progress(&self, next: Height, total: u64) {
         let (step, done) = (SyncPhase::History, total.saturating_sub(next.get()));
-        self.status
-            .set(|node| node.arriving = Some(SyncProgress { step, done, total }));
+        self.status.set(|node| node.arriving = Some(SyncProgress { step, done, total }));
     }
 
     /// Reads from the archive until no block is missing.
@@ -125,10 +113,7 @@ impl Backfiller {
             self.publish_progress(height, total);
             self.check_disk()?;
             let recorded = archive.unchecked(height)?;
-            let block = BackfillBlock {
-                block: recorded.block().encode(),
-                outcomes: recorded.outcomes().to_vec(),
-            };
+            let block = BackfillBlock { block: recorded.block().encode(), outcomes: recorded.outcomes().to_vec() };
             let added = backfill.add(vec![block]);
             added.map_err(|error| format!("cannot add block {height} from the archive: {error}"))?;
             self.store.tasks().succeeded(TASK);
@@ -167,8 +152,6 @@ impl Backfiller {
             thread::sleep(start.elapsed());
         }
         let unexplained = backfill.wanted().filter(|_| !peers.was_block_lacking);
-        unexplained.map_or(Ok(()), |(_, last)| {
-            Err(format!("no peer supplied block {last}: {}", peers.last_problem()))
-        })
+        unexplained.map_or(Ok(()), |(_, last)| Err(format!("no peer supplied block {last}: {}", peers.last_problem())))
     }
 }

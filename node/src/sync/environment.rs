@@ -72,21 +72,13 @@ impl NetworkEnvironment {
         (deny, membership): (DenyList, Membership),
         key: &SecretKey,
     ) -> Result<Self, ClientError> {
-        let settings = ClientSettings {
-            request_timeout: CLIENT_REQUEST_TIMEOUT,
-            ..ClientSettings::default()
-        };
+        let settings = ClientSettings { request_timeout: CLIENT_REQUEST_TIMEOUT, ..ClientSettings::default() };
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| ClientError::Setup(error.to_string()))?;
         let context = runtime.enter();
         let client = Client::with_contacts(peers, contacts, key, settings)?;
         drop(context);
-        Ok(Self {
-            client,
-            runtime,
-            deny,
-            membership,
-        })
+        Ok(Self { client, runtime, deny, membership })
     }
 }
 
@@ -98,8 +90,7 @@ impl SyncEnvironment for NetworkEnvironment {
             if denied.contains(&node) {
                 return self.runtime.spawn(async { None });
             }
-            self.runtime
-                .spawn(call_with_progress_timeout(client, node, request, period))
+            self.runtime.spawn(call_with_progress_timeout(client, node, request, period))
         });
         let tasks: Vec<_> = tasks.collect();
         let responses = tasks.into_iter().map(|task| match self.runtime.block_on(task) {
@@ -147,10 +138,7 @@ async fn call(
 ) -> Result<ResponseBody, ClientError> {
     if let RequestBody::Supply(request) = request.clone() {
         let level = Level::HIGHEST;
-        match client
-            .call_extended(ExtendedRequestBody::Supply { level, request }, Some(node), timeout)
-            .await
-        {
+        match client.call_extended(ExtendedRequestBody::Supply { level, request }, Some(node), timeout).await {
             Err(ClientError::Protocol { .. }) => {}
             response => return response,
         }

@@ -62,24 +62,12 @@ enum Lag {
     Far,
     /// Peers are ahead. `is_proven` if certified headers extend the local chain, and `is_pruned` if the peers that
     /// would send the next block lack it.
-    Behind {
-        newest: Height,
-        is_proven: bool,
-        is_pruned: bool,
-    },
+    Behind { newest: Height, is_proven: bool, is_pruned: bool },
 }
 
 impl Lag {
     const fn needs_snapshot(self) -> bool {
-        matches!(
-            self,
-            Self::Far
-                | Self::Behind {
-                    is_proven: true,
-                    is_pruned: true,
-                    ..
-                }
-        )
+        matches!(self, Self::Far | Self::Behind { is_proven: true, is_pruned: true, .. })
     }
 }
 
@@ -126,10 +114,7 @@ impl LagMonitor {
             if !interval.is_zero() && (has_moved || !is_due) {
                 continue;
             }
-            interval = interval
-                .max(MIN_CHECK_INTERVAL)
-                .saturating_mul(2)
-                .min(MAX_CHECK_INTERVAL);
+            interval = interval.max(MIN_CHECK_INTERVAL).saturating_mul(2).min(MAX_CHECK_INTERVAL);
             checked_at = Instant::now();
             let reason = match (self.ask_peers(engine, far, own.leader), &sync_failure) {
                 (Ok(lag), failure) if lag.needs_snapshot() && own.has_certificates && own.has_snapshots => {
@@ -215,11 +200,7 @@ fn measure_lag<O: SyncEnvironment>(
         Lag::Far
     } else if is_proven || leader.is_none_or(|leader| heights.get(&leader).is_some_and(|height| *height > tip)) {
         let is_pruned = peers.is_pruned(tip.next());
-        Lag::Behind {
-            newest,
-            is_proven,
-            is_pruned,
-        }
+        Lag::Behind { newest, is_proven, is_pruned }
     } else {
         Lag::None
     };
@@ -233,11 +214,7 @@ fn explain(lag: Lag, own: Circumstances) -> Option<String> {
     let (newest, is_proven, is_pruned) = match lag {
         Lag::None | Lag::Far => return None,
         Lag::Isolated => return Some("no peer answers; `quipu doctor` checks each of them".to_owned()),
-        Lag::Behind {
-            newest,
-            is_proven,
-            is_pruned,
-        } => (newest, is_proven, is_pruned),
+        Lag::Behind { newest, is_proven, is_pruned } => (newest, is_proven, is_pruned),
     };
     let cause = if own.is_disk_full {
         "its disk has less than disk.min_free_mib free; free up space"
@@ -255,10 +232,7 @@ fn explain(lag: Lag, own: Circumstances) -> Option<String> {
     } else {
         "no block arrives from the leader; see the leader's log, and `quipu doctor` for the links"
     };
-    Some(format!(
-        "it stays at block {} while peers report block {newest}: {cause}",
-        own.tip
-    ))
+    Some(format!("it stays at block {} while peers report block {newest}: {cause}", own.tip))
 }
 
 #[cfg(test)]

@@ -148,21 +148,16 @@ impl<O: SyncEnvironment> SyncPeers<O> {
 
     /// Why the peers may not have supplied what was asked for.
     pub(crate) fn last_problem(&self) -> &str {
-        self.last_problem
-            .as_deref()
-            .unwrap_or("they do not answer, or do not have it")
+        self.last_problem.as_deref().unwrap_or("they do not answer, or do not have it")
     }
 
     fn statuses(&self) -> Vec<(Slot, Box<NodeStatus>)> {
         let slots: Vec<Slot> = self.peers.iter().map(|peer| peer.slot).collect();
         let responses = self.environment.ask(&slots, &RequestBody::Status, STATUS_TIMEOUT);
-        let reported = slots
-            .into_iter()
-            .zip(responses)
-            .filter_map(|(slot, response)| match response {
-                Some(ResponseBody::Status(status)) => Some((slot, status)),
-                _ => None,
-            });
+        let reported = slots.into_iter().zip(responses).filter_map(|(slot, response)| match response {
+            Some(ResponseBody::Status(status)) => Some((slot, status)),
+            _ => None,
+        });
         reported.collect()
     }
 
@@ -206,11 +201,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
         };
         let (first, last) = (height, height);
         let request = RequestBody::Supply(SyncRequest::Blocks { first, last });
-        let ask = |sources: &[Slot]| {
-            self.environment
-                .ask(sources, &request, SYNC_REQUEST_TIMEOUT)
-                .into_iter()
-        };
+        let ask = |sources: &[Slot]| self.environment.ask(sources, &request, SYNC_REQUEST_TIMEOUT).into_iter();
         let lacks = |response: Option<ResponseBody>| lacks_block(response.as_ref());
         if self.engine == EngineKind::Bft {
             let all = select(&|_, _| true);
@@ -230,11 +221,8 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     pub fn ask(&mut self, request: SyncRequest) -> Option<SyncResponse> {
         let peer = self.current()?.clone();
         let start = self.environment.now();
-        let response = self
-            .environment
-            .ask(&[peer.slot], &RequestBody::Supply(request), SYNC_REQUEST_TIMEOUT)
-            .pop()
-            .flatten();
+        let response =
+            self.environment.ask(&[peer.slot], &RequestBody::Supply(request), SYNC_REQUEST_TIMEOUT).pop().flatten();
         let now = self.environment.now();
         match response {
             Some(ResponseBody::Supply(SyncResponse::Later)) => {
@@ -253,11 +241,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             Some(ResponseBody::Unavailable(Unavailable::Invalid(reason))) => {
                 self.last_problem = Some(format!("{} refuses: {reason:?}", peer.name));
                 if self.refused_by.insert(peer.slot) {
-                    tracing::warn!(
-                        peer = peer.name,
-                        ?reason,
-                        "peer refuses to supply data; trying the next peer"
-                    );
+                    tracing::warn!(peer = peer.name, ?reason, "peer refuses to supply data; trying the next peer");
                 }
                 self.next_peer();
                 None
@@ -348,11 +332,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     /// Bans `signer` because its snapshot is unusable, which need not be misbehaviour.
     pub fn ban_for_unusable_snapshot(&mut self, signer: PublicKey, reason: &str) {
         let node = self.name(&signer);
-        tracing::warn!(
-            node,
-            reason,
-            "peer's snapshot is unusable; banned, trying the next peer"
-        );
+        tracing::warn!(node, reason, "peer's snapshot is unusable; banned, trying the next peer");
         self.ban(signer, &reason);
     }
 
@@ -362,10 +342,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
         let node = self.name(&signer);
         tracing::warn!(node, %height, "peer's snapshot is of a later protocol level, and no peer has the block that \
             would prove it; this program may need an upgrade; trying the next peer");
-        self.ban(
-            signer,
-            &"its snapshot is of a later protocol level; upgrade this program",
-        );
+        self.ban(signer, &"its snapshot is of a later protocol level; upgrade this program");
     }
 
     fn ban(&mut self, peer: PublicKey, reason: &dyn Display) {
@@ -392,8 +369,5 @@ impl<O: SyncEnvironment> SyncPeers<O> {
 }
 
 const fn lacks_block(response: Option<&ResponseBody>) -> bool {
-    matches!(
-        response,
-        Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }))
-    )
+    matches!(response, Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { .. })))
 }

@@ -83,9 +83,7 @@ impl SnapshotServer {
         };
         let (sender, queue) = crossbeam_channel::bounded(MAX_QUEUED_REQUESTS);
         let inner = Arc::clone(&self.0);
-        let spawned = thread::Builder::new()
-            .name("image".to_owned())
-            .spawn(move || inner.serve(&queue));
+        let spawned = thread::Builder::new().name("image".to_owned()).spawn(move || inner.serve(&queue));
         if let Err(error) = spawned {
             let error = format!("cannot start the snapshot thread: {error}");
             self.0.store.tasks().failed(TASK, &error);
@@ -152,10 +150,7 @@ struct Progress {
 
 impl Progress {
     const fn new(now: Instant) -> Self {
-        Self {
-            served: BTreeSet::new(),
-            last_new: now,
-        }
+        Self { served: BTreeSet::new(), last_new: now }
     }
 
     /// Accounts for a response, which had the chunk `served` if it had any.

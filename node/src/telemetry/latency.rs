@@ -22,11 +22,7 @@ pub struct LatencyHistogram {
 
 impl Default for LatencyHistogram {
     fn default() -> Self {
-        Self {
-            count: AtomicU64::new(0),
-            nanos: AtomicU64::new(0),
-            buckets: std::array::from_fn(|_| AtomicU64::new(0)),
-        }
+        Self { count: AtomicU64::new(0), nanos: AtomicU64::new(0), buckets: std::array::from_fn(|_| AtomicU64::new(0)) }
     }
 }
 
@@ -45,11 +41,7 @@ impl LatencyHistogram {
     }
 
     fn read(&self) -> LatencyHistogramSample {
-        let mut buckets: Vec<u64> = self
-            .buckets
-            .iter()
-            .map(|bucket| bucket.load(Ordering::Relaxed))
-            .collect();
+        let mut buckets: Vec<u64> = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
         while buckets.last() == Some(&0) {
             buckets.pop();
         }
@@ -200,9 +192,6 @@ mod tests {
     #[test]
     fn the_longest_duration_falls_in_the_last_bucket() {
         assert_eq!(bucket_index(u64::MAX), BUCKETS - 1);
-        assert!(
-            bucket_upper_bound(BUCKETS - 2) > 100_000_000,
-            "the others reach to more than 100 s"
-        );
+        assert!(bucket_upper_bound(BUCKETS - 2) > 100_000_000, "the others reach to more than 100 s");
     }
 }

@@ -136,10 +136,7 @@ fn reload_fn<S: 'static>(handle: Handle<EnvFilter, S>) -> ReloadFn {
 }
 
 fn parse_filter(text: &str) -> Result<EnvFilter, LogError> {
-    let invalid = |message: String| LogError::Filter {
-        filter: text.chars().take(80).collect(),
-        message,
-    };
+    let invalid = |message: String| LogError::Filter { filter: text.chars().take(80).collect(), message };
     if text.trim().is_empty() {
         return Err(invalid("it is empty".to_owned()));
     }

@@ -17,8 +17,5 @@ pub fn run_queue_wait() -> Duration {
 /// Steal time: how long the hypervisor has withheld this virtual machine's CPUs since boot, summed over all cores.
 #[must_use]
 pub fn steal_time() -> Duration {
-    KernelStats::current()
-        .ok()
-        .and_then(|stats| stats.total.steal_duration())
-        .unwrap_or_default()
+    KernelStats::current().ok().and_then(|stats| stats.total.steal_duration()).unwrap_or_default()
 }

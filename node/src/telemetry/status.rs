@@ -103,10 +103,7 @@ impl SharedStatus {
     /// The engine that this node runs.
     pub(crate) fn engine(&self) -> OrderingEngine {
         let slot = self.slot();
-        self.links
-            .lock()
-            .get(slot)
-            .map_or(OrderingEngine::Raft, |own| own.engine)
+        self.links.lock().get(slot).map_or(OrderingEngine::Raft, |own| own.engine)
     }
 
     pub(crate) fn set_peer_levels(&self, levels: Vec<(Slot, Level)>) {
@@ -168,10 +165,7 @@ impl SharedStatus {
     /// Adds a block's results to the counters of applied and failed transactions.
     pub fn count_results(&self, results: &[TransactionResult]) {
         let all = u64::try_from(results.len()).unwrap_or(u64::MAX);
-        let applied = results
-            .iter()
-            .filter(|result| result.outcome == Outcome::Applied)
-            .count();
+        let applied = results.iter().filter(|result| result.outcome == Outcome::Applied).count();
         let applied = u64::try_from(applied).unwrap_or(u64::MAX);
         self.applied.fetch_add(applied, Ordering::Relaxed);
         self.failed.fetch_add(all.saturating_sub(applied), Ordering::Relaxed);
@@ -180,10 +174,7 @@ impl SharedStatus {
     /// Returns the numbers of applied and of failed transactions that this node has executed since startup.
     #[must_use]
     pub fn results(&self) -> (u64, u64) {
-        (
-            self.applied.load(Ordering::Relaxed),
-            self.failed.load(Ordering::Relaxed),
-        )
+        (self.applied.load(Ordering::Relaxed), self.failed.load(Ordering::Relaxed))
     }
 
     /// Updates the status under its lock.
@@ -232,10 +223,7 @@ impl SharedStatus {
     #[must_use]
     pub fn recent(&self, height: Height) -> Option<(Block, Vec<Outcome>)> {
         let recent = self.recent.lock();
-        recent
-            .iter()
-            .find(|(block, _)| block.header().height == height)
-            .cloned()
+        recent.iter().find(|(block, _)| block.header().height == height).cloned()
     }
 
     /// Publishes the height and time of the last executed block.

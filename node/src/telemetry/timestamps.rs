@@ -40,12 +40,7 @@ struct InFlightBlock {
 
 impl InFlightBlock {
     const fn times(&self) -> BlockTimes {
-        BlockTimes {
-            appended: Some(self.appended),
-            durable: self.durable,
-            committed: self.committed,
-            executed: None,
-        }
+        BlockTimes { appended: Some(self.appended), durable: self.durable, committed: self.committed, executed: None }
     }
 }
 
@@ -110,10 +105,7 @@ impl InFlightTimestamps {
             total = total.saturating_add(transactions);
             for id in ids.filter(is_sampled) {
                 if let Some(since) = self.pooled.remove(&id) {
-                    self.stages
-                        .pool
-                        .queue
-                        .record(now.saturating_duration_since(since), MEMPOOL_SAMPLE_RATE);
+                    self.stages.pool.queue.record(now.saturating_duration_since(since), MEMPOOL_SAMPLE_RATE);
                 }
             }
             let height = block.id().height;
@@ -139,9 +131,8 @@ impl InFlightTimestamps {
     }
 
     fn record_deferral(&mut self, height: Height, transactions: u64, now: Instant) {
-        while let Some((received_height, since)) = self
-            .heard
-            .pop_front_if(|(received_height, _)| *received_height <= height)
+        while let Some((received_height, since)) =
+            self.heard.pop_front_if(|(received_height, _)| *received_height <= height)
         {
             if received_height == height {
                 let waited = now.saturating_duration_since(since);
@@ -185,11 +176,7 @@ impl InFlightTimestamps {
 
     /// Records the commit height, for the blocks that must still wait for the disk or the executor.
     pub(crate) fn commit_reached(&mut self, height: Height, now: Instant) {
-        for in_flight in self
-            .in_flight
-            .iter_mut()
-            .take_while(|in_flight| in_flight.height <= height)
-        {
+        for in_flight in self.in_flight.iter_mut().take_while(|in_flight| in_flight.height <= height) {
             in_flight.committed.get_or_insert(now);
         }
     }

@@ -108,11 +108,7 @@ impl MessageValidator {
             let block = Block::decode(bytes.as_slice())?;
             let header = block.header();
             // A former leader could sign any number of valid blocks, only to have them verified.
-            let oldest = if is_proposal {
-                &self.local_tip
-            } else {
-                &self.match_point
-            };
+            let oldest = if is_proposal { &self.local_tip } else { &self.match_point };
             if header.term >= oldest.id().term && (!is_proposal || header.proposer == from) {
                 decoded.push(Ok((block, bytes)));
             } else if let Some(received) = SignedHeader::of(&block) {
@@ -165,9 +161,7 @@ impl MessageValidator {
                 (each.slot, each.outgoing) == (from, *outgoing) && signature::verify(key, &digest, &each.signature)
             });
         if !is_valid || keys.is_empty() {
-            return Err(ValidationError::Signature {
-                height: signed.block.height,
-            });
+            return Err(ValidationError::Signature { height: signed.block.height });
         }
         self.record_signatures(signed.phase, statement, &signed.signatures);
         Ok(true)
@@ -182,10 +176,7 @@ impl MessageValidator {
         let Some(tip) = self.tip_at(certificate.block) else {
             return Ok(false);
         };
-        let (statement, entries) = (
-            CommitSignature::statement(&tip),
-            to_signature_entries(&certificate.signatures),
-        );
+        let (statement, entries) = (CommitSignature::statement(&tip), to_signature_entries(&certificate.signatures));
         if certificate.phase == Phase::Commit {
             return self.validate_certificate(stored, &statement.certified_by(entries), None);
         }
@@ -198,8 +189,7 @@ impl MessageValidator {
 
     fn record_signatures(&mut self, phase: Phase, statement: CommitStatement, signatures: &[VoterSignature]) {
         for each in signatures {
-            self.equivocations
-                .record_signature(phase, each.slot, (statement, each.signature));
+            self.equivocations.record_signature(phase, each.slot, (statement, each.signature));
         }
     }
 }

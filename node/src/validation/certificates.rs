@@ -76,11 +76,7 @@ impl MessageValidator {
             return Err(ValidationError::Signature { height: block.height });
         }
         self.equivocations.stored(from, (statement, signature));
-        let entry = SignatureEntry {
-            slot: from,
-            outgoing,
-            signature,
-        };
+        let entry = SignatureEntry { slot: from, outgoing, signature };
         Ok(Some(CommitSignature { tip, entry }))
     }
 
@@ -114,8 +110,7 @@ impl MessageValidator {
         if let Some(claimed) = claimed.filter(|claimed| claimed.header.hash() == certificate.hash) {
             self.observe_header(stored, &claimed, certificate.hash);
         }
-        self.forks
-            .observe_certificate(stored, self.local_tip.id().height, certificate);
+        self.forks.observe_certificate(stored, self.local_tip.id().height, certificate);
         let known = match self.find_tip(&certificate.hash) {
             Some(tip) => Some((tip.header().clone(), Arc::clone(tip.membership()))),
             None => stored
@@ -178,10 +173,7 @@ impl AncestorLookup<'_> {
 
     fn find_in_memory(&self, hash: &Hash) -> Option<Arc<ChainTip>> {
         let in_append = self.blocks.iter().find(|block| block.id().hash == *hash);
-        in_append
-            .and_then(ChainBlock::tip)
-            .cloned()
-            .or_else(|| self.validator.find_tip(hash))
+        in_append.and_then(ChainBlock::tip).cloned().or_else(|| self.validator.find_tip(hash))
     }
 
     /// Sets `missed` if an ancestor that should exist was not found.

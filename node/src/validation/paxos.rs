@@ -55,12 +55,6 @@ impl MessageValidator {
             sign_at: Height::ZERO,
         };
         let Append { previous, blocks, .. } = self.validate_append(stored, append)?;
-        Ok(Suffix {
-            target: suffix.target,
-            end: suffix.end,
-            previous,
-            blocks,
-            commit: suffix.commit,
-        })
+        Ok(Suffix { target: suffix.target, end: suffix.end, previous, blocks, commit: suffix.commit })
     }
 }

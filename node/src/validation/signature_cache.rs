@@ -34,10 +34,7 @@ impl SignatureCache {
     /// Creates an empty cache that verifies signatures on the given pool.
     #[must_use]
     pub fn with(pool: SignaturePool) -> Self {
-        Self {
-            pool,
-            ..Self::default()
-        }
+        Self { pool, ..Self::default() }
     }
 
     /// Returns whether every signature in `signed_hashes` is valid. It caches nothing, because the validator caches
@@ -55,10 +52,7 @@ impl SignatureCache {
     ) -> Vec<Result<VerifiedTransaction, SignedTransaction>> {
         let started = Instant::now();
         let results = self.pool.verify_all(transactions);
-        let (count, took) = (
-            u64::try_from(results.len()),
-            u64::try_from(started.elapsed().as_nanos()),
-        );
+        let (count, took) = (u64::try_from(results.len()), u64::try_from(started.elapsed().as_nanos()));
         self.signatures.fetch_add(count.unwrap_or(0), Ordering::Relaxed);
         self.nanos.fetch_add(took.unwrap_or(0), Ordering::Relaxed);
         let mut generations = self.generations.lock();
@@ -87,10 +81,8 @@ impl SignatureCache {
         transactions
             .iter()
             .map(|transaction| {
-                let cached = generations
-                    .young
-                    .get(&transaction.id())
-                    .or_else(|| generations.old.get(&transaction.id()));
+                let cached =
+                    generations.young.get(&transaction.id()).or_else(|| generations.old.get(&transaction.id()));
                 cached == Some(transaction.signature())
             })
             .collect()

@@ -31,10 +31,8 @@ impl SignaturePool {
         if threads <= 1 {
             return Self::default();
         }
-        let pool = ThreadPoolBuilder::new()
-            .num_threads(threads)
-            .thread_name(|number| format!("check-{number}"))
-            .build();
+        let pool =
+            ThreadPoolBuilder::new().num_threads(threads).thread_name(|number| format!("check-{number}")).build();
         Self(
             pool.inspect_err(|error| {
                 tracing::warn!(%error,
@@ -62,11 +60,7 @@ impl SignaturePool {
         &self,
         transactions: Vec<SignedTransaction>,
     ) -> Vec<Result<VerifiedTransaction, SignedTransaction>> {
-        let Some(pool) = self
-            .0
-            .as_ref()
-            .filter(|_| transactions.len() >= 2 * MIN_CHUNK_SIGNATURES)
-        else {
+        let Some(pool) = self.0.as_ref().filter(|_| transactions.len() >= 2 * MIN_CHUNK_SIGNATURES) else {
             return VerifiedTransaction::verify_all(transactions);
         };
         let chunk_len = chunk_size(transactions.len(), pool);
@@ -77,9 +71,7 @@ impl SignaturePool {
 
 /// Returns how many of `count` signatures one thread verifies at a time.
 fn chunk_size(count: usize, pool: &ThreadPool) -> usize {
-    count
-        .div_ceil(pool.current_num_threads().max(1))
-        .clamp(MIN_CHUNK_SIGNATURES, SIGNATURE_BATCH_SIZE)
+    count.div_ceil(pool.current_num_threads().max(1)).clamp(MIN_CHUNK_SIGNATURES, SIGNATURE_BATCH_SIZE)
 }
 
 #[cfg(test)]
@@ -122,10 +114,7 @@ pub(crate) mod tests {
                 for (at, verdict) in checkers.verify_all(all.clone()).into_iter().enumerate() {
                     let given = &all[at];
                     assert_eq!(verdict.is_ok(), at != bad, "{at}");
-                    assert!(
-                        verdict.map_or_else(|found| found == *given, |found| *found == *given),
-                        "their order"
-                    );
+                    assert!(verdict.map_or_else(|found| found == *given, |found| *found == *given), "their order");
                 }
             }
         }

@@ -37,12 +37,7 @@ pub(super) struct Cosigner {
 
 impl Cosigner {
     pub(super) const fn new(key: SecretKey, store: WitnessStore, metrics: Arc<Mutex<Metrics>>) -> Self {
-        Self {
-            key,
-            store,
-            metrics,
-            warned: String::new(),
-        }
+        Self { key, store, metrics, warned: String::new() }
     }
 
     /// Answers calls until the channel closes or the store fails.
@@ -64,11 +59,7 @@ impl Cosigner {
 
     fn head(&self) -> Response {
         let tip = self.store.tip();
-        Response::Head(WitnessHead {
-            network: tip.network(),
-            height: tip.id().height,
-            hash: tip.id().hash,
-        })
+        Response::Head(WitnessHead { network: tip.network(), height: tip.id().height, hash: tip.id().hash })
     }
 
     fn extend(&mut self, batch: HeaderBatch, feeder: PublicKey) -> Result<Response, WitnessError> {
@@ -104,13 +95,7 @@ impl Cosigner {
             return Ok(Response::Conflict { hash: own });
         }
         let time = clock::wall();
-        let statement = WitnessStatement {
-            network: header.network,
-            witness: self.key.public(),
-            height,
-            hash,
-            time,
-        };
+        let statement = WitnessStatement { network: header.network, witness: self.key.public(), height, hash, time };
         let signature = self.key.sign(&statement.hash());
         self.metrics.lock().cosignatures.inc();
         Ok(Response::Cosigned { time, signature })

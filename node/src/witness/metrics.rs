@@ -27,11 +27,7 @@ const fn metric(name: &'static str, help: &'static str, read: fn(&Metrics) -> u6
 
 /// All metrics of a witness.
 pub const CATALOGUE: &[WitnessMetric] = &[
-    metric(
-        "quipu_witness_height",
-        "Height of the last block that the witness has stored",
-        |it| it.head.height.get(),
-    ),
+    metric("quipu_witness_height", "Height of the last block that the witness has stored", |it| it.head.height.get()),
     metric(
         "quipu_witness_head_age_seconds",
         "Age of that block by the witness's clock; it also grows while the ledger is idle",
@@ -47,24 +43,18 @@ pub const CATALOGUE: &[WitnessMetric] = &[
         "Requests in which a listed feeder named a block that conflicts with the witness's chain",
         |it| it.conflicts.get(),
     ),
-    metric(
-        "quipu_witness_invalid_batches_total",
-        "Batches of listed feeders that failed verification",
-        |it| it.invalid_batches.get(),
-    ),
-    metric("quipu_witness_cosignatures_total", "Cosignatures issued", |it| {
-        it.cosignatures.get()
+    metric("quipu_witness_invalid_batches_total", "Batches of listed feeders that failed verification", |it| {
+        it.invalid_batches.get()
     }),
+    metric("quipu_witness_cosignatures_total", "Cosignatures issued", |it| it.cosignatures.get()),
     metric(
         "quipu_witness_refused_cosignatures_total",
         "Requests to cosign a conflicting block, which any key can send",
         |it| it.refused_cosignatures.get(),
     ),
-    metric(
-        "quipu_witness_connections",
-        "Connections, including those that are opening or closing",
-        |it| u64::try_from(it.endpoint.open_connections()).unwrap_or(u64::MAX),
-    ),
+    metric("quipu_witness_connections", "Connections, including those that are opening or closing", |it| {
+        u64::try_from(it.endpoint.open_connections()).unwrap_or(u64::MAX)
+    }),
 ];
 
 /// The values behind the metrics of a witness.

@@ -39,10 +39,7 @@ const MAX_STREAMS: u8 = 4;
 /// The time between two requests of callers that are not feeders.
 const PUBLIC_REQUEST_PERIOD: Duration = Duration::from_millis(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-const TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
-    idle: Duration::from_secs(30),
-    keep_alive: None,
-};
+const TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts { idle: Duration::from_secs(30), keep_alive: None };
 
 struct Server {
     calls: mpsc::Sender<Call>,
@@ -143,11 +140,7 @@ impl Server {
 
     async fn call(&self, request: Request, feeder: Option<PublicKey>) -> Option<Response> {
         let (respond, response) = oneshot::channel();
-        let call = Call {
-            request,
-            feeder,
-            respond,
-        };
+        let call = Call { request, feeder, respond };
         self.calls.send(call).await.ok()?;
         response.await.ok()
     }

@@ -101,9 +101,7 @@ impl WitnessStore {
             let reason = "it is more than one batch behind the headers, so it must be an old copy";
             return Err(damaged(&dir.join(HEAD_FILE), reason));
         }
-        store
-            .truncate()
-            .map_err(cannot("remove an unfinished write from", dir))?;
+        store.truncate().map_err(cannot("remove an unfinished write from", dir))?;
         Ok(store)
     }
 
@@ -176,9 +174,7 @@ impl Ancestors for WitnessStore {
     }
 
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
-        let (_, header) = self
-            .header(height)
-            .filter(|(_, header)| header.kind == BlockKind::Membership)?;
+        let (_, header) = self.header(height).filter(|(_, header)| header.kind == BlockKind::Membership)?;
         let block = self.keep_error(read_membership(&self.dir, &header))?;
         block.membership().cloned().map(Arc::new)
     }

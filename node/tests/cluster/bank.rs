@@ -72,9 +72,7 @@ fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
     lab.aside(async move {
         founder.open_bank(&ACCOUNTS, FUNDS).await;
         founder.allow_controls().await;
-        founder
-            .apply(instruct("treasury", AssetAction::Open(account(ISSUERS[1]))))
-            .await;
+        founder.apply(instruct("treasury", AssetAction::Open(account(ISSUERS[1])))).await;
     });
 
     let (shared, mut payers, mut auditors) = (Arc::new(Shared::default()), Vec::new(), Vec::new());
@@ -102,14 +100,8 @@ fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
     nemesis.report(Duration::ZERO);
 
     shared.stop.store(true, Ordering::Relaxed);
-    let sent: Sent = payers
-        .into_iter()
-        .flat_map(|payer| lab.site(0).block_on(payer).unwrap())
-        .collect();
-    let scans: u64 = auditors
-        .into_iter()
-        .map(|auditor| lab.site(0).block_on(auditor).unwrap())
-        .sum();
+    let sent: Sent = payers.into_iter().flat_map(|payer| lab.site(0).block_on(payer).unwrap()).collect();
+    let scans: u64 = auditors.into_iter().map(|auditor| lab.site(0).block_on(auditor).unwrap()).sum();
     let count = |wanted| sent.values().filter(|(_, fate)| *fate == wanted).count();
     let [applied, refused, unknown] = [Fate::Applied, Fate::Refused, Fate::Unknown].map(count);
     println!("{scans} scans; {applied} instructions applied, {refused} refused, {unknown} with an unknown outcome");
@@ -123,8 +115,7 @@ fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
 fn join_from_a_snapshot(lab: &mut Lab, shared: &Shared) {
     lab.kill(LATE_NODE);
     let far = shared.height.load(Ordering::Relaxed).max(50) + 2 * SNAPSHOT_BLOCKS;
-    lab.processes
-        .wait_until("the node is far behind", || shared.height.load(Ordering::Relaxed) > far);
+    lab.processes.wait_until("the node is far behind", || shared.height.load(Ordering::Relaxed) > far);
     let path = lab.processes.dir(LATE_NODE).join(config::CONFIG_FILE);
     let usual = std::fs::read_to_string(&path).unwrap();
     let mut eager: config::ConfigFile = toml::from_str(&usual).unwrap();
@@ -190,13 +181,7 @@ impl Payer {
             let (from, to, limit) = (account(from), account(to), Amount::MAX);
             let issued = Amount::new(FUNDS * ACCOUNTS.len() as u128).ok();
             self.instruct(AssetAction::Nominate(Some(to.clone()))).await;
-            self.instruct(AssetAction::TakeOver {
-                from,
-                to,
-                issued,
-                limit,
-            })
-            .await;
+            self.instruct(AssetAction::TakeOver { from, to, issued, limit }).await;
         }
         let label = format!("closed-{}", self.sent.len());
         self.instruct(AssetAction::Open(account(&label))).await;
@@ -248,9 +233,7 @@ impl Payer {
             return None;
         };
         self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
-        self.shared
-            .height
-            .fetch_max(status.version.height.get(), Ordering::SeqCst);
+        self.shared.height.fetch_max(status.version.height.get(), Ordering::SeqCst);
         Some(status)
     }
 }
@@ -261,21 +244,12 @@ async fn audit(assets: Assets, shared: Arc<Shared>) -> u64 {
     while !shared.stop.load(Ordering::Relaxed) {
         let acknowledged = shared.height.load(Ordering::SeqCst);
         if let Ok(listing) = assets.accounts(&ReadOptions::default()).await {
-            let total = listing
-                .items
-                .iter()
-                .map(|(_, _, balance)| balance.available + balance.held);
-            let mut customers = listing
-                .items
-                .iter()
-                .filter(|(.., balance)| balance.credit_limit.is_none());
+            let total = listing.items.iter().map(|(_, _, balance)| balance.available + balance.held);
+            let mut customers = listing.items.iter().filter(|(.., balance)| balance.credit_limit.is_none());
             let issuers = listing.items.len() - customers.clone().count();
             assert!(listing.items.len() >= ACCOUNTS.len() + ISSUERS.len(), "{listing:?}");
             assert_eq!((issuers, total.sum()), (1, 0_i128), "{listing:?}");
-            assert!(
-                customers.all(|(.., balance)| balance.available.min(balance.held) >= 0),
-                "{listing:?}"
-            );
+            assert!(customers.all(|(.., balance)| balance.available.min(balance.held) >= 0), "{listing:?}");
             assert!(listing.height.get() >= acknowledged, "a stale scan: {listing:?}");
             scans += 1;
         }
@@ -293,11 +267,7 @@ async fn reconcile(governor: Governor, sent: Sent) {
             (asset::decode(key).unwrap(), asset::decode(value).unwrap());
         (id.id.as_str().to_owned(), instruction.action)
     };
-    let actions: BTreeMap<_, _> = stored
-        .items
-        .iter()
-        .map(|entry| read(&entry.key, &entry.value))
-        .collect();
+    let actions: BTreeMap<_, _> = stored.items.iter().map(|entry| read(&entry.key, &entry.value)).collect();
     for (id, (action, fate)) in &sent {
         match (fate, actions.get(id)) {
             (Fate::Applied | Fate::Unknown, Some(found)) => assert_eq!(found, action),
@@ -308,36 +278,20 @@ async fn reconcile(governor: Governor, sent: Sent) {
     let mut in_order = Vec::from_iter(&stored.items);
     in_order.sort_by_key(|entry| entry.version);
     check_statuses_and_refunds(in_order.into_iter().map(|entry| read(&entry.key, &entry.value)));
-    let payments = actions
-        .iter()
-        .filter_map(|(id, action)| Some((id.as_str(), action.paid()?.1)));
+    let payments = actions.iter().filter_map(|(id, action)| Some((id.as_str(), action.paid()?.1)));
     let payments: Vec<(&str, Payment)> = payments.collect();
     let assets = client.assets(&cash, WAIT).await.unwrap().unwrap();
     for holder in ACCOUNTS.into_iter().chain(ISSUERS).map(account) {
-        let expected = payments
-            .iter()
-            .filter_map(|(id, payment)| Some((*id, effect(payment, &holder)?)));
+        let expected = payments.iter().filter_map(|(id, payment)| Some((*id, effect(payment, &holder)?)));
         let expected: BTreeSet<(&str, i128)> = expected.collect();
         let mut options = ReadOptions::default();
         options.at = Some(stored.height);
-        let statement = assets
-            .statement(&holder, &name("EUR"), &options)
-            .await
-            .unwrap()
-            .unwrap();
-        let paid = statement
-            .items
-            .iter()
-            .filter(|line| matches!(line.kind, PostingKind::Transfer | PostingKind::Post));
+        let statement = assets.statement(&holder, &name("EUR"), &options).await.unwrap().unwrap();
+        let paid = statement.items.iter().filter(|line| matches!(line.kind, PostingKind::Transfer | PostingKind::Post));
         let mut paid: Vec<(&str, i128)> = paid.map(|line| (line.id.id.as_str(), line.amount)).collect();
         paid.sort_unstable();
         assert_eq!(paid, Vec::from_iter(expected), "the statement of {holder}");
-        let balance = assets
-            .balance(&holder, &name("EUR"), options.at)
-            .await
-            .unwrap()
-            .unwrap()
-            .value;
+        let balance = assets.balance(&holder, &name("EUR"), options.at).await.unwrap().unwrap().value;
         let total: i128 = paid.iter().map(|(_, amount)| amount).sum();
         assert_eq!(balance.available + balance.held, total, "the balance of {holder}");
     }
@@ -353,11 +307,7 @@ fn check_statuses_and_refunds(applied: impl Iterator<Item = (String, AssetAction
             _ => action.paid(),
         };
         if let Some((kind, Payment { from, to, amount })) = moved {
-            assert_eq!(
-                stopped.contains_key(&from),
-                kind == PostingKind::Order,
-                "{id}: {action:?}"
-            );
+            assert_eq!(stopped.contains_key(&from), kind == PostingKind::Order, "{id}: {action:?}");
             assert_ne!(stopped.get(&to), Some(&FreezeScope::All), "{id}: {action:?}");
             refundable.insert(instruction_id(&id), amount.units());
         }
@@ -379,7 +329,5 @@ fn check_statuses_and_refunds(applied: impl Iterator<Item = (String, AssetAction
 /// By how much a payment changes the total of `holder`, if it involves that account.
 fn effect(payment: &Payment, holder: &Account) -> Option<i128> {
     let units = payment.amount.units();
-    (payment.from == *holder)
-        .then_some(-units)
-        .or((payment.to == *holder).then_some(units))
+    (payment.from == *holder).then_some(-units).or((payment.to == *holder).then_some(units))
 }

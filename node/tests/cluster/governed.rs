@@ -49,12 +49,7 @@ impl Governor {
     }
 
     pub(crate) fn sign(&self, operations: Vec<Operation>) -> SignedTransaction {
-        signed_by(
-            &self.key,
-            self.network,
-            clock::wall().plus(self.lifetime_ms),
-            operations,
-        )
+        signed_by(&self.key, self.network, clock::wall().plus(self.lifetime_ms), operations)
     }
 
     /// Submits a transaction, which must be executed.
@@ -75,11 +70,7 @@ impl Governor {
 
     /// An approved upgrade to `level`.
     pub(crate) fn upgrade(&self, level: Level) -> Operation {
-        let request = Upgrade {
-            network: self.network,
-            level,
-            expires_at: clock::wall().plus(600_000),
-        };
+        let request = Upgrade { network: self.network, level, expires_at: clock::wall().plus(600_000) };
         let approvals = approvals(&request.hash());
         Approved { request, approvals }.to_put()
     }
@@ -102,8 +93,7 @@ impl Governor {
         if governance.level < Level::POLICIES {
             self.apply(vec![self.upgrade(Level::POLICIES)]).await;
         }
-        self.approve(GovernanceAction::SetPolicy(namespace(space), policy))
-            .await;
+        self.approve(GovernanceAction::SetPolicy(namespace(space), policy)).await;
         self.change_membership(|membership| {
             let (name, writers) = (namespace(space), vec![Grant::Everyone]);
             membership.namespaces.push(NamespaceRights { name, writers });
@@ -147,8 +137,7 @@ impl Governor {
         for label in labels {
             let open = instruct(&format!("open {label}"), AssetAction::Open(account(label)));
             let issue = AssetAction::Transfer(payment("mint", label, units));
-            self.apply([open, instruct(&format!("issue {label}"), issue)].concat())
-                .await;
+            self.apply([open, instruct(&format!("issue {label}"), issue)].concat()).await;
         }
     }
 }
@@ -178,11 +167,7 @@ pub(crate) fn euro() -> AssetDefinition {
 }
 
 pub(crate) fn payment(from: &str, to: &str, units: u128) -> Payment {
-    Payment {
-        from: account(from),
-        to: account(to),
-        amount: Amount::new(units).unwrap(),
-    }
+    Payment { from: account(from), to: account(to), amount: Amount::new(units).unwrap() }
 }
 
 pub(crate) fn instruction_id(id: &str) -> InstructionId {

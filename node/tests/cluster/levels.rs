@@ -38,10 +38,7 @@ async fn wait_for_peers(client: &Client, slot: Slot, peers: &[Slot]) {
 /// Submits an upgrade to one node, which must refuse it because the node `absent` is not connected.
 async fn assert_blocked(governor: &Governor, slot: Slot, absent: &str) {
     let transaction = governor.sign(vec![governor.upgrade(Level::POLICIES)]).bytes().to_vec();
-    let response = governor
-        .client
-        .call_node(slot, RequestBody::Submit { transaction }, WAIT)
-        .await;
+    let response = governor.client.call_node(slot, RequestBody::Submit { transaction }, WAIT).await;
     let reason = format!(
         "the upgrade to protocol level 1 needs every node to implement it; not connected (start or remove): {absent}"
     );
@@ -74,20 +71,13 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     wait_for(admin[0], "/version", 200, r#""required_level":0,"store_format":5"#);
 
     let junk = vec![put_bytes(system_namespace().as_str(), b"level/1", b"junk")];
-    let rejection = Rejection::NotPermitted {
-        operation: 0,
-        namespace: system_namespace(),
-    };
+    let rejection = Rejection::NotPermitted { operation: 0, namespace: system_namespace() };
     let response = client.submit(&governor.sign(junk.clone()), WAIT).await;
     assert_eq!(response, Ok(ResponseBody::Rejected(rejection)));
 
     let endpoints = Vec::from_iter(network.genesis.membership().nodes.iter().map(Endpoint::from));
     let peer = Client::new(endpoints.clone(), &network.node_key(0), ClientSettings::default()).unwrap();
-    let supply = async |request| {
-        peer.call_node(slots[1], RequestBody::Supply(request), WAIT)
-            .await
-            .unwrap()
-    };
+    let supply = async |request| peer.call_node(slots[1], RequestBody::Supply(request), WAIT).await.unwrap();
     let (first, last) = (Height(1), Height(1));
     let blocks = SyncRequest::Blocks { first, last };
     assert!(matches!(supply(blocks.clone()).await, ResponseBody::Supply(_)));
@@ -127,10 +117,7 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
         let response = supply(request.clone()).await;
         let reason =
             "upgrade needed: the chain is at protocol level 1, and the requesting node implements only level 0";
-        assert_eq!(
-            response,
-            ResponseBody::Unavailable(Unavailable::Invalid(reason.to_owned()))
-        );
+        assert_eq!(response, ResponseBody::Unavailable(Unavailable::Invalid(reason.to_owned())));
         let level = Level::POLICIES;
         let call = ExtendedRequestBody::Supply { level, request };
         let response = peer.call_extended(call, Some(slots[1]), WAIT).await;
@@ -166,9 +153,7 @@ async fn a_stopped_learner_blocks_an_upgrade_and_a_later_one_joins_by_snapshot()
     let file = network.join(eager);
     let absent = add(&network, &governor.client, &file).await;
     assert_blocked(&governor, Slot(1), "node2").await;
-    governor
-        .change_membership(|membership| membership.nodes.retain(|node| node.slot != absent))
-        .await;
+    governor.change_membership(|membership| membership.nodes.retain(|node| node.slot != absent)).await;
     governor.open_bank(&["a", "b"], 100).await;
     let overdraft = instruct("1", AssetAction::Transfer(payment("a", "b", 101)));
     let refused = governor.send(overdraft).await;
@@ -179,25 +164,18 @@ async fn a_stopped_learner_blocks_an_upgrade_and_a_later_one_joins_by_snapshot()
     let newcomer = client_of(&network, slot, &file);
     network.in_role(&newcomer, 2, "learner").await;
     assert!(network.logged(2).contains("state sync complete"));
-    assert_eq!(
-        newcomer.node_levels(slot, WAIT).await.unwrap().unwrap().chain,
-        Level::POLICIES
-    );
+    assert_eq!(newcomer.node_levels(slot, WAIT).await.unwrap().unwrap().chain, Level::POLICIES);
     let endpoint = endpoint(slot, &file);
     assert_fences(&endpoint, &network.node_key(0)).await;
 
     // The newcomer has not executed these blocks, so a client that knows both nodes reads from the founder.
-    let detail = ExtendedRequestBody::Detail {
-        version: refused.version,
-    };
+    let detail = ExtendedRequestBody::Detail { version: refused.version };
     let unknown = newcomer.call_extended(detail, Some(slot), Duration::from_secs(1)).await;
     assert!(!matches!(unknown, Ok(ResponseBody::Proof { .. })), "{unknown:?}");
     let endpoints = vec![endpoint, Endpoint::from(&network.genesis.membership().nodes[0])];
     let both = Client::new(endpoints, &governor.key, ClientSettings::default()).unwrap();
     assert_eq!(both.detail(&refused, WAIT).await, Ok(Some(Detail::InsufficientFunds)));
     let assets = both.assets(&namespace("cash"), WAIT).await.unwrap().unwrap();
-    let statement = assets
-        .statement(&account("a"), &name("EUR"), &ReadOptions::default())
-        .await;
+    let statement = assets.statement(&account("a"), &name("EUR"), &ReadOptions::default()).await;
     assert_eq!(statement.unwrap().unwrap().items.len(), 1);
 }

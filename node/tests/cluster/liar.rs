@@ -69,11 +69,7 @@ pub(crate) fn impersonate(
     let peers = membership.nodes.iter().filter(|peer| peer.slot != own.slot);
     let directory = ConnectionDirectory {
         peers: peers
-            .map(|peer| PeerAddress {
-                slot: peer.slot,
-                key: peer.key,
-                address: peer.address.clone(),
-            })
+            .map(|peer| PeerAddress { slot: peer.slot, key: peer.key, address: peer.address.clone() })
             .collect(),
         members: BTreeSet::new(),
     };
@@ -129,10 +125,7 @@ async fn a_node_that_signs_a_second_history_is_named_by_all_others_and_they_go_o
             assert_eq!(accused.slot, leader);
             let evidence = Evidence::decode(&std::fs::read(&accused.file).unwrap()).unwrap();
             let guilty = evidence.verify(&network.genesis.block()).unwrap();
-            assert_eq!(
-                (guilty.node.node.as_str(), guilty.to_string()),
-                (name.as_str(), accused.lie)
-            );
+            assert_eq!((guilty.node.node.as_str(), guilty.to_string()), (name.as_str(), accused.lie));
         }
     };
     speak_as(&network, liar, &another(&own, &key), named).await;
@@ -143,9 +136,7 @@ async fn a_node_that_signs_a_second_history_is_named_by_all_others_and_they_go_o
     // A node that starts again knows still what it can prove.
     network.stop(others[0]);
     network.launch(others[0]);
-    let status = network.status_of(&client, others[0], "accusing still", |status| {
-        !status.accused.is_empty()
-    });
+    let status = network.status_of(&client, others[0], "accusing still", |status| !status.accused.is_empty());
     assert_eq!(status.await.accused[0].slot, leader);
     client.close().await;
 }

@@ -33,11 +33,7 @@ impl Disks {
     pub(crate) fn move_to_volume(&self, dir: &Path, mib: u64) {
         let contents = quipu_fixtures::fixture::raw::copy_of(dir);
         assert!(self.mount(dir, mib));
-        let copied = Command::new("cp")
-            .arg("-a")
-            .arg(contents.path().join("."))
-            .arg(dir)
-            .status();
+        let copied = Command::new("cp").arg("-a").arg(contents.path().join(".")).arg(dir).status();
         assert!(copied.unwrap().success());
         std::fs::create_dir(dir.join("lost+found")).unwrap();
     }
@@ -58,11 +54,7 @@ fn free(dir: &Path) -> u64 {
 
 /// Leaves only so much room.
 pub(crate) fn fill(dir: &Path, left: u64) {
-    let mut file = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(dir.join("ballast"))
-        .unwrap();
+    let mut file = std::fs::File::options().create(true).append(true).open(dir.join("ballast")).unwrap();
     while free(dir) > left {
         let bytes = (free(dir) - left).min(MIB) as usize;
         if file.write_all(&vec![1; bytes.max(4096)]).is_err() {

@@ -24,10 +24,7 @@ use crate::history;
 use crate::processes::copies;
 
 /// What the clients do where nothing else is wanted.
-const LOAD: Habits = Habits {
-    pause_ms: 20,
-    picky_permille: 700,
-};
+const LOAD: Habits = Habits { pause_ms: 20, picky_permille: 700 };
 
 /// The number of acknowledged writes that a history must have.
 const MIN_WRITES: u64 = 300;
@@ -115,27 +112,20 @@ mod full_tier {
             let before = load.shared.acknowledged.load(Ordering::Relaxed);
             lab.kill(leader);
             let begin = Instant::now();
-            lab.processes
-                .wait_until("the others go on, and for several election timeouts", || {
-                    assert_ne!(lab.leader(&looker), Some(wrong), "its clock is {ahead_ms} ms ahead");
-                    load.shared.acknowledged.load(Ordering::Relaxed) >= before + 50 && begin.elapsed().as_secs() >= 2
-                });
-            lab.heal();
-            lab.wait_for_status(&looker, wrong, "told that its clock is right again", |status| {
-                !status.clock.wrong
+            lab.processes.wait_until("the others go on, and for several election timeouts", || {
+                assert_ne!(lab.leader(&looker), Some(wrong), "its clock is {ahead_ms} ms ahead");
+                load.shared.acknowledged.load(Ordering::Relaxed) >= before + 50 && begin.elapsed().as_secs() >= 2
             });
+            lab.heal();
+            lab.wait_for_status(&looker, wrong, "told that its clock is right again", |status| !status.clock.wrong);
         }
         // A leader whose clock jumps ahead: its blocks are refused, and another leads.
         let leader = lab.wait_for_leader(&looker);
         lab.clocks.as_ref().unwrap().set(leader, 9_000);
-        lab.processes.wait_until("another node leads", || {
-            lab.leader(&looker).is_some_and(|now| now != leader)
-        });
+        lab.processes.wait_until("another node leads", || lab.leader(&looker).is_some_and(|now| now != leader));
         load.wait_for_writes(&lab, 50);
         lab.heal();
-        lab.wait_for_status(&looker, leader, "told that its clock is right again", |status| {
-            !status.clock.wrong
-        });
+        lab.wait_for_status(&looker, leader, "told that its clock is right again", |status| !status.clock.wrong);
         end(&mut lab, load, &looker, Ok(()));
     }
 }
@@ -171,9 +161,7 @@ fn end(lab: &mut Lab, load: Load, looker: &Client, before: Result<(), Panic>) {
     let (history, stopped) = match before {
         Ok(()) => {
             // A slow machine needs longer for a history that is worth checking.
-            wait_until("the load has made progress", || {
-                load.shared.acknowledged.load(Ordering::Relaxed) >= MIN_WRITES
-            });
+            wait_until("the load has made progress", || load.shared.acknowledged.load(Ordering::Relaxed) >= MIN_WRITES);
             let history = load.finish(lab);
             (history, catch_unwind(AssertUnwindSafe(|| lab.finish(looker))))
         }
@@ -188,10 +176,7 @@ fn end(lab: &mut Lab, load: Load, looker: &Client, before: Result<(), Panic>) {
     let copies = (0..lab.nodes()).map(|node| history::copy(node, &lab.processes.dir(node).join("data")));
     let copies: Vec<Copy> = copies.collect();
     for (index, one) in copies.iter().enumerate() {
-        let forks = copies
-            .iter()
-            .skip(index + 1)
-            .filter_map(|other| fork(one, other, &history));
+        let forks = copies.iter().skip(index + 1).filter_map(|other| fork(one, other, &history));
         forks.for_each(|fork| println!("{fork}"));
     }
     let longest = copies.iter().max_by_key(|copy| copy.tip).unwrap();
@@ -215,10 +200,7 @@ fn writes_resume_soon_after_the_leader_was_killed() {
     let looker = lab.looker();
     lab.wait_for_leader(&looker);
     // A client that insists on an answer of the dead node would be silent for another reason.
-    let habits = Habits {
-        picky_permille: 0,
-        ..LOAD
-    };
+    let habits = Habits { picky_permille: 0, ..LOAD };
     let load = Load::start(&lab, &mut random, &habits);
     let mut kills = Vec::new();
     for _ in 0..rounds {
@@ -245,15 +227,9 @@ fn writes_resume_soon_after_the_leader_was_killed() {
         })
         .collect();
     let failovers = kills.iter().map(|kill| failover(&writes, *kill)).collect();
-    let worst = quantiles(
-        "from the kill to the first acknowledgement of a write submitted after it",
-        failovers,
-    );
+    let worst = quantiles("from the kill to the first acknowledgement of a write submitted after it", failovers);
     let clients = writes.iter().map(|write| write.client).max().unwrap() + 1;
-    let silences = kills
-        .iter()
-        .flat_map(|kill| (0..clients).map(|client| silence(&writes, client, *kill)))
-        .collect();
+    let silences = kills.iter().flat_map(|kill| (0..clients).map(|client| silence(&writes, client, *kill))).collect();
     let silent = quantiles("without any acknowledgement at one client", silences);
     let gate = Duration::from_millis(10 * 2 * ENGINE_SETTINGS.election_max_ms);
     assert!(worst < gate, "writes resume only after {worst:?}");
@@ -268,11 +244,7 @@ fn failover(writes: &[&Recorded], kill: u64) -> Duration {
 
 /// The longest time around the kill in which a client heard of no write.
 fn silence(writes: &[&Recorded], client: usize, kill: u64) -> Duration {
-    let mut ends: Vec<u64> = writes
-        .iter()
-        .filter(|write| write.client == client)
-        .map(|write| write.end)
-        .collect();
+    let mut ends: Vec<u64> = writes.iter().filter(|write| write.client == client).map(|write| write.end).collect();
     ends.sort_unstable();
     let after = ends.partition_point(|end| *end < kill);
     let around = &ends[after.saturating_sub(1)..];
@@ -287,10 +259,7 @@ fn quantiles(what: &str, mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     let at = |permille: usize| times[(times.len() - 1) * permille / 1000].as_millis();
     let (p50, p90, p99, max) = (at(500), at(900), at(990), at(1000));
-    println!(
-        "{what}: n {}, p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms",
-        times.len()
-    );
+    println!("{what}: n {}, p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms", times.len());
     *times.last().unwrap()
 }
 
@@ -302,20 +271,11 @@ fn judge(lab: &Lab, history: &[Recorded]) {
         "{} operations: {} transactions acknowledged, {} refused or expired, {} reads; {} in the chain, {} of them \
          again, {tip} blocks",
         history.len(),
-        count(|act| matches!(
-            act,
-            Act::Write {
-                fate: Fate::Acknowledged(..),
-                ..
-            }
-        )),
+        count(|act| matches!(act, Act::Write { fate: Fate::Acknowledged(..), .. })),
         count(|act| matches!(act, Act::Write { fate: Fate::Never, .. })),
         count(|act| matches!(act, Act::Read { .. })),
         chain.len(),
-        chain
-            .iter()
-            .filter(|placed| placed.outcome == Outcome::Failed(Reason::Duplicate))
-            .count()
+        chain.iter().filter(|placed| placed.outcome == Outcome::Failed(Reason::Duplicate)).count()
     );
     let begin = Instant::now();
     let violations = checker::check(&chain, tip, history);

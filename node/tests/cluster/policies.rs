@@ -27,24 +27,14 @@ async fn a_statement_has_the_running_balance_after_every_instruction_whatever_th
     let refused = governor.send(pay("2", "a", "b", 91)).await;
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::InsufficientFunds)));
     let post = post_action("h1", payment("a", "b", 5));
-    let several = [
-        hold("h1", 30),
-        hold("h2", 7),
-        pay("2", "b", "a", 1),
-        instruct("3", post),
-    ];
+    let several = [hold("h1", 30), hold("h2", 7), pay("2", "b", "a", 1), instruct("3", post)];
     governor.apply(several.concat()).await;
 
     let assets = client.assets(&namespace("cash"), WAIT).await.unwrap().unwrap();
     let holds = assets.holds(&ReadOptions::default()).await.unwrap().items;
-    assert_eq!(
-        Vec::from_iter(holds.iter().map(|hold| &hold.0)),
-        [&instruction_id("h2")]
-    );
+    assert_eq!(Vec::from_iter(holds.iter().map(|hold| &hold.0)), [&instruction_id("h2")]);
     let (hold, from, to) = (name("h2"), account("a"), account("b"));
-    governor
-        .apply(instruct("4", AssetAction::Void { hold, from, to }))
-        .await;
+    governor.apply(instruct("4", AssetAction::Void { hold, from, to })).await;
 
     let payer = [
         "transfer client/mint 100 100 0",
@@ -66,11 +56,7 @@ async fn a_statement_has_the_running_balance_after_every_instruction_whatever_th
             let (mut lines, mut options) = (Vec::new(), ReadOptions::default());
             options.limit = limit;
             loop {
-                let page = assets
-                    .statement(&account(label), &eur, &options)
-                    .await
-                    .unwrap()
-                    .unwrap();
+                let page = assets.statement(&account(label), &eur, &options).await.unwrap().unwrap();
                 lines.extend(page.items.iter().map(|line| {
                     let (kind, other) = (line.kind.name(), &line.counterparty);
                     format!("{kind} {other} {} {} {}", line.amount, line.available, line.held)
@@ -81,19 +67,13 @@ async fn a_statement_has_the_running_balance_after_every_instruction_whatever_th
             assert_eq!(lines, expected, "{label}, in pages of {limit}");
         }
     }
-    assert_eq!(
-        assets.statement(&account("c"), &eur, &ReadOptions::default()).await,
-        Ok(None)
-    );
+    assert_eq!(assets.statement(&account("c"), &eur, &ReadOptions::default()).await, Ok(None));
     let earlier = assets.balance(&account("a"), &eur, Some(paid.version.height)).await;
     assert_eq!(earlier.unwrap().unwrap().value.available, 90);
     let definitions = assets.definitions(&ReadOptions::default()).await.unwrap();
     assert_eq!(definitions.items, [(eur, euro())]);
     let accounts = assets.accounts(&ReadOptions::default()).await.unwrap().items;
-    assert_eq!(
-        Vec::from_iter(accounts.iter().map(|row| row.2.available)),
-        [86, 114, -200]
-    );
+    assert_eq!(Vec::from_iter(accounts.iter().map(|row| row.2.available)), [86, 114, -200]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,18 +91,10 @@ async fn a_key_is_claimed_once_and_handed_over() {
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::NoOwner)));
     let (member, organisation) = (Owner::Member(name("client")), Owner::Organisation(name("development")));
     let failed = Outcome::Failed(Reason::RequirementFailed { operation: 0 });
-    assert_eq!(
-        governor.send(member.hand_over(&owners, b"plot").into()).await.outcome,
-        failed
-    );
-    let claimed = governor
-        .apply([member.claim(&owners, b"plot").into(), vec![put]].concat())
-        .await;
+    assert_eq!(governor.send(member.hand_over(&owners, b"plot").into()).await.outcome, failed);
+    let claimed = governor.apply([member.claim(&owners, b"plot").into(), vec![put]].concat()).await;
     governor.apply(organisation.hand_over(&owners, b"plot").into()).await;
-    assert_eq!(
-        governor.send(member.claim(&owners, b"plot").into()).await.outcome,
-        failed
-    );
+    assert_eq!(governor.send(member.claim(&owners, b"plot").into()).await.outcome, failed);
     assert_eq!(client.owner(&land, b"plot", None, WAIT).await, Ok(Some(organisation)));
     let at = Some(claimed.version.height);
     assert_eq!(client.owner(&land, b"plot", at, WAIT).await, Ok(Some(member)));

@@ -22,10 +22,7 @@ use crate::processes::{Processes, body, put};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 async fn submit_bytes(client: &Client, transaction: Vec<u8>) -> ResponseBody {
-    client
-        .call(RequestBody::Submit { transaction }, DEADLINE)
-        .await
-        .unwrap()
+    client.call(RequestBody::Submit { transaction }, DEADLINE).await.unwrap()
 }
 
 async fn rejection(client: &Client, transaction: &SignedTransaction) -> Rejection {
@@ -55,13 +52,7 @@ async fn every_rejection_has_its_type(network: &Processes, client: &Client) {
 
     let elsewhere = NetworkId(Hash::from_bytes([7; 32]));
     let given = rejection(client, &put(key, elsewhere, "key", "value")).await;
-    assert_eq!(
-        given,
-        Rejection::WrongNetwork {
-            given: elsewhere,
-            here: id
-        }
-    );
+    assert_eq!(given, Rejection::WrongNetwork { given: elsewhere, here: id });
 
     let mut late = body(key, id, "key", "value");
     late.expires_at = TimeMs(now - 1);
@@ -77,33 +68,18 @@ async fn every_rejection_has_its_type(network: &Processes, client: &Client) {
     let namespace = Namespace::new("elsewhere").unwrap();
     forbidden.operations = vec![put_bytes(namespace.as_str(), b"key", b"")];
     let given = rejection(client, &SignedTransaction::sign(forbidden, key).unwrap()).await;
-    assert_eq!(
-        given,
-        Rejection::NotPermitted {
-            operation: 0,
-            namespace
-        }
-    );
+    assert_eq!(given, Rejection::NotPermitted { operation: 0, namespace });
 
     let mut forged = put(key, id, "key", "value").bytes().to_vec();
     let length = forged.len();
     forged[length - 64..].copy_from_slice(Signature::from_bytes([1; 64]).as_bytes());
-    assert_eq!(
-        submit_bytes(client, forged).await,
-        ResponseBody::Rejected(Rejection::BadSignature)
-    );
+    assert_eq!(submit_bytes(client, forged).await, ResponseBody::Rejected(Rejection::BadSignature));
 
     let answer = submit_bytes(client, vec![0; MAX_TRANSACTION_BYTES + 1]).await;
-    assert!(
-        matches!(answer, ResponseBody::Rejected(Rejection::TooLarge { .. })),
-        "{answer:?}"
-    );
+    assert!(matches!(answer, ResponseBody::Rejected(Rejection::TooLarge { .. })), "{answer:?}");
 
     let answer = submit_bytes(client, vec![0; 100]).await;
-    assert!(
-        matches!(answer, ResponseBody::Rejected(Rejection::Malformed(_))),
-        "{answer:?}"
-    );
+    assert!(matches!(answer, ResponseBody::Rejected(Rejection::Malformed(_))), "{answer:?}");
 }
 
 async fn a_replay_is_answered_with_the_first_result_and_changes_nothing(network: &Processes, client: &Client) {
@@ -116,11 +92,7 @@ async fn a_replay_is_answered_with_the_first_result_and_changes_nothing(network:
     let Ok(ResponseBody::Executed(next)) = client.submit(&new(), DEADLINE).await else {
         panic!("the next transaction is not executed")
     };
-    assert_eq!(
-        (next.version.height, next.version.position),
-        (tip.next(), 0),
-        "the replay is in no block"
-    );
+    assert_eq!((next.version.height, next.version.position), (tip.next(), 0), "the replay is in no block");
 }
 
 async fn a_transaction_that_was_never_sent_is_impossible_after_its_expiry_on_an_idle_network(
@@ -130,25 +102,17 @@ async fn a_transaction_that_was_never_sent_is_impossible_after_its_expiry_on_an_
     let mut soon = body(&network.client_key, network.genesis.network_id(), "key", "value");
     soon.expires_at = TimeMs(clock::wall().get() + 1_500);
     let transaction = SignedTransaction::sign(soon, &network.client_key).unwrap();
-    let lookup = || RequestBody::Lookup {
-        id: transaction.id(),
-        expires_at: Some(transaction.body().expires_at),
-    };
+    let lookup = || RequestBody::Lookup { id: transaction.id(), expires_at: Some(transaction.body().expires_at) };
     let answer = client.call(lookup(), DEADLINE).await.unwrap();
     assert!(matches!(answer, ResponseBody::Possible { .. }), "{answer:?}");
-    wait_for_async("the transaction is impossible", async || {
-        match client.call(lookup(), DEADLINE).await.unwrap() {
-            ResponseBody::Never { .. } => Ok(()),
-            possible @ ResponseBody::Possible { .. } => Err(possible),
-            other => panic!("{other:?}"),
-        }
+    wait_for_async("the transaction is impossible", async || match client.call(lookup(), DEADLINE).await.unwrap() {
+        ResponseBody::Never { .. } => Ok(()),
+        possible @ ResponseBody::Possible { .. } => Err(possible),
+        other => panic!("{other:?}"),
     })
     .await;
     let answer = submit_bytes(client, transaction.bytes().to_vec()).await;
-    assert!(
-        matches!(answer, ResponseBody::Rejected(Rejection::Expired { .. })),
-        "{answer:?}"
-    );
+    assert!(matches!(answer, ResponseBody::Rejected(Rejection::Expired { .. })), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -170,10 +134,7 @@ async fn a_node_that_is_replaying_never_reports_an_executed_transaction_as_pendi
     network.launch(0);
     let client = network.client();
     let expires_at = Some(transaction.body().expires_at);
-    let lookup = RequestBody::Lookup {
-        id: transaction.id(),
-        expires_at,
-    };
+    let lookup = RequestBody::Lookup { id: transaction.id(), expires_at };
     let again = client.call(lookup, DEADLINE).await.unwrap();
     client.close().await;
     assert_eq!(first, again);
@@ -187,10 +148,7 @@ async fn a_second_start_on_a_directory_is_refused_and_a_stop_is_graceful() {
     client.submit(&transaction, DEADLINE).await.unwrap();
     client.close().await;
 
-    let second = Command::new(env!("CARGO_BIN_EXE_quipu-node"))
-        .args(["run", "--dir"])
-        .arg(network.dir(0))
-        .output();
+    let second = Command::new(env!("CARGO_BIN_EXE_quipu-node")).args(["run", "--dir"]).arg(network.dir(0)).output();
     let second = second.unwrap();
     let text = String::from_utf8_lossy(&second.stderr).into_owned();
     assert_eq!(second.status.code(), Some(1));

@@ -23,10 +23,7 @@ use crate::processes::{Processes, body};
 type Answer = fn(Signature) -> Result<Signature, SignerError>;
 
 const FAULTS: [(Answer, SignerErrorKind); 3] = [
-    (
-        |_| Err(SignerError::new(SignerErrorKind::Refused, "no: never")),
-        SignerErrorKind::Refused,
-    ),
+    (|_| Err(SignerError::new(SignerErrorKind::Refused, "no: never")), SignerErrorKind::Refused),
     (|_| Ok(Signature::from_bytes([7; 64])), SignerErrorKind::BadSignature),
     (|_| panic!("a faulty signer"), SignerErrorKind::Other),
 ];
@@ -80,10 +77,7 @@ async fn a_signer_blocks_no_runtime_and_its_errors_reach_the_caller() {
 async fn check_transactions(network: &Processes) {
     let (signer, answers) = ScriptedSigner::new(&network.client_key);
     let ledger = Ledger::new_with(network.genesis.clone(), network.client(), signer.clone(), WAIT);
-    let (writer, put) = (
-        ledger.writer(),
-        body(&signer.key, ledger.network(), "k", "v").operations,
-    );
+    let (writer, put) = (ledger.writer(), body(&signer.key, ledger.network(), "k", "v").operations);
     let (applied, ()) = tokio::join!(writer.apply(&put), async {
         signer.asked.notified().await;
         answers.send(Ok).unwrap();
@@ -92,20 +86,14 @@ async fn check_transactions(network: &Processes) {
     for (answer, kind) in FAULTS {
         answers.send(answer).unwrap();
         let result = writer.apply(&put).await;
-        assert!(
-            matches!(&result, Err(WriteError::Signer(error)) if error.kind() == kind),
-            "{result:?}"
-        );
+        assert!(matches!(&result, Err(WriteError::Signer(error)) if error.kind() == kind), "{result:?}");
     }
 }
 
 async fn check_handshakes(network: &Processes) {
     let open = |connect_timeout| {
         let (signer, answers) = ScriptedSigner::new(&network.client_key);
-        let settings = ClientSettings {
-            connect_timeout,
-            ..ClientSettings::default()
-        };
+        let settings = ClientSettings { connect_timeout, ..ClientSettings::default() };
         let client = Client::for_network_with(KnownNetwork::new(network.genesis.block()), signer, settings);
         (client.unwrap(), answers)
     };
@@ -131,25 +119,10 @@ async fn check_handshakes(network: &Processes) {
 fn a_signer_approves_all_of_a_bundle_or_nothing() {
     let (signer, answers) = ScriptedSigner::new(&SecretKey::from_seed([1; 32]));
     let (network, expires_at, mut bundle) = (NetworkId::default(), TimeMs(5), RequestBundle::default());
-    let request = Upgrade {
-        network,
-        level: Level::POLICIES,
-        expires_at,
-    };
-    bundle.upgrade = Some(Approved {
-        request,
-        approvals: Vec::new(),
-    });
-    let request = GovernanceRequest {
-        network,
-        sequence: 0,
-        expires_at,
-        action: GovernanceAction::Unlink(network),
-    };
-    bundle.policy = Some(Approved {
-        request,
-        approvals: Vec::new(),
-    });
+    let request = Upgrade { network, level: Level::POLICIES, expires_at };
+    bundle.upgrade = Some(Approved { request, approvals: Vec::new() });
+    let request = GovernanceRequest { network, sequence: 0, expires_at, action: GovernanceAction::Unlink(network) };
+    bundle.policy = Some(Approved { request, approvals: Vec::new() });
     let mut expected = bundle.clone();
     answers.send(Ok).unwrap();
     answers.send(FAULTS[1].0).unwrap();

@@ -25,12 +25,7 @@ fn signed(founding: &Founding, sender: &SecretKey, nonce: u8) -> SignedTransacti
     let expires_at = TimeMs(clock::wall().get().max(BEGIN_MS) + 60_000);
     let body = TransactionBody {
         nonce: [nonce; 16],
-        ..body_of(
-            sender,
-            founding.genesis.network_id(),
-            expires_at,
-            vec![put_bytes("default", b"key", b"value")],
-        )
+        ..body_of(sender, founding.genesis.network_id(), expires_at, vec![put_bytes("default", b"key", b"value")])
     };
     SignedTransaction::sign(body, sender).unwrap()
 }

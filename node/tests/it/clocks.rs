@@ -110,14 +110,8 @@ fn a_node_that_was_away_accepts_committed_blocks_from_the_future() {
 #[test]
 fn certified_blocks_from_the_future_arrive_over_several_appends_or_pieces() {
     for engine in [EngineKind::Raft, EngineKind::Paxos] {
-        let settings = EngineSettings {
-            append_bytes: 1,
-            ..ENGINE_SETTINGS
-        };
-        let (mut cluster, away) = (
-            Cluster::with_engines(Founding::with_learner(3), Engines::new(engine, settings)),
-            3,
-        );
+        let settings = EngineSettings { append_bytes: 1, ..ENGINE_SETTINGS };
+        let (mut cluster, away) = (Cluster::with_engines(Founding::with_learner(3), Engines::new(engine, settings)), 3);
         cluster.run_until_leader();
         cluster.kill(away);
         cluster.clocks_ahead.extend((0..3).map(|node| (node, 40_000)));

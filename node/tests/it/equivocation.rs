@@ -53,11 +53,7 @@ fn idle_block(cluster: &Cluster, leader: usize, tip: &ChainTip, number: u64) -> 
 
 /// The leader's word that all up to the end of `tip` is committed.
 fn committing(tip: &ChainTip) -> PeerFrame {
-    PeerFrame::Engine(to_wire(Message::Append(append_after(
-        tip.id(),
-        tip.id().term,
-        Vec::new(),
-    ))))
+    PeerFrame::Engine(to_wire(Message::Append(append_after(tip.id(), tip.id().term, Vec::new()))))
 }
 
 /// Whom `node` has proven guilty, and of what.
@@ -110,11 +106,7 @@ fn a_node_that_learns_of_a_certified_fork_halts_and_accuses_the_leader() {
     assert!([one, other].contains(&node));
     assert_eq!(found.held.height, top.id().height);
     let slot = cluster.slot(liar);
-    assert!(
-        accused_by(&cluster, node).contains(&(slot, "two_blocks")),
-        "{:?}",
-        cluster.accused
-    );
+    assert!(accused_by(&cluster, node).contains(&(slot, "two_blocks")), "{:?}", cluster.accused);
     assert!(cluster.accused.iter().all(|(_, guilty)| guilty.slot == slot));
     let why = found.save_evidence(cluster.store(node));
     let said = kept_by(&cluster, node);
@@ -164,10 +156,7 @@ fn a_forged_block_accuses_no_node() {
     header.time = header.time.next();
     let hash = header.hash();
     let certificate = certificate_by(&cluster, &tip, &[(forger, cluster.key(forger))]);
-    let forged = SignedHeader {
-        signature: cluster.key(forger).sign(&hash),
-        header,
-    };
+    let forged = SignedHeader { signature: cluster.key(forger).sign(&hash), header };
     let frame = PeerFrame::Certified {
         certificate: Box::new(Certificate { hash, ..certificate }),
         header: Some(Box::new(forged)),
@@ -210,21 +199,13 @@ fn a_voter_for_two_candidates_of_one_term_is_named() {
     let chain = cluster.store(leader);
     let (term, first) = chain.terms().unwrap().into_iter().next_back().unwrap();
     let opening = chain.block(first).unwrap().unwrap();
-    let Items::Votes(votes) = &opening.body().items else {
-        panic!("{opening:?}")
-    };
-    let liar = (0..2)
-        .find(|at| votes.iter().any(|vote| vote.slot == slots[*at]))
-        .unwrap();
+    let Items::Votes(votes) = &opening.body().items else { panic!("{opening:?}") };
+    let liar = (0..2).find(|at| votes.iter().any(|vote| vote.slot == slots[*at])).unwrap();
     let (liar, candidate) = (others[liar], others[1 - liar]);
     let last = chain_to(&cluster, leader, first.previous().unwrap());
     let vote = |voter: usize| {
         let statement = vote_statement(&last, term, cluster.slot(candidate), cluster.slot(voter));
-        SignatureEntry {
-            slot: statement.voter,
-            outgoing: false,
-            signature: cluster.key(voter).sign(&statement.hash()),
-        }
+        SignatureEntry { slot: statement.voter, outgoing: false, signature: cluster.key(voter).sign(&statement.hash()) }
     };
     let mut votes = vec![vote(liar), vote(candidate)];
     votes.sort_unstable_by_key(|vote| vote.slot);
@@ -255,11 +236,7 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
     assert_eq!(accused_by(&cluster, leader), []);
     // Another node's statements must not evict this one from the detector.
     for height in 1..2_000 {
-        let block = BlockId {
-            height: Height(height),
-            term: Term(1_000),
-            hash: Hash::from_bytes([4; 32]),
-        };
+        let block = BlockId { height: Height(height), term: Term(1_000), hash: Hash::from_bytes([4; 32]) };
         let mut statement = quipu_node::validation::CommitSignature::statement(&tip);
         (statement.view, statement.height, statement.hash) = (block.term, block.height, block.hash);
         let frame = signature_frame(block, cluster.key(third).sign(&statement.digest()));
@@ -278,10 +255,7 @@ fn a_leader_that_names_a_false_result_is_refused_and_proven_to_have_lied() {
     let tip = cluster.chain_tip(one);
     let truth = cluster.executed(one);
     assert!(truth.height > tip.header().executed.height, "no header names it yet");
-    let wrong = ExecutionCommitment {
-        state_digest: Hash::from_bytes([9; 32]),
-        ..truth
-    };
+    let wrong = ExecutionCommitment { state_digest: Hash::from_bytes([9; 32]), ..truth };
     let block = block_of(&cluster, liar, &tip, 1, wrong);
     cluster.told(liar, one, appending(&tip, block));
     assert_eq!(cluster.distrusted, [(one, cluster.slot(liar))]);
@@ -321,29 +295,18 @@ fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
     let height = found.found.height;
     assert_eq!(node, wrong);
     assert!(height >= cluster.receipt(leader, ticket).version.height);
-    assert_eq!(
-        found.named.executed,
-        cluster.store(sound).executed_at(height).unwrap().unwrap()
-    );
+    assert_eq!(found.named.executed, cluster.store(sound).executed_at(height).unwrap().unwrap());
     assert!(cluster.diverged.iter().all(|(node, _)| *node == wrong));
     assert_eq!((&cluster.accused, cluster.contradicted.len()), (&Vec::new(), 0));
     let why = found.save_evidence(cluster.store(wrong));
-    let path = cluster
-        .store(wrong)
-        .dir()
-        .with_file_name(format!("divergence-{height}"));
+    let path = cluster.store(wrong).dir().with_file_name(format!("divergence-{height}"));
     assert!(why.contains("can be checked with `quipu evidence verify`"), "{why}");
     let kept = HaltProof::decode(&std::fs::read(&path).unwrap()).unwrap();
     let genesis = cluster.store(wrong).block(Height::ZERO).unwrap().unwrap();
     let ruling = kept.verify(&genesis).unwrap();
     assert_eq!(ruling.certified.executed, found.named.executed);
     assert_eq!(ruling.held, VerifiedLocalClaim::Result(found.found));
-    assert!(
-        ruling
-            .to_string()
-            .ends_with("This does not prove that any particular node misbehaved"),
-        "{ruling}"
-    );
+    assert!(ruling.to_string().ends_with("This does not prove that any particular node misbehaved"), "{ruling}");
 }
 
 /// What a leader without a majority had others sign is given up lawfully, and they sign anew for the next one.
@@ -367,10 +330,7 @@ fn signing_another_block_in_another_term_is_not_equivocation() {
     }
     // From now on no certificate is made without the two.
     let leader = majority.iter().copied().find(|node| cluster.leads(*node)).unwrap();
-    majority
-        .iter()
-        .filter(|node| **node != leader)
-        .for_each(|node| cluster.kill(*node));
+    majority.iter().filter(|node| **node != leader).for_each(|node| cluster.kill(*node));
     cluster.mend();
     let leader = cluster.run_until_leader();
     for number in 0..10 {

@@ -18,16 +18,10 @@ use quipu_ledger::range::KeyRange;
 use quipu_ledger::shard::{Bucket, BucketSet};
 use quipu_ledger::state::StateEntry;
 
-const VERSION: Version = Version {
-    height: Height(300),
-    position: 70_000,
-};
+const VERSION: Version = Version { height: Height(300), position: 70_000 };
 
 fn account() -> Account {
-    Account {
-        owner: Owner::Organisation(Name::new("bank").unwrap()),
-        label: Name::new("customer-17").ok(),
-    }
+    Account { owner: Owner::Organisation(Name::new("bank").unwrap()), label: Name::new("customer-17").ok() }
 }
 
 fn buckets() -> BucketSet {
@@ -75,10 +69,7 @@ fn requests() -> Vec<Vec<u8>> {
             limit: 1000,
             consistency,
         },
-        ExtendedRequestBody::Values {
-            keys: vec![b"\x01nkey".to_vec().into(); 2],
-            before: Some(VERSION),
-        },
+        ExtendedRequestBody::Values { keys: vec![b"\x01nkey".to_vec().into(); 2], before: Some(VERSION) },
     ];
     Vec::from(requests.map(|request| [vec![7], AnyRequestBody::Extended(request).encode()].concat()))
 }
@@ -94,16 +85,8 @@ fn responses() -> Vec<Vec<u8>> {
         (-1250_i128, -2000_i128, i128::MAX, 0_i128),
     );
     let line = (posting.clone(), "March", Some((account().owner, "invoice-16")));
-    let entry = Entry::from(StateEntry {
-        key: "user/7".into(),
-        value: "value".into(),
-        version: VERSION,
-    });
-    let page = ShardPage {
-        buckets: buckets(),
-        entries: vec![entry; 2],
-        next: Some(b"user/7".to_vec().into()),
-    };
+    let entry = Entry::from(StateEntry { key: "user/7".into(), value: "value".into(), version: VERSION });
+    let page = ShardPage { buckets: buckets(), entries: vec![entry; 2], next: Some(b"user/7".to_vec().into()) };
     vec![
         codec::encode(&(0_u8, Height(300), Level::POLICIES, true, 2_u64, policies)),
         codec::encode(&ExtendedResponseBody::Levels(levels)),
@@ -111,15 +94,9 @@ fn responses() -> Vec<Vec<u8>> {
         codec::encode(&(3_u8, Some((vec![posting; 2], Some(VERSION), Height(301))))),
         codec::encode(&(4_u8, vec![(Slot(1), 1_u8, Some(vec![Slot(2)])), (Slot(2), 0, None)])),
         codec::encode(&ExtendedResponseBody::ShardPage(page)),
-        codec::encode(&ExtendedResponseBody::KeyCount(
-            200_000,
-            Some(b"user/7".to_vec().into()),
-        )),
+        codec::encode(&ExtendedResponseBody::KeyCount(200_000, Some(b"user/7".to_vec().into()))),
         codec::encode(&(7_u8, Some((vec![line; 2], Some(VERSION), Height(301))))),
-        codec::encode(&ExtendedResponseBody::Values(vec![
-            None,
-            Some(b"value".to_vec().into()),
-        ])),
+        codec::encode(&ExtendedResponseBody::Values(vec![None, Some(b"value".to_vec().into())])),
     ]
 }
 
@@ -150,10 +127,7 @@ fn a_read_of_values_has_a_limited_number_of_keys() {
         let (keys, before) = (vec![b"\x01nkey".to_vec().into(); count], None);
         let request = AnyRequestBody::Extended(ExtendedRequestBody::Values { keys, before });
         assert_eq!(decode(&[vec![7], request.encode()].concat()), is_accepted);
-        assert_eq!(
-            decode(&codec::encode(&ExtendedResponseBody::Values(vec![None; count]))),
-            is_accepted
-        );
+        assert_eq!(decode(&codec::encode(&ExtendedResponseBody::Values(vec![None; count]))), is_accepted);
     }
 }
 

@@ -23,11 +23,7 @@ use crate::cluster::{Cluster, Engines};
 use crate::genesis::Founding;
 
 /// Pieces of a few blocks, most of which the holder must read from its store.
-const SMALL_PIECES: EngineSettings = EngineSettings {
-    append_bytes: 4_000,
-    cache_bytes: 4_000,
-    ..ENGINE_SETTINGS
-};
+const SMALL_PIECES: EngineSettings = EngineSettings { append_bytes: 4_000, cache_bytes: 4_000, ..ENGINE_SETTINGS };
 
 /// Starts a Paxos cluster, and returns its leader and the other nodes.
 fn start(count: u8, settings: EngineSettings) -> (Cluster, usize, Vec<usize>) {
@@ -91,10 +87,7 @@ fn an_outdated_hub_adopts_transactions_and_a_membership_change_in_pieces_and_lea
     cluster.crowd_inspector(hub);
     cluster.stall_execution(hub);
     cluster.kill(leader);
-    make_star(
-        &mut cluster,
-        &Vec::from_iter(others.into_iter().filter(|node| *node != leader)),
-    );
+    make_star(&mut cluster, &Vec::from_iter(others.into_iter().filter(|node| *node != leader)));
     cluster.run(2_000);
     assert_ne!(cluster.store(hub).tip(), stale_tip, "the adoption has begun");
     assert!(cluster.tip(hub) < membership && !cluster.leads(hub));
@@ -117,9 +110,7 @@ fn substitute(cluster: &mut Cluster, block: &Block, parent: BlockId) {
     let (height, bytes) = (block.header().height, block.encode());
     cluster.engines.tamper = Some(Box::new(move |piece| {
         if piece.previous.height < height && piece.end >= Some(height) {
-            piece
-                .blocks
-                .truncate(parent.height.since(piece.previous.height) as usize);
+            piece.blocks.truncate(parent.height.since(piece.previous.height) as usize);
             piece.blocks.push(bytes.clone().into());
             piece.commit = parent;
         }
@@ -140,10 +131,7 @@ fn a_candidate_adopts_no_block_that_a_follower_would_refuse() {
     let forged = seal(header.clone(), body.clone(), leaves[0]);
     let mut bytes = genuine.transactions()[0].bytes().to_vec();
     *bytes.last_mut().unwrap() ^= 1;
-    let unsigned = Body {
-        items: Items::Transactions(vec![SignedTransaction::decode(bytes).unwrap()]),
-        ..body.clone()
-    };
+    let unsigned = Body { items: Items::Transactions(vec![SignedTransaction::decode(bytes).unwrap()]), ..body.clone() };
     let unsigned_header = parent.next(header.term, header.time, header.proposer, header.executed, &unsigned);
     let unsigned = seal(unsigned_header, unsigned, proposer);
     let (mut wrong_result, mut future) = (header.clone(), header.clone());
@@ -161,10 +149,7 @@ fn a_candidate_adopts_no_block_that_a_follower_would_refuse() {
     };
     let (faults, ..) = offer(&forged);
     assert!(matches!(faults[0].1, ValidationError::Fault { height: at, .. } if at == height));
-    assert!(
-        leaves.iter().all(|leaf| faults.iter().any(|(from, _)| from == leaf)),
-        "every holder is tried"
-    );
+    assert!(leaves.iter().all(|leaf| faults.iter().any(|(from, _)| from == leaf)), "every holder is tried");
     let (faults, ..) = offer(&unsigned);
     assert!(matches!(faults[0].1, ValidationError::Transaction(_)));
     let (faults, tip, distrusted) = offer(&future);
@@ -178,21 +163,13 @@ fn a_candidate_adopts_no_block_that_a_follower_would_refuse() {
     cluster.run(1_000);
     cluster.assert_converged();
     assert!(cluster.diverged.is_empty() && !cluster.accused.is_empty());
-    assert!(
-        cluster
-            .accused
-            .iter()
-            .all(|(_, evidence)| evidence.slot == header.proposer)
-    );
+    assert!(cluster.accused.iter().all(|(_, evidence)| evidence.slot == header.proposer));
 }
 
 #[test]
 fn a_candidate_that_computes_wrong_results_halts_and_accuses_no_peer() {
     // With one block per piece, the certificate that proves the divergence is in a later piece.
-    let (mut cluster, _, hub, _) = outdated_hub(EngineSettings {
-        append_bytes: 1,
-        ..ENGINE_SETTINGS
-    });
+    let (mut cluster, _, hub, _) = outdated_hub(EngineSettings { append_bytes: 1, ..ENGINE_SETTINGS });
     cluster.wrong.insert(hub);
     cluster.run(2_000);
     cluster.look_again(hub);
@@ -215,11 +192,7 @@ fn two_votes_for_one_candidate_with_different_tips_are_no_evidence() {
         (statement, cluster.key(voter).sign(&statement.hash()))
     });
     for (statement, signature) in votes {
-        let entry = SignatureEntry {
-            slot: statement.voter,
-            outgoing: false,
-            signature,
-        };
+        let entry = SignatureEntry { slot: statement.voter, outgoing: false, signature };
         let vote = Message::VoteAnswer(VoteResponse {
             term: statement.term,
             round: 1,
@@ -229,16 +202,11 @@ fn two_votes_for_one_candidate_with_different_tips_are_no_evidence() {
         });
         // The cluster fails the test if a node suspects another.
         let route = cluster.shown(voter, candidate, PeerFrame::Engine(vote));
-        let FrameRoute::On(Event::Engine { message, .. }) = route else {
-            panic!("{route:?}")
-        };
+        let FrameRoute::On(Event::Engine { message, .. }) = route else { panic!("{route:?}") };
         assert!(matches!(message, Message::VoteAnswer(vote) if vote.granted));
     }
     votes.sort_by_key(|(statement, _)| statement.hash());
-    let lie = Misbehaviour {
-        by: cluster.slot(voter),
-        proof: MisbehaviourProof::Votes(votes[0], votes[1]),
-    };
+    let lie = Misbehaviour { by: cluster.slot(voter), proof: MisbehaviourProof::Votes(votes[0], votes[1]) };
     let genesis = cluster.store(voter).block(Height::ZERO).unwrap().unwrap();
     let error = Evidence::of_founder(lie).verify(&genesis).unwrap_err();
     assert!(error.to_string().contains("same candidate"), "{error}");
@@ -320,9 +288,8 @@ fn a_follower_reports_its_busy_link_to_the_peer_that_waits_for_it() {
     let delivered = cluster.engines.delivered.iter();
     let is_busy =
         |message: &PaxosMessage<_>| matches!(message, PaxosMessage::HeartbeatReply(reply) if reply.is_link_busy);
-    let mut links: Vec<_> = delivered
-        .filter_map(|(from, to, message)| is_busy(message).then_some((*from, *to)))
-        .collect();
+    let mut links: Vec<_> =
+        delivered.filter_map(|(from, to, message)| is_busy(message).then_some((*from, *to))).collect();
     links.dedup();
     assert_eq!(links, [(others[0], others[1])]);
 }

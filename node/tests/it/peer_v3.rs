@@ -20,11 +20,7 @@ use quipu_node::validation::MessageValidator;
 use crate::cluster::Cluster;
 
 const fn id(n: u8) -> BlockId {
-    BlockId {
-        height: Height(n as u64),
-        term: Term(3),
-        hash: Hash::from_bytes([n; 32]),
-    }
+    BlockId { height: Height(n as u64), term: Term(3), hash: Hash::from_bytes([n; 32]) }
 }
 
 /// A piece with one block of `length` bytes, which do not decode.
@@ -54,84 +50,34 @@ fn frames() -> Vec<(PeerFrameV3, Vec<u8>)> {
         plans_takeover: true,
         is_link_busy: false,
     };
-    let prepare = VoteRequest {
-        term: Term(4),
-        round: 5,
-        last: id(7),
-        membership: Height(2),
-        transfer: true,
-    };
-    let promise = Promise {
-        ballot: Term(4),
-        accepted_round: Term(3),
-        tip: id(9),
-    };
+    let prepare = VoteRequest { term: Term(4), round: 5, last: id(7), membership: Height(2), transfer: true };
+    let promise = Promise { ballot: Term(4), accepted_round: Term(3), tip: id(9) };
     let welcome = Welcome {
         nonce: 8,
         term: Term(4),
         tip: id(9),
         takes_part: true,
-        remembered: Watermark {
-            start: 2,
-            vote: Term(4),
-            accepted: id(7),
-            accepted_in: Term(3),
-        },
-        membership: (
-            Height(2),
-            Configuration {
-                voters: [Slot(1), Slot(5)].into(),
-                ..Configuration::default()
-            },
-        ),
+        remembered: Watermark { start: 2, vote: Term(4), accepted: id(7), accepted_in: Term(3) },
+        membership: (Height(2), Configuration { voters: [Slot(1), Slot(5)].into(), ..Configuration::default() }),
     };
     let (origin, responder) = (Slot(1), Slot(5));
     let (target, after) = (id(9), id(7));
     let small = [
         (PaxosMessage::HeartbeatRequest { round: 300 }, vec![vec![0, 0xac, 2]]),
-        (
-            PaxosMessage::HeartbeatReply(reply),
-            vec![vec![1, 1, 4], encoded(6), vec![2, 1, 7, 0, 5, 1, 0, 1, 0]],
-        ),
-        (
-            PaxosMessage::Prepare(prepare),
-            vec![vec![2, 4, 5], encoded(7), vec![2, 1]],
-        ),
+        (PaxosMessage::HeartbeatReply(reply), vec![vec![1, 1, 4], encoded(6), vec![2, 1, 7, 0, 5, 1, 0, 1, 0]]),
+        (PaxosMessage::Prepare(prepare), vec![vec![2, 4, 5], encoded(7), vec![2, 1]]),
         (PaxosMessage::Promise(promise), vec![vec![3, 4, 3], encoded(9)]),
-        (
-            PaxosMessage::SuffixRequest(SuffixRequest { target, after }),
-            vec![vec![4], encoded(9), encoded(7)],
-        ),
+        (PaxosMessage::SuffixRequest(SuffixRequest { target, after }), vec![vec![4], encoded(9), encoded(7)]),
         (PaxosMessage::RelayedHello { origin, nonce: 8 }, vec![vec![6, 1, 8]]),
         (
-            PaxosMessage::RelayedWelcome {
-                origin,
-                responder,
-                welcome,
-            },
-            vec![
-                vec![7, 1, 5, 8, 4],
-                encoded(9),
-                vec![1, 2, 4],
-                encoded(7),
-                vec![3, 2, 2, 1, 5, 0, 0],
-            ],
+            PaxosMessage::RelayedWelcome { origin, responder, welcome },
+            vec![vec![7, 1, 5, 8, 4], encoded(9), vec![1, 2, 4], encoded(7), vec![3, 2, 2, 1, 5, 0, 0]],
         ),
     ];
-    let suffix = vec![
-        vec![5],
-        encoded(9),
-        vec![1, 8],
-        encoded(7),
-        vec![1, 0xc8, 1],
-        vec![0xff; 200],
-        encoded(6),
-    ];
+    let suffix = vec![vec![5], encoded(9), vec![1, 8], encoded(7), vec![1, 0xc8, 1], vec![0xff; 200], encoded(6)];
     let frames = small.map(|(message, parts)| (PeerFrameV3::Paxos(message), parts));
     let frames = frames.into_iter().chain([(piece(200), suffix)]);
-    frames
-        .map(|(frame, parts)| (frame, [vec![0x7e, 0], parts.concat()].concat()))
-        .collect()
+    frames.map(|(frame, parts)| (frame, [vec![0x7e, 0], parts.concat()].concat())).collect()
 }
 
 #[test]

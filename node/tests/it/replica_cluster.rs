@@ -40,11 +40,7 @@ fn a_leader_whose_execution_is_behind_lets_the_next_block_grow_but_not_for_ever(
     assert_eq!(cluster.tip(leader).since(before), UNEXECUTED_BLOCKS);
 
     cluster.run(EXECUTION_WAIT_MS);
-    assert_eq!(
-        cluster.tip(leader).since(before),
-        UNEXECUTED_BLOCKS + 1,
-        "the rest is one block"
-    );
+    assert_eq!(cluster.tip(leader).since(before), UNEXECUTED_BLOCKS + 1, "the rest is one block");
     for ticket in tickets {
         assert_eq!(cluster.receipt(follower, ticket).outcome, Outcome::Applied);
     }
@@ -53,9 +49,7 @@ fn a_leader_whose_execution_is_behind_lets_the_next_block_grow_but_not_for_ever(
 #[test]
 fn three_nodes_execute_the_same_chain_whichever_receives_the_transaction() {
     let (mut cluster, _) = Cluster::with_leader(3);
-    let tickets: Vec<_> = (0..30)
-        .map(|n| (n % 3, cluster.put(n % 3, &format!("key {n}"), "value")))
-        .collect();
+    let tickets: Vec<_> = (0..30).map(|n| (n % 3, cluster.put(n % 3, &format!("key {n}"), "value"))).collect();
     cluster.run(2_000);
     for (node, ticket) in tickets {
         assert_eq!(cluster.receipt(node, ticket).outcome, Outcome::Applied);
@@ -87,11 +81,7 @@ fn a_transaction_that_was_sent_before_is_not_rejected_when_the_leader_is_full() 
     let ticket = cluster.put(follower, "key", "value");
     cluster.doors = Doors::Full;
     cluster.run(3_000);
-    assert_eq!(
-        cluster.rejection(follower, ticket),
-        None,
-        "the first sending may be in a block"
-    );
+    assert_eq!(cluster.rejection(follower, ticket), None, "the first sending may be in a block");
     cluster.doors = Doors::Open;
     cluster.run(2_000);
     assert_eq!(cluster.receipt(follower, ticket).outcome, Outcome::Applied);
@@ -104,10 +94,7 @@ fn an_idle_leader_names_what_was_executed_and_then_is_quiet() {
     cluster.run(2_000);
     let tip = cluster.tip(0);
     let named = cluster.header(0, tip).executed.height;
-    assert!(
-        named.get() >= 2,
-        "the block with the transaction is named as executed: {named}"
-    );
+    assert!(named.get() >= 2, "the block with the transaction is named as executed: {named}");
     cluster.run(5_000);
     assert_eq!(cluster.tip(0), tip, "an idle leader cuts no more blocks");
 }
@@ -224,11 +211,7 @@ fn a_follower_that_lost_what_it_held_for_execution_is_brought_up_by_the_next_lea
 #[test]
 fn blocks_held_from_a_leader_prove_nothing_about_its_chain_in_a_later_term() {
     let (mut cluster, leader, slow, _) = with_a_follower_that_does_not_execute();
-    let elsewhere = BlockId {
-        height: Height(50),
-        term: Term(9),
-        ..BlockId::default()
-    };
+    let elsewhere = BlockId { height: Height(50), term: Term(9), ..BlockId::default() };
     let contact = append_after(elsewhere, Term(9), Vec::new());
     assert!(!cluster.accepts(leader, slow, contact));
 }
@@ -270,19 +253,10 @@ fn a_late_vote_for_a_block_that_is_not_known_here_neither_counts_nor_speaks_agai
     let verified = Arc::new(SignatureCache::default());
     let mut inspector = MessageValidator::new(Slot(1), verified, Arc::clone(&genesis), std::iter::empty());
     let mut vote = |last| {
-        let answer = VoteResponse {
-            term: Term(1),
-            round: 1,
-            granted: true,
-            last,
-            signature: VoteSignature(vec![0]),
-        };
+        let answer = VoteResponse { term: Term(1), round: 1, granted: true, last, signature: VoteSignature(vec![0]) };
         inspector.validate(&NoAncestors, Slot(2), Message::VoteAnswer(answer))
     };
-    let unknown = BlockId {
-        height: Height(9),
-        ..BlockId::default()
-    };
+    let unknown = BlockId { height: Height(9), ..BlockId::default() };
     match vote(unknown) {
         Ok(Message::VoteAnswer(answer)) => assert!(!answer.granted),
         other => panic!("{other:?}"),

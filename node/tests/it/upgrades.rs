@@ -67,10 +67,7 @@ fn an_upgrade_waits_briefly_for_a_node_and_applies_once() {
     cluster.restart(other);
     cluster.run(500);
     let outcomes = tickets.map(|(node, ticket)| cluster.receipt(node, ticket).outcome);
-    assert_eq!(
-        outcomes.iter().filter(|outcome| **outcome == Outcome::Applied).count(),
-        1
-    );
+    assert_eq!(outcomes.iter().filter(|outcome| **outcome == Outcome::Applied).count(), 1);
     restart_at(&mut cluster, follower, Level::HIGHEST);
     assert_eq!([0, 1, 2].map(|node| cluster.required_level(node)), [1; 3]);
 
@@ -92,12 +89,7 @@ fn an_upgrade_above_the_leaders_own_level_is_refused_and_hides_no_lower_one() {
     let [higher, lower] = [unknown, 1].map(|level| cluster.upgrade(leader, level, MINUTE));
     cluster.run(700);
     let absent = format!("{NOT_CONNECTED}: node{}", other + 1);
-    assert_refused(
-        &cluster,
-        higher,
-        unknown,
-        &format!("{TOO_OLD}: node{}; {absent}", leader + 1),
-    );
+    assert_refused(&cluster, higher, unknown, &format!("{TOO_OLD}: node{}; {absent}", leader + 1));
     assert_refused(&cluster, lower, 1, &absent);
     let not_permitted = Outcome::Failed(Reason::NotPermitted { operation: 0 });
     assert_eq!(cluster.receipt(leader, expired).outcome, not_permitted);
@@ -114,10 +106,7 @@ fn a_follower_answers_for_an_old_leader_and_forwards_no_upgrade_to_it() {
     cluster.run(20);
     assert_refused(&cluster, valid, 1, &format!("{TOO_OLD}: node{}", leader + 1));
     let rejection = cluster.rejection(follower, expired);
-    assert!(
-        matches!(rejection, Some(Rejection::NotPermitted { .. })),
-        "{rejection:?}"
-    );
+    assert!(matches!(rejection, Some(Rejection::NotPermitted { .. })), "{rejection:?}");
     assert_eq!(cluster.tip(leader), tip);
     let put = cluster.put(follower, "key", "value");
     assert_eq!(cluster.receipt(follower, put).outcome, Outcome::Applied);

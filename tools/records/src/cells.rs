@@ -88,11 +88,7 @@ impl CellReader {
             .delimiter(dialect.delimiter)
             .quoting(dialect.quotes)
             .from_reader(VecDeque::new());
-        Self {
-            dialect,
-            lines,
-            splitter,
-        }
+        Self { dialect, lines, splitter }
     }
 
     /// The next row. Blank lines are skipped.
@@ -175,11 +171,7 @@ impl Scanner {
     }
 
     fn scan(&mut self, text: &str, line: u64) -> Result<(), InputError> {
-        let Dialect {
-            delimiter,
-            quotes,
-            padding,
-        } = self.dialect;
+        let Dialect { delimiter, quotes, padding } = self.dialect;
         for byte in text.bytes() {
             let previous = std::mem::replace(&mut self.previous, byte);
             if self.state == ScanState::FieldStart && previous == delimiter && byte != b' ' && byte != delimiter {
@@ -252,10 +244,7 @@ impl Scanner {
 
     fn text_after_quote(&self, line: u64) -> InputError {
         let text = if line == self.opened {
-            format!(
-                "has text after a closing quote in field {}",
-                self.delimiters.saturating_add(1)
-            )
+            format!("has text after a closing quote in field {}", self.delimiters.saturating_add(1))
         } else {
             format!("opens a quoted field that is not closed: the next quote, in line {line}, has text after it")
         };

@@ -99,11 +99,7 @@ impl TextDecoder {
         if let (Some(marked), Some(given)) = (marked, given)
             && marked.family() != given.family()
         {
-            let text = format!(
-                "starts with the byte order mark of {}, not {}",
-                marked.name(),
-                given.name()
-            );
+            let text = format!("starts with the byte order mark of {}, not {}", marked.name(), given.name());
             return Err(InputError::whole(text).with_hint("omit --encoding"));
         }
         let encoding = marked.or(given).unwrap_or_else(|| Encoding::guess(head));

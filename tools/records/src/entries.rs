@@ -19,11 +19,7 @@ pub struct ImportEntry {
 impl ImportEntry {
     /// The put that stores it in `namespace`.
     pub fn into_operations(self, namespace: &Namespace) -> Vec<Operation> {
-        vec![Operation::Put {
-            namespace: namespace.clone(),
-            key: self.key,
-            value: self.value,
-        }]
+        vec![Operation::Put { namespace: namespace.clone(), key: self.key, value: self.value }]
     }
 }
 

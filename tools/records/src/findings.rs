@@ -60,11 +60,7 @@ impl InputError {
 
     /// An error that concerns the whole input.
     pub fn whole(text: impl Display) -> Self {
-        Self::Content {
-            line: None,
-            text: text.to_string(),
-            advice: "correct the file".to_owned(),
-        }
+        Self::Content { line: None, text: text.to_string(), advice: "correct the file".to_owned() }
     }
 
     /// Replaces the default hint, "correct the file".
@@ -101,9 +97,7 @@ impl Display for InputError {
         match self {
             Self::Io(error) => error.fmt(formatter),
             Self::Content { line: None, text, .. } => formatter.write_str(text),
-            Self::Content {
-                line: Some(line), text, ..
-            } => write!(formatter, "line {line} {text}"),
+            Self::Content { line: Some(line), text, .. } => write!(formatter, "line {line} {text}"),
         }
     }
 }
@@ -150,11 +144,7 @@ impl InputDiagnostics {
     pub fn warn_at(&mut self, line: u64, text: &'static str) {
         match self.repeated.iter_mut().find(|warning| warning.text == text) {
             Some(warning) => warning.more = warning.more.saturating_add(1),
-            None => self.repeated.push(RepeatedWarning {
-                text,
-                first_line: line,
-                more: 0,
-            }),
+            None => self.repeated.push(RepeatedWarning { text, first_line: line, more: 0 }),
         }
     }
 
@@ -165,13 +155,10 @@ impl InputDiagnostics {
 
     /// The warnings, with those about lines last.
     pub fn warnings(&self) -> Vec<String> {
-        let repeated = self
-            .repeated
-            .iter()
-            .map(|RepeatedWarning { text, first_line, more }| match more {
-                0 => format!("line {first_line} {text}"),
-                more => format!("line {first_line} (and {more} more) {text}"),
-            });
+        let repeated = self.repeated.iter().map(|RepeatedWarning { text, first_line, more }| match more {
+            0 => format!("line {first_line} {text}"),
+            more => format!("line {first_line} (and {more} more) {text}"),
+        });
         self.warnings.iter().cloned().chain(repeated).collect()
     }
 }

@@ -37,10 +37,7 @@ pub(super) fn find(
 ) -> Result<Option<CsvHeader>, InputError> {
     let declared = declared_delimiter(open()?)?;
     let start = options.header_line.unwrap_or(if declared.is_some() { 2 } else { 1 });
-    let delimiters = options
-        .delimiter
-        .or(declared)
-        .map_or(DELIMITERS.into(), |one| vec![one]);
+    let delimiters = options.delimiter.or(declared).map_or(DELIMITERS.into(), |one| vec![one]);
     let mut samples = Vec::new();
     for delimiter in delimiters {
         samples.push(CsvSample::read(open()?.starting_at(start), delimiter, options));
@@ -58,26 +55,13 @@ pub(super) fn find(
     check_ambiguity(sample, row, others, key)?;
     sample.check_rows_above(row, key, findings)?;
     if let Some(other) = samples.iter().find(|other| other.also_splits(sample, row)) {
-        let (used, other) = (
-            delimiter_name(sample.dialect.delimiter),
-            delimiter_name(other.dialect.delimiter),
-        );
+        let (used, other) = (delimiter_name(sample.dialect.delimiter), delimiter_name(other.dialect.delimiter));
         findings.warn(format!(
             "{used} is taken as the delimiter, but {other} also splits the rows evenly; --delimiter chooses"
         ));
     }
-    let padding = if options.keep_whitespace {
-        Padding::None
-    } else {
-        row.padding
-    };
-    Ok(Some(CsvHeader {
-        dialect: Dialect {
-            padding,
-            ..sample.dialect
-        },
-        row: row.clone(),
-    }))
+    let padding = if options.keep_whitespace { Padding::None } else { row.padding };
+    Ok(Some(CsvHeader { dialect: Dialect { padding, ..sample.dialect }, row: row.clone() }))
 }
 
 fn delimiter_name(delimiter: u8) -> String {
@@ -108,20 +92,15 @@ fn check_ambiguity(
 ) -> Result<(), InputError> {
     let key = quoted(key);
     for (other_sample, other) in others {
-        let (first, second) = (
-            delimiter_name(sample.dialect.delimiter),
-            delimiter_name(other_sample.dialect.delimiter),
-        );
+        let (first, second) =
+            (delimiter_name(sample.dialect.delimiter), delimiter_name(other_sample.dialect.delimiter));
         if other.line == row.line && other.cells != row.cells {
             let text = format!("has the field {key} with either {first} or {second} as the delimiter");
             return Err(InputError::at(row.line, text).with_hint("choose one with --delimiter"));
         }
         let is_comparable = first == second || row.cells.len() == 1;
         if is_comparable && other.filled_count() > row.span() {
-            let text = format!(
-                "and line {} both have the field {key}; either could be the header",
-                other.line
-            );
+            let text = format!("and line {} both have the field {key}; either could be the header", other.line);
             return Err(InputError::at(row.line, text).with_hint("choose one with --header-line"));
         }
     }
@@ -132,17 +111,12 @@ fn check_ambiguity(
 fn missing_header_error(samples: Vec<CsvSample>, key: &str) -> Option<InputError> {
     let tables = samples.iter().filter_map(CsvSample::first_table_row);
     let table = tables.min_by_key(|row| (row.line, std::cmp::Reverse(row.filled_count())));
-    let first = samples
-        .iter()
-        .find_map(|sample| sample.rows.iter().find(|row| row.filled_count() > 0));
+    let first = samples.iter().find_map(|sample| sample.rows.iter().find(|row| row.filled_count() > 0));
     let table_line = table.map_or(u64::MAX, |row| row.line);
     let missing = table.or(first).map(|row| {
         if row.cells.as_slice().contains('\0') {
-            return InputError::at(
-                row.line,
-                "contains NUL bytes, so it is binary data or in an unknown encoding",
-            )
-            .with_hint("give a CSV or JSON file, or name its encoding with --encoding");
+            return InputError::at(row.line, "contains NUL bytes, so it is binary data or in an unknown encoding")
+                .with_hint("give a CSV or JSON file, or name its encoding with --encoding");
         }
         let text = format!("has no field {}; it has {}", quoted(key), listed(row.cells.iter()));
         InputError::at(row.line, text).with_hint(
@@ -150,9 +124,7 @@ fn missing_header_error(samples: Vec<CsvSample>, key: &str) -> Option<InputError
         )
     });
     let errors = samples.into_iter().filter_map(|sample| sample.error);
-    let error = errors
-        .filter(|(line, _)| *line < table_line)
-        .min_by_key(|(line, _)| *line);
+    let error = errors.filter(|(line, _)| *line < table_line).min_by_key(|(line, _)| *line);
     error.map(|(_, problem)| problem).or(missing)
 }
 
@@ -161,11 +133,7 @@ impl CsvSample {
         let dialect = Dialect {
             delimiter,
             quotes: !options.no_quotes,
-            padding: if options.keep_whitespace {
-                Padding::None
-            } else {
-                Padding::Around
-            },
+            padding: if options.keep_whitespace { Padding::None } else { Padding::Around },
         };
         let mut reader = CellReader::new(lines, dialect);
         let (mut rows, mut error, mut bytes) = (Vec::new(), None, 0_usize);

@@ -49,19 +49,11 @@ impl RecordInput {
         if !metadata.is_file() {
             return Self::from_pipe(path, Box::new(file), MAX_PIPE_BYTES);
         }
-        Ok(Self(Arc::new(InputState {
-            name: path.to_owned(),
-            file,
-            kind: InputKind::File(Box::new(metadata)),
-        })))
+        Ok(Self(Arc::new(InputState { name: path.to_owned(), file, kind: InputKind::File(Box::new(metadata)) })))
     }
 
     pub(super) fn from_pipe(name: &Path, source: Box<dyn Read + Send>, limit: u64) -> Result<Self, FileError> {
-        let pipe = Pipe {
-            source: Some(source),
-            copied: 0,
-            limit,
-        };
+        let pipe = Pipe { source: Some(source), copied: 0, limit };
         Ok(Self(Arc::new(InputState {
             name: name.to_owned(),
             file: tempfile::tempfile().map_err(|error| FileError::new(name, InputError::Io(copy_failed(&error))))?,
@@ -97,10 +89,7 @@ impl RecordInput {
     }
 
     pub(super) fn reader(&self) -> InputReader {
-        InputReader {
-            input: self.clone(),
-            position: 0,
-        }
+        InputReader { input: self.clone(), position: 0 }
     }
 }
 
@@ -135,15 +124,12 @@ impl Pipe {
             if (source.take(CHUNK).read_to_end(&mut chunk)? as u64) < CHUNK {
                 self.source = None;
             }
-            copy.write_all_at(&chunk, self.copied)
-                .map_err(|error| copy_failed(&error))?;
+            copy.write_all_at(&chunk, self.copied).map_err(|error| copy_failed(&error))?;
             self.copied = self.copied.saturating_add(chunk.len() as u64);
         }
         if self.copied > self.limit {
             let text = format!("is longer than {} MiB, the limit for a pipe", self.limit >> 20);
-            return Err(InputError::whole(text)
-                .with_hint("save it to a file and pass the file's path")
-                .into());
+            return Err(InputError::whole(text).with_hint("save it to a file and pass the file's path").into());
         }
         Ok(())
     }

@@ -174,11 +174,7 @@ fn validate(text: &str, line: u64) -> Result<(), InputError> {
 fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> InputError {
     let message = error.to_string();
     let cause = message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause);
-    let lines_in = if error.is_eof() {
-        0
-    } else {
-        error.line().saturating_sub(1)
-    };
+    let lines_in = if error.is_eof() { 0 } else { error.line().saturating_sub(1) };
     let at = line.saturating_add(lines_in as u64);
     let line_start: usize = text.split_inclusive('\n').take(lines_in).map(str::len).sum();
     let offset = line_start.saturating_add(error.column().saturating_sub(1));

@@ -96,29 +96,18 @@ impl Rows {
             Some(format) => format,
             None => json::detect(open()?, input.is_named_csv())?,
         };
-        let detected = DetectedFormat {
-            format,
-            gzip: lines.gzip,
-            encoding: lines.text().encoding.name(),
-            bom: lines.text().bom,
-        };
+        let detected =
+            DetectedFormat { format, gzip: lines.gzip, encoding: lines.text().encoding.name(), bom: lines.text().bom };
         if lines.text().looks_like_utf8 {
             let name = detected.encoding;
-            findings.warn(format!(
-                "the text is valid UTF-8; read as {name}, its non-ASCII letters are probably garbled"
-            ));
+            findings
+                .warn(format!("the text is valid UTF-8; read as {name}, its non-ASCII letters are probably garbled"));
         }
         let source = match format {
             RecordFormat::Csv => RowSource::Table(Box::new(CsvRecords::open(&open, options, key, &mut findings)?)),
             RecordFormat::Ndjson | RecordFormat::Json => RowSource::Objects(JsonRecords::new(lines, format)),
         };
-        Ok(Self {
-            input: input.clone(),
-            source,
-            detected,
-            findings,
-            failed: false,
-        })
+        Ok(Self { input: input.clone(), source, detected, findings, failed: false })
     }
 
     /// The notes and warnings about the rows read so far. Show them to the user after the last row.
@@ -128,12 +117,7 @@ impl Rows {
 
     /// How the input is read, as pairs of a JSON field name and its value.
     pub fn detected(&self) -> Vec<(&'static str, Value)> {
-        let DetectedFormat {
-            format,
-            gzip,
-            encoding,
-            bom,
-        } = &self.detected;
+        let DetectedFormat { format, gzip, encoding, bom } = &self.detected;
         let mut pairs = vec![
             ("format", json!(format.name())),
             ("compression", json!(if *gzip { "gzip" } else { "none" })),

@@ -87,7 +87,5 @@ fn parse_lines(text: &str) -> Result<RangeInclusive<u64>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let last = if last.is_empty() { Some(u64::MAX) } else { number(last) };
     let range = number(first).zip(last).map(|(first, last)| first..=last);
-    range
-        .filter(|range| !range.is_empty())
-        .ok_or_else(|| "give line numbers from 1, such as 7, 7-9 or 7-".to_owned())
+    range.filter(|range| !range.is_empty()).ok_or_else(|| "give line numbers from 1, such as 7, 7-9 or 7-".to_owned())
 }

@@ -90,12 +90,7 @@ impl Row {
     /// The field as a key, and whether white space was removed around it. That is done only in CSV.
     pub fn key(&self, name: &str) -> Result<(Vec<u8>, bool), InputError> {
         let written = self.raw_field(name)?;
-        let refuse = |problem| {
-            Err(InputError::at(
-                self.line,
-                format!("has a field {} that {problem}", quoted(name)),
-            ))
-        };
+        let refuse = |problem| Err(InputError::at(self.line, format!("has a field {} that {problem}", quoted(name))));
         match &self.content {
             RowContent::Cells(columns, _) if columns.keep_whitespace => Ok((written.into(), false)),
             RowContent::Cells(..) if written.contains('\0') => {
@@ -151,12 +146,8 @@ pub(super) fn same_name(one: &str, other: &str) -> bool {
 
 /// The index of `target` in `names`, which are in `line`. An exact match wins over all others.
 pub(super) fn position(names: &[&str], target: &str, line: u64) -> Result<Option<usize>, InputError> {
-    let matches: Vec<(usize, &str)> = names
-        .iter()
-        .copied()
-        .enumerate()
-        .filter(|(_, name)| same_name(name, target))
-        .collect();
+    let matches: Vec<(usize, &str)> =
+        names.iter().copied().enumerate().filter(|(_, name)| same_name(name, target)).collect();
     match (matches.iter().find(|(_, name)| *name == target), matches.as_slice()) {
         (Some((index, _)), _) | (None, [(index, _)]) => Ok(Some(*index)),
         (None, []) => Ok(None),

@@ -61,13 +61,7 @@ impl ImportReport {
             let entry = entry?;
             check_size(&entry, namespace, &[]).map_err(|problem| input.error(problem))?;
             records = records.saturating_add(1);
-            let example = || {
-                format!(
-                    "{} in line {}",
-                    quoted(&String::from_utf8_lossy(&entry.key)),
-                    entry.line
-                )
-            };
+            let example = || format!("{} in line {}", quoted(&String::from_utf8_lossy(&entry.key)), entry.line);
             let value = hasher.hash_one(&entry.value);
             if let Some(earlier) = keys.insert([0_u8, 1].map(|half| hasher.hash_one((half, &entry.key))), value) {
                 first_repeat.get_or_insert_with(example);

@@ -48,13 +48,7 @@ pub(super) struct RowHeuristics {
 impl RowHeuristics {
     pub(super) fn new(header: &CsvHeader, key_column: usize, options: &RecordFileArgs) -> Self {
         Self {
-            names: header
-                .row
-                .cells
-                .iter()
-                .take(header.row.span())
-                .map(normalise_name)
-                .collect(),
+            names: header.row.cells.iter().take(header.row.span()).map(normalise_name).collect(),
             written_header: header.row.cells.as_slice().to_owned(),
             key_column,
             delimiter: header.dialect.delimiter.into(),
@@ -91,11 +85,8 @@ impl RowHeuristics {
         let key = normalise_name(row.cells.get(self.key_column).unwrap_or_default());
         let has_many_names = shared > 1 && shared > self.names.len() / 2;
         if has_many_names && (shared == self.names.len() || self.names.contains(&key)) {
-            return Err(InputError::at(
-                row.line,
-                "looks like a second header, with other columns or another order",
-            )
-            .with_hint("split the file there; if the line is a record, pass --keep-all-rows"));
+            return Err(InputError::at(row.line, "looks like a second header, with other columns or another order")
+                .with_hint("split the file there; if the line is a record, pass --keep-all-rows"));
         }
         if has_many_names {
             findings.warn_at(row.line, "has several column names as values; is it a second header?");
@@ -146,20 +137,11 @@ impl RowHeuristics {
         } else if is_divider && is_first && filled > 1 && !has_gaps && row.cells.iter().all(underlines) {
             return refuse("looks like a dividing line");
         } else if is_divider {
-            findings.warn_at(
-                line,
-                "may be a dividing line, but is read as a record; see --skip-lines",
-            );
+            findings.warn_at(line, "may be a dividing line, but is read as a record; see --skip-lines");
         } else if is_total || (has_gaps && TOTALS.contains(&first_word)) {
-            findings.warn_at(
-                line,
-                "may be a row of totals, but is read as a record; see --skip-lines",
-            );
+            findings.warn_at(line, "may be a row of totals, but is read as a record; see --skip-lines");
         } else if is_lone {
-            findings.warn_at(
-                line,
-                "has only one value and may be a footer, but is read as a record; see --skip-lines",
-            );
+            findings.warn_at(line, "has only one value and may be a footer, but is read as a record; see --skip-lines");
         }
         for ((count, sum), cell) in self.sums.iter_mut().zip(&row.cells) {
             if let Some(number) = number(cell) {
@@ -225,9 +207,7 @@ fn number(cell: &str) -> Option<f64> {
 /// The pattern of the keys, if they all have the same one.
 fn common_key_pattern(keys: impl Iterator<Item = impl AsRef<str>>) -> Option<String> {
     let mut patterns = keys.map(|key| key_pattern(key.as_ref()));
-    patterns
-        .next()
-        .filter(|first| patterns.all(|pattern| pattern == *first))
+    patterns.next().filter(|first| patterns.all(|pattern| pattern == *first))
 }
 
 /// The pattern of a key, with `a` for a run of letters and `9` for a run of digits: `INV-204` gives `a-9`.

@@ -35,17 +35,10 @@ impl CsvRecords {
             findings.note("spaces next to the delimiters are ignored, as in the header; --keep-whitespace keeps them");
         }
         let trim = |name| {
-            if options.keep_whitespace {
-                name
-            } else {
-                str::trim_matches(name, is_padding)
-            }
+            if options.keep_whitespace { name } else { str::trim_matches(name, is_padding) }
         };
         if !options.keep_whitespace && has_padded_name(open, &header)? {
-            findings.warn_at(
-                line,
-                "has white space around a column name, which is removed; see --keep-whitespace",
-            );
+            findings.warn_at(line, "has white space around a column name, which is removed; see --keep-whitespace");
         }
         let names = header.row.cells.iter().map(|name| trim(name).to_owned());
         let mut columns: Vec<(usize, String)> = names.enumerate().collect();
@@ -67,11 +60,7 @@ impl CsvRecords {
         Ok(Self {
             reader: rows_below(open, &header)?,
             heuristics: RowHeuristics::new(&header, key_column, options),
-            columns: Arc::new(Columns {
-                header_line: line,
-                names: columns,
-                keep_whitespace: options.keep_whitespace,
-            }),
+            columns: Arc::new(Columns { header_line: line, names: columns, keep_whitespace: options.keep_whitespace }),
             header: header.row,
             width: None,
         })
@@ -102,11 +91,7 @@ impl CsvRecords {
     /// difference may come from an unquoted delimiter that has shifted the values.
     fn check_width(&mut self, row: &Cells) -> Result<(), InputError> {
         let (width, named) = (row.cells.len(), self.header.cells.len());
-        let needed = self
-            .columns
-            .names
-            .last()
-            .map_or(0, |(index, _)| index.saturating_add(1));
+        let needed = self.columns.names.last().map_or(0, |(index, _)| index.saturating_add(1));
         let (expected, source) = match *self.width.get_or_insert((width, row.line)) {
             _ if width < needed || row.span() > named => (named, "the header".to_owned()),
             (first, _) if first == width => return Ok(()),

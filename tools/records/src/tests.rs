@@ -38,9 +38,7 @@ fn read_input(input: &RecordInput, options: &str) -> Result<Outcome, String> {
     let arguments = Arguments::parse_from(["test"].into_iter().chain(options.split_whitespace()));
     let open = || ImportEntries::open(input, &arguments.read, "id", arguments.value.as_deref());
     let survey = open().and_then(|entries| ImportReport::run(input, entries, &Namespace::new("default").unwrap()));
-    let findings = survey
-        .map_err(|failure| format!("{failure}; {}", failure.hint()))?
-        .findings;
+    let findings = survey.map_err(|failure| format!("{failure}; {}", failure.hint()))?.findings;
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let entries = open().unwrap().map(Result::unwrap);
     Ok(Outcome {
@@ -59,10 +57,7 @@ fn gives(bytes: impl AsRef<[u8]>, options: &str, records: &str, finding: &str) {
     let Outcome { entries, findings } = read(bytes, options).unwrap();
     let entries: Vec<String> = entries.iter().map(|(key, value)| format!("{key}={value}")).collect();
     assert_eq!(entries.join(" "), records);
-    assert!(
-        findings.contains(finding) && findings.is_empty() == finding.is_empty(),
-        "{findings}"
-    );
+    assert!(findings.contains(finding) && findings.is_empty() == finding.is_empty(), "{findings}");
 }
 
 #[track_caller]
@@ -115,18 +110,9 @@ fn encodings_are_detected_or_given_and_never_replaced() {
         gives(gzip(&bytes), "", RECORDS, "");
     }
     let legacy = b"id,city\r\nK1,K\xf6ln\r\nK2,Oslo\r\n";
-    refuses(
-        legacy,
-        "",
-        "line 2 is not UTF-8; nothing was sent; try --encoding windows-1252",
-    );
+    refuses(legacy, "", "line 2 is not UTF-8; nothing was sent; try --encoding windows-1252");
     gives(legacy, "--encoding windows-1252", RECORDS, "");
-    gives(
-        CLEAN,
-        "--encoding latin-1 --value city",
-        "K1=KÃ¶ln K2=Oslo",
-        "valid UTF-8",
-    );
+    gives(CLEAN, "--encoding latin-1 --value city", "K1=KÃ¶ln K2=Oslo", "valid UTF-8");
     refuses("\u{feff}id\n1", "--encoding cp1252", "byte order mark of UTF-8");
     let [_, utf16, _, utf32, _] = encodings(CLEAN);
     refuses(&utf16[..utf16.len() - 1], "", "line 3 is not UTF-16LE");
@@ -143,12 +129,7 @@ fn characters_and_line_ends_may_straddle_chunks() {
 
 #[test]
 fn gzip_is_read_whole_or_refused() {
-    gives(
-        [gzip("id,city\nK1,Köln\n"), gzip("K2,Oslo\n")].concat(),
-        "",
-        RECORDS,
-        "",
-    );
+    gives([gzip("id,city\nK1,Köln\n"), gzip("K2,Oslo\n")].concat(), "", RECORDS, "");
     let mut packed = gzip(CLEAN);
     for length in 2..packed.len() {
         refuses(&packed[..length], "", "gzip file");
@@ -168,19 +149,12 @@ fn input_beyond_the_limits_is_refused() {
     let message = endless("", b'x', MAX_PIPE_BYTES).err().unwrap();
     assert!(message.contains("line 1 is longer than 16 MiB"), "{message}");
     let message = endless("id\n1", b' ', 1 << 20).err().unwrap();
-    assert!(
-        message.contains("is longer than 1 MiB, the limit for a pipe"),
-        "{message}"
-    );
+    assert!(message.contains("is longer than 1 MiB, the limit for a pipe"), "{message}");
     let mut bomb = unpack::open(&pipe(Cursor::new(gzip(vec![b'\n'; 1 << 20]).repeat(40)), 1 << 20), None).unwrap();
     let error = std::io::copy(&mut bomb.rest, &mut std::io::sink()).unwrap_err();
     assert!(error.to_string().contains("more than 250 times"), "{error}");
     refuses(format!("id{}", ",".repeat(MAX_COLUMNS)), "", "more than 65536 fields");
-    refuses(
-        format!("id\n{}", "k".repeat(MAX_KEY_BYTES + 1)),
-        "",
-        "line 2 has a field 'id' of 1025 bytes",
-    );
+    refuses(format!("id\n{}", "k".repeat(MAX_KEY_BYTES + 1)), "", "line 2 has a field 'id' of 1025 bytes");
     let large = format!("{{\"id\":1,\"v\":\"{}\"}}", "v".repeat(MAX_TRANSACTION_BYTES - 100));
     refuses(&large, "", "line 1 makes a transaction of");
     gives(&large, "--value id", "1=1", "");
@@ -188,56 +162,25 @@ fn input_beyond_the_limits_is_refused() {
 
 #[test]
 fn malformed_quoting_is_refused_with_its_line() {
-    refuses(
-        "id,v\n1,\"a\n2,b\n3,\"c\"\n",
-        "",
-        "line 2 opens a quoted field that is not closed",
-    );
-    refuses(
-        "id,v\n1,a\n2,\"b\n3,c\n",
-        "",
-        "line 3 opens a quoted field that is never closed",
-    );
+    refuses("id,v\n1,\"a\n2,b\n3,\"c\"\n", "", "line 2 opens a quoted field that is not closed");
+    refuses("id,v\n1,a\n2,\"b\n3,c\n", "", "line 3 opens a quoted field that is never closed");
     refuses("id,\"v\n1,2\n", "", "line 1 opens a quoted field");
-    refuses(
-        "id,v\r\n1,a\r\n2,\"b\" c\r\n",
-        "",
-        "line 3 has text after a closing quote in field 2",
-    );
+    refuses("id,v\r\n1,a\r\n2,\"b\" c\r\n", "", "line 3 has text after a closing quote in field 2");
     gives("id,v\n1,\"b\" c", "--no-quotes --value v", "1=\"b\" c", "");
-    gives(
-        "id,v\n1,5\" nail\n2,\"a\"\"\r\nb\"",
-        "--value v",
-        "1=5\" nail 2=a\"\r\nb",
-        "",
-    );
+    gives("id,v\n1,5\" nail\n2,\"a\"\"\r\nb\"", "--value v", "1=5\" nail 2=a\"\r\nb", "");
     let merged = "id,v,n\nK1,\"nail,1\nK2,pipe 5\",2\n";
     refuses(merged, "", "line 2 opens a quoted field that joins 2 lines");
     gives(merged, "--allow-multiline --value n", "K1=2", "");
-    gives(
-        "id,v\nK1,\"Road 1\nTown, Land\"",
-        "--value id",
-        "K1=K1",
-        "line 2 starts a record of several lines",
-    );
+    gives("id,v\nK1,\"Road 1\nTown, Land\"", "--value id", "K1=K1", "line 2 starts a record of several lines");
 }
 
 #[test]
 fn titles_are_skipped_but_data_is_not() {
-    for title in [
-        "Cities,\n,\n",
-        "\"All\" cities\nof 2026\n",
-        "By,Ann\n\n",
-        "# a, b\n# c\n",
-    ] {
+    for title in ["Cities,\n,\n", "\"All\" cities\nof 2026\n", "By,Ann\n\n", "# a, b\n# c\n"] {
         gives(format!("{title}{CLEAN}"), "", RECORDS, "the header is in line 3");
     }
     let below_data = format!("a,b\n1,2\n{CLEAN}");
-    refuses(
-        &below_data,
-        "",
-        "line 1 has no field 'id'; it has 'a', 'b'. Line 3 has it",
-    );
+    refuses(&below_data, "", "line 1 has no field 'id'; it has 'a', 'b'. Line 3 has it");
     gives(&below_data, "--header-line 3", RECORDS, "");
     refuses("ID,7,\nid,a,b\n1,2,3", "", "line 1 and line 2 both have the field 'id'");
 }
@@ -248,45 +191,21 @@ fn rows_that_are_not_data_are_never_imported_silently() {
     let twice = "\u{feff}id,city\nK1,Köln\n\u{feff}\"id\",city\nK2,Oslo";
     gives(twice, "", RECORDS, "line 3 repeats the header");
     gives(twice, "--keep-all-rows --value city", "K1=Köln id=city K2=Oslo", "");
-    refuses(
-        format!("{CLEAN}city,id\nRome,K3"),
-        "",
-        "line 4 looks like a second header",
-    );
+    refuses(format!("{CLEAN}city,id\nRome,K3"), "", "line 4 looks like a second header");
     gives(format!("{CLEAN}Page 1 of 1,\nend"), "--skip-lines 4-", RECORDS, "");
     refuses("id,city\r\nK1,a\r\n\r\n,b\r\n", "", "line 4 has an empty key");
     gives("id,n\nK1,\nK2,", "--value n", "K1= K2=", "");
-    gives(
-        "id,n\nOslo,1\nNew York,",
-        "--value n",
-        "Oslo=1 New York=",
-        "line 3 has only one value",
-    );
-    gives(
-        "kind,id,n\ntotal,K1,",
-        "--value n",
-        "K1=",
-        "line 2 may be a row of totals",
-    );
+    gives("id,n\nOslo,1\nNew York,", "--value n", "Oslo=1 New York=", "line 3 has only one value");
+    gives("kind,id,n\ntotal,K1,", "--value n", "K1=", "line 2 may be a row of totals");
     refuses("id,city\n", "", "holds no records");
 }
 
 #[test]
 fn every_row_has_the_columns_of_the_header() {
-    gives(
-        CLEAN.replace('\n', ",,\n"),
-        "",
-        RECORDS,
-        "without a name or values are ignored: 2",
-    );
+    gives(CLEAN.replace('\n', ",,\n"), "", RECORDS, "without a name or values are ignored: 2");
     gives("id,city\nK1,Köln,\nK2,Oslo,", "", RECORDS, "");
     gives("id,\n1,", "--keep-empty-columns", r#"1={"id":"1","":""}"#, "");
-    gives(
-        ",id\n,a\n1,b",
-        "",
-        r#"a={"":"","id":"a"} b={"":"1","id":"b"}"#,
-        "column 1, which has no name",
-    );
+    gives(",id\n,a\n1,b", "", r#"a={"":"","id":"a"} b={"":"1","id":"b"}"#, "column 1, which has no name");
     refuses("id,v,\n1,a,\n2,b, c", "", "line 3 has a value in column 3");
     refuses("id,v\n1,a\n2", "", "line 3 has 1 field, but the header has 2");
     refuses("id,v\n1,a\n2,b,", "", "line 3 has 3 fields, but the header has 2");
@@ -297,32 +216,12 @@ fn every_row_has_the_columns_of_the_header() {
 
 #[test]
 fn white_space_and_letter_case_do_not_change_keys() {
-    gives(
-        "id, city\nK1, \"Köln\"\nK2, Oslo",
-        "",
-        RECORDS,
-        "spaces next to the delimiters",
-    );
-    gives(
-        "id | city\nK1 | Köln\nK2 | Oslo  ",
-        "",
-        RECORDS,
-        "spaces next to the delimiters",
-    );
+    gives("id, city\nK1, \"Köln\"\nK2, Oslo", "", RECORDS, "spaces next to the delimiters");
+    gives("id | city\nK1 | Köln\nK2 | Oslo  ", "", RECORDS, "spaces next to the delimiters");
     gives("id,v\n1, a ", "--value v", "1= a ", "");
     let spaced = "id,v\nK1 ,1\nK2\u{a0},2";
-    gives(
-        spaced,
-        "--value v",
-        "K1=1 K2=2",
-        "line 2 (and 1 more) has white space around its key",
-    );
-    gives(
-        spaced,
-        "--value v --keep-whitespace",
-        "K1 =1 K2\u{a0}=2",
-        "which is kept",
-    );
+    gives(spaced, "--value v", "K1=1 K2=2", "line 2 (and 1 more) has white space around its key");
+    gives(spaced, "--value v --keep-whitespace", "K1 =1 K2\u{a0}=2", "which is kept");
     gives("ID,V\nK1,1", "--value v", "K1=1", "the field 'ID' is used for 'id'");
     gives("ID,id\n1,2", "--value ID", "2=1", "");
     refuses("ID,Id\n1,2", "", "line 1 has several fields that match 'id'");
@@ -335,50 +234,20 @@ fn white_space_and_letter_case_do_not_change_keys() {
 #[test]
 fn repeated_and_rounded_keys_are_reported() {
     let rounded = "id,v\n7.1E+11,a\n7.1E+11,b";
-    gives(
-        rounded,
-        "--value v",
-        "7.1E+11=a 7.1E+11=b",
-        "2 records, 1 distinct key:",
-    );
+    gives(rounded, "--value v", "7.1E+11=a 7.1E+11=b", "2 records, 1 distinct key:");
     gives(rounded, "--value v", "7.1E+11=a 7.1E+11=b", "rounded by a spreadsheet");
 }
 
 #[test]
 fn json_is_stored_as_written() {
     let lines = "\u{feff} {\"id\": \"x \",  \"n\":1.50}\r\n\n\u{feff}{\"n\":2,\"id\":7}";
-    gives(
-        lines,
-        "",
-        r#"x = {"id": "x ",  "n":1.50} 7={"n":2,"id":7}"#,
-        "which is kept",
-    );
+    gives(lines, "", r#"x = {"id": "x ",  "n":1.50} 7={"n":2,"id":7}"#, "which is kept");
     let pretty = "{\n \"id\": \"K1\",\n \"city\": \"K\\u00f6ln\"\n}";
-    gives(
-        format!("[\n{pretty},\n{{\"id\":\"K2\",\"city\":\"Oslo\"}}]"),
-        "",
-        RECORDS,
-        "",
-    );
-    gives(
-        format!("{pretty}\n{{\"id\":\"K2\",\"city\":\"Oslo\"}}"),
-        "",
-        RECORDS,
-        "",
-    );
+    gives(format!("[\n{pretty},\n{{\"id\":\"K2\",\"city\":\"Oslo\"}}]"), "", RECORDS, "");
+    gives(format!("{pretty}\n{{\"id\":\"K2\",\"city\":\"Oslo\"}}"), "", RECORDS, "");
     gives(r#"[{"id":1,"v":"} \"\\"}]"#, "--value v", r#"1=} "\"#, "");
-    for number in [
-        "-9223372036854775808",
-        "123456789012345678901234567890",
-        "1.50",
-        "1e999",
-    ] {
-        gives(
-            format!("[{{\"id\":{number},\"v\":{number} }}]"),
-            "--value v",
-            &format!("{number}={number}"),
-            "",
-        );
+    for number in ["-9223372036854775808", "123456789012345678901234567890", "1.50", "1e999"] {
+        gives(format!("[{{\"id\":{number},\"v\":{number} }}]"), "--value v", &format!("{number}={number}"), "");
     }
     gives(r#"{"id":1,"v":{"a": [1.0]}}"#, "--value v", r#"1={"a": [1.0]}"#, "");
     gives(r#"{"id":{"hex":"61"},"v":{"hex":"62"}}"#, "--value v", "a=b", "");
@@ -394,22 +263,10 @@ fn malformed_json_is_refused_with_its_line() {
     refuses("{\"id\":1}\n[1]", "", "line 2 is not a JSON object");
     refuses("[{\"id\":1}]", "--format ndjson", "pass --format json");
     refuses("{\"id\":1,\"n\":1,\"\\u006e\":2}", "", "line 1 has the field 'n' twice");
-    refuses(
-        "{\"id\":[1]}",
-        "",
-        "line 1 has a field 'id' that is neither text nor a number",
-    );
-    refuses(
-        "{\"id\":1,\"v\":null}",
-        "--value v",
-        "line 1 has a field 'v' that is null",
-    );
+    refuses("{\"id\":[1]}", "", "line 1 has a field 'id' that is neither text nor a number");
+    refuses("{\"id\":1,\"v\":null}", "--value v", "line 1 has a field 'v' that is null");
     refuses("{\"id\":{\"hex\":\"6\"}}", "", "is not hex");
-    refuses(
-        "[\n{\"id\":1},\n{\"id\":2}",
-        "",
-        "line 1 opens a JSON array that is never closed",
-    );
+    refuses("[\n{\"id\":1},\n{\"id\":2}", "", "line 1 opens a JSON array that is never closed");
     refuses("[\n{\"id\":1}\n{\"id\":2}]", "", "line 3 has '{' where a comma");
     refuses("[{\"id\":1},\n]", "", "line 2 has ']' after a trailing comma");
     refuses("[{\"id\":1},\n{\"id\":2,\n\"n\":1 2}]", "", "line 3 is not JSON");

@@ -16,12 +16,7 @@ const EXPORT: &str = "export the data as CSV and give that file";
 const UNPACK: &str = "unpack it first; only one layer of gzip is read directly";
 /// Offset and bytes of a signature, the kind of file, and what to do with it.
 const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
-    (
-        0,
-        b"PK\x03\x04",
-        "a zip archive or a spreadsheet (xlsx, ods)",
-        "unpack the archive, or save the sheet as CSV",
-    ),
+    (0, b"PK\x03\x04", "a zip archive or a spreadsheet (xlsx, ods)", "unpack the archive, or save the sheet as CSV"),
     (0, b"\xd0\xcf\x11\xe0", "an Office document (xls)", EXPORT),
     (0, b"PAR1\x15", "a Parquet file", EXPORT),
     (0, b"SQLite format 3\0", "an SQLite database", EXPORT),
@@ -50,10 +45,7 @@ pub(super) fn open(input: &RecordInput, compression: Option<Compression>) -> Res
     input.reader().take(2).read_to_end(&mut magic)?;
     let gzip = compression.map_or(magic == GZIP_MAGIC, |given| given == Compression::Gzip);
     let mut rest: Box<dyn Read + Send> = if gzip {
-        Box::new(Gunzip {
-            decoder: MultiGzDecoder::new(input.reader()),
-            produced: 0,
-        })
+        Box::new(Gunzip { decoder: MultiGzDecoder::new(input.reader()), produced: 0 })
     } else {
         Box::new(input.reader())
     };

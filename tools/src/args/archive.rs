@@ -85,16 +85,11 @@ pub(crate) fn check_mount(text: &str) -> Result<(), ArchiveError> {
         return Ok(());
     };
     let backend = location.connect(|| Ok(S3Settings::new(S3Credentials::Anonymous)))?;
-    let failures = [
-        ErrorKind::TimedOut,
-        ErrorKind::StaleNetworkFileHandle,
-        ErrorKind::NotConnected,
-    ];
+    let failures = [ErrorKind::TimedOut, ErrorKind::StaleNetworkFileHandle, ErrorKind::NotConnected];
     match backend.list(MANIFEST_FILE) {
-        Err(error) if failures.contains(&error.kind()) => Err(ArchiveError::Unavailable {
-            place: text.to_owned(),
-            error,
-        }),
+        Err(error) if failures.contains(&error.kind()) => {
+            Err(ArchiveError::Unavailable { place: text.to_owned(), error })
+        }
         _ => Ok(()),
     }
 }
@@ -141,10 +136,9 @@ impl From<ArchiveError> for CliError {
                 return Self::new(ExitKind::Verification, "archive_refused", error)
                     .hint("check the source with `quipu verify`, and compare it with the archive using --against");
             }
-            ArchiveError::Unavailable { .. } => (
-                "archive_unavailable",
-                "check the place and your access to it, and run the command again",
-            ),
+            ArchiveError::Unavailable { .. } => {
+                ("archive_unavailable", "check the place and your access to it, and run the command again")
+            }
             ArchiveError::NoArchive(_) => ("no_archive", "`quipu archive create` writes an archive"),
             ArchiveError::OtherNetwork { .. } => ("other_network", "use a separate place for each network"),
             ArchiveError::OtherLength(_) => ("segment_blocks", "leave out --segment-blocks, or use a new place"),

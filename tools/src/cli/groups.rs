@@ -4,35 +4,11 @@ use clap::Command;
 
 /// Each heading with its commands, the everyday ones first. The manual's reference has a page for each.
 pub(super) const GROUPS: [(&str, &[&str]); 7] = [
-    (
-        "Everyday commands",
-        &["get", "scan", "history", "tx", "watch", "block", "network"],
-    ),
-    (
-        "Application commands",
-        &["asset", "owner", "rules", "private", "gateway", "mirror"],
-    ),
-    (
-        "Audit commands",
-        &["verify", "receipt", "proof", "export", "audit", "witness", "evidence"],
-    ),
-    (
-        "Governance commands",
-        &[
-            "key",
-            "genesis",
-            "member",
-            "namespace",
-            "organisation",
-            "node",
-            "parameter",
-            "request",
-        ],
-    ),
-    (
-        "Operator commands",
-        &["top", "doctor", "backup", "archive", "import", "bench"],
-    ),
+    ("Everyday commands", &["get", "scan", "history", "tx", "watch", "block", "network"]),
+    ("Application commands", &["asset", "owner", "rules", "private", "gateway", "mirror"]),
+    ("Audit commands", &["verify", "receipt", "proof", "export", "audit", "witness", "evidence"]),
+    ("Governance commands", &["key", "genesis", "member", "namespace", "organisation", "node", "parameter", "request"]),
+    ("Operator commands", &["top", "doctor", "backup", "archive", "import", "bench"]),
     ("Cross-ledger commands", &["link", "intent", "relay", "shard"]),
     ("Help commands", &["completions", "man", "help"]),
 ];
@@ -49,10 +25,7 @@ pub(super) fn with_grouped_help(mut root: Command) -> Command {
     for (heading, names) in GROUPS {
         let commands = names.iter().filter_map(|name| root.find_subcommand(name)).enumerate();
         let commands = commands.map(|(order, command)| command.clone().display_order(order));
-        let section = blank()
-            .subcommand_help_heading(heading)
-            .subcommands(commands)
-            .render_help();
+        let section = blank().subcommand_help_heading(heading).subcommands(commands).render_help();
         template = format!("{template}\n{}", section.ansi());
     }
     root.mut_subcommands(|command| command.hide(true))

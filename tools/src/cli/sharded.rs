@@ -53,10 +53,7 @@ fn scope(command: &[&str]) -> Option<Scope> {
         | ["request", "list"]
         | ["archive", "status"]
         | ["witness", "feed"] => Scope::OneShard,
-        [
-            "network" | "request" | "key" | "genesis" | "asset" | "owner" | "intent" | "shard",
-            _,
-        ]
+        ["network" | "request" | "key" | "genesis" | "asset" | "owner" | "intent" | "shard", _]
         | ["receipt" | "evidence" | "proof" | "archive" | "backup", _]
         | ["rules", "eval" | "test"]
         | ["witness", "get"]
@@ -88,15 +85,11 @@ pub(super) fn resolve(global: &mut GlobalArgs, mut matches: &ArgMatches, output:
                 command.join(" "),
                 dirs.len()
             );
-            return Err(CliError::usage(text).hint(format!(
-                "run it for each shard, such as with --network {}",
-                first.display()
-            )));
+            return Err(CliError::usage(text)
+                .hint(format!("run it for each shard, such as with --network {}", first.display())));
         }
     };
-    let identity = IdentityArgs {
-        key: option(matches, "identity"),
-    };
+    let identity = IdentityArgs { key: option(matches, "identity") };
     if let Some(other) = dirs.iter().find(|dir| is_running(dir)).filter(|dir| *dir != first) {
         let other = global.for_ledger(other);
         let is_apply = matches!(*command, ["tx", "apply"] | ["rules", "try"]);
@@ -135,9 +128,7 @@ fn uses_only_sharded(
         return Ok(false);
     };
     let (session, timeout) = (Session::open(global, identity)?, global.read_timeout());
-    let sharded = session
-        .run(Rings::read(&session.ledger(global, timeout), timeout))?
-        .namespaces();
+    let sharded = session.run(Rings::read(&session.ledger(global, timeout), timeout))?.namespaces();
     Ok(used.iter().all(|namespace| sharded.contains(namespace)))
 }
 

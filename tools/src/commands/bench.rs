@@ -322,13 +322,7 @@ impl Bench {
             _ => NetworkChanges::default(),
         };
         let membership = &current_membership(session)?;
-        let senders = Senders {
-            global,
-            identity,
-            session,
-            membership,
-            namespace,
-        };
+        let senders = Senders { global, identity, session, membership, namespace };
         let (keys, names) = senders.ensure(self.senders, output)?;
         let signer = |key| presigner(&session.clone().signing_with(key), membership, output);
         plan.senders = keys.into_iter().map(signer).collect();
@@ -336,13 +330,7 @@ impl Bench {
             let owners = names.into_iter().map(|name| Name::new(name).map(Owner::Member));
             let owners = owners.collect::<Result<_, _>>()?;
             let (hot_percent, ids) = (self.hot.unwrap_or(DEFAULT_HOT_PERCENT), self.ids.unwrap_or_default());
-            plan.asset = Some(BenchAsset::new(
-                namespace,
-                owners,
-                plan.space.clone(),
-                hot_percent,
-                ids,
-            )?);
+            plan.asset = Some(BenchAsset::new(namespace, owners, plan.space.clone(), hot_percent, ids)?);
         }
         Ok(changes)
     }
@@ -374,11 +362,7 @@ impl Bench {
             clients: self.clients,
             rate: self.rate,
             duration: is_timed.then(|| Duration::from_secs(u64::from(self.seconds))),
-            consistency: if self.local_reads {
-                Consistency::Local
-            } else {
-                Consistency::Linearizable
-            },
+            consistency: if self.local_reads { Consistency::Local } else { Consistency::Linearizable },
             timeout,
         })
     }
@@ -446,23 +430,12 @@ impl Bench {
 
     fn check_payment_options(&self) -> Result<(), CliError> {
         if self.senders > self.key_count {
-            let text = format!(
-                "{} senders cannot each own one of {} accounts",
-                self.senders, self.key_count
-            );
+            let text = format!("{} senders cannot each own one of {} accounts", self.senders, self.key_count);
             return Err(CliError::usage(text).hint("raise --key-count, or lower --senders"));
         }
         let unused = [
-            (
-                self.key_space.is_some(),
-                "--key-space",
-                "each run checks the balances of its own accounts",
-            ),
-            (
-                self.value_bytes.is_some(),
-                "--value-bytes",
-                "its values are payment instructions",
-            ),
+            (self.key_space.is_some(), "--key-space", "each run checks the balances of its own accounts"),
+            (self.value_bytes.is_some(), "--value-bytes", "its values are payment instructions"),
             (self.reads.is_some(), "--reads", "it does not read"),
             (self.local_reads, "--local-reads", "it does not read"),
         ];
@@ -530,10 +503,7 @@ fn preload(session: &Session, plan: &BenchPlan, timeout: Duration, output: Outpu
     let count = plan.space.count;
     with_own_client(session, async |client| {
         if let Some(asset) = &plan.asset {
-            output.note(format_args!(
-                "opening {count} accounts and a hot one in the new asset {}",
-                asset.name
-            ));
+            output.note(format_args!("opening {count} accounts and a hot one in the new asset {}", asset.name));
             asset.create(client, plan, timeout).await
         } else {
             output.note(format_args!("preloading {count} keys"));
@@ -563,9 +533,7 @@ fn read_saved_report(path: &Path) -> Result<Value, CliError> {
 
 fn current_membership(session: &Session) -> Result<Membership, CliError> {
     let timeout = session.read_timeout();
-    with_own_client(session, async |client| {
-        Ok(FetchedMembership::read(client, timeout).await?.membership)
-    })
+    with_own_client(session, async |client| Ok(FetchedMembership::read(client, timeout).await?.membership))
 }
 
 /// Runs `work` with a client of its own, because the session's connections belong to the run.

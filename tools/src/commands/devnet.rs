@@ -164,10 +164,7 @@ impl NetworkCommand {
 impl DevnetArgs {
     /// Returns the global options with `--dir`, if given, as the network.
     fn apply_to(&self, global: &GlobalArgs) -> GlobalArgs {
-        GlobalArgs {
-            network: self.dir.clone().or_else(|| global.network.clone()),
-            ..global.clone()
-        }
+        GlobalArgs { network: self.dir.clone().or_else(|| global.network.clone()), ..global.clone() }
     }
 
     fn path(&self, global: &GlobalArgs) -> Result<PathBuf, CliError> {
@@ -179,10 +176,8 @@ impl DevnetArgs {
     fn open_devnet(&self, global: &GlobalArgs) -> Result<Devnet, CliError> {
         let dir = self.path(global)?;
         if let Some(first) = shards::shard_dirs(&dir).first() {
-            return Err(
-                CliError::usage(format!("{} has several ledgers, one for each shard", dir.display()))
-                    .hint(format!("name the node's shard, such as --dir {}", first.display())),
-            );
+            return Err(CliError::usage(format!("{} has several ledgers, one for each shard", dir.display()))
+                .hint(format!("name the node's shard, such as --dir {}", first.display())));
         }
         Devnet::open(&dir)
     }
@@ -205,11 +200,7 @@ fn stop(devnet: &Devnet, node: &DaemonFiles, kill: bool) -> Result<(), CliError>
     if process.wait_for_exit(STOP_WAIT) {
         return Ok(());
     }
-    let text = format!(
-        "{} (process {}) has not stopped after {STOP_WAIT:?}",
-        node.name,
-        process.pid()
-    );
+    let text = format!("{} (process {}) has not stopped after {STOP_WAIT:?}", node.name, process.pid());
     Err(CliError::new(ExitKind::Unavailable, "still_running", text)
         .hint(format!("see {}, or add --kill", node.log.display())))
 }
@@ -242,10 +233,7 @@ fn start_peer(devnet: &Devnet, peer: &Companion, global: &GlobalArgs, output: Ou
 
 /// Restarts the feeder if it runs, so that it chooses a node again. A feeder does not fail over by itself.
 fn restart_feeder(devnet: &Devnet) -> Result<(), CliError> {
-    if let Some(feeder) = DevnetWitnesses::open(&devnet.dir)
-        .feeder
-        .filter(|feeder| feeder.pid.is_some())
-    {
+    if let Some(feeder) = DevnetWitnesses::open(&devnet.dir).feeder.filter(|feeder| feeder.pid.is_some()) {
         stop(devnet, &feeder.files(), false)?;
         feeder.start_witness(devnet, START_WAIT)?;
     }
@@ -274,17 +262,10 @@ fn down(devnet: &Devnet, output: Output) -> Result<(), CliError> {
         if process.wait_for_exit(STOP_WAIT) {
             continue;
         }
-        output.warn(format_args!(
-            "{} has not stopped after {STOP_WAIT:?}; killing it",
-            node.name
-        ));
+        output.warn(format_args!("{} has not stopped after {STOP_WAIT:?}; killing it", node.name));
         process.signal(true)?;
         if !process.wait_for_exit(STOP_WAIT) {
-            let text = format!(
-                "{} (process {}) is still running after SIGKILL",
-                node.name,
-                process.pid()
-            );
+            let text = format!("{} (process {}) is still running after SIGKILL", node.name, process.pid());
             return Err(CliError::general("still_running", text)
                 .hint("check the state of the process with `ps`, and the kernel log"));
         }

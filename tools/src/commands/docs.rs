@@ -61,8 +61,6 @@ fn write_all(command: &clap::Command, dir: &Path) -> Result<(), CliError> {
     let path = dir.join(format!("{name}.1"));
     std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
     atomic_file::write(&path, &render_page(command)?)?;
-    let mut subcommands = command
-        .get_subcommands()
-        .filter(|subcommand| subcommand.get_name() != "help");
+    let mut subcommands = command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help");
     subcommands.try_for_each(|subcommand| write_all(subcommand, dir))
 }

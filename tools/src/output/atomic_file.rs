@@ -51,10 +51,7 @@ pub(crate) fn lock(path: &Path, output: Output) -> Option<File> {
             let writable = File::options().read(true).write(true).open(path);
             let file = writable.or_else(|_| File::open(path))?;
             if let Err(TryLockError::WouldBlock) = file.try_lock() {
-                output.note(format_args!(
-                    "waiting for another command to finish with {}",
-                    path.display()
-                ));
+                output.note(format_args!("waiting for another command to finish with {}", path.display()));
             }
             file.lock()?;
             // The previous holder may have replaced the file, and the lock is then on the old one.
@@ -68,9 +65,7 @@ pub(crate) fn lock(path: &Path, output: Output) -> Option<File> {
     };
     let warn = |error: &io::Error| {
         let name = path.display();
-        output.warn(format_args!(
-            "cannot lock {name}: {error}; let only one command change it at a time"
-        ));
+        output.warn(format_args!("cannot lock {name}: {error}; let only one command change it at a time"));
     };
     locked().inspect_err(warn).ok().flatten()
 }
@@ -101,9 +96,7 @@ mod tests {
 
     fn names(dir: &Path) -> Vec<String> {
         let entries = fs::read_dir(dir).unwrap();
-        let mut names: Vec<String> = entries
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect();
+        let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
         names
     }

@@ -115,9 +115,7 @@ pub(crate) fn suffix(index: Option<u32>, operations: &[Operation]) -> String {
         return format!(" ({guard})");
     }
     let failed = index.and_then(|index| operations.get(usize::try_from(index).ok()?));
-    failed
-        .map(|failed| format!(" ({})", operation(failed)))
-        .unwrap_or_default()
+    failed.map(|failed| format!(" ({})", operation(failed))).unwrap_or_default()
 }
 
 /// The namespace whose owners `namespace` holds, provided that it has the policy `owned`.

@@ -69,15 +69,11 @@ pub(crate) fn guard_text(index: Option<u32>, operations: &[Operation]) -> Option
         }
         if issuer_guard_of(found).as_ref() == Some(operation) {
             let issuer = found.later_issuer.as_ref()?.quoted();
-            return Some(format!(
-                "require {asset} in {namespace} to have the current issuer {issuer}"
-            ));
+            return Some(format!("require {asset} in {namespace} to have the current issuer {issuer}"));
         }
         let definition = found.definition.as_ref().filter(|_| *operation == definition_guard)?;
         let (issuer, decimals) = (definition.issuer.quoted(), definition.decimals);
-        let cap = definition
-            .cap
-            .map(|cap| format!("a cap of {}", decimals.format(cap.units())));
+        let cap = definition.cap.map(|cap| format!("a cap of {}", decimals.format(cap.units())));
         Some(format!(
             "require {asset} in {namespace} to have the issuer {issuer}, {} decimal places and {}",
             decimals.places(),
@@ -143,10 +139,7 @@ mod tests {
     fn names_in_a_guard_cannot_imitate_the_sentence() {
         let (cash, name) = (Namespace::new("cash").unwrap(), |text| Name::new(text).unwrap());
         let (owner, asset) = (Owner::Member(name("bank, 2 decimal places")), name("EUR in cash"));
-        let issuer = Account {
-            owner: owner.clone(),
-            label: None,
-        };
+        let issuer = Account { owner: owner.clone(), label: None };
         let action = AssetAction::Open(issuer.clone());
         let (decimals, cap) = (0.try_into().unwrap(), None);
         let guards = guards(&cash, &asset, &AssetDefinition { issuer, decimals, cap });

@@ -73,10 +73,7 @@ fn outcome_of_legs(decision: Option<Decision>) -> Option<Outcome> {
 pub(crate) fn decision_of(step: &Step, outcome: Option<Outcome>) -> Option<Decision> {
     match step {
         _ if outcome != Some(Outcome::Applied) => None,
-        Step::Finish {
-            authority: Authority::Request(_),
-            ..
-        } => None,
+        Step::Finish { authority: Authority::Request(_), .. } => None,
         Step::Finish { decision, .. } => Some(*decision),
         _ => step.decision(),
     }
@@ -91,15 +88,8 @@ pub(crate) fn step_words(step: &Step, name: LedgerNames<'_>) -> String {
         Step::Prepare(_) => format!("prepare intent {id}, and lock its keys"),
         Step::Refuse(_, code) => format!("refuse intent {id}: {}", escape_inline(code.as_str().as_bytes())),
         Step::Decide { decision, .. } => format!("decide to {} intent {id}", decision.name()),
-        Step::Finish {
-            decision,
-            authority: Authority::Request(_),
-            ..
-        } => {
-            format!(
-                "{} intent {id} on this ledger only, forced by its administrators",
-                decision.name()
-            )
+        Step::Finish { decision, authority: Authority::Request(_), .. } => {
+            format!("{} intent {id} on this ledger only, forced by its administrators", decision.name())
         }
         Step::Finish { .. } if step.applies_legs() => format!("commit intent {id}"),
         Step::Finish { .. } => format!("roll back intent {id}"),
@@ -112,10 +102,7 @@ pub(crate) fn step_words(step: &Step, name: LedgerNames<'_>) -> String {
                 MoveKind::Close => format!("end the move of buckets of {namespace} to ledger {peer}"),
             }
         }
-        Step::Discard(step) => format!(
-            "discard stale keys of {}, in buckets that were given up",
-            step.namespace
-        ),
+        Step::Discard(step) => format!("discard stale keys of {}, in buckets that were given up", step.namespace),
         _ => step.name().to_owned(),
     }
 }
@@ -145,10 +132,7 @@ pub(crate) fn add_step(object: Value, operations: &[Operation], outcome: Option<
     };
     let decision = decision_of(&step, outcome);
     let intent = step.intent().map(|intent| intent_json(intent, decision));
-    let fields = [
-        ("step", json!(step.name())),
-        ("intent", intent.into()),
-        ("decision", json!(decision.map(Decision::name))),
-    ];
+    let fields =
+        [("step", json!(step.name())), ("intent", intent.into()), ("decision", json!(decision.map(Decision::name)))];
     with_fields(object, fields)
 }

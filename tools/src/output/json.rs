@@ -39,9 +39,8 @@ pub(crate) fn operations_json(operations: &[Operation]) -> Value {
 /// The JSON form of a membership, shared by all subcommands.
 pub(crate) fn membership_json(membership: &Membership) -> Value {
     let organisations = membership.organisations.iter();
-    let organisations: Vec<Value> = organisations
-        .map(|entry| json!({"name": entry.name, "key": entry.key.to_string()}))
-        .collect();
+    let organisations: Vec<Value> =
+        organisations.map(|entry| json!({"name": entry.name, "key": entry.key.to_string()})).collect();
     let namespace = |entry: &quipu_ledger::membership::NamespaceRights| {
         let writers: Vec<String> = entry.writers.iter().map(text::write_grant).collect();
         json!({"name": entry.name.as_str(), "writers": writers})

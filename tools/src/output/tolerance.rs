@@ -22,10 +22,7 @@ pub(crate) struct Tolerance {
 
 impl Tolerance {
     pub(crate) fn of(membership: &Membership, rule: QuorumRule) -> Self {
-        let sets = [
-            Vec::from_iter(membership.voters()),
-            Vec::from_iter(&membership.outgoing),
-        ];
+        let sets = [Vec::from_iter(membership.voters()), Vec::from_iter(&membership.outgoing)];
         let sets = sets.into_iter().filter(|voters| !voters.is_empty()).map(|voters| {
             let mut counts = BTreeMap::<&str, usize>::new();
             for voter in voters {
@@ -93,9 +90,7 @@ impl Tolerance {
     fn row(&self, faulty: impl Fn(usize) -> usize) -> (usize, usize) {
         let rows = self.sets.iter().map(|set| {
             let voters = faulty(set.iter().sum());
-            let fitting = set
-                .iter()
-                .scan(voters, |left, count| left.checked_sub(*count).map(|rest| *left = rest));
+            let fitting = set.iter().scan(voters, |left, count| left.checked_sub(*count).map(|rest| *left = rest));
             (voters, fitting.count())
         });
         let smallest = rows.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1)));
@@ -121,11 +116,7 @@ impl fmt::Display for Tolerance {
         } else {
             writeln!(f, "without certificates, the network tolerates no dishonest node")?;
         }
-        let dishonest = if self.rule == QuorumRule::Byzantine {
-            "dishonest, "
-        } else {
-            ""
-        };
+        let dishonest = if self.rule == QuorumRule::Byzantine { "dishonest, " } else { "" };
         write!(f, "writes go on if {liveness} {dishonest}down or denied")
     }
 }
@@ -166,10 +157,7 @@ mod tests {
 
     #[test]
     fn bft_tolerates_fewer_than_a_third_and_warns_of_what_weakens_that() {
-        let bft = |set: &[usize]| Tolerance {
-            rule: QuorumRule::Byzantine,
-            ..tolerance(&[set], 2)
-        };
+        let bft = |set: &[usize]| Tolerance { rule: QuorumRule::Byzantine, ..tolerance(&[set], 2) };
         assert_eq!(bft(&[1; 5]).rows(), [(1, 1); 3]);
         assert_eq!(bft(&[2, 2, 2, 1]).rows(), [(2, 1); 3]);
         assert_eq!(bft(&[2, 2, 2, 1]).warning(), None);

@@ -24,11 +24,7 @@ pub(super) struct Warnings {
 
 impl Warnings {
     const fn new() -> Self {
-        Self {
-            held: Vec::new(),
-            seen: BTreeSet::new(),
-            at_once: false,
-        }
+        Self { held: Vec::new(), seen: BTreeSet::new(), at_once: false }
     }
 
     /// Records `warning`, and returns whether to report it. Only a command that runs until it is stopped repeats one.

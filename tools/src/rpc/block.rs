@@ -25,14 +25,12 @@ fn statuses<'a>(
     origins: &'a [TransactionOrigin],
 ) -> impl Iterator<Item = (TransactionStatus, &'a TransactionOrigin)> {
     let (height, block) = (recorded.height(), recorded.block().hash());
-    let statuses = recorded
-        .transactions()
-        .map(move |(position, transaction, outcome)| TransactionStatus {
-            id: transaction.id(),
-            version: Version { height, position },
-            outcome,
-            block,
-        });
+    let statuses = recorded.transactions().map(move |(position, transaction, outcome)| TransactionStatus {
+        id: transaction.id(),
+        version: Version { height, position },
+        outcome,
+        block,
+    });
     statuses.zip(origins)
 }
 
@@ -46,10 +44,7 @@ pub(crate) fn summary_json(block: &Block, outcomes: &[Outcome]) -> Value {
         ("executed", header.executed.height.to_string().into()),
         ("state_digest", header.executed.state_digest.to_string().into()),
     ];
-    with_fields(
-        without(BlockSummary::new(block, outcomes, None), &["leader", "count"]),
-        own,
-    )
+    with_fields(without(BlockSummary::new(block, outcomes, None), &["leader", "count"]), own)
 }
 
 /// The header, one field on each line.

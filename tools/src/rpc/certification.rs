@@ -46,10 +46,7 @@ impl VerifyPolicyArgs {
 
 /// Builds the verification policy from the values of `--trust` and `--max-age`.
 pub(crate) fn verify_policy(trust: Option<(Height, Hash)>, max_age: Option<Duration>) -> VerifyPolicy {
-    VerifyPolicy {
-        trust,
-        not_before: max_age.map(ago),
-    }
+    VerifyPolicy { trust, not_before: max_age.map(ago) }
 }
 
 /// The wall-clock time `age` ago.
@@ -69,9 +66,7 @@ pub(crate) async fn request_certified(
     let (mut backoff, mut needs_state) = (Backoff::new(timeout), matches!(request, RequestBody::ProveState { .. }));
     loop {
         // The last attempt needs time too, or its error would blame the connection.
-        let reader = session
-            .client
-            .reader(backoff.remaining().max(timeout.min(REFRESH_TIMEOUT)));
+        let reader = session.client.reader(backoff.remaining().max(timeout.min(REFRESH_TIMEOUT)));
         match reader.call(request.clone()).await? {
             ResponseBody::NotCertified if backoff.wait().await => {
                 if std::mem::take(&mut needs_state) {
@@ -160,10 +155,7 @@ pub(crate) async fn fetch_fresh<T>(
 /// from.
 pub(crate) fn verification_error(source: &str, kind: &str, error: &StateProofError) -> CliError {
     let (code, message) = if error.is_invalid() {
-        (
-            format!("false_{kind}"),
-            format!("{source}: the {kind} is invalid: {error}"),
-        )
+        (format!("false_{kind}"), format!("{source}: the {kind} is invalid: {error}"))
     } else {
         let message = format!("{source}: the {kind} is insufficient: {}", describe_error(error));
         ("not_proven".to_owned(), message)
@@ -191,11 +183,9 @@ pub(crate) fn verification_error(source: &str, kind: &str, error: &StateProofErr
 /// Formats the error, with timestamps as dates.
 fn describe_error(error: &StateProofError) -> String {
     match error {
-        StateProofError::Certification(ReceiptError::TooOld { time, not_before }) => format!(
-            "its certified block is dated {}, which is before {}",
-            time_text(*time),
-            time_text(*not_before)
-        ),
+        StateProofError::Certification(ReceiptError::TooOld { time, not_before }) => {
+            format!("its certified block is dated {}, which is before {}", time_text(*time), time_text(*not_before))
+        }
         other => other.to_string(),
     }
 }
@@ -216,10 +206,7 @@ pub(crate) fn with_shard_network(object: Value, shard: Option<&Ledger>) -> Value
 /// The certification fields in the JSON output of a verified receipt or proof.
 pub(crate) fn json_fields(certified: &VerifiedCertification) -> [(&'static str, Value); 5] {
     let signer = |signer: &Signer| json!({"node": signer.node, "organisation": signer.organisation});
-    let block = with_fields(
-        block_json(certified.block),
-        [("time", json!(time_text(certified.time)))],
-    );
+    let block = with_fields(block_json(certified.block), [("time", json!(time_text(certified.time)))]);
     [
         ("executed_by", json!(time_text(certified.executed_by))),
         ("certified", block),
@@ -235,9 +222,7 @@ fn block_json(block: BlockId) -> Value {
 
 /// The certification lines in the text output of a verified receipt or proof. Each starts with a line break.
 pub(crate) fn text_lines(certified: &VerifiedCertification) -> String {
-    let VerifiedCertification {
-        block, in_force, time, ..
-    } = certified;
+    let VerifiedCertification { block, in_force, time, .. } = certified;
     let text = format!(
         "\nexecuted      by {} at the latest\ncertified     {} {}, {}\nvoters        {} {} (the block that lists them)",
         time_text(certified.executed_by),

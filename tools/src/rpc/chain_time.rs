@@ -26,10 +26,7 @@ const FRESH_BLOCK_INTERVAL: Duration = Duration::from_millis(1_100);
 
 /// The chain's time, if it is ahead of this machine's clock. Warns if it is far ahead.
 pub(crate) async fn if_ahead(session: &Session, output: Output) -> Option<TimeMs> {
-    let time = session
-        .client
-        .chain_time(session.timeout.unwrap_or(CHAIN_TIME_TIMEOUT))
-        .await?;
+    let time = session.client.chain_time(session.timeout.unwrap_or(CHAIN_TIME_TIMEOUT)).await?;
     warn_if_far_ahead(time, output);
     (time > clock::wall()).then_some(time)
 }
@@ -59,12 +56,8 @@ pub(crate) async fn advance(
     timeout: Duration,
 ) -> Result<TimeMs, CliError> {
     let unknown = || {
-        CliError::new(
-            ExitKind::Unavailable,
-            "unreachable",
-            "no node has proven the chain's time",
-        )
-        .hint("check the nodes with `quipu network status`")
+        CliError::new(ExitKind::Unavailable, "unreachable", "no node has proven the chain's time")
+            .hint("check the nodes with `quipu network status`")
     };
     let mut time = session.client.chain_time(timeout).await.ok_or_else(unknown)?;
     // Two rounds, because a slow disk or another client's request can delay a block.
@@ -82,11 +75,7 @@ pub(crate) async fn advance(
         }
         tokio::time::sleep(FRESH_BLOCK_INTERVAL).await;
         time = time.max(session.client.chain_time(timeout).await.ok_or_else(unknown)?);
-        idle_rounds = if time < earliest {
-            idle_rounds.saturating_add(1)
-        } else {
-            0
-        };
+        idle_rounds = if time < earliest { idle_rounds.saturating_add(1) } else { 0 };
     }
     Ok(time)
 }

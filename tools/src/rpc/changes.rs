@@ -39,31 +39,19 @@ pub(crate) async fn read_history(session: &Session) -> Result<Vec<Change>, CliEr
         }
     }
     for record in records {
-        let (height, position) = (
-            record.version.height,
-            usize::try_from(record.version.position).unwrap_or(usize::MAX),
-        );
+        let (height, position) =
+            (record.version.height, usize::try_from(record.version.position).unwrap_or(usize::MAX));
         let (header, id) = match reader.block(height).await {
-            Ok(kept) => (
-                kept.block().header().clone(),
-                kept.block().transactions().get(position).map(SignedTransaction::id),
-            ),
+            Ok(kept) => {
+                (kept.block().header().clone(), kept.block().transactions().get(position).map(SignedTransaction::id))
+            }
             Err(pruned @ ReadError::Unavailable(_)) => {
-                let first = reader
-                    .headers(height)
-                    .await?
-                    .and_then(|batch| batch.links.into_iter().next());
-                (
-                    codec::decode(&first.ok_or(pruned)?.header, MAX_HEADER_BYTES).map_err(|_| ReadError::Mismatch)?,
-                    None,
-                )
+                let first = reader.headers(height).await?.and_then(|batch| batch.links.into_iter().next());
+                (codec::decode(&first.ok_or(pruned)?.header, MAX_HEADER_BYTES).map_err(|_| ReadError::Mismatch)?, None)
             }
             Err(error) => return Err(error.into()),
         };
-        let in_force = blocks
-            .get(&header.membership)
-            .and_then(Block::membership)
-            .ok_or(ReadError::Mismatch)?;
+        let in_force = blocks.get(&header.membership).and_then(Block::membership).ok_or(ReadError::Mismatch)?;
         history.extend(changes::of_record(&header, id, &record.key, &record.value, in_force));
     }
     history.sort_by_key(|change| change.height);

@@ -119,20 +119,15 @@ impl Connectivity {
 
     /// The names of the running nodes whose link to `node` is in this state.
     fn peers(&self, node: &ReportedNode, state: Option<bool>) -> Vec<&str> {
-        let peers = self
-            .running()
-            .filter(|peer| peer.slot != node.slot && node.link(peer) == state);
+        let peers = self.running().filter(|peer| peer.slot != node.slot && node.link(peer) == state);
         peers.map(|peer| peer.name.as_str()).collect()
     }
 
     /// Each cut link, once.
     pub(crate) fn cut_links(&self) -> Vec<[&str; 2]> {
-        let pairs = self
-            .running()
-            .flat_map(|one| self.running().map(move |other| (one, other)));
+        let pairs = self.running().flat_map(|one| self.running().map(move |other| (one, other)));
         let cut = pairs.filter(|(one, other)| one.slot < other.slot && one.link(other) == Some(false));
-        cut.map(|(one, other)| [one.name.as_str(), other.name.as_str()])
-            .collect()
+        cut.map(|(one, other)| [one.name.as_str(), other.name.as_str()]).collect()
     }
 
     /// Whether some voter may reach a quorum of the `voters`, counting itself and the links that are unknown.
@@ -147,10 +142,7 @@ impl Connectivity {
     /// Adds the fields `engine` and `reaches` to the JSON object of a node.
     pub(crate) fn extend_json(&self, slot: Slot, node: Value) -> Value {
         let engine = self.engine(slot).map(OrderingEngine::name);
-        with_fields(
-            node,
-            [("engine", json!(engine)), ("reaches", json!(self.reaches(slot)))],
-        )
+        with_fields(node, [("engine", json!(engine)), ("reaches", json!(self.reaches(slot)))])
     }
 
     /// The state of the links in a few words, or `None` if fewer than two nodes are running.
@@ -188,9 +180,7 @@ impl Connectivity {
             })
         });
         let lines = group(described).into_iter();
-        lines
-            .map(|(text, names)| format!("{}: {text}", names.join(", ")))
-            .collect()
+        lines.map(|(text, names)| format!("{}: {text}", names.join(", "))).collect()
     }
 
     /// The summary and its details. Each line starts with a line break.
@@ -257,9 +247,7 @@ pub(crate) mod tests {
     fn from_entries(entries: &[Option<NodeLinks>]) -> Connectivity {
         let table: LinkTable = entries.iter().flatten().collect();
         let names: Vec<(u32, String)> = (1..).zip(entries).map(|(slot, _)| (slot, format!("n{slot}"))).collect();
-        let reports = names
-            .iter()
-            .map(|(slot, name)| (Slot(*slot), name.as_str(), (*slot == 1).then_some(&table)));
+        let reports = names.iter().map(|(slot, name)| (Slot(*slot), name.as_str(), (*slot == 1).then_some(&table)));
         Connectivity::new(&Vec::from_iter(reports))
     }
 

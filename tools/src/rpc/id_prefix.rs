@@ -31,13 +31,9 @@ impl FromStr for ShortId {
 
     fn from_str(text: &str) -> Result<Self, IdPrefixError> {
         let parts = text.split_once('…').or_else(|| text.split_once("..."));
-        let (prefix, suffix) = parts
-            .filter(|(_, end)| end.bytes().all(|byte| byte.is_ascii_hexdigit()))
-            .unwrap_or((text, ""));
-        Ok(Self {
-            prefix: prefix.parse()?,
-            suffix: suffix.to_ascii_lowercase(),
-        })
+        let (prefix, suffix) =
+            parts.filter(|(_, end)| end.bytes().all(|byte| byte.is_ascii_hexdigit())).unwrap_or((text, ""));
+        Ok(Self { prefix: prefix.parse()?, suffix: suffix.to_ascii_lowercase() })
     }
 }
 
@@ -76,10 +72,8 @@ pub(crate) async fn complete(ledgers: &Ledgers, short: &ShortId, output: Output)
     }
     match Vec::from_iter(ids).as_slice() {
         [id] if id.to_string().ends_with(suffix) => Ok(*id),
-        [] | [_] => Err(
-            CliError::not_found(format!("no executed transaction has the id {prefix}...{suffix}"))
-                .hint("to ask about one that may still be pending, pass its whole id or its file to `quipu tx show`"),
-        ),
+        [] | [_] => Err(CliError::not_found(format!("no executed transaction has the id {prefix}...{suffix}"))
+            .hint("to ask about one that may still be pending, pass its whole id or its file to `quipu tx show`")),
         several => {
             let several = Vec::from_iter(several.iter().map(ToString::to_string)).join(", ");
             let text = format!("several transactions' ids start with {prefix}, such as {several}");

@@ -117,11 +117,7 @@ impl TransactionOrigin {
         let found = instructions::guarded(all);
         if !found.is_empty() {
             let words = short_list(&found, ", ", ToString::to_string);
-            return if outcome == Outcome::Applied {
-                words
-            } else {
-                format!("failed, NOT made: {words}")
-            };
+            return if outcome == Outcome::Applied { words } else { format!("failed, NOT made: {words}") };
         }
         let operations = || short_list(all, ", ", describe::operation);
         match (index.and_then(|index| Some((index, all.get(index)?))), outcome) {
@@ -224,10 +220,7 @@ mod tests {
         let key = SecretKey::from_seed([9; 32]);
         let sender = key.public().to_string();
         let signer = offline_writer(&key);
-        let delete = Operation::Delete {
-            namespace: Namespace::new("default").unwrap(),
-            key: b"a".to_vec(),
-        };
+        let delete = Operation::Delete { namespace: Namespace::new("default").unwrap(), key: b"a".to_vec() };
         let origin = TransactionOrigin {
             time: TimeMs(7),
             transaction: signer.sign(vec![delete]).unwrap(),

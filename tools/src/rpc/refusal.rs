@@ -92,11 +92,7 @@ pub(crate) fn require_applied(
     let Some(reason) = failure_reason(status) else {
         return Ok(());
     };
-    let text = format!(
-        "transaction {} had no effect: {}",
-        status.id,
-        reason_text(reason, detail, rule, operations)
-    );
+    let text = format!("transaction {} had no effect: {}", status.id, reason_text(reason, detail, rule, operations));
     let index = describe::failed_operation(status.outcome);
     let is_guard = instructions::guard_text(index, operations).is_some();
     let index = index.and_then(|index| usize::try_from(index).ok());
@@ -110,10 +106,7 @@ pub(crate) fn require_applied(
         (_, _, Reason::NotPermitted { .. }) => "`quipu namespace list` shows who may write to each namespace",
         _ => "create and sign a new transaction",
     };
-    Err(CliError::new(ExitKind::Rejected, reason.code(), text)
-        .hint(hint)
-        .detail(detail)
-        .rule(rule))
+    Err(CliError::new(ExitKind::Rejected, reason.code(), text).hint(hint).detail(detail).rule(rule))
 }
 
 /// The hint for a transaction that a rule has refused.
@@ -133,11 +126,7 @@ fn detail_hint(detail: Detail, operation: &Operation) -> &'static str {
         Detail::Malformed | Detail::ReadOnly if is_companion => {
             "change owners with `quipu owner transfer`, and balances with `quipu asset`"
         }
-        Detail::Malformed
-            if found
-                .iter()
-                .any(|it| it.instruction.action.level() == Level::APPLICATIONS) =>
-        {
+        Detail::Malformed if found.iter().any(|it| it.instruction.action.level() == Level::APPLICATIONS) => {
             ALLOWANCES_HINT
         }
         Detail::Malformed if found.iter().any(|it| it.instruction.action.needs_level_4()) => LEVEL_4_HINT,

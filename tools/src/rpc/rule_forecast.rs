@@ -29,13 +29,7 @@ pub(crate) struct RuleForecast {
 
 impl RuleForecast {
     pub(crate) const fn new(sender: PublicKey, timeout: Duration) -> Self {
-        Self {
-            sender,
-            timeout,
-            written: BTreeMap::new(),
-            bytes: 0,
-            has_forgotten: false,
-        }
+        Self { sender, timeout, written: BTreeMap::new(), bytes: 0, has_forgotten: false }
     }
 
     /// Evaluates the next transactions for the ledger of `client`, each with its memo. They have stored keys and no deletes.
@@ -47,19 +41,12 @@ impl RuleForecast {
         if self.bytes > MAX_REMEMBERED_BYTES {
             (self.written, self.bytes, self.has_forgotten) = (BTreeMap::new(), 0, true);
         }
-        let mut results = join_all(
-            batch
-                .iter()
-                .map(|(operations, memo)| self.evaluate(client, operations, memo)),
-        )
-        .await;
+        let mut results =
+            join_all(batch.iter().map(|(operations, memo)| self.evaluate(client, operations, memo))).await;
         let mut changed = BTreeSet::new();
         for ((operations, memo), result) in batch.iter().zip(&mut results) {
             let Ok(report) = result else { continue };
-            let reads = report
-                .reads
-                .iter()
-                .map(|read| StateKey::new(&read.namespace, &read.key));
+            let reads = report.reads.iter().map(|read| StateKey::new(&read.namespace, &read.key));
             let own = operations.iter().map(|it| StateKey::new(it.namespace(), it.key()));
             if own.chain(reads).any(|key| changed.contains(&key)) {
                 *result = self.evaluate(client, operations, memo).await;
@@ -67,9 +54,8 @@ impl RuleForecast {
             let passes = result.as_ref().is_ok_and(|report| report.refusal.is_none());
             for operation in operations {
                 if passes && let Operation::Put { namespace, key, value } = operation {
-                    self.bytes = [key.len(), value.len(), ENTRY_BYTES]
-                        .into_iter()
-                        .fold(self.bytes, usize::saturating_add);
+                    self.bytes =
+                        [key.len(), value.len(), ENTRY_BYTES].into_iter().fold(self.bytes, usize::saturating_add);
                     changed.insert(StateKey::new(namespace, key));
                     self.written.insert(StateKey::new(namespace, key), Some(value.clone()));
                 }
@@ -79,8 +65,6 @@ impl RuleForecast {
     }
 
     async fn evaluate(&self, client: &Client, operations: &[Operation], memo: &[u8]) -> Result<DryRun, RulesError> {
-        client
-            .try_rules_with_memo(self.sender, operations, memo, None, &self.written, self.timeout)
-            .await
+        client.try_rules_with_memo(self.sender, operations, memo, None, &self.written, self.timeout).await
     }
 }

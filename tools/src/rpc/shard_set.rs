@@ -86,9 +86,7 @@ impl Shard {
 impl ShardSet {
     /// Whether a node of the session's ledger responds, and has a sharded namespace.
     pub(crate) async fn is_shard(session: &Session, timeout: Duration) -> bool {
-        Rings::read(&session.unnamed_ledger(timeout), timeout)
-            .await
-            .is_ok_and(|rings| !rings.0.is_empty())
+        Rings::read(&session.unnamed_ledger(timeout), timeout).await.is_ok_and(|rings| !rings.0.is_empty())
     }
 
     /// Reads the session's ledger and its fellow shards. A shard that refuses the session's key is tried with each of
@@ -103,17 +101,9 @@ impl ShardSet {
         let is_linked = |network: &NetworkId| {
             *network == given.network() || given.contacts.iter().any(|(linked, _)| linked == network)
         };
-        let parts = given
-            .parts
-            .iter()
-            .filter(|(_, (ring, _))| ring.ledgers.iter().any(is_linked));
+        let parts = given.parts.iter().filter(|(_, (ring, _))| ring.ledgers.iter().any(is_linked));
         let rings = BTreeMap::from_iter(parts.map(|(namespace, (ring, _))| (namespace.clone(), ring.clone())));
-        let mut set = Self {
-            given,
-            others: Vec::new(),
-            missing: Vec::new(),
-            rings,
-        };
+        let mut set = Self { given, others: Vec::new(), missing: Vec::new(), rings };
         while let Some(next) = set.unread() {
             for read in join_all(next.into_iter().map(|network| set.read_other(network, keys, timeout))).await {
                 match read {
@@ -131,12 +121,7 @@ impl ShardSet {
         let is_former = |network: &NetworkId| self.rings.values().any(|ring| ring.former.contains(network));
         let linked = self.contacts().map(|(network, _)| *network);
         let former = BTreeSet::from_iter(linked.filter(|network| is_former(network) && self.find(*network).is_none()));
-        join_all(
-            former
-                .into_iter()
-                .map(|network| self.read_other(network, keys, FORMER_TIMEOUT)),
-        )
-        .await
+        join_all(former.into_iter().map(|network| self.read_other(network, keys, FORMER_TIMEOUT))).await
     }
 
     /// The shards that have responded, starting with the given one.
@@ -195,9 +180,7 @@ impl ShardSet {
         keys: &[SharedKey],
         timeout: Duration,
     ) -> Result<Shard, MissingShard> {
-        let contact = self
-            .contacts()
-            .find_map(|(linked, contact)| (*linked == network).then_some(contact));
+        let contact = self.contacts().find_map(|(linked, contact)| (*linked == network).then_some(contact));
         let name = contact.map_or_else(|| network.to_string(), |contact| contact.name.to_string());
         let read = async |key| {
             let contact = contact.ok_or(LinkedError::UnknownLedger(network))?;

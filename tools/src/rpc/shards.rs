@@ -57,9 +57,7 @@ pub(crate) async fn warn_of_one_shard(session: &Session, global: &GlobalArgs, ou
     let rings = Rings::read(&ledger, ledger.timeout).await;
     if rings.is_ok_and(|rings| rings.networks().len() > 1) {
         let name = &ledger.name;
-        output.warn(format_args!(
-            "{what} covers only shard '{name}'; `quipu shard list` shows the others"
-        ));
+        output.warn(format_args!("{what} covers only shard '{name}'; `quipu shard list` shows the others"));
     }
 }
 
@@ -87,11 +85,7 @@ pub(crate) async fn find_shards(
     timeout: Duration,
 ) -> Result<Option<Shards>, CliError> {
     let (first, system, key) = (ledgers.first(), system_namespace(), Ring::key(namespace));
-    let (entry, _) = first
-        .client
-        .reader(timeout)
-        .get_at(&system, &key, None, consistency)
-        .await?;
+    let (entry, _) = first.client.reader(timeout).get_at(&system, &key, None, consistency).await?;
     let ring = entry.and_then(|entry| decode_ring(&entry, first));
     Ok(ring.map(|ring| Shards::new(ledgers.clone(), namespace.clone(), ring)))
 }

@@ -52,10 +52,9 @@ impl From<SendError> for CliError {
             SendError::Unsent(WriteError::Rules(error)) => error.into(),
             SendError::Unsent(WriteError::Signer(error)) => error.into(),
             SendError::Rejected(signed, Rejection::Busy { .. }) => refused_error(&signed, Unavailable::Busy),
-            SendError::Rejected(signed, rejection) => Self {
-                message: describe::rejection(&rejection, &signed.body().operations),
-                ..rejection.into()
-            },
+            SendError::Rejected(signed, rejection) => {
+                Self { message: describe::rejection(&rejection, &signed.body().operations), ..rejection.into() }
+            }
             SendError::Unavailable(signed, cause) => refused_error(&signed, cause),
             SendError::Unresolved(signed, None) => unresolved_error(&signed),
             SendError::Unresolved(signed, Some(cause)) => Self {
@@ -101,10 +100,8 @@ fn refused_error(transaction: &SignedTransaction, cause: Unavailable) -> CliErro
 pub(crate) fn unresolved_error(transaction: &SignedTransaction) -> CliError {
     let id = transaction.id();
     let text = format!("timed out waiting for transaction {id}: it may or may not be executed");
-    CliError::new(ExitKind::Unavailable, "unresolved", text).hint(format!(
-        "check later with: quipu tx show {id} --expires-at {}",
-        transaction.body().expires_at
-    ))
+    CliError::new(ExitKind::Unavailable, "unresolved", text)
+        .hint(format!("check later with: quipu tx show {id} --expires-at {}", transaction.body().expires_at))
 }
 
 /// A writer for tests that only sign.

@@ -40,12 +40,7 @@ impl<'a> ArchiveAccess<'a> {
         global: &'a GlobalArgs,
         output: Output,
     ) -> Self {
-        let ring = RingAccess {
-            genesis,
-            identity,
-            global,
-            output,
-        };
+        let ring = RingAccess { genesis, identity, global, output };
         Self { s3, ring }
     }
 
@@ -58,9 +53,7 @@ impl<'a> ArchiveAccess<'a> {
         let (output, named) = (self.ring.output, Mutex::new(BTreeSet::new()));
         let warn = move |damage: &Damage| {
             if named.lock().is_ok_and(|mut named| named.insert(damage.peer.clone())) {
-                let Damage {
-                    peer, segment, reason, ..
-                } = damage;
+                let Damage { peer, segment, reason, .. } = damage;
                 output.warn(format_args!("peer {peer} has a damaged copy of {segment}: {reason}"));
             }
         };

@@ -41,11 +41,7 @@ pub(crate) fn load_signer(global: &GlobalArgs, argument: &Path) -> Result<Shared
 
 /// Loads the key of `--connect-key`, if it is given.
 pub(crate) fn connect_key(global: &GlobalArgs) -> Result<Option<SharedKey>, CliError> {
-    global
-        .connect_key
-        .as_ref()
-        .map(|key| load_signer(global, key))
-        .transpose()
+    global.connect_key.as_ref().map(|key| load_signer(global, key)).transpose()
 }
 
 /// The user's agent. `--timeout` can shorten the wait for it.
@@ -83,11 +79,7 @@ pub(crate) async fn until_declined<T>(work: impl Future<Output = Result<T, CliEr
 /// Shows what `key` is about to sign if it is in the agent, whose own prompt cannot show that.
 pub(crate) fn announce(key: &SharedKey, output: Output, describe: impl FnOnce() -> String) {
     if key.as_secret_key().is_none() {
-        output.note(format_args!(
-            "asking the ssh-agent to sign with {}:\n{}",
-            key.public(),
-            describe()
-        ));
+        output.note(format_args!("asking the ssh-agent to sign with {}:\n{}", key.public(), describe()));
     }
 }
 
@@ -102,10 +94,7 @@ pub(crate) fn refuse_agent(argument: &Path, user: &str) -> Result<(), CliError> 
 
 /// The KEY of `agent:KEY`, without asking the agent. `None` for any other argument, and for an existing file.
 pub(crate) fn agent_public_key(argument: &Path) -> Option<Result<PublicKey, CliError>> {
-    let text = argument
-        .to_str()?
-        .strip_prefix(AGENT_PREFIX)
-        .filter(|_| !argument.is_file())?;
+    let text = argument.to_str()?.strip_prefix(AGENT_PREFIX).filter(|_| !argument.is_file())?;
     let hint = "after agent: write 64 hex digits, as `quipu key agent` lists them, or the path of a public key file";
     // A shell does not expand the tilde in `agent:~/key.pub`.
     let expanded = text.strip_prefix("~/").zip(std::env::var("HOME").ok());

@@ -38,9 +38,7 @@ pub(crate) struct LedgerArgs {
 }
 
 fn read_named_path(text: &str) -> Result<(String, PathBuf), &'static str> {
-    let (name, path) = text
-        .split_once('=')
-        .ok_or("write the ledger's name, `=` and the key file")?;
+    let (name, path) = text.split_once('=').ok_or("write the ledger's name, `=` and the key file")?;
     Ok((name.to_owned(), path.into()))
 }
 
@@ -117,11 +115,7 @@ impl LedgerArgs {
             let other = global.for_ledger(path);
             let genesis = genesis_of(&other)?;
             let name = ledger_name(Some(path), &genesis);
-            let key = self
-                .keys
-                .iter()
-                .find(|(given, _)| *given == name)
-                .map(|(_, file)| file.clone());
+            let key = self.keys.iter().find(|(given, _)| *given == name).map(|(_, file)| file.clone());
             let key = key_of(&other, &IdentityArgs { key }, CLIENT_KEY_FILE)?;
             // The key of `--connect-key` stands in only for that of `--key`: another ledger may not know it.
             let (connection_key, key) = match key.filter(|key| key.public() != session.key.public()) {
@@ -138,11 +132,7 @@ impl LedgerArgs {
 impl GlobalArgs {
     /// These options for another ledger, to which `--contact` does not apply.
     pub(crate) fn for_ledger(&self, path: &Path) -> Self {
-        Self {
-            network: Some(path.to_owned()),
-            contacts: Vec::new(),
-            ..self.clone()
-        }
+        Self { network: Some(path.to_owned()), contacts: Vec::new(), ..self.clone() }
     }
 }
 
@@ -170,9 +160,7 @@ impl Session {
 
     /// A session with `key` to the ledger of a link. Fails unless the link has the genesis of `network`.
     pub(crate) fn linked(&self, network: NetworkId, contact: &Contact, key: &SharedKey) -> Result<Self, CliError> {
-        let genesis = GenesisDocument::parse(&contact.genesis)
-            .ok()
-            .and_then(|document| document.validate().ok());
+        let genesis = GenesisDocument::parse(&contact.genesis).ok().and_then(|document| document.validate().ok());
         let genesis = genesis.filter(|genesis| genesis.network_id() == network);
         let genesis = genesis.ok_or(LinkedError::UnknownLedger(network))?;
         let seed = |(key, address): &(_, String)| SeedNode::try_from(format!("{key}@{address}")).ok();
@@ -196,12 +184,8 @@ impl Session {
 
 /// What commands call a ledger: the name in its genesis or, for a development network, that of its directory.
 pub(crate) fn ledger_name(path: Option<&Path>, genesis: &Genesis) -> String {
-    let path = path
-        .filter(|_| genesis.name() == DEVELOPMENT_NAME)
-        .and_then(|path| path.canonicalize().ok());
-    let dir = path
-        .as_deref()
-        .and_then(|path| if path.is_dir() { Some(path) } else { path.parent() });
+    let path = path.filter(|_| genesis.name() == DEVELOPMENT_NAME).and_then(|path| path.canonicalize().ok());
+    let dir = path.as_deref().and_then(|path| if path.is_dir() { Some(path) } else { path.parent() });
     let name = dir.and_then(Path::file_name).and_then(|name| name.to_str());
     escape_inline(name.unwrap_or(genesis.name()).as_bytes())
 }
@@ -219,12 +203,8 @@ pub(crate) async fn find_ledger(ledgers: &Ledgers, name: &str) -> Result<Ledger,
     let name = escape_inline(name.as_bytes());
     match named().as_slice() {
         [ledger] => Ok(ledger.clone()),
-        [] => Err(
-            CliError::not_found(format!("there is no ledger '{name}'")).hint(format!(
-                "these are known: {}; add another with --ledger",
-                names.join(", ")
-            )),
-        ),
+        [] => Err(CliError::not_found(format!("there is no ledger '{name}'"))
+            .hint(format!("these are known: {}; add another with --ledger", names.join(", ")))),
         _ => Err(CliError::usage(format!("several ledgers are named '{name}'"))
             .hint("give the network id instead, which `quipu link list` shows")),
     }
@@ -251,10 +231,7 @@ impl From<LinkedError> for CliError {
         let (message, detail) = (error.to_string(), error.detail());
         let rule = error.rule().cloned();
         let with = |exit, code: &'static str, hint: &str| {
-            Self::new(exit, code, &message)
-                .hint(hint)
-                .detail(detail)
-                .rule(rule.as_ref())
+            Self::new(exit, code, &message).hint(hint).detail(detail).rule(rule.as_ref())
         };
         match error {
             LinkedError::Read(_, ReadError::Client(ClientError::Refused { .. })) => with(
@@ -341,11 +318,7 @@ impl From<LinkedError> for CliError {
                 "wrong_shard",
                 "`quipu shard list` shows the shards; `quipu shard move` resumes a move that was interrupted",
             ),
-            _ => with(
-                ExitKind::Unavailable,
-                "unresolved",
-                "check the nodes with `quipu network status`",
-            ),
+            _ => with(ExitKind::Unavailable, "unresolved", "check the nodes with `quipu network status`"),
         }
     }
 }
@@ -366,21 +339,14 @@ mod tests {
         let (hash, reason) = (Hash::from_bytes([7; 32]), Detail::RuleFailed.reason(0));
         let text = DetailText::parse("rule_failed limit default").unwrap();
         let rule = Box::new(RuleRefusal::named_by(text, Outcome::Failed(reason), &[]).unwrap());
-        let write = WriteError::RuleFailed {
-            id: TransactionId(hash),
-            reason,
-            rule: rule.clone(),
-        };
+        let write = WriteError::RuleFailed { id: TransactionId(hash), reason, rule: rule.clone() };
         for (error, code) in [
             (LinkedError::Write("cash".to_owned(), write), "requirement_failed"),
             (LinkedError::RuleFailed(IntentId(hash), rule.clone()), "aborted"),
         ] {
             let error = CliError::from(error);
             assert_eq!((error.exit, &*error.code), (ExitKind::Rejected, code));
-            assert_eq!(
-                (error.detail, error.rule),
-                (Some(Detail::RuleFailed), Some(rule.clone()))
-            );
+            assert_eq!((error.detail, error.rule), (Some(Detail::RuleFailed), Some(rule.clone())));
         }
     }
 }

@@ -49,10 +49,8 @@ pub(crate) fn new_passphrase() -> Result<Zeroizing<String>, CliError> {
         return Ok(passphrase);
     }
     if !stdin().is_terminal() {
-        return Err(
-            CliError::general("passphrase", "there is no terminal to ask for a passphrase")
-                .hint("set QUIPU_PASSPHRASE, or omit --encrypt"),
-        );
+        return Err(CliError::general("passphrase", "there is no terminal to ask for a passphrase")
+            .hint("set QUIPU_PASSPHRASE, or omit --encrypt"));
     }
     let first = prompt_passphrase("New passphrase: ")?;
     if first != prompt_passphrase("Repeat the passphrase: ")? {

@@ -30,10 +30,7 @@ pub fn check(program: &Command, file: &str, expand: impl Fn(String) -> String) {
             assert!(line.len() <= MAX_EXAMPLE_WIDTH, "{name}: {line}");
         }
     }
-    let mut sections = Vec::from_iter(
-        file.lines()
-            .filter_map(|line| line.strip_prefix('[')?.strip_suffix(']')),
-    );
+    let mut sections = Vec::from_iter(file.lines().filter_map(|line| line.strip_prefix('[')?.strip_suffix(']')));
     let mut names = Vec::from_iter(commands.iter().map(|(name, _)| name.as_str()));
     sections.sort_unstable();
     names.sort_unstable();
@@ -44,9 +41,7 @@ pub fn check(program: &Command, file: &str, expand: impl Fn(String) -> String) {
 fn examples(name: &str, mut command: Command) -> String {
     let [short, long] = [command.render_help(), command.render_long_help()].map(|help| {
         let help = help.to_string();
-        let (_, examples) = help
-            .split_once("\nExamples:\n")
-            .unwrap_or_else(|| panic!("{name} has no examples"));
+        let (_, examples) = help.split_once("\nExamples:\n").unwrap_or_else(|| panic!("{name} has no examples"));
         examples.to_owned()
     });
     assert_eq!(short, long, "{name}");

@@ -56,11 +56,7 @@ impl Connection {
 
     /// Uses a stream that the caller has opened, such as a TLS session. `host` is the default `Host` header.
     pub fn over(host: &str, stream: impl Read + Write + Send + 'static) -> Self {
-        Self {
-            stream: BufReader::new(Box::new(stream)),
-            host: host.to_owned(),
-            unread: VecDeque::new(),
-        }
+        Self { stream: BufReader::new(Box::new(stream)), host: host.to_owned(), unread: VecDeque::new() }
     }
 
     /// Writes raw bytes, and returns whether the connection took them all.
@@ -163,9 +159,7 @@ impl Connection {
     /// Discards all input, and returns whether the server closes the connection before the timeout.
     pub fn is_ended(&mut self) -> bool {
         let copied = io::copy(&mut self.stream, &mut io::sink());
-        copied
-            .err()
-            .is_none_or(|error| error.kind() == ErrorKind::ConnectionReset)
+        copied.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionReset)
     }
 
     fn line(&mut self) -> io::Result<String> {
@@ -249,9 +243,7 @@ impl Response {
     pub fn metric<T: FromStr>(&self, series: &str) -> T {
         let page = self.text();
         let value = |line: &str| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok();
-        page.lines()
-            .find_map(value)
-            .unwrap_or_else(|| panic!("no {series} in:\n{page}"))
+        page.lines().find_map(value).unwrap_or_else(|| panic!("no {series} in:\n{page}"))
     }
 
     /// Checks the status, and returns the JSON.

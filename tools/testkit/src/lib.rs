@@ -72,9 +72,7 @@ pub fn by_tier<T>(quick: T, full: T) -> T {
 /// seed, so `cargo xtask soak` tries the other cases. The full tier takes all.
 pub fn sample<I: IntoIterator>(cases: I, stride: u8) -> impl Iterator<Item = I::Item> {
     let stride = by_tier(stride, 1).max(1);
-    let offset = first_seed()
-        .checked_rem(stride.into())
-        .and_then(|offset| usize::try_from(offset).ok());
+    let offset = first_seed().checked_rem(stride.into()).and_then(|offset| usize::try_from(offset).ok());
     cases.into_iter().skip(offset.unwrap_or(0)).step_by(stride.into())
 }
 
@@ -84,8 +82,7 @@ pub fn sample<I: IntoIterator>(cases: I, stride: u8) -> impl Iterator<Item = I::
 /// If the variable is not a number.
 pub fn number(name: &str, default: u64) -> u64 {
     let Ok(text) = env::var(name) else { return default };
-    text.parse()
-        .unwrap_or_else(|_| panic!("{name} must be a whole number, but is {text:?}"))
+    text.parse().unwrap_or_else(|_| panic!("{name} must be a whole number, but is {text:?}"))
 }
 
 /// Returns the seed with which a seeded test begins. It is 1, except in `cargo xtask soak`.

@@ -206,11 +206,7 @@ impl Cluster {
         let mut shell = Command::new("sh");
         shell.args(["-c", CLEAN_UP]).arg(&dir).process_group(0);
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut cluster = Self {
-            dir,
-            programs: programs.to_owned(),
-            watchdog: shell.spawn()?,
-        };
+        let mut cluster = Self { dir, programs: programs.to_owned(), watchdog: shell.spawn()? };
         if geteuid().is_root() {
             chown(&cluster.dir, Some(NOBODY), Some(NOBODY))?;
             cluster.copy_unpacked_packages()?;

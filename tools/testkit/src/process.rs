@@ -112,16 +112,9 @@ impl Process {
     pub fn pause(&self) {
         self.signal(Signal::STOP);
         // The state is `t` under a tracer, and `Z` or `X` for a thread that has exited.
-        let is_stopped = |stat: String| {
-            [") T ", ") t ", ") Z ", ") X "]
-                .iter()
-                .any(|state| stat.contains(state))
-        };
+        let is_stopped = |stat: String| [") T ", ") t ", ") Z ", ") X "].iter().any(|state| stat.contains(state));
         self.wait_until("the process is paused", || {
-            let mut threads = fs::read_dir(format!("/proc/{}/task", self.id()))
-                .into_iter()
-                .flatten()
-                .flatten();
+            let mut threads = fs::read_dir(format!("/proc/{}/task", self.id())).into_iter().flatten().flatten();
             threads.all(|thread| fs::read_to_string(thread.path().join("stat")).map_or(true, is_stopped))
         });
     }

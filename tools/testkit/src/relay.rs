@@ -68,9 +68,7 @@ fn forward(mut client: &TcpStream, target: u16, budget: &AtomicUsize, delay: Dur
         while let Ok(count @ 1..) = client.read(&mut buffer) {
             thread::sleep(delay);
             let spend = |left: usize| Some(left.saturating_sub(count));
-            let left = budget
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, spend)
-                .unwrap_or(0);
+            let left = budget.fetch_update(Ordering::SeqCst, Ordering::SeqCst, spend).unwrap_or(0);
             let allowed = buffer.get(..count.min(left)).unwrap_or_default();
             if (&*server).write_all(allowed).is_err() || left < count {
                 break;

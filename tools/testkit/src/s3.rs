@@ -113,10 +113,7 @@ impl S3Server {
         curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
         curl.args(["-H", "Content-Type: application/xml", "-X", method, "-d", body]);
         curl.args(["-u", &format!("{}:{}", Self::KEY_ID, Self::SECRET)]);
-        match curl
-            .arg(format!("{}/{}{target}", self.endpoint(), Self::BUCKET))
-            .output()
-        {
+        match curl.arg(format!("{}/{}{target}", self.endpoint(), Self::BUCKET)).output() {
             Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).into_owned(),
             failed => panic!("{method} {target}: {failed:?}"),
         }

@@ -55,9 +55,7 @@ fn read_request(stream: &TcpStream) -> String {
     let mut reader = BufReader::new(stream);
     let lines = reader.by_ref().lines().map_while(Result::ok);
     let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
-    let length = head
-        .iter()
-        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let _client_may_leave = io::copy(&mut reader.take(length.unwrap_or(0)), &mut io::sink());
     head.join("\n")
 }

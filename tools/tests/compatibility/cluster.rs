@@ -24,11 +24,7 @@ pub(crate) struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     /// Starts the nodes in `folder` (`stopped` or `killed`), and waits until they are ready.
     pub(crate) fn start(fixture: &'a Fixture, folder: &str) -> Self {
-        let mut cluster = Self {
-            fixture,
-            nodes: Vec::new(),
-            addresses: fixture.lock_addresses(),
-        };
+        let mut cluster = Self { fixture, nodes: Vec::new(), addresses: fixture.lock_addresses() };
         for name in NODES.into_iter().chain(["node4"]) {
             let dir = format!("{folder}/{name}");
             if fixture.path(&dir).exists() {
@@ -41,8 +37,7 @@ impl<'a> Cluster<'a> {
 
     /// Starts one more node, without waiting for it.
     pub(crate) fn start_node(&mut self, dir: &str) {
-        self.nodes
-            .push((dir.to_owned(), daemon::start(self.fixture.dir(), dir)));
+        self.nodes.push((dir.to_owned(), daemon::start(self.fixture.dir(), dir)));
     }
 
     /// Kills the node that runs in `dir`.
@@ -68,10 +63,7 @@ impl<'a> Cluster<'a> {
         for dir in dirs {
             let report = fixture.verify(&dir, &format!("{height}:{}", text(&put["block"])));
             assert!(number(&report["executed"]) >= height, "{dir}: {report}");
-            assert!(
-                matches!(store_format(&fixture.path(&dir)), 5 | 6),
-                "{dir} is not migrated"
-            );
+            assert!(matches!(store_format(&fixture.path(&dir)), 5 | 6), "{dir} is not migrated");
         }
     }
 

@@ -34,8 +34,5 @@ pub(crate) fn restore(fixture: &Fixture, backup: &str, expected_tip: &str) {
     fixture.ok(&format!("{restore} --address {address} --listen {address}"));
     assert_eq!(tip(&fixture.verify("restored", expected_tip)), expected_tip);
     // Only the node's first start migrates the store.
-    assert_eq!(
-        store_format(&fixture.path("restored")),
-        store_format(&fixture.path(backup))
-    );
+    assert_eq!(store_format(&fixture.path("restored")), store_format(&fixture.path(backup)));
 }

@@ -79,10 +79,7 @@ impl Fixture {
 
     /// Unpacks `fixtures/<name>.tar.gz` into this fixture's folder.
     pub(crate) fn add(&self, name: &str) {
-        let archive = format!(
-            "{}/tests/compatibility/fixtures/{name}.tar.gz",
-            env!("CARGO_MANIFEST_DIR")
-        );
+        let archive = format!("{}/tests/compatibility/fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         run::said(Command::new("tar").args(["-xzf", &archive]).current_dir(self.dir())).expect(0);
     }
 

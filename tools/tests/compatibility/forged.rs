@@ -33,15 +33,9 @@ fn forge(fixture: &Fixture, height: Height, dir: &str) {
         for result in &mut done.results {
             result.outcome = Outcome::Applied;
         }
-        forged = ExecutionCommitment {
-            results_chain: result::results_chain(&before, &done.results),
-            ..done.executed
-        };
+        forged = ExecutionCommitment { results_chain: result::results_chain(&before, &done.results), ..done.executed };
     }
-    let body = Body {
-        items: Items::Transactions(Vec::new()),
-        certificate: None,
-    };
+    let body = Body { items: Items::Transactions(Vec::new()), certificate: None };
     let last = tip.header();
     let header = tip.next(last.term, last.time, last.proposer, forged, &body);
     let key = fixture.secret_key("stopped/node1/node.key");
@@ -67,18 +61,11 @@ fn both_programs_name_the_transaction_in_a_store_and_in_its_export(fixture: &Fix
         let (store, export) = (format!("{id}.store"), format!("{id}.export"));
         forge(fixture, Height(number(&refusal["height"])), &store);
         fixture.ok(&format!("export {store} --out {export}"));
-        let verify = |copy: &String| {
-            fixture
-                .run(&format!("verify {copy} --genesis genesis.toml"))
-                .expect(3)
-                .out
-        };
+        let verify = |copy: &String| fixture.run(&format!("verify {copy} --genesis genesis.toml")).expect(3).out;
         let mut reports = vec![verify(&store), verify(&export)];
         reports.extend(python_is_there().then(|| fixture.verify_py(&["export", &export]).expect(3).err));
         for report in reports {
-            let (_, named) = report
-                .split_once("rule was broken: ")
-                .unwrap_or_else(|| panic!("{report}"));
+            let (_, named) = report.split_once("rule was broken: ").unwrap_or_else(|| panic!("{report}"));
             assert!(named.contains(&id) && named.contains(&detail), "{report}");
         }
     }

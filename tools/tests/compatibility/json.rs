@@ -42,10 +42,7 @@ fn only_additional_fields_are_compatible() {
     let released = json!({"entries": [{"key": "a", "value": null}]});
     let difference = |entries| first_difference(&released, &json!({"entries": entries}));
     assert_eq!(difference(json!([{"key": "a", "value": null, "added": 1}])), None);
-    assert_eq!(
-        difference(json!([{"key": "a"}])).unwrap(),
-        ".entries[0].value is missing"
-    );
+    assert_eq!(difference(json!([{"key": "a"}])).unwrap(), ".entries[0].value is missing");
     assert!(difference(json!([{"key": "b", "value": null}])).is_some());
     assert!(difference(json!([])).is_some());
     assert!(difference(json!([{"key": "a", "value": null}, {}])).is_some());

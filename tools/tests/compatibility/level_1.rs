@@ -33,28 +33,16 @@ fn node_continues(fixture: &Fixture) {
     let (hold, held) = (name("open"), payment("alice", "bob", 500));
     instruct(0, "bob", "last", AssetAction::Post { hold, payment: held });
     let pay = |payer, payee, cents| AssetAction::Transfer(payment(payer, payee, cents));
-    assert_eq!(
-        instruct(6, "alice", "invoice-17", pay("alice", "bob", 1))["detail"],
-        "id_used"
-    );
+    assert_eq!(instruct(6, "alice", "invoice-17", pay("alice", "bob", 1))["detail"], "id_used");
     // Bob has received 12.50, and 4 and 5 out of holds.
-    assert_eq!(
-        instruct(6, "bob", "all", pay("bob", "alice", 2151))["detail"],
-        "insufficient_funds"
-    );
+    assert_eq!(instruct(6, "bob", "all", pay("bob", "alice", 2151))["detail"], "insufficient_funds");
     instruct(0, "bob", "all", pay("bob", "alice", 2150));
-    assert_eq!(
-        run(6, "tx put contract other --namespace notary")["detail"],
-        "already_written"
-    );
+    assert_eq!(run(6, "tx put contract other --namespace notary")["detail"], "already_written");
     run(0, "tx put plot sold --namespace deeds --key bob.key");
     run(0, "request sign unsent.request --administrator bank.key");
     run(0, "request send unsent.request");
     run(0, "tx put key first --namespace later");
-    assert_eq!(
-        run(6, "tx put key second --namespace later")["detail"],
-        "already_written"
-    );
+    assert_eq!(run(6, "tx put key second --namespace later")["detail"], "already_written");
     cluster.commit_and_verify();
 }
 
@@ -87,10 +75,7 @@ fn independent_verifier_says_what_was_paid(fixture: &Fixture) {
     };
     let paid = "\napplied       payment of 12.50 EUR from alice to bob (id invoice-17, namespace cash, issuer client)";
     assert_says("receipt", "payment.receipt", &[paid]);
-    let refused = [
-        "no effect there: the rules of the namespace cash refused operation 0",
-        "\nnot applied ",
-    ];
+    let refused = ["no effect there: the rules of the namespace cash refused operation 0", "\nnot applied "];
     assert_says("receipt", "overdraft.receipt", &refused);
     assert_says("receipt", "look-alike.receipt", &["\nnot proven "]);
     let balance = "alice has 7850 available and 500 held, in the smallest unit of EUR, if cash has the assets policy";
@@ -98,11 +83,7 @@ fn independent_verifier_says_what_was_paid(fixture: &Fixture) {
     let balance = "alice had 78.50 EUR available and 5.00 EUR held (namespace cash, issuer client)";
     assert_says("proof", "balance.proof", &[balance]);
     refuses_mismatched_parts(fixture);
-    assert_says(
-        "export",
-        "chain.export",
-        &["cash: assets", "deeds: owned", "notary: write-once"],
-    );
+    assert_says("export", "chain.export", &["cash: assets", "deeds: owned", "notary: write-once"]);
 }
 
 /// Each part of these balance proofs is true, but together they prove no balance.
@@ -110,10 +91,7 @@ fn refuses_mismatched_parts(fixture: &Fixture) {
     for (parts, problem) in [
         (["definition", "definition", "record"], "does not show a policy"),
         (["policy", "record", "record"], "does not show the asset's definition"),
-        (
-            ["policy", "definition", "early"],
-            "does not show a policy at that height",
-        ),
+        (["policy", "definition", "early"], "does not show a policy at that height"),
         (["policy", "definition", "definition"], "is not about an account"),
     ] {
         let parts = parts.map(|name| fixture.read(&format!("{name}.proof")));

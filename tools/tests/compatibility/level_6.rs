@@ -14,10 +14,7 @@ fn node_continues(fixture: &Fixture) {
     fixture.replay("content");
     let as_bob = |line: &str| fixture.quipu(&line.split(' ').chain(["--key", "bob.key"]).collect::<Vec<_>>());
     for (amount, exit_code) in [("20.01", 6), ("20", 0), ("0.01", 6)] {
-        as_bob(&format!(
-            "asset draw {amount} --from alice --to bob --asset EUR --namespace cash"
-        ))
-        .expect(exit_code);
+        as_bob(&format!("asset draw {amount} --from alice --to bob --asset EUR --namespace cash")).expect(exit_code);
     }
     for (memo, refusing_rule) in [("lease", "claimed"), ("deed", "fee")] {
         let written = as_bob(&format!("tx put field 1 --namespace deeds --memo {memo}"));

@@ -21,33 +21,18 @@ fn nodes_and_peers_continue_with_the_journal_and_tables_of_5be288a() {
 }
 
 fn every_kind_of_copy_verifies_with_its_intents(fixture: &Fixture) {
-    let expected = [
-        ("east", "west", "2", json!(["2", "1", 1])),
-        ("net/shard1", "net/shard2", "3", json!(["1", "0", 0])),
-    ];
+    let expected =
+        [("east", "west", "2", json!(["2", "1", 1])), ("net/shard1", "net/shard2", "3", json!(["1", "0", 0]))];
     for (first, second, level, intents) in expected {
         for copy in ["node1", "chain.export", "archive"] {
             let linked = format!("--linked {second}/{copy} {second}/genesis.toml");
-            let report = fixture.ok(&format!(
-                "verify {first}/{copy} --genesis {first}/genesis.toml {linked}"
-            ));
+            let report = fixture.ok(&format!("verify {first}/{copy} --genesis {first}/genesis.toml {linked}"));
             let found = &report["intents"];
-            let found = json!([
-                found["committed"],
-                found["aborted"],
-                found["open"].as_array().unwrap().len()
-            ]);
-            assert_eq!(
-                (&report["protocol_level"], &found),
-                (&json!(level), &intents),
-                "{first}/{copy}"
-            );
+            let found = json!([found["committed"], found["aborted"], found["open"].as_array().unwrap().len()]);
+            assert_eq!((&report["protocol_level"], &found), (&json!(level), &intents), "{first}/{copy}");
         }
         for ledger in [first, second] {
-            assert_eq!(
-                fixture.ok(&format!("audit {ledger}/archive --genesis {ledger}/genesis.toml"))["ok"],
-                true
-            );
+            assert_eq!(fixture.ok(&format!("audit {ledger}/archive --genesis {ledger}/genesis.toml"))["ok"], true);
         }
     }
 }
@@ -56,10 +41,7 @@ fn intent_files_receipts_and_shard_proofs_verify(fixture: &Fixture) {
     let receipt = fixture.ok("receipt verify paid.receipt --genesis east/genesis.toml --committed");
     let mut show = crate::run::command(fixture.dir(), &["intent", "show", "paid.intent", "--output", "json"]);
     let shown = crate::run::said(&mut show).expect(0).json();
-    assert_eq!(
-        (&shown["id"], &shown["missing_signatures"]),
-        (&receipt["intent"]["id"], &json!([]))
-    );
+    assert_eq!((&shown["id"], &shown["missing_signatures"]), (&receipt["intent"]["id"], &json!([])));
     assert_has(&fixture.ok("proof verify key.proof --genesis net").to_string(), "again");
 }
 
@@ -141,9 +123,7 @@ fn wait_for_three_copies(fixture: &Fixture, peers: &[Process], height: u64) {
         let output = fixture.quipu(&["archive", "status", &ring, "--genesis", "east/genesis.toml"]);
         let status: Value = serde_json::from_str(&output.out).map_err(|_| output.err)?;
         let is_complete = status["ok"] == true && status["peers"].as_array().unwrap().len() == peers.len();
-        (is_complete && number(&status["last"]) >= height)
-            .then_some(())
-            .ok_or(output.out)
+        (is_complete && number(&status["last"]) >= height).then_some(()).ok_or(output.out)
     });
 }
 

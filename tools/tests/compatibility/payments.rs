@@ -18,26 +18,15 @@ use crate::run::{quipu_json, text};
 pub(crate) fn account(text: &str) -> Account {
     let mut parts = text.split('/').map(name);
     let owner = Owner::Member(parts.next().unwrap());
-    Account {
-        owner,
-        label: parts.next(),
-    }
+    Account { owner, label: parts.next() }
 }
 
 pub(crate) fn euro() -> AssetDefinition {
-    AssetDefinition {
-        issuer: account("client"),
-        decimals: 2.try_into().unwrap(),
-        cap: None,
-    }
+    AssetDefinition { issuer: account("client"), decimals: 2.try_into().unwrap(), cap: None }
 }
 
 pub(crate) fn payment(from: &str, to: &str, cents: u128) -> Payment {
-    Payment {
-        from: account(from),
-        to: account(to),
-        amount: Amount::new(cents).unwrap(),
-    }
+    Payment { from: account(from), to: account(to), amount: Amount::new(cents).unwrap() }
 }
 
 /// The id of the network whose genesis file is in `dir`.
@@ -51,19 +40,12 @@ pub(crate) fn submit_command(dir: &Path, member: &str, id: &str, action: AssetAc
     let key = key_file::read(&dir.join(format!("{member}.key")), None).unwrap();
     let (network, cash, asset) = (network_id(dir), Namespace::new("cash").unwrap(), name("EUR"));
     let guards = asset::guards(&cash, &asset, &euro()).unwrap();
-    let id = InstructionId {
-        owner: account(member).owner,
-        id: name(id),
-    };
+    let id = InstructionId { owner: account(member).owner, id: name(id) };
     let put = Instruction { asset, action }.to_put(&cash, &id);
     let operations = [put].into_iter().chain(guards).collect();
     let signed = signed_by(&key, network, clock::wall().plus(120_000), operations);
     let (file, bytes) = (format!("{}.signed", signed.id()), signed.bytes());
-    let lines = format!(
-        "quipu-transactions 1 {network}\n{} {}\n",
-        bytes.len(),
-        hex::encode(bytes)
-    );
+    let lines = format!("quipu-transactions 1 {network}\n{} {}\n", bytes.len(), hex::encode(bytes));
     fs::write(dir.join(&file), lines).unwrap();
     format!("tx submit {file}")
 }

@@ -44,8 +44,7 @@ fn path_below(variable: &str, relative: &str) -> PathBuf {
         panic!("{variable} is not set; run this test with `cargo xtask test --full`");
     };
     let path = PathBuf::from(folder).join(relative);
-    path.canonicalize()
-        .unwrap_or_else(|error| panic!("{variable}: {}: {error}", path.display()))
+    path.canonicalize().unwrap_or_else(|error| panic!("{variable}: {}: {error}", path.display()))
 }
 
 /// Returns the same command as [`Network::command`], but for the released `quipu`.

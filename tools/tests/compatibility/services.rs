@@ -34,17 +34,8 @@ fn repeat_the_gateways_put(fixture: &Fixture) {
         http::request(address, "GET /readyz", &[], b"").is_ok_and(|response| response.status == 200)
     });
     let bearer = format!("Bearer {}", fixture.read_text("gateway/token").trim());
-    let headers = [
-        ("Authorization", &*bearer),
-        ("Idempotency-Key", "\"first\""),
-        ("Content-Type", "application/json"),
-    ];
-    let answer = http::request(
-        address,
-        "PUT /v1/state/default/parcel",
-        &headers,
-        br#"{"value": "alice"}"#,
-    );
+    let headers = [("Authorization", &*bearer), ("Idempotency-Key", "\"first\""), ("Content-Type", "application/json")];
+    let answer = http::request(address, "PUT /v1/state/default/parcel", &headers, br#"{"value": "alice"}"#);
     let stored: Value = serde_json::from_str(&fixture.read_text("gateway.answer")).unwrap();
     assert_compatible(&stored, &answer.unwrap().expect(200), "the repeated put");
     assert_eq!(fixture.ok("get parcel")["value"], "bob");

@@ -25,9 +25,7 @@ fn vectors() -> Value {
 }
 
 fn examples(vectors: &Value) -> impl Iterator<Item = &Value> {
-    ["cosignatures", "policies"]
-        .into_iter()
-        .flat_map(|part| vectors[part].as_array().unwrap())
+    ["cosignatures", "policies"].into_iter().flat_map(|part| vectors[part].as_array().unwrap())
 }
 
 fn cosignatures(vectors: &Value, why: &str) -> Vec<u8> {
@@ -58,9 +56,7 @@ fn judge(vectors: &Value, example: &Value) -> Option<Vec<String>> {
 
 fn python(script: &str) -> Command {
     let mut python = Command::new("python3");
-    python
-        .args(["-B", "-P"])
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(script));
+    python.args(["-B", "-P"]).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(script));
     python
 }
 
@@ -70,13 +66,7 @@ fn signing_gives_the_bytes_of_the_vectors() {
     let (network, BlockId { height, hash, .. }) = block(&vectors);
     let time = TimeMs(vectors["time"].as_u64().unwrap());
     let keys = [1, 2, 3].map(|seed| SecretKey::from_seed([seed; 32]));
-    let statement = |key: &SecretKey| WitnessStatement {
-        network,
-        witness: key.public(),
-        height,
-        hash,
-        time,
-    };
+    let statement = |key: &SecretKey| WitnessStatement { network, witness: key.public(), height, hash, time };
     let first = statement(&keys[0]);
     let entries = keys.map(|key| (key.public(), time, key.sign(&statement(&key).hash())));
     let made = json!({
@@ -119,9 +109,7 @@ fn rust_and_python_agree_on_the_vectors_and_on_edits_of_them() {
     }
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, vectors.to_string()).unwrap();
-    let verdicts = said(python("../ledger/tests/independent/judge_witnesses.py").arg(file.path()))
-        .expect(0)
-        .json();
+    let verdicts = said(python("../ledger/tests/independent/judge_witnesses.py").arg(file.path())).expect(0).json();
     for (index, example) in examples(&vectors).enumerate() {
         assert_eq!(verdicts.get(index), Some(&example["names"]), "Python: {example}");
     }
@@ -137,10 +125,7 @@ fn witnessed_fixture() -> Fixture {
         ("few", cosignatures(&vectors, "k - 1 entries")),
         ("fork", cosignatures(&vectors, "another hash")),
         ("later", cosignatures(&vectors, "another height")),
-        (
-            "foreign.toml",
-            policy.replace(&text(&vectors["network"]), &"07".repeat(32)).into(),
-        ),
+        ("foreign.toml", policy.replace(&text(&vectors["network"]), &"07".repeat(32)).into()),
         ("half.toml", policy.replace("threshold = 3", "threshold = 2").into()),
         ("large.toml", (policy.clone() + &" ".repeat(MAX_FILE_BYTES)).into()),
         ("w.toml", policy.into()),
@@ -174,11 +159,8 @@ fn both_programs_check_the_cosignatures_of_a_released_receipt_and_export() {
             assert_eq!(output.code, Some(code), "{command:?}: {printed}");
             assert!(printed.contains(message), "{command:?}: {printed}");
         };
-        let (subcommand, kind) = if line.starts_with("chain.export") {
-            ("verify", "export")
-        } else {
-            ("receipt verify", "receipt")
-        };
+        let (subcommand, kind) =
+            if line.starts_with("chain.export") { ("verify", "export") } else { ("receipt verify", "receipt") };
         check(&mut run::command(fixture.dir(), &words(subcommand)));
         if has_python {
             check(python("verifiers/verify.py").arg(kind));

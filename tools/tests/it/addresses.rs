@@ -20,11 +20,7 @@ fn named() -> Site {
     let mut site = Site::new();
     for name in ["a", "b"] {
         let port = reserve_address().port();
-        site.init(
-            name,
-            &format!("{name}.test:{port}"),
-            &["--listen", &format!("127.0.0.1:{port}")],
-        );
+        site.init(name, &format!("{name}.test:{port}"), &["--listen", &format!("127.0.0.1:{port}")]);
     }
     site.found();
     site.variables = surroundings(site.dir());
@@ -45,9 +41,7 @@ fn a_slow_resolver_only_delays_nodes_and_clients_and_every_address_is_tried() {
 fn a_dead_resolver_is_named_and_the_last_good_address_is_used() {
     let mut site = named();
     site.start_all();
-    wait_until("the log names DNS", || {
-        site.log("a").contains("DNS look-up of b.test failed")
-    });
+    wait_until("the log names DNS", || site.log("a").contains("DNS look-up of b.test failed"));
     let (_, failed) = site.run("get key --timeout 500ms").expect(5).error();
     assert!(failed.contains("DNS look-up of a.test failed"), "{failed}");
     replace_file(&site.path("hosts"), "a.test 0 127.0.0.1\nb.test 0 127.0.0.1\n");
@@ -94,10 +88,7 @@ fn the_default_listen_address_has_the_ip_version_of_the_address() {
         ("10.0.0.1:7", "0.0.0.0:7"),
         ("localhost:7", "127.0.0.1:7"),
     ] {
-        assert_eq!(
-            quipu_node::config::node_dir::default_listen_address(address),
-            listen.parse().ok()
-        );
+        assert_eq!(quipu_node::config::node_dir::default_listen_address(address), listen.parse().ok());
     }
 }
 
@@ -109,9 +100,7 @@ fn nodes_that_have_all_moved_find_each_other_by_contacts() {
     site.kill("a");
     site.kill("b");
     let moved = ["a", "b"].map(|name| (name, free_address()));
-    let contacts = moved
-        .clone()
-        .map(|(name, address)| format!("{}@{address}", site.key(name)));
+    let contacts = moved.clone().map(|(name, address)| format!("{}@{address}", site.key(name)));
     for (name, address) in moved {
         site.configure(name, |config| {
             let rest = config.lines().skip_while(|line| !line.starts_with("listen")).skip(1);

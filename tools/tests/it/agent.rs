@@ -68,9 +68,7 @@ fn import_rows(net: &AgentNetwork) {
 
 fn files_are_imported_and_assets_move(net: &AgentNetwork) {
     import_rows(net);
-    net.ok(&format!(
-        "namespace add cash --policy assets --writers everyone {APPROVE}"
-    ));
+    net.ok(&format!("namespace add cash --policy assets --writers everyone {APPROVE}"));
     net.ok("asset define EUR --decimals 2 --namespace cash");
     let asset = |line: &str| net.run(&format!("asset {line} --asset EUR --namespace cash"));
     asset("open bob --key agent:bob.pub").expect(0);
@@ -88,8 +86,7 @@ fn files_are_imported_and_assets_move(net: &AgentNetwork) {
 fn rotated_and_revoked_keys_are_refused(net: &AgentNetwork) {
     let assert_refused = |file: &str| {
         for connection in ["", " --connect-key agent:ann.pub"] {
-            net.run(&format!("tx put late v --key agent:{file}{connection}"))
-                .expect(6);
+            net.run(&format!("tx put late v --key agent:{file}{connection}")).expect(6);
         }
     };
     net.agent.add_key(&net.network.path("bob-2.pub"), "ed25519");
@@ -115,10 +112,7 @@ fn a_witness_is_fed(net: &AgentNetwork) {
     let policy = format!("network = {network}\nthreshold = 1\n{entry}");
     fs::write(dir.join("witnesses.toml"), policy).unwrap();
     net.ok("witness feed --once --witnesses witnesses.toml");
-    assert_ne!(
-        text(&net.ok("witness get --witnesses witnesses.toml --out head")["height"]),
-        "0"
-    );
+    assert_ne!(text(&net.ok("witness get --witnesses witnesses.toml --out head")["height"]), "0");
 }
 
 #[test]

@@ -35,9 +35,7 @@ fn list(network: &Network, place: &str) -> Value {
 /// The last block and the identity of each segment in a listing.
 fn identities(listing: &Value) -> Vec<(u64, String)> {
     let segments = listing["segments"].as_array().unwrap().iter();
-    segments
-        .map(|one| (number(&one["last"]), text(&one["identity"])))
-        .collect()
+    segments.map(|one| (number(&one["last"]), text(&one["identity"]))).collect()
 }
 
 /// Writes `count` transactions, each in a block of its own, and returns the status of the last.
@@ -67,10 +65,7 @@ fn every_kind_of_source_gives_the_same_segments() {
     let first = create(&network, "node1", "running");
     assert_eq!(first["waiting"], "0");
     let listing = list(&network, "running");
-    assert_eq!(
-        (&listing["transactions"], &listing["blocks"]),
-        (&json!("10"), &first["added_blocks"])
-    );
+    assert_eq!((&listing["transactions"], &listing["blocks"]), (&json!("10"), &first["added_blocks"]));
     let expected = identities(&listing);
     assert!(expected.len() >= 3, "{listing}");
 
@@ -87,10 +82,7 @@ fn every_kind_of_source_gives_the_same_segments() {
         fs::remove_dir_all(network.path("copy")).unwrap();
     };
     let by_name = ["node1 --network ..", "node1 --genesis ../genesis.toml"];
-    by_name
-        .into_iter()
-        .chain([&contact, "..", "../node1/data"])
-        .for_each(from_elsewhere);
+    by_name.into_iter().chain([&contact, "..", "../node1/data"]).for_each(from_elsewhere);
     // Without a member's key, the node's own is used.
     fs::rename(network.path("client.key"), network.path("hidden.key")).unwrap();
     from_elsewhere("../node1");
@@ -100,10 +92,7 @@ fn every_kind_of_source_gives_the_same_segments() {
     network.down();
     network.ok("export node1 --out chain");
     let exports = ["../chain", "../chain --genesis ../genesis.toml"];
-    exports
-        .into_iter()
-        .chain(["../node1", "..", &backup, "../running"])
-        .for_each(from_elsewhere);
+    exports.into_iter().chain(["../node1", "..", &backup, "../running"]).for_each(from_elsewhere);
 }
 
 #[test]
@@ -130,10 +119,7 @@ fn a_repeated_run_adds_what_is_new_and_an_imported_archive_becomes_a_node() {
     assert!(again.contains("up to date"), "{again}");
     let shorter = create(&network, "old", "archive");
     assert_eq!(shorter["written_segments"], "0");
-    assert_eq!(
-        number(&shorter["source_behind"]),
-        blocks - number(&first["added_blocks"])
-    );
+    assert_eq!(number(&shorter["source_behind"]), blocks - number(&first["added_blocks"]));
     let relation = |line| verify(&network, line).expect(0).json()["against"]["relation"].clone();
     assert_eq!(relation("old --against archive"), "shorter");
 
@@ -217,9 +203,7 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     fs::remove_file(file("flipped", SECOND_SEGMENT)).unwrap();
     assert_eq!(create(&network, "sound", "flipped")["added_blocks"], "4");
     network.run("archive create node1 --to manifest").expect(3);
-    network
-        .run("archive create node1 --to no-manifest --segment-blocks 8")
-        .expect(1);
+    network.run("archive create node1 --to no-manifest --segment-blocks 8").expect(1);
     network.ok("archive create node1 --to no-manifest");
     let manifest = |place| fs::read(file(place, MANIFEST)).unwrap();
     assert_eq!(manifest("no-manifest"), manifest("sound"));
@@ -235,10 +219,7 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     }
     fs::remove_file(file("single", MANIFEST)).unwrap();
     network.ok("archive create short --to single");
-    assert_eq!(
-        verify(&network, "single --certified").expect(0).json()["certified"],
-        last["height"]
-    );
+    assert_eq!(verify(&network, "single --certified").expect(0).json()["certified"], last["height"]);
     let partial = create(&network, "single", "partial");
     let missing = number(&last["height"]) - number(&partial["height"]);
     assert!(missing > 0 && number(&partial["waiting"]) == missing, "{partial}");
@@ -277,11 +258,7 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     let other = Network::up(1);
     let (other_node, other_genesis) = (other.path("node1"), other.path("genesis.toml"));
     let (other_node, other_genesis) = (other_node.display(), other_genesis.display());
-    let unreachable = format!(
-        "{}@{}",
-        text(&listed(&other.run("node list").json())[0]["key"]),
-        free_address()
-    );
+    let unreachable = format!("{}@{}", text(&listed(&other.run("node list").json())[0]["key"]), free_address());
 
     for (arguments, exit, code) in [
         ("short --to long", 3, "archive_refused"),
@@ -296,21 +273,12 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
         ("empty --to new", 1, "no_store"),
         ("genesis.toml --to new", 3, "not_an_export"),
         ("changed --to new", 3, "verification_failed"),
-        (
-            &format!("chain --to new --genesis {other_genesis}"),
-            3,
-            "verification_failed",
-        ),
+        (&format!("chain --to new --genesis {other_genesis}"), 3, "verification_failed"),
         (&format!("node1 --to new --genesis {other_genesis}"), 3, "wrong_network"),
         (&format!("{unreachable} --to new --timeout 200ms"), 5, "unreachable"),
     ] {
         let failed = network.run(&format!("archive create {arguments}"));
-        assert_eq!(
-            (failed.code, failed.error().0.as_str()),
-            (Some(exit), code),
-            "{arguments}: {}",
-            failed.err
-        );
+        assert_eq!((failed.code, failed.error().0.as_str()), (Some(exit), code), "{arguments}: {}", failed.err);
         assert!(!network.path("new").exists(), "{arguments}");
     }
     assert!(!network.path("no-manifest").join(MANIFEST).exists());
@@ -365,10 +333,7 @@ fn a_network_without_certificates_is_archived() {
     let last = network.ok("tx put key value");
     network.ok("archive create bank --to archive --segment-blocks 1");
     assert_eq!(
-        network.ok(&format!(
-            "verify archive --genesis genesis.toml --expect {}",
-            block_of(&last)
-        ))["certified"],
+        network.ok(&format!("verify archive --genesis genesis.toml --expect {}", block_of(&last)))["certified"],
         Value::Null
     );
 
@@ -407,22 +372,12 @@ fn an_archive_in_s3_survives_a_killed_writer() {
     writer.kill().unwrap();
     writer.wait().unwrap();
     let stored = identities(&s3(&format!("archive list {place}")).json()).len();
-    assert!(
-        (2..expected.len() - 1).contains(&stored),
-        "{stored} of {}",
-        expected.len()
-    );
+    assert!((2..expected.len() - 1).contains(&stored), "{stored} of {}", expected.len());
     let verify = format!("verify {place} --genesis genesis.toml");
     s3(&verify).expect(0);
     let resumed = s3(&format!("archive create node1 --to {place}")).expect(0).json();
-    assert!(
-        number(&resumed["added_blocks"]) < number(&resumed["height"]),
-        "{resumed}"
-    );
-    assert_eq!(
-        identities(&s3(&format!("archive list {place}")).expect(0).json()),
-        expected
-    );
+    assert!(number(&resumed["added_blocks"]) < number(&resumed["height"]), "{resumed}");
+    assert_eq!(identities(&s3(&format!("archive list {place}")).expect(0).json()), expected);
     s3(&format!("{verify} --expect {}", block_of(&last))).expect(0);
     let import = format!("import {place} --genesis genesis.toml --dir");
     assert_eq!(s3(&format!("{import} imported")).expect(0).json()["transactions"], "10");
@@ -430,10 +385,7 @@ fn an_archive_in_s3_survives_a_killed_writer() {
     // Storage that refuses or does not answer is an error, and not a finding.
     for line in [verify.clone(), format!("{import} refused")] {
         let refused = said(command(&line).env("AWS_SECRET_ACCESS_KEY", "wrong")).expect(1);
-        assert_eq!(
-            (refused.error().0.as_str(), refused.out.as_str()),
-            ("archive_unavailable", "")
-        );
+        assert_eq!((refused.error().0.as_str(), refused.out.as_str()), ("archive_unavailable", ""));
     }
     assert!(!network.path("refused").exists());
     server.pause();

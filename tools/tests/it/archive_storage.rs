@@ -21,8 +21,7 @@ fn wait_for_doctor(site: &Site, verdict: &str, detail: &str) {
 }
 
 fn fail_fsync_with(site: &mut Site, error: Errno) {
-    site.variables
-        .push(("TEST_FSYNC_ERROR", error.raw_os_error().to_string()));
+    site.variables.push(("TEST_FSYNC_ERROR", error.raw_os_error().to_string()));
 }
 
 /// A node `a` that archives to a share without fsync of directories. The share hangs while the file `hang` exists.
@@ -31,10 +30,7 @@ fn site_with_share() -> Site {
     fs::create_dir(site.path("share")).unwrap();
     site.variables = vec![
         ("LD_PRELOAD", compile_library(site.dir(), "mount")),
-        (
-            "TEST_MOUNT",
-            site.path("share").canonicalize().unwrap().display().to_string(),
-        ),
+        ("TEST_MOUNT", site.path("share").canonicalize().unwrap().display().to_string()),
         ("TEST_HANG_FILE", site.path("hang").display().to_string()),
     ];
     fail_fsync_with(&mut site, Errno::INVAL);
@@ -62,11 +58,7 @@ mod full_tier {
         site.put("meanwhile");
         wait_for_doctor(&site, "wrong", "the node reports");
         assert!(site.log("a").contains("check for a hung mount"));
-        assert!(
-            http::get(&operations, "/metrics")
-                .text()
-                .contains("\nquipu_archive_failing 1")
-        );
+        assert!(http::get(&operations, "/metrics").text().contains("\nquipu_archive_failing 1"));
         fs::remove_file(site.path("hang")).unwrap();
         wait_for_doctor(&site, "fine", "has blocks 0 to");
 
@@ -95,20 +87,14 @@ mod full_tier {
             ("AWS_SESSION_TOKEN", ""),
             ("NO_PROXY", "*"),
         ];
-        site.variables
-            .extend(variables.map(|(name, value)| (name, value.to_owned())));
+        site.variables.extend(variables.map(|(name, value)| (name, value.to_owned())));
         let upload = |prefix: &str| {
             let line = format!("PUT /{prefix}/quipu-archive.txt");
             let requests = server.requests();
-            requests
-                .iter()
-                .find(|head| head.starts_with(&line))
-                .cloned()
-                .ok_or_else(|| requests.join("\n\n"))
+            requests.iter().find(|head| head.starts_with(&line)).cloned().ok_or_else(|| requests.join("\n\n"))
         };
         let has = |head: &str, header: &str| {
-            head.lines()
-                .any(|line| line.strip_prefix("x-amz-server-side-encryption") == Some(header))
+            head.lines().any(|line| line.strip_prefix("x-amz-server-side-encryption") == Some(header))
         };
 
         site.with_operations("a");
@@ -121,18 +107,14 @@ mod full_tier {
         site.start("a");
         site.put("key");
         let head = wait_for("the node uploads", || upload("node"));
-        assert!(
-            has(&head, ": aws:kms") && has(&head, "-aws-kms-key-id: alias/node"),
-            "{head}"
-        );
+        assert!(has(&head, ": aws:kms") && has(&head, "-aws-kms-key-id: alias/node"), "{head}");
         wait_for_doctor(&site, "wrong", "did not answer in time");
 
         site.kill("a");
         let head = wait_for("the command uploads", || {
             let options = "--s3-addressing virtual --s3-sse AES256 --s3-timeout 500ms --s3-retries 0";
-            let failed = site.run(&format!(
-                "archive create a --to s3://ledger/command --s3-endpoint {endpoint} {options}"
-            ));
+            let failed =
+                site.run(&format!("archive create a --to s3://ledger/command --s3-endpoint {endpoint} {options}"));
             assert_eq!(failed.expect(1).error().0, "archive_unavailable");
             upload("command")
         });
@@ -157,8 +139,7 @@ mod full_tier {
             fail_fsync_with(&mut site, error);
             let commands = ["export a --out", "export a --format parquet --out", "key generate"];
             for (number, command) in commands.iter().enumerate() {
-                site.run(&format!("{command} share/{number}-{}", error.raw_os_error()))
-                    .expect(code);
+                site.run(&format!("{command} share/{number}-{}", error.raw_os_error())).expect(code);
             }
         }
     }

@@ -61,10 +61,7 @@ impl Bank {
     #[track_caller]
     fn refuses(&self, line: &str, detail: &str, cause: &str) -> String {
         let status = self.fails(6, line, cause).json();
-        assert_eq!(
-            (&status["status"], &status["detail"]),
-            (&json!("failed"), &json!(detail))
-        );
+        assert_eq!((&status["status"], &status["detail"]), (&json!("failed"), &json!(detail)));
         text(&status["id"])
     }
 
@@ -97,11 +94,7 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
     bank.refuses(&pay.replace("12.50", "13"), "id_used", "payment of 12.50 EUR");
     let theft = bank.refuses(&pay.replace("alice.key", "bob.key"), "not_owner", "only alice can pay");
     for (line, detail, cause) in [
-        (
-            "transfer 88 --to bob",
-            "insufficient_funds",
-            "87.50 EUR available, and the payment needs 88.00",
-        ),
+        ("transfer 88 --to bob", "insufficient_funds", "87.50 EUR available, and the payment needs 88.00"),
         ("transfer 1 --to bob/x", "unknown_payee", "quipu asset open bob/x"),
         ("transfer 1 --to alice", "same_account", "both the payer and the payee"),
         ("issue 1 --to alice", "not_owner", "only mint can issue EUR"),
@@ -110,11 +103,7 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
         bank.refuses(&format!("asset {line} EUR! --key alice.key"), detail, cause);
     }
     for amount in ["1.001", "1,000", "-1", "0", "1e-3", "1.000"] {
-        bank.fails(
-            2,
-            &format!("asset transfer {amount} --to bob EUR! --key alice.key"),
-            "is invalid",
-        );
+        bank.fails(2, &format!("asset transfer {amount} --to bob EUR! --key alice.key"), "is invalid");
     }
     bank.fails(6, "asset open --asset USD --namespace cash", "unknown_asset");
     bank.fails(6, "asset define EUR --decimals 2", "wrong_policy");
@@ -135,16 +124,10 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
         (bank.text(verify), bank.ok(verify)["instructions"][0]["made"].clone())
     };
     let (words, made) = receipt(&text(&first["id"]));
-    assert!(
-        words.contains("\nmade          payment of 12.50 EUR from alice to bob") && made == true,
-        "{words}"
-    );
+    assert!(words.contains("\nmade          payment of 12.50 EUR from alice to bob") && made == true, "{words}");
     assert!(!words.contains("\noperation "), "{words}");
     let (words, made) = receipt(&theft);
-    assert!(
-        words.contains("\nNOT made      payment") && words.contains("its policy") && made == false,
-        "{words}"
-    );
+    assert!(words.contains("\nNOT made      payment") && words.contains("its policy") && made == false, "{words}");
     assert_eq!(bank.ok(&format!("tx show {theft}"))["detail"], "not_owner");
     let blocks = bank.text(&format!("watch --once --from {}", text(&first["height"])));
     assert_eq!(blocks.matches("): payment of").count(), 1, "{blocks}");
@@ -153,10 +136,7 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
     put = json!([{"op": "put", "key": put["key"], "value": put["value"]}]);
     bank.write("copy.json", &put.to_string());
     let (words, made) = receipt(&text(&bank.ok("tx apply copy.json")["id"]));
-    assert!(
-        words.contains("has the form of") && !words.contains("payment") && made.is_null(),
-        "{words}"
-    );
+    assert!(words.contains("has the form of") && !words.contains("payment") && made.is_null(), "{words}");
 
     assert!(words.contains("\noperation     in default, set "), "{words}");
 
@@ -170,10 +150,7 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
 
     bank.ok("asset define BIG --decimals 0 --namespace cash --issuer alice/mint --key alice.key");
     bank.ok("asset open --asset BIG --namespace cash --key alice.key");
-    let issue = format!(
-        "asset issue {} --to alice --asset BIG --namespace cash --key alice.key",
-        "9".repeat(38)
-    );
+    let issue = format!("asset issue {} --to alice --asset BIG --namespace cash --key alice.key", "9".repeat(38));
     bank.ok(&issue);
     bank.refuses(&issue, "cap_exceeded", "more than 38 digits");
 
@@ -184,14 +161,8 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
 /// `height` is that of bob's first payment.
 fn check_proofs(bank: &Bank, height: &str) {
     let before = height.parse::<u64>().unwrap() - 1;
-    assert_eq!(
-        bank.ok(&format!("asset balance bob EUR! --proof --at {before}"))["available"],
-        "0.00"
-    );
-    assert_eq!(
-        bank.ok("asset balance bob EUR! --proof --out bob.proof")["available"],
-        "12.50"
-    );
+    assert_eq!(bank.ok(&format!("asset balance bob EUR! --proof --at {before}"))["available"], "0.00");
+    assert_eq!(bank.ok("asset balance bob EUR! --proof --out bob.proof")["available"], "12.50");
     let verify = "proof verify bob.proof --genesis genesis.toml";
     assert_eq!(bank.ok(verify)["balance"]["available"], "12.50");
     assert!(bank.text(verify).contains("bob had 12.50 EUR available"));
@@ -205,20 +176,12 @@ fn check_proofs(bank: &Bank, height: &str) {
         StateProof::decode(&fs::read(bank.0.path("part.proof")).unwrap()).unwrap()
     };
     let [definition, balance] = [&real[1], &real[2]].map(|proof| {
-        let quipu_ledger::proof::StateQuery::Key(key) = &proof.question else {
-            panic!("not a key")
-        };
+        let quipu_ledger::proof::StateQuery::Key(key) = &proof.question else { panic!("not a key") };
         let key = format!("--hex --namespace fake.balance {}", hex::encode(key.key()));
-        bank.ok(&format!(
-            "tx put {key} {}",
-            hex::encode(proof.shown[0].value.as_ref().unwrap())
-        ));
+        bank.ok(&format!("tx put {key} {}", hex::encode(proof.shown[0].value.as_ref().unwrap())));
         prove(key)
     });
-    for policy in [
-        real[0].clone(),
-        prove("policy/fake --namespace quipu.system".to_owned()),
-    ] {
+    for policy in [real[0].clone(), prove("policy/fake --namespace quipu.system".to_owned())] {
         let forged = codec::encode(&(version, &policy, &definition, &balance));
         fs::write(bank.0.path("bob.proof"), forged).unwrap();
         bank.fails(3, verify, "does not show an account");
@@ -228,23 +191,11 @@ fn check_proofs(bank: &Bank, height: &str) {
 fn check_offline_signing(bank: &Bank) {
     let sign = "asset issue 1 --to bob EUR! --key mint.key --offline --issuer mint";
     bank.ok(&format!("{sign} --decimals 4 --save wrong.signed"));
-    let wrong = bank.fails(
-        6,
-        "tx submit wrong.signed",
-        "the issuer mint, 4 decimal places and no cap",
-    );
+    let wrong = bank.fails(6, "tx submit wrong.signed", "the issuer mint, 4 decimal places and no cap");
     assert!(wrong.err.contains("quipu asset list"), "{}", wrong.err);
-    bank.ok(&format!(
-        "{sign} --decimals 2 --id cold --memo float --save right.signed"
-    ));
-    assert!(
-        bank.text("tx show right.signed --offline")
-            .contains("requests      issue of 1.00 EUR")
-    );
-    assert_eq!(
-        bank.run("tx show right.signed").expect(4).json()["instructions"][0]["made"],
-        false
-    );
+    bank.ok(&format!("{sign} --decimals 2 --id cold --memo float --save right.signed"));
+    assert!(bank.text("tx show right.signed --offline").contains("requests      issue of 1.00 EUR"));
+    assert_eq!(bank.run("tx show right.signed").expect(4).json()["instructions"][0]["made"], false);
     let first = bank.ok("tx submit right.signed");
     assert_eq!(first["instructions"][0]["made"], true);
     let receipt = bank.text(&format!("receipt get {} --out receipt", text(&first["id"])));
@@ -268,22 +219,11 @@ fn holds_are_found_by_their_id_and_files_of_instructions_are_atomic() {
     assert_eq!(bank.ok(hold)["already"], true);
     bank.ok(&hold.replace("alice", "mint"));
     assert_eq!(bank.balance("alice"), "80.00 + 20.00");
-    assert_eq!(
-        bank.ok("asset list --holds --owner alice --namespace cash")["holds"][0]["amount"],
-        "20.00"
-    );
-    bank.refuses(
-        "asset void h --namespace cash --key alice.key",
-        "not_owner",
-        "only bob can void",
-    );
+    assert_eq!(bank.ok("asset list --holds --owner alice --namespace cash")["holds"][0]["amount"], "20.00");
+    bank.refuses("asset void h --namespace cash --key alice.key", "not_owner", "only bob can void");
     bank.fails(2, "asset post h --namespace cash --key bob.key", "several payers");
     bank.ok("asset void h --from mint --namespace cash --key bob.key");
-    bank.refuses(
-        "asset post h 21 --namespace cash --key bob.key",
-        "exceeds_hold",
-        "is for 20.00 EUR",
-    );
+    bank.refuses("asset post h 21 --namespace cash --key bob.key", "exceeds_hold", "is for 20.00 EUR");
     let post = "asset post h 18 --id p --namespace cash --key bob.key";
     bank.ok(post);
     assert_eq!(bank.ok(post)["already"], true);
@@ -328,10 +268,7 @@ fn an_import_pays_once_in_file_order_and_reports_refused_lines() {
     let import = "asset import pay.csv EUR! --key alice.key";
     for (content, cause) in [
         ("id,from,to,amount\n1,alice,bob,1\n2,alice,bob,1.001\n", "line 3"),
-        (
-            "id,from,to,amount\n1,alice,bob,1\n1,alice,bob,2\n",
-            "the id 1 of line 2",
-        ),
+        ("id,from,to,amount\n1,alice,bob,1\n1,alice,bob,2\n", "the id 1 of line 2"),
         ("id;from;to;amount\n1;alice;bob;1,500\n", "--decimal-mark comma"),
         ("id,from,to,amount,\n1,alice,bob,1,50\n", "may have split it"),
         ("id,from,to,amount,currency\n1,alice,bob,1,USD\n", "--asset is 'EUR'"),
@@ -353,19 +290,11 @@ fn an_import_pays_once_in_file_order_and_reports_refused_lines() {
     let forecast = bank.fails(6, &format!("{import} --dry-run"), "line 22").json();
     assert_eq!(forecast["totals"]["EUR"], "2011.00");
     assert_eq!(bank.balance("alice"), "100.00 + 0.00");
-    let first = bank
-        .fails(6, import, "line 22 (id large): alice has 100.00 EUR available")
-        .json();
+    let first = bank.fails(6, import, "line 22 (id large): alice has 100.00 EUR available").json();
     assert_eq!((&first["applied"], &first["failed"]), (&json!("1120"), &json!("1")));
     rows.remove(20);
     rows.reverse();
-    bank.write(
-        "pay.csv",
-        &format!(
-            "ID;From;To;Amount\r\n{}",
-            rows.join("\r\n").replace(',', ";").replace('.', ",")
-        ),
-    );
+    bank.write("pay.csv", &format!("ID;From;To;Amount\r\n{}", rows.join("\r\n").replace(',', ";").replace('.', ",")));
     assert_eq!(bank.ok(&format!("{import} --decimal-mark comma"))["already"], "1120");
     let statement = bank.ok("asset statement bob EUR!");
     assert_eq!(statement["postings"].as_array().unwrap().len(), 1100);
@@ -373,15 +302,9 @@ fn an_import_pays_once_in_file_order_and_reports_refused_lines() {
 
     bank.write("pay.csv", "to,amount\nbob,1\nbob,1.00\n");
     for (batch, paid) in [("may", "2"), ("may", "0"), ("june", "2")] {
-        assert_eq!(
-            bank.ok(&format!("{import} --from alice --batch {batch}"))["applied"],
-            paid
-        );
+        assert_eq!(bank.ok(&format!("{import} --from alice --batch {batch}"))["applied"], paid);
     }
-    bank.write(
-        "pay.json",
-        r#"[{"id": 1, "from": "mint", "to": "bob", "amount": 90071992547409931.01}]"#,
-    );
+    bank.write("pay.json", r#"[{"id": 1, "from": "mint", "to": "bob", "amount": 90071992547409931.01}]"#);
     bank.ok("asset import pay.json EUR! --key mint.key");
     assert_eq!(bank.balance("bob"), "90071992547409946.01 + 0.00");
 }

@@ -43,9 +43,7 @@ fn exported(chain: &ExportedChain) -> Network {
 /// Verifies with a report, checks the exit code and that the page has all `parts`, and returns the page.
 #[track_caller]
 fn report(folder: &Network, arguments: &str, exit: i32, parts: &[&str]) -> String {
-    folder
-        .run(&format!("verify {arguments} --genesis genesis.toml --report page.html"))
-        .expect(exit);
+    folder.run(&format!("verify {arguments} --genesis genesis.toml --report page.html")).expect(exit);
     let page = folder.read_text("page.html");
     parts.iter().for_each(|part| assert_has(&page, part));
     assert_eq!(page.contains("Verification passed"), exit == 0, "{page}");
@@ -83,23 +81,14 @@ fn the_page_claims_only_what_each_source_and_level_shows() {
     for source in ["chain --scratch scratch", "copy"] {
         let page = report(&folder, source, 0, &facts);
         assert_has(&page, "<td>no_owner</td>");
-        assert!(
-            !page.contains("rule.never") && !page.contains("change begins"),
-            "{page}"
-        );
+        assert!(!page.contains("rule.never") && !page.contains("change begins"), "{page}");
         assert_eq!(is_checked(&page, "stored values"), source == "copy");
     }
     report(&folder, "chain --against ./chain", 0, &["No second source"]);
     let resumed = report(&folder, "chain --scratch scratch", 0, &facts);
     assert!(!is_checked(&resumed, "an earlier run"));
     for (level, total) in [("headers", "not read"), ("bodies", "7, with unknown outcomes")] {
-        let parts = [
-            IN_PART,
-            total,
-            "removes node node-1",
-            "links are missing",
-            "Unknown, because",
-        ];
+        let parts = [IN_PART, total, "removes node node-1", "links are missing", "Unknown, because"];
         let page = report(&folder, &format!("copy --level {level} --against chain"), 0, &parts);
         assert_eq!(is_checked(&page, "signed by its sender"), level == "bodies");
         assert!(is_checked(&page, "chain has the same chain") && !is_checked(&page, "the outcomes follow"));
@@ -112,15 +101,8 @@ fn each_refusal_by_a_rule_names_that_rule() {
     let rules = [rule("not-a", "key != 'a'"), rule("not-b", "key != 'b'")];
     ledger.approve(set_rules("default", rules)).unwrap();
     let writes = [("deeds", "a"), ("default", "b"), ("default", "c"), ("default", "a")];
-    ledger
-        .chain
-        .send(writes.map(|(namespace, key)| (ALICE, put(namespace, key, "1"))));
-    let page = report(
-        &exported(&ledger.chain),
-        "chain",
-        0,
-        &["<td>deeds</td>\n<td>no_owner</td>"],
-    );
+    ledger.chain.send(writes.map(|(namespace, key)| (ALICE, put(namespace, key, "1"))));
+    let page = report(&exported(&ledger.chain), "chain", 0, &["<td>deeds</td>\n<td>no_owner</td>"]);
     let place = |name| page.find(&format!("<td>rule_failed, rule {name}</td>")).unwrap();
     assert!(place("not-a") < place("not-b"));
 }
@@ -147,9 +129,7 @@ fn a_page_replaces_no_input_and_an_earlier_success_never_survives() {
     folder.write("page.html", &success);
     let mut command = folder.command(&words("verify /dev/stdin --genesis genesis.toml --report page.html"));
     let mut waiting = command.stdin(Stdio::piped()).spawn().unwrap();
-    wait_until("the success is withdrawn", || {
-        folder.read_text("page.html").contains(UNFINISHED)
-    });
+    wait_until("the success is withdrawn", || folder.read_text("page.html").contains(UNFINISHED));
     waiting.kill().unwrap();
     waiting.wait().unwrap();
 
@@ -161,14 +141,9 @@ fn a_page_replaces_no_input_and_an_earlier_success_never_survives() {
         ("chain --report genesis.toml", 1, "exists"),
         ("chain --report no/page.html", 1, "no_such_file"),
     ] {
-        folder
-            .run(&format!("verify {arguments} --genesis genesis.toml"))
-            .fails(exit, code);
+        folder.run(&format!("verify {arguments} --genesis genesis.toml")).fails(exit, code);
     }
-    assert_eq!(
-        (folder.read("chain"), folder.read_text("genesis.toml")),
-        (chain.export(), chain.genesis_file)
-    );
+    assert_eq!((folder.read("chain"), folder.read_text("genesis.toml")), (chain.export(), chain.genesis_file));
 }
 
 #[test]
@@ -196,17 +171,12 @@ fn blocks_have_the_words_of_their_request_even_after_pruning() {
     let requested = network.ok("request show request")["changes"].take();
     let last = number(&network.ok("request send request")["height"]);
     let governance = |height| network.ok(&format!("block show {height}"))["governance"].take();
-    let all = json!(Vec::from_iter(
-        (0..=last).flat_map(|height| governance(height).rows().clone())
-    ));
+    let all = json!(Vec::from_iter((0..=last).flat_map(|height| governance(height).rows().clone())));
     assert_eq!(all.column("kind"), ["genesis", "upgrade", "request", "joint", "final"]);
     assert_eq!(json!([1, 2, 4].map(|index| &all[index]["changes"][0])), requested);
     let key = network.secret_key("administrator.key").public().to_string();
     for change in &all.rows()[1..] {
-        assert_eq!(
-            change["approved_by"],
-            json!([{"organisation": "development", "administrator": key}])
-        );
+        assert_eq!(change["approved_by"], json!([{"organisation": "development", "administrator": key}]));
     }
 
     let kept = network.ok("tx put kept 1");
@@ -217,15 +187,9 @@ fn blocks_have_the_words_of_their_request_even_after_pruning() {
         assert_eq!(listed.column("kind"), ["genesis", "upgrade", "request", "final"]);
         assert_eq!(json!([1, 2, 3].map(|index| &listed[index]["changes"][0])), requested);
     }
-    let (shown, line) = (
-        network.run_text(&format!("block show {last}")).expect(0).out,
-        text(&requested[2]),
-    );
+    let (shown, line) = (network.run_text(&format!("block show {last}")).expect(0).out, text(&requested[2]));
     assert_has(&shown, &format!("membership change takes effect\n  {line}\n"));
-    assert_has(
-        &shown,
-        &format!("approved by  development, with the administrator's key {key}"),
-    );
+    assert_has(&shown, &format!("approved by  development, with the administrator's key {key}"));
     network.down();
     report(&network, "node1", 3, &[FAILED, "--partial"]);
     let parts = [
@@ -235,10 +199,7 @@ fn blocks_have_the_words_of_their_request_even_after_pruning() {
         "links are missing",
         "2 in the blocks that this copy has: 2 applied",
     ];
-    assert!(!is_checked(
-        &report(&network, "node1 --partial", 0, &parts),
-        "were pruned"
-    ));
+    assert!(!is_checked(&report(&network, "node1 --partial", 0, &parts), "were pruned"));
 }
 
 mod full_tier {
@@ -254,28 +215,16 @@ mod full_tier {
             chain.send([(CAROL, put("audit", "a", "b"))]);
         }
         chain.change_membership(|membership| (0..250).for_each(|it| grant(membership, &format!("n{it}"), &[])));
-        let parts = [
-            "4 applied, 1006 refused",
-            "leaves out the first 11 changes",
-            "And 50 more",
-        ];
+        let parts = ["4 applied, 1006 refused", "leaves out the first 11 changes", "And 50 more"];
         let page = report(&exported(&chain), "chain", 0, &parts);
-        assert_eq!(
-            ["Approved by", "<td>carol of"].map(|part| page.matches(part).count()),
-            [1_000, 20]
-        );
+        assert_eq!(["Approved by", "<td>carol of"].map(|part| page.matches(part).count()), [1_000, 20]);
     }
 
     #[test]
     #[ignore = "full tier"]
     fn the_page_of_a_shard_says_whether_the_others_were_compared() {
         let net = stopped_ledgers();
-        let parts = [
-            PASSED,
-            "is one shard of several",
-            "shards namespace default",
-            "links ledger",
-        ];
+        let parts = [PASSED, "is one shard of several", "shards namespace default", "links ledger"];
         let alone = report(&net, "net/shard1/archive", 0, &parts);
         assert!(!is_checked(&alone, "missing from this page"));
         let hint = net.run_text("verify net --genesis genesis.toml").err;
@@ -304,11 +253,7 @@ mod full_tier {
             let alice = membership.members.iter_mut().find(|it| it.name == "alice").unwrap();
             (alice.name, alice.organisation) = (hostile("member"), organisation);
             alice.roles = vec![hostile("role")];
-            grant(
-                membership,
-                "default",
-                &[Grant::Role(hostile("grant") + &"w".repeat(5000))],
-            );
+            grant(membership, "default", &[Grant::Role(hostile("grant") + &"w".repeat(5000))]);
         });
         assert_eq!(ledger.send(ALICE, [put("default", "a", "b")]), Err("not_permitted"));
         let mut checked = rule("hostile", "'check<img src=x></li></ul><h1>' != ''");
@@ -317,18 +262,13 @@ mod full_tier {
         if let GovernanceAction::Link(link, contact) = &mut link {
             (link.voters.voters[0].name, contact.urls) = (hostile("voter"), vec![hostile("url")]);
         }
-        assert_eq!(
-            [set_rules("audit", [checked]), link].map(|action| ledger.approve(action)),
-            [Ok(()); 2]
-        );
+        assert_eq!([set_rules("audit", [checked]), link].map(|action| ledger.approve(action)), [Ok(()); 2]);
         ledger.chain.recover();
         let (folder, source) = (exported(&ledger.chain), hostile("source"));
         let mut blocks = ledger.chain.blocks;
         for (page, exit) in [("passed.html", 0), ("failed.html", 3)] {
             folder.write(&source, fixture::export(&blocks));
-            folder
-                .quipu(&["verify", &source, "--genesis", "genesis.toml", "--report", page])
-                .expect(exit);
+            folder.quipu(&["verify", &source, "--genesis", "genesis.toml", "--report", page]).expect(exit);
             blocks.remove(2);
         }
         let variables = [("QUIPU_CHROMIUM", chromium.as_path()), ("QUIPU_REPORTS", folder.dir())];

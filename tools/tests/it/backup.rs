@@ -52,22 +52,14 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_with_a_new_identity() {
         );
         number(&report["transactions"])
     });
-    assert!(
-        0 < reports[0] && reports[0] < reports[1],
-        "transactions went on: {reports:?}"
-    );
+    assert!(0 < reports[0] && reports[0] < reports[1], "transactions went on: {reports:?}");
 
     // Restored where nothing else is: whole by itself, with an identity of its own.
-    let spare = network
-        .restore(&text(&backups[0]["backup"]), "elsewhere/spare")
-        .expect(0)
-        .json();
+    let spare = network.restore(&text(&backups[0]["backup"]), "elsewhere/spare").expect(0).json();
     assert_eq!(names(network.path("elsewhere")), ["spare"]);
     let report = network.ok("verify elsewhere/spare --genesis genesis.toml");
     assert_eq!(report["tip"], backups[0]["tip"]);
-    network
-        .restore(&text(&backups[0]["backup"]), "elsewhere/spare")
-        .fails(1, "exists");
+    network.restore(&text(&backups[0]["backup"]), "elsewhere/spare").fails(1, "exists");
 
     // The others refuse its key until it has taken the place of the old one.
     network.run("get k --key elsewhere/spare/node.key").fails(6, "stranger");
@@ -87,14 +79,9 @@ fn backups_are_guarded_survive_kills_and_show_their_damage() {
 
 fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away(network: &Network) {
     for key in ["client.key", "node1/node.key"] {
-        let refused = network
-            .run(&format!("backup create --node node1 --key {key}"))
-            .expect(6);
+        let refused = network.run(&format!("backup create --node node1 --key {key}")).expect(6);
         let (code, message) = refused.error();
-        assert!(
-            ["not_administrator", "stranger"].contains(&code.as_str()),
-            "{code}: {message}"
-        );
+        assert!(["not_administrator", "stranger"].contains(&code.as_str()), "{code}: {message}");
     }
     let folder = network.path("node1/backups");
     assert!(!folder.exists(), "a refused request leaves no trace");
@@ -118,22 +105,14 @@ fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away(n
     fs::create_dir_all(left.join("data.tmp")).unwrap();
     fs::write(left.join("data.tmp/000001.sst"), "half").unwrap();
     fs::create_dir(folder.join(".unfinished-of-another")).unwrap();
-    assert_eq!(
-        network.verify_backup(&left.display().to_string()).expect(3).json()["findings"][0]["file"],
-        "manifest"
-    );
+    assert_eq!(network.verify_backup(&left.display().to_string()).expect(3).json()["findings"][0]["file"], "manifest");
     create().expect(0);
 
     let mut there = names(&folder);
     assert_eq!(there.remove(0), ".unfinished-of-another");
-    assert!(
-        there.len() >= 2 && first.ends_with(&there[0]),
-        "old ones are kept: {there:?}"
-    );
+    assert!(there.len() >= 2 && first.ends_with(&there[0]), "old ones are kept: {there:?}");
     for backup in there {
-        network
-            .verify_backup(&folder.join(backup).display().to_string())
-            .expect(0);
+        network.verify_backup(&folder.join(backup).display().to_string()).expect(0);
     }
 }
 
@@ -144,19 +123,12 @@ fn damage_is_named_and_nothing_is_restored(network: &Network) {
     network.ok("tx put colour red");
     let made = network.ok("backup create");
     let backup = PathBuf::from(text(&made["backup"]));
-    let table = names(backup.join("data"))
-        .into_iter()
-        .rfind(|name| name.ends_with(".sst"))
-        .unwrap();
+    let table = names(backup.join("data")).into_iter().rfind(|name| name.ends_with(".sst")).unwrap();
     let data = |copy: &Path| copy.join("data").join(&table);
     let forge = |copy: &Path| {
         let manifest = fs::read_to_string(copy.join("manifest")).unwrap();
         let line = manifest.lines().find(|line| line.ends_with(&table)).unwrap();
-        fs::write(
-            copy.join("manifest"),
-            manifest.replace(line, &line.replace("file ", "file 1")),
-        )
-        .unwrap();
+        fs::write(copy.join("manifest"), manifest.replace(line, &line.replace("file ", "file 1"))).unwrap();
     };
     let spoil: [Spoil<'_>; 4] = [
         ("flipped", "changed_file", &table, &|copy| {
@@ -183,14 +155,8 @@ fn damage_is_named_and_nothing_is_restored(network: &Network) {
         let found = network.verify_backup(name).expect(3).json();
         let findings = found["findings"].as_array().unwrap();
         assert_eq!(findings.len(), 1, "{found}");
-        assert_eq!(
-            (text(&findings[0]["kind"]), text(&findings[0]["file"])),
-            (kind.to_owned(), file.to_owned())
-        );
+        assert_eq!((text(&findings[0]["kind"]), text(&findings[0]["file"])), (kind.to_owned(), file.to_owned()));
         assert_eq!(network.restore(name, "spare").expect(3).error().0, "wrong_backup");
-        assert!(
-            names(network.dir()).iter().all(|name| !name.contains("spare")),
-            "{name}"
-        );
+        assert!(names(network.dir()).iter().all(|name| !name.contains("spare")), "{name}");
     }
 }

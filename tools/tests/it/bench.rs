@@ -88,27 +88,13 @@ fn each_workload_counts_what_the_ledger_has() {
     let saved = network.path("saved.json");
     std::fs::write(&saved, put.to_string()).unwrap();
     std::fs::remove_file(&page).unwrap();
-    network
-        .quipu(&["bench", "--render", saved.to_str().unwrap(), "--html", html])
-        .expect(0);
-    assert_eq!(
-        std::fs::read_to_string(&page).unwrap(),
-        drawn,
-        "a saved report has the same page"
-    );
+    network.quipu(&["bench", "--render", saved.to_str().unwrap(), "--html", html]).expect(0);
+    assert_eq!(std::fs::read_to_string(&page).unwrap(), drawn, "a saved report has the same page");
     assert_eq!((number(&put["committed"]), number(&put["failed"])), (500, 0), "{put}");
     assert_eq!(put["reads"], Value::Null);
-    let [node, client] = put["processes"].rows().as_slice() else {
-        panic!("one node and the client: {put}")
-    };
-    assert_eq!(
-        (text(&node["name"]), text(&client["name"])),
-        ("node1".to_owned(), "client".to_owned())
-    );
-    assert!(
-        node["written_per_transaction"].as_f64().unwrap() > 200.0,
-        "at least the values: {node}"
-    );
+    let [node, client] = put["processes"].rows().as_slice() else { panic!("one node and the client: {put}") };
+    assert_eq!((text(&node["name"]), text(&client["name"])), ("node1".to_owned(), "client".to_owned()));
+    assert!(node["written_per_transaction"].as_f64().unwrap() > 200.0, "at least the values: {node}");
     assert!(node["resident_mib"].as_f64().unwrap() > 1.0, "{node}");
     for (stage, queue, service) in [
         ("admission", 500, 500),
@@ -130,10 +116,7 @@ fn each_workload_counts_what_the_ledger_has() {
     let (committed, failed) = (number(&transfer["committed"]), number(&transfer["failed"]));
     assert_eq!(committed + failed, 400, "{transfer}");
     assert!(committed > 0 && failed > 0, "{transfer}");
-    assert_eq!(
-        transfer["failed_by_reason"]["requirement_failed"],
-        failed.to_string().as_str()
-    );
+    assert_eq!(transfer["failed_by_reason"]["requirement_failed"], failed.to_string().as_str());
     assert_eq!(number(&transfer["reads"]["read"]), 800, "two accounts each");
 
     let mixed = network.bench("--workload mixed --transactions 400 --clients 8 --key-count 100 --reads 25");
@@ -149,10 +132,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
     // The same network is not a development network to a user who has only its genesis and a member's key.
     let outsider = "--network genesis.toml --key client.key";
     for (options, expected) in [
-        (
-            outsider,
-            "quipu namespace add bench-payments --policy assets --writers member:client",
-        ),
+        (outsider, "quipu namespace add bench-payments --policy assets --writers member:client"),
         ("--namespace cash", "quipu namespace add cash --policy assets"),
         ("--namespace default", "does not have the assets policy"),
         ("--keys fresh", "--keys fresh"),
@@ -171,11 +151,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
     // With this little memory, some payments are signed during the run.
     let first = "--workload payments --key-count 150 --transactions 1100 --clients 64 --memory 1 --html report.html";
     let first = network.bench(first);
-    assert_eq!(
-        (number(&first["committed"]), number(&first["failed"])),
-        (1100, 0),
-        "{first}"
-    );
+    assert_eq!((number(&first["committed"]), number(&first["failed"])), (1100, 0), "{first}");
     assert_eq!(number(&first["signing"]["ahead"]), 1024);
     // None of the refused commands has upgraded the chain.
     for field in ["upgraded_chain", "added_namespace", "balances_match_payments"] {
@@ -187,11 +163,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
     let use_last_id = |asset: &str| (format!("{asset}/00000039"), AssetAction::Open(account("other")));
     let options = format!("{outsider} --rate 200 --hot 100");
     let report = network.pay_with_interference(&options, use_last_id).expect(0).out;
-    for expected in [
-        "committed  39 in",
-        "failed     1 id_used",
-        "match the acknowledged payments",
-    ] {
+    for expected in ["committed  39 in", "failed     1 id_used", "match the acknowledged payments"] {
         assert!(report.contains(expected), "{report}");
     }
 
@@ -200,9 +172,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
         let amount = Amount::new(1).unwrap();
         ("other".to_owned(), AssetAction::Transfer(Payment { from, to, amount }))
     };
-    network
-        .pay_with_interference("--keys uniform", move_money)
-        .complains(3, "but the acknowledged payments leave");
+    network.pay_with_interference("--keys uniform", move_money).complains(3, "but the acknowledged payments leave");
 }
 
 #[test]
@@ -210,11 +180,7 @@ fn each_sender_pays_from_its_own_accounts_with_random_ids() {
     let network = Network::up(1);
     let payments = "--workload payments --senders 3 --ids random --key-count 7 --keys uniform";
     let report = network.bench(&format!("{payments} --clients 8 --seconds 3600 --prepare 60"));
-    assert_eq!(
-        [number(&report["committed"]), number(&report["signing"]["ahead"])],
-        [60, 60],
-        "{report}"
-    );
+    assert_eq!([number(&report["committed"]), number(&report["signing"]["ahead"])], [60, 60], "{report}");
     assert_eq!(report["ended_early"], true);
     assert_eq!(report["payments"]["balances_match_payments"], true);
 
@@ -242,18 +208,10 @@ fn a_closed_loop_reports_its_rate_and_latency(network: &Network) {
     // With little memory it starts at once, instead of signing 512 MiB of transactions first.
     let report = network.ok("bench --clients 8 --seconds 1 --memory 1 --key-space shared");
     assert!(number(&report["committed"]) > 0, "{report}");
-    for pointer in [
-        "/rate",
-        "/seconds",
-        "/latency_us/p50",
-        "/latency_us/max",
-        "/limits/verify_per_s",
-        "/ratio_to_verify_limit",
-    ] {
-        assert!(
-            report.pointer(pointer).is_some_and(Value::is_number),
-            "{pointer}: {report}"
-        );
+    for pointer in
+        ["/rate", "/seconds", "/latency_us/p50", "/latency_us/max", "/limits/verify_per_s", "/ratio_to_verify_limit"]
+    {
+        assert!(report.pointer(pointer).is_some_and(Value::is_number), "{pointer}: {report}");
     }
     // No response is faster than a write to the disk.
     assert!(report["latency_us"]["p50"].as_u64().unwrap() > 50, "{report}");
@@ -273,32 +231,12 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
         ("--prepare 9 --rate 9", 2, "cannot be used with"),
         ("--operations 2 --workload mixed", 2, "leave out --operations"),
         ("--keys random --workload mixed", 2, "cannot use --keys random"),
-        (
-            "--senders 2 --operations 2 --value-bytes 200000",
-            2,
-            "lower --operations",
-        ),
-        (
-            &format!("--senders 2 --key-space {}", "k".repeat(1100)),
-            2,
-            "shorten --key-space",
-        ),
+        ("--senders 2 --operations 2 --value-bytes 200000", 2, "lower --operations"),
+        (&format!("--senders 2 --key-space {}", "k".repeat(1100)), 2, "shorten --key-space"),
         ("--senders 2 --through node9", 2, "no node 'node9'"),
-        (
-            &format!("--senders 2 {outsider}"),
-            2,
-            "2.key: there is no such key file",
-        ),
-        (
-            "--senders 2 --namespace other",
-            6,
-            "may not write in the namespace 'other'",
-        ),
-        (
-            &format!("--senders 2 {outsider}"),
-            2,
-            "2.key: the key is not a member's",
-        ),
+        (&format!("--senders 2 {outsider}"), 2, "2.key: there is no such key file"),
+        ("--senders 2 --namespace other", 6, "may not write in the namespace 'other'"),
+        (&format!("--senders 2 {outsider}"), 2, "2.key: the key is not a member's"),
     ] {
         let refused = network.run(&format!("bench {options}")).expect(code);
         assert!(refused.err.contains(expected), "{options}: {}", refused.err);
@@ -307,34 +245,21 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
 
     let options = "--senders 3 --keys random --operations 5 --transactions 6 --clients 1 --key-space shared";
     let report = network.bench(options);
-    assert_eq!(
-        ["committed", "senders", "operations"].map(|name| number(&report[name])),
-        [6, 3, 5]
-    );
+    assert_eq!(["committed", "senders", "operations"].map(|name| number(&report[name])), [6, 3, 5]);
     let figure = |pointer: &str| report.pointer(pointer).and_then(Value::as_f64).unwrap();
     assert!((figure("/puts_per_s") - 5.0 * figure("/rate")).abs() < 1.0, "{report}");
     let [per_put, per_transaction] =
         ["put", "transaction"].map(|unit| figure(&format!("/processes/0/written_per_{unit}")));
-    assert!(
-        per_put > 200.0 && (per_transaction - 5.0 * per_put).abs() < 1.0,
-        "{report}"
-    );
+    assert!(per_put > 200.0 && (per_transaction - 5.0 * per_put).abs() < 1.0, "{report}");
 
     let added = members();
     assert_eq!(added["members"].rows().len(), 3, "{added}");
     let runs = by_tier(1, 2);
     if runs == 2 {
         // The members are reused, which needs no administrator.
-        let again = network
-            .plain(&words(&format!("bench {options} {outsider}")))
-            .output()
-            .unwrap();
+        let again = network.plain(&words(&format!("bench {options} {outsider}"))).output().unwrap();
         let again = String::from_utf8(again.stdout).unwrap();
-        for expected in [
-            "random keys, 3 senders, 5 puts a transaction",
-            "\nputs  ",
-            "bytes per put",
-        ] {
+        for expected in ["random keys, 3 senders, 5 puts a transaction", "\nputs  ", "bytes per put"] {
             assert!(again.contains(expected), "{again}");
         }
         assert_eq!(members(), added);
@@ -346,10 +271,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
         let key = text(&entry["key"]);
         let digits = key.strip_prefix("bench/shared/").unwrap();
         assert_eq!(hex::decode(digits).unwrap().len(), 16, "{key}");
-        writes
-            .entry(number(&entry["version"]["height"]))
-            .or_insert_with(Vec::new)
-            .push(key);
+        writes.entry(number(&entry["version"]["height"])).or_insert_with(Vec::new).push(key);
     }
     assert_eq!(Vec::from_iter(writes.values().map(Vec::len)), vec![5; 6 * runs]);
     let sender =
@@ -358,9 +280,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     assert_eq!(senders[..3], senders[3..]);
     assert_eq!(std::collections::BTreeSet::from_iter(&senders).len(), 3, "{senders:?}");
 
-    network
-        .run("bench --senders 3 --key bench-senders/3.key")
-        .complains(2, "an earlier sender has the same key");
+    network.run("bench --senders 3 --key bench-senders/3.key").complains(2, "an earlier sender has the same key");
 
     if runs == 2 {
         // Only a chain with a policy refuses to give a revoked member's name out again.

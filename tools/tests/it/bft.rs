@@ -19,12 +19,7 @@ fn describe<'a>(network: &'a Network, organisations: &[(&str, u8)]) -> Founding<
     for (name, count) in organisations {
         let nodes = Vec::from_iter((1..=*count).map(|number| format!("{name}{number}")));
         nodes.iter().for_each(|node| daemon::init(network.dir(), node));
-        founding.organisation(
-            name,
-            &format!("{name}.administrator"),
-            &format!("{name}-clerk={name}.key"),
-            &nodes,
-        );
+        founding.organisation(name, &format!("{name}.administrator"), &format!("{name}-clerk={name}.key"), &nodes);
     }
     founding
 }
@@ -34,40 +29,23 @@ fn a_genesis_needs_four_voters_and_warns_of_a_large_organisation() {
     let network = Network::none();
     describe(&network, &[("a", 2), ("b", 1), ("c", 1)]);
     let new = |rest: &str| network.run(&format!("genesis new --name trade --engine bft a.toml {rest}"));
-    assert_has(
-        &new("b.toml").fails(2, "usage"),
-        "at least 4 voters, but the files list 3",
-    );
+    assert_has(&new("b.toml").fails(2, "usage"), "at least 4 voters, but the files list 3");
     new("b.toml c.toml --without-certificates").fails(2, "usage");
-    assert_has(
-        &new("b.toml c.toml").expect(0).json()["warnings"].to_string(),
-        "fewer than a third",
-    );
+    assert_has(&new("b.toml c.toml").expect(0).json()["warnings"].to_string(), "fewer than a third");
     assert_eq!(network.ok("genesis show genesis.toml")["engine"], "bft");
 }
 
 #[test]
 fn a_development_network_keeps_its_engine_and_passes_leadership_to_a_named_voter() {
     Network::created(4)
-        .run(&format!(
-            "network up --detach --engine {}",
-            if quipu_testkit::is_bft() { "raft" } else { "bft" }
-        ))
+        .run(&format!("network up --detach --engine {}", if quipu_testkit::is_bft() { "raft" } else { "bft" }))
         .fails(2, "usage");
     let network = Network::none();
-    network
-        .run("network up --engine bft --nodes 3 --detach")
-        .fails(2, "usage");
+    network.run("network up --engine bft --nodes 3 --detach").fails(2, "usage");
     let up = network.ok("network up --engine bft --detach");
     assert_eq!(up["nodes"].column("engine"), ["bft"; 4]);
-    assert_has(
-        &network.run("network up --engine paxos --detach").fails(2, "usage"),
-        "founded with the BFT engine",
-    );
-    assert_eq!(
-        listed(&network.ok("network up --engine bft --detach"))[0]["pid"],
-        listed(&up)[0]["pid"]
-    );
+    assert_has(&network.run("network up --engine paxos --detach").fails(2, "usage"), "founded with the BFT engine");
+    assert_eq!(listed(&network.ok("network up --engine bft --detach"))[0]["pid"], listed(&up)[0]["pid"]);
 
     network.ok("node transfer-leader node4");
     quipu_client::transport::runtime().unwrap().block_on(async {

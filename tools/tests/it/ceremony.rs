@@ -33,10 +33,7 @@ fn three_organisations_make_a_network() {
     // The same files give the same network, in any order.
     let reversed: Vec<&str> = files.iter().rev().copied().collect();
     let again = [&words[..], &["--out", "again.toml"], &reversed].concat();
-    assert_eq!(
-        text(&quipu_json(dir.path(), &again).expect(0).json()["network"]),
-        network
-    );
+    assert_eq!(text(&quipu_json(dir.path(), &again).expect(0).json()["network"]), network);
 
     let check = || quipu_json(dir.path(), &["genesis", "check", "genesis.toml"]);
     for (left, name) in [(3, "cusco"), (2, "acme"), (1, "borealis")] {
@@ -46,29 +43,19 @@ fn three_organisations_make_a_network() {
         let key = format!("{name}/clerk.key");
         quipu_json(dir.path(), &["genesis", "sign", "genesis.toml", "--key", &key]).fails(1, "not_signed");
         let key = format!("{name}/admin.key");
-        let signed = quipu_json(dir.path(), &["genesis", "sign", "genesis.toml", "--key", &key])
-            .expect(0)
-            .json();
+        let signed = quipu_json(dir.path(), &["genesis", "sign", "genesis.toml", "--key", &key]).expect(0).json();
         assert_eq!(text(&signed["organisation"]), name);
         assert_eq!(text(&signed["network"]), network);
     }
     let done = check().expect(0).json();
-    assert_eq!(
-        (done["ok"].as_bool(), text(&done["network"])),
-        (Some(true), network.clone())
-    );
+    assert_eq!((done["ok"].as_bool(), text(&done["network"])), (Some(true), network.clone()));
 
-    let shown = quipu_json(dir.path(), &["genesis", "show", "genesis.toml"])
-        .expect(0)
-        .json();
+    let shown = quipu_json(dir.path(), &["genesis", "show", "genesis.toml"]).expect(0).json();
     assert_eq!(text(&shown["network"]), network);
     assert_eq!(shown["nodes"].as_array().unwrap().len(), 3);
     assert_eq!(shown["unsigned"].as_array().unwrap().len(), 0);
     let table = quipu(dir.path(), &["genesis", "show", "genesis.toml"]).expect(0).out;
-    assert!(
-        table.contains("clerk-acme") && table.contains("127.0.0.1:7002"),
-        "{table}"
-    );
+    assert!(table.contains("clerk-acme") && table.contains("127.0.0.1:7002"), "{table}");
 
     // Nothing secret stands in what went from hand to hand.
     let whole = std::fs::read_to_string(dir.path().join("genesis.toml")).unwrap();
@@ -83,41 +70,22 @@ fn an_edit_after_signing_is_told() {
     quipu(dir.path(), &words("genesis sign genesis.toml --key acme/admin.key")).expect(0);
     quipu(dir.path(), &["genesis", "check", "genesis.toml"]).expect(0);
     let path = dir.path().join("genesis.toml");
-    let edited = std::fs::read_to_string(&path)
-        .unwrap()
-        .replace("127.0.0.1:7001", "127.0.0.1:7009");
+    let edited = std::fs::read_to_string(&path).unwrap().replace("127.0.0.1:7001", "127.0.0.1:7009");
     std::fs::write(&path, edited).unwrap();
     let said = quipu_json(dir.path(), &["genesis", "check", "genesis.toml"]).expect(3);
     assert_eq!(text(&said.json()["findings"][0]["kind"]), "stale_signature");
     // A reader of the network refuses it as well.
     let words = ["get", "k", "--network", "genesis.toml", "--key", "acme/clerk.key"];
-    assert!(
-        quipu_json(dir.path(), &words)
-            .expect(1)
-            .error()
-            .1
-            .contains("edited afterwards")
-    );
+    assert!(quipu_json(dir.path(), &words).expect(1).error().1.contains("edited afterwards"));
 }
 
 #[test]
 fn a_genesis_that_does_not_fit_is_not_written() {
     let dir = tempfile::tempdir().unwrap();
     let file = organisation(dir.path(), "acme", 7001).display().to_string();
-    for (grant, told) in [
-        ("role", "is not a grant"),
-        ("role:nobody", "nobody"),
-        ("Default=everyone", ""),
-    ] {
-        let namespace = if grant.contains('=') {
-            grant.to_owned()
-        } else {
-            format!("prices={grant}")
-        };
-        let said = quipu(
-            dir.path(),
-            &["genesis", "new", "--name", "solo", "--namespace", &namespace, &file],
-        );
+    for (grant, told) in [("role", "is not a grant"), ("role:nobody", "nobody"), ("Default=everyone", "")] {
+        let namespace = if grant.contains('=') { grant.to_owned() } else { format!("prices={grant}") };
+        let said = quipu(dir.path(), &["genesis", "new", "--name", "solo", "--namespace", &namespace, &file]);
         assert!(matches!(said.code, Some(1 | 2)), "{namespace}: {}", said.err);
         assert!(said.err.contains(told), "{namespace}: {}", said.err);
         assert!(!dir.path().join("genesis.toml").exists());

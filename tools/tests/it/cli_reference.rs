@@ -79,15 +79,10 @@ fn parse(text: &str) -> Help {
     let mut in_commands = false;
     for line in rest.lines().filter(|line| !line.trim().is_empty()) {
         let indent = line.len() - line.trim_start().len();
-        let entries = if in_commands {
-            &mut help.groups.last_mut().unwrap().1
-        } else {
-            &mut help.options
-        };
+        let entries = if in_commands { &mut help.groups.last_mut().unwrap().1 } else { &mut help.options };
         if indent == 0 && line.ends_with(':') {
             in_commands = line.to_lowercase().ends_with("commands:");
-            help.groups
-                .extend(in_commands.then(|| (line.replace(':', ""), Vec::new())));
+            help.groups.extend(in_commands.then(|| (line.replace(':', ""), Vec::new())));
         } else if indent == 0 {
             help.epilogue = rest[rest.find(line).unwrap()..].to_owned();
             break;
@@ -96,9 +91,7 @@ fn parse(text: &str) -> Help {
             entries.push((name.to_owned(), description.trim().to_owned()));
         } else {
             let description = &mut entries.last_mut().unwrap().1;
-            let starts_line = ["Possible values:", "- "]
-                .iter()
-                .any(|start| line.trim().starts_with(start));
+            let starts_line = ["Possible values:", "- "].iter().any(|start| line.trim().starts_with(start));
             let separator = if starts_line { "<br>" } else { " " };
             *description = format!("{description}{separator}{}", line.trim()).trim().to_owned();
         }
@@ -106,8 +99,7 @@ fn parse(text: &str) -> Help {
     for (_, commands) in &mut help.groups {
         commands.retain(|(name, _)| name != "help");
     }
-    help.options
-        .retain(|(name, _)| !name.ends_with("--help") && !name.ends_with("--version"));
+    help.options.retain(|(name, _)| !name.ends_with("--help") && !name.ends_with("--version"));
     help
 }
 
@@ -122,23 +114,11 @@ struct Section {
 /// Appends the section of a command, and those of its subcommands. `global` options are described at the top only.
 fn collect(sections: &mut Vec<Section>, program: &Path, name: &str, page: &str, global: &[Entry]) {
     let mut command = Command::new(program);
-    command
-        .args(name.split(' ').skip(1))
-        .arg("--help")
-        .env_clear()
-        .env("COLUMNS", "100");
+    command.args(name.split(' ').skip(1)).arg("--help").env_clear().env("COLUMNS", "100");
     let mut help = parse(&said(&mut command).expect(0).out);
-    help.options
-        .retain(|option| !global.iter().any(|(name, _)| *name == option.0));
-    let (groups, global) = (
-        help.groups.clone(),
-        if name.contains(' ') { global } else { &help.options }.to_vec(),
-    );
-    sections.push(Section {
-        page: page.to_owned(),
-        name: name.to_owned(),
-        help,
-    });
+    help.options.retain(|option| !global.iter().any(|(name, _)| *name == option.0));
+    let (groups, global) = (help.groups.clone(), if name.contains(' ') { global } else { &help.options }.to_vec());
+    sections.push(Section { page: page.to_owned(), name: name.to_owned(), help });
     for (heading, commands) in &groups {
         let page = if name == "quipu" { heading } else { page };
         for (command, _) in commands {
@@ -149,9 +129,7 @@ fn collect(sections: &mut Vec<Section>, program: &Path, name: &str, page: &str, 
 
 /// The file of the page with this title. The main page has none.
 fn file(title: &str) -> String {
-    title.split_once(' ').map_or("cli.md".to_owned(), |(word, _)| {
-        format!("cli-{}.md", word.to_lowercase())
-    })
+    title.split_once(' ').map_or("cli.md".to_owned(), |(word, _)| format!("cli-{}.md", word.to_lowercase()))
 }
 
 /// The options that at least four commands describe alike. Of an option with several meanings, the most common one.
@@ -170,18 +148,11 @@ fn shared_options(sections: &[Section]) -> Vec<&Entry> {
 fn table(heading: &str, rows: impl Iterator<Item = Entry>) -> String {
     let cell = |text: String| text.replace('|', "\\|");
     let rows = String::from_iter(rows.map(|(name, text)| format!("| {} | {} |\n", cell(name), cell(text))));
-    if rows.is_empty() {
-        rows
-    } else {
-        format!("\n| {heading} | Meaning |\n| --- | --- |\n{rows}")
-    }
+    if rows.is_empty() { rows } else { format!("\n| {heading} | Meaning |\n| --- | --- |\n{rows}") }
 }
 
 fn option_table(options: &[&Entry]) -> String {
-    table(
-        "Argument",
-        options.iter().map(|(name, text)| (format!("`{name}`"), text.clone())),
-    )
+    table("Argument", options.iter().map(|(name, text)| (format!("`{name}`"), text.clone())))
 }
 
 fn describe(Section { name, help, .. }: &Section, shared: &[&Entry]) -> String {
@@ -190,10 +161,7 @@ fn describe(Section { name, help, .. }: &Section, shared: &[&Entry]) -> String {
     for (heading, commands) in &help.groups {
         let page = if name == "quipu" { file(heading) } else { String::new() };
         let link = |command: &str| format!("[`{command}`]({page}#{}-{command})", name.replace(' ', "-"));
-        text += &table(
-            heading,
-            commands.iter().map(|(command, about)| (link(command), about.clone())),
-        );
+        text += &table(heading, commands.iter().map(|(command, about)| (link(command), about.clone())));
     }
     let (common, own): (Vec<_>, Vec<_>) = help.options.iter().partition(|option| shared.contains(option));
     text += &option_table(&own);
@@ -214,21 +182,14 @@ fn reference() -> BTreeMap<PathBuf, String> {
     collect(&mut sections, Path::new(env!("CARGO_BIN_EXE_quipu")), "quipu", "", &[]);
     collect(&mut sections, &node_program(), "quipu-node", "Node commands", &[]);
     let path = |title: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(file(title));
-    let (shared, mut pages) = (
-        shared_options(&sections),
-        BTreeMap::from([(path(""), INTRODUCTION.to_owned())]),
-    );
+    let (shared, mut pages) = (shared_options(&sections), BTreeMap::from([(path(""), INTRODUCTION.to_owned())]));
     for section in &sections {
-        let opening = format!(
-            "# {}\n\nThis page is part of the generated [command-line reference](cli.md).\n",
-            section.page
-        );
+        let opening =
+            format!("# {}\n\nThis page is part of the generated [command-line reference](cli.md).\n", section.page);
         *pages.entry(path(&section.page)).or_insert(opening) += &describe(section, &shared);
     }
-    *pages.get_mut(&path("")).unwrap() += &format!(
-        "\n## Shared options\n\nEach command lists those that it takes.\n{}",
-        option_table(&shared)
-    );
+    *pages.get_mut(&path("")).unwrap() +=
+        &format!("\n## Shared options\n\nEach command lists those that it takes.\n{}", option_table(&shared));
     pages
 }
 
@@ -236,11 +197,7 @@ fn reference() -> BTreeMap<PathBuf, String> {
 fn the_cli_reference_is_current() {
     for (path, text) in reference() {
         let is_current = std::fs::read_to_string(&path).is_ok_and(|stored| stored == text);
-        assert!(
-            is_current,
-            "{} is out of date; regenerate it: {REGENERATE}",
-            path.display()
-        );
+        assert!(is_current, "{} is out of date; regenerate it: {REGENERATE}", path.display());
     }
 }
 

@@ -52,11 +52,7 @@ fn run_client_tests(folder: &str, runner: &str, files: &str) {
     // That lifetime is below the default of the Rust client too.
     load::write_while(short_lifetime.dir(), "clerk-acme.key", 1, |count| count < 1);
     let live = format!("{runner} $(grep -l QUIPU_NODES {files})");
-    web.run(
-        folder,
-        &["sh", "-c", &live],
-        &[("QUIPU_SHORT_DIR", short_lifetime.dir())],
-    );
+    web.run(folder, &["sh", "-c", &live], &[("QUIPU_SHORT_DIR", short_lifetime.dir())]);
 }
 
 /// Runs a client's tests in its `folder`, with `QUIPU_TOPIC_DIR` and `QUIPU_TOPIC_NODE` set for this `topic`.
@@ -92,11 +88,7 @@ fn every_client_and_example_works_with_policies_and_assets() {
     std::thread::scope(|scope| {
         if python {
             scope.spawn(|| {
-                run_examples(
-                    &project,
-                    &format!("python3 -B \"$CHECKOUT\"/{PYTHON}/NAME.py"),
-                    "python",
-                );
+                run_examples(&project, &format!("python3 -B \"$CHECKOUT\"/{PYTHON}/NAME.py"), "python");
                 test(PYTHON, "python3 -B -m unittest -v test_policies");
             });
         }
@@ -165,9 +157,7 @@ fn run_examples(project: &Project, program: &str, tag: &str) {
         quipu_client::file_hash(tag.as_bytes()).unwrap()
     );
     assert_eq!(run("notary"), notary);
-    project.run(&format!(
-        "quipu receipt verify {tag}.receipt --file {tag} --genesis net/genesis.toml"
-    ));
+    project.run(&format!("quipu receipt verify {tag}.receipt --file {tag} --genesis net/genesis.toml"));
 }
 
 fn payments_output(asset: &str) -> String {
@@ -283,9 +273,7 @@ fn clients_declare_reads_and_name_the_rule_that_refuses() {
 /// Stored keys and planned rings, as the ledger computes them.
 fn shard_vectors() -> Value {
     let hash = |seed: u8| Hash::of(Context::Bucket, &[&[seed]]);
-    let tags = [
-        "a", "{a}", "x{a}y{b}", "{}a", "{}{a}", "a{", "}a{b", "}{a}", "{{a}}", "\n{\n}", "{é}",
-    ];
+    let tags = ["a", "{a}", "x{a}y{b}", "{}a", "{}{a}", "a{", "}a{b", "}{a}", "{{a}}", "\n{\n}", "{é}"];
     let random = (0..50).map(|seed| hash(seed).as_bytes().to_vec());
     let keys = tags.map(|key| key.as_bytes().to_vec()).into_iter().chain(random);
     let keys = keys.map(|key| [hex::encode(&key), hex::encode(stored_key(&key))]);
@@ -310,20 +298,14 @@ mod full_tier {
         if python_is_there() {
             let script =
                 format!("import quipu.shards; print(quipu.shards.Shards(quipu.Client('$URL')).get('{key}')['value'])");
-            assert_eq!(
-                project.run(&format!("cd \"$CHECKOUT/{PYTHON}\"; python3 -B -c \"{script}\"")),
-                "first\n"
-            );
+            assert_eq!(project.run(&format!("cd \"$CHECKOUT/{PYTHON}\"; python3 -B -c \"{script}\"")), "first\n");
         }
         if node_js_is_there(TYPESCRIPT) {
             compile_client();
             let read = format!("new q.Shards(new q.Client('$URL')).get('{key}')");
             let script = format!("import('quipu-client').then((q) => {read}).then((it) => console.log(it.value))");
             let folder = packages::TYPESCRIPT;
-            assert_eq!(
-                project.run(&format!("cd \"$CHECKOUT/{folder}\"; node -e \"{script}\"")),
-                "first\n"
-            );
+            assert_eq!(project.run(&format!("cd \"$CHECKOUT/{folder}\"; node -e \"{script}\"")), "first\n");
         }
     }
 }

@@ -51,11 +51,7 @@ fn a_chain_that_is_ahead_is_reported_and_takes_writes() {
     let ready = http::get(&operations, "/readyz");
     assert_eq!(ready.status, 200, "{ready:?}");
     assert!(ready.text().contains("the chain's time is 86"), "{ready:?}");
-    assert!(
-        http::get(&operations, "/metrics")
-            .text()
-            .contains("\nquipu_chain_time_ahead_seconds 86")
-    );
+    assert!(http::get(&operations, "/metrics").text().contains("\nquipu_chain_time_ahead_seconds 86"));
     let doctor = site.run("doctor a").expect(1).json();
     let mut checks = doctor["checks"].as_array().unwrap().iter();
     assert!(checks.any(|check| check["check"] == "chain time" && check["verdict"] == "wrong"));

@@ -13,12 +13,7 @@ fn can_emulate() -> bool {
 }
 
 fn emulate(cpu: &str, program: &Path, arguments: &[&str]) -> CommandOutput {
-    said(
-        Command::new("qemu-x86_64")
-            .args(["-cpu", cpu])
-            .arg(program)
-            .args(arguments),
-    )
+    said(Command::new("qemu-x86_64").args(["-cpu", cpu]).arg(program).args(arguments))
 }
 
 #[test]

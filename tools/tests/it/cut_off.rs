@@ -84,11 +84,7 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
         }
         if node_js_is_there("clients/typescript") {
             compile_client();
-            watches.push(script(
-                "clients/typescript",
-                "node",
-                ["--input-type=module", "-e", JAVASCRIPT],
-            ));
+            watches.push(script("clients/typescript", "node", ["--input-type=module", "-e", JAVASCRIPT]));
         }
         watches
     }
@@ -99,9 +95,7 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
         for watch in watches {
             let height_of = |line: &str| line.split_whitespace().next()?.parse::<u64>().ok();
             let shown = || Vec::from_iter(watch.log().lines().filter_map(height_of));
-            watch
-                .process
-                .wait_until("the watch shows the write", || shown().contains(&height));
+            watch.process.wait_until("the watch shows the write", || shown().contains(&height));
             assert!(shown().starts_with(&Vec::from_iter(1..=height)), "{}", watch.log());
         }
         Height(height)

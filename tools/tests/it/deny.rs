@@ -24,30 +24,21 @@ fn three_of_four_nodes_deny_the_leader_by_a_reload_and_remove_it() {
     deny(&site, &denied, &[site.key(&denied)], "own key");
     daemon(site.dir(), &["config", "check", "--dir", &denied]).complains(1, "own key");
     for name in &honest {
-        deny(
-            &site,
-            name,
-            &[site.key(&denied), "ab".repeat(32)],
-            "no node has this key",
-        );
+        deny(&site, name, &[site.key(&denied), "ab".repeat(32)], "no node has this key");
     }
     // The list holds after a restart too.
     site.kill(honest[0]);
     site.start(honest[0]);
     let readiness =
         |name: &str| http::get(&operations.iter().find(|(node, _)| *node == name).unwrap().1, "/readyz").text();
-    wait_until("the denied node has no leader", || {
-        readiness(&denied).contains("no leader is known")
-    });
+    wait_until("the denied node has no leader", || readiness(&denied).contains("no leader is known"));
     site.put("after");
     assert!(readiness(&denied).contains("no leader is known"));
     let doctor = site.run(&format!("doctor {denied}"));
     assert!(doctor.out.contains("own key"), "{}", doctor.out);
     let doctor = site.run(&format!("doctor {}", honest[0]));
     assert!(
-        doctor
-            .out
-            .contains("no two receipts conflict if at most 1 voter (fewer than the largest organisation runs)"),
+        doctor.out.contains("no two receipts conflict if at most 1 voter (fewer than the largest organisation runs)"),
         "{}",
         doctor.out
     );
@@ -55,13 +46,6 @@ fn three_of_four_nodes_deny_the_leader_by_a_reload_and_remove_it() {
     site.ok(&format!("node remove {denied}"));
     site.ok("tx put removed value --wait certified");
     fs::write(site.path(honest[1]).join("contradiction-7"), "").unwrap();
-    wait_until("a saved fork is a warning", || {
-        readiness(honest[1]).contains("contradiction-7")
-    });
-    deny(
-        &site,
-        honest[1],
-        &[site.key(honest[0]), site.key(honest[2])],
-        "not a quorum",
-    );
+    wait_until("a saved fork is a warning", || readiness(honest[1]).contains("contradiction-7"));
+    deny(&site, honest[1], &[site.key(honest[0]), site.key(honest[2])], "not a quorum");
 }

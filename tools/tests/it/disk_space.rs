@@ -47,10 +47,7 @@ mod full_tier {
         let entries = scan["entries"].as_array().unwrap();
         assert_eq!(entries.len() as u64, VALUES);
         let delete = |entry: &Value| json!({"op": "delete", "key": entry["key"]});
-        site.write(
-            "deletes",
-            Value::from_iter(entries[KEPT..].iter().map(delete)).to_string(),
-        );
+        site.write("deletes", Value::from_iter(entries[KEPT..].iter().map(delete)).to_string());
         site.ok("tx apply deletes");
     }
 
@@ -68,10 +65,7 @@ mod full_tier {
     fn disk_use(data: &Path) -> (u64, u64) {
         let allocated = |path: &_| std::fs::metadata(path).map_or(0, |file| file.blocks() * 512);
         let sum = |files: Vec<std::path::PathBuf>| files.iter().map(allocated).sum::<u64>();
-        (
-            sum(with_extension(data, "sst")) + sum(with_extension(data, "blob")),
-            sum(paths(data)),
-        )
+        (sum(with_extension(data, "sst")) + sum(with_extension(data, "blob")), sum(paths(data)))
     }
 
     #[test]
@@ -89,9 +83,7 @@ mod full_tier {
                 configure(&site, "b");
                 site.ok("node add b/node.pub.toml");
                 site.start("b");
-                wait_until("a holds a snapshot", || {
-                    site.log("a").contains("created a state snapshot")
-                });
+                wait_until("a holds a snapshot", || site.log("a").contains("created a state snapshot"));
                 wait_until("b has installed it", || site.log("b").contains("state sync complete"));
                 nodes.push("b");
             }
@@ -114,9 +106,7 @@ mod full_tier {
             for node in &nodes {
                 let used = wait_for(&format!("{node} is within {bound} bytes in round {round}"), || {
                     let (store, all) = disk_use(&site.path(&format!("{node}/data")));
-                    (store <= bound && all <= bound + OTHER_FILES)
-                        .then_some(store)
-                        .ok_or((store, all))
+                    (store <= bound && all <= bound + OTHER_FILES).then_some(store).ok_or((store, all))
                 });
                 println!("round {round}: {node} has {used} bytes for {live} live ones");
             }

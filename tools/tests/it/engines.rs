@@ -33,10 +33,7 @@ fn up_sets_keeps_and_changes_the_engine() {
         assert_eq!(column(&same, "pid"), column(&first, "pid"));
     }
     up(&["--engine", "pbft"]).expect(2);
-    assert_eq!(
-        column(&up(&["--engine", "raft"]).expect(0).json(), "engine"),
-        json!(["raft"])
-    );
+    assert_eq!(column(&up(&["--engine", "raft"]).expect(0).json(), "engine"), json!(["raft"]));
     assert_eq!(network.ok("get colour")["value"], "red");
 }
 
@@ -54,18 +51,14 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
     let (key, address) = (text(&node3["key"]), text(&node3["address"]));
     let moved = address.replace("127.0.0.1", "127.0.0.2");
     network.down();
-    network.configure("node3", |config| {
-        format!("engine = 'paxos'\n{}", config.replacen(&address, &moved, 1))
-    });
-    network.configure("node2", |config| {
-        format!("contacts = ['{key}@{moved}']\n{}", config.replace("contacts = []", ""))
-    });
+    network.configure("node3", |config| format!("engine = 'paxos'\n{}", config.replacen(&address, &moved, 1)));
+    network
+        .configure("node2", |config| format!("contacts = ['{key}@{moved}']\n{}", config.replace("contacts = []", "")));
     let _daemons = ["node1", "node2", "node3"].map(|node| daemon::start(network.dir(), node));
     let line = json!([["node2"], ["node1", "node3"], ["node2"]]);
     // With the genesis file, the command does not take the unreachable node for a stopped one.
-    let cut = wait_for_links(&line, || {
-        network.ok("--network genesis.toml network status --key client.key --timeout 500ms")
-    });
+    let cut =
+        wait_for_links(&line, || network.ok("--network genesis.toml network status --key client.key --timeout 500ms"));
     assert_eq!(column(&cut, "engine"), json!(["raft", "raft", "paxos"]));
     assert_eq!(cut["cut_links"], json!([["node1", "node3"]]));
 
@@ -77,10 +70,7 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
                 (text(&check["verdict"]), text(&check["detail"]))
             };
             let warning = |detail: &str| ("doubtful".to_owned(), detail.to_owned());
-            assert_eq!(
-                check("links"),
-                warning("1 of 3 cut; node1: cut off from node3; node3: cut off from node1")
-            );
+            assert_eq!(check("links"), warning("1 of 3 cut; node1: cut off from node3; node3: cut off from node1"));
             assert_eq!(check("engine"), warning("raft on node1, node2; paxos on node3"));
         });
         let api = text(&listed(&healthy)[0]["http"]);

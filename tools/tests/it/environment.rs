@@ -25,27 +25,18 @@ fn wrapped(network: &Network, wrapper: &[&str], words: &[&str]) -> CommandOutput
     let mut command = Command::new(wrapper[0]);
     command.args(&wrapper[1..]).arg(env!("CARGO_BIN_EXE_quipu"));
     command.args(["--output", "json"]).args(words);
-    command
-        .env("QUIPU_NETWORK", network.dir())
-        .env("QUIPU_NODE_BIN", node_program());
+    command.env("QUIPU_NETWORK", network.dir()).env("QUIPU_NODE_BIN", node_program());
     said(command.current_dir(network.dir()).stdin(Stdio::null()))
 }
 
 fn with_file_limit(network: &Network, limit: u32, words: &[&str]) -> CommandOutput {
-    wrapped(
-        network,
-        &["sh", "-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"],
-        words,
-    )
+    wrapped(network, &["sh", "-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"], words)
 }
 
 #[test]
 fn every_command_works_on_a_store_with_more_level_0_tables_than_open_files() {
     let network = stopped();
-    let never_compacts = StoreOptions {
-        merge_at: 100_000,
-        ..StoreOptions::default()
-    };
+    let never_compacts = StoreOptions { merge_at: 100_000, ..StoreOptions::default() };
     let store = Store::open_with(&network.path("node1/data"), &never_compacts).unwrap();
     // The tables overlap, so that even the node cannot compact them under its limit.
     let block = store.block(Height(1)).unwrap().unwrap();
@@ -64,10 +55,7 @@ fn every_command_works_on_a_store_with_more_level_0_tables_than_open_files() {
     expect_same_end(&export, &copy);
     let doctor = run(&["doctor", "node1"]).json();
     let mut checks = doctor["checks"].as_array().unwrap().iter();
-    assert!(
-        checks.any(|check| check["check"] == "store" && check["verdict"] == "fine"),
-        "{doctor}"
-    );
+    assert!(checks.any(|check| check["check"] == "store" && check["verdict"] == "fine"), "{doctor}");
     run(&["network", "up", "--detach"]).expect(0);
     run(&["tx", "put", "shape", "round", "--wait", "certified"]).expect(0);
     run(&["get", "colour", "--proof"]).expect(0);
@@ -91,10 +79,7 @@ fn a_lack_of_file_descriptors_is_not_a_failed_verification(network: &Network) {
             let has_failed = said.code != Some(0);
             if has_failed {
                 let (_, message) = said.expect(1).error();
-                assert!(
-                    message.contains("Too many open files"),
-                    "{words:?} with {limit}: {message}"
-                );
+                assert!(message.contains("Too many open files"), "{words:?} with {limit}: {message}");
             }
             has_failed
         });
@@ -113,20 +98,13 @@ fn an_io_error_is_not_a_failed_verification_but_a_missing_table_is(network: &Net
         // The first reads open the table, and later ones fetch records.
         for when in ["1+", "4+"] {
             let inject = format!("inject=pread64:error=EIO:when={when}");
-            let strace = [
-                words("strace -f -o trace -e trace=pread64 -e"),
-                vec![&inject, "-P", table],
-            ]
-            .concat();
+            let strace = [words("strace -f -o trace -e trace=pread64 -e"), vec![&inject, "-P", table]].concat();
             for words in [&VERIFY[..], &["export", "node1", "--out", "chain"]] {
                 let said = wrapped(network, &strace, words);
                 let _none = fs::remove_file(network.path("chain"));
                 if said.code != Some(0) || (when == "1+" && words == VERIFY) {
                     let (code, message) = said.expect(1).error();
-                    assert!(
-                        code == "environment" && !message.contains("damaged"),
-                        "{code}: {message}"
-                    );
+                    assert!(code == "environment" && !message.contains("damaged"), "{code}: {message}");
                 }
             }
         }

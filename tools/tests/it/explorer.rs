@@ -24,19 +24,14 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
         return;
     }
     let (shards, web) = std::thread::scope(|scope| {
-        let (shards, web) = (
-            scope.spawn(|| by_tier(false, true).then(|| Network::sharded(2))),
-            Web::up(),
-        );
+        let (shards, web) = (scope.spawn(|| by_tier(false, true).then(|| Network::sharded(2))), Web::up());
         (shards.join().unwrap(), web)
     });
     // The tests write with the client.
     compile_client();
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("explorer");
-    let mut variables = vec![
-        ("QUIPU_CHROMIUM", chromium.as_path()),
-        ("QUIPU_CLI", Path::new(env!("CARGO_BIN_EXE_quipu"))),
-    ];
+    let mut variables =
+        vec![("QUIPU_CHROMIUM", chromium.as_path()), ("QUIPU_CLI", Path::new(env!("CARGO_BIN_EXE_quipu")))];
     variables.extend(shards.iter().map(|shards| ("QUIPU_SHARDS", shards.dir())));
     variables.extend(by_tier(None, Some(("QUIPU_SCREENSHOTS", screenshots.as_path()))));
     let command = format!("node --test --test-concurrency=1 {}", by_tier(QUICK_FILES, ""));

@@ -59,11 +59,7 @@ fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(network: &Network) 
     network.run("export node2 --out chain").fails(1, "exists");
     assert_eq!(network.read("chain"), bytes);
     network.run("export genesis.toml --out other").fails(1, "no_store");
-    assert!(
-        names(network.dir())
-            .iter()
-            .all(|name| !name.contains("other") && !name.contains("unfinished"))
-    );
+    assert!(names(network.dir()).iter().all(|name| !name.contains("other") && !name.contains("unfinished")));
 }
 
 fn lines_hold_every_block_with_its_transactions_and_what_came_of_them(network: &Network) {
@@ -77,20 +73,11 @@ fn lines_hold_every_block_with_its_transactions_and_what_came_of_them(network: &
     assert_eq!(blocks[0]["change"]["nodes"].as_array().unwrap().len(), 3);
     let opening = blocks.iter().find(|block| block["kind"] == "opening").unwrap();
     assert!(opening["votes"].as_array().unwrap().len() >= 2, "{opening}");
-    let transactions: Vec<&Value> = blocks
-        .iter()
-        .flat_map(|block| block["transactions"].as_array().unwrap())
-        .collect();
-    let status: Vec<_> = transactions
-        .iter()
-        .map(|one| (&one["status"], &one["reason"]))
-        .collect();
+    let transactions: Vec<&Value> = blocks.iter().flat_map(|block| block["transactions"].as_array().unwrap()).collect();
+    let status: Vec<_> = transactions.iter().map(|one| (&one["status"], &one["reason"])).collect();
     let (applied, failed) = (json!("applied"), json!("failed"));
     let reason = json!("requirement_failed");
-    assert_eq!(
-        status,
-        [(&applied, &Value::Null), (&failed, &reason), (&applied, &Value::Null)]
-    );
+    assert_eq!(status, [(&applied, &Value::Null), (&failed, &reason), (&applied, &Value::Null)]);
     assert_eq!(transactions[0]["operations"][0]["value"], "red");
     assert_eq!(transactions[2]["operations"][0]["key"], json!({"hex": "ff00"}));
 }
@@ -121,15 +108,10 @@ fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one(network: &N
         let mut unheard = unheard.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         drop(unheard.stdout.take());
         assert_eq!(unheard.wait().unwrap().code(), Some(3));
-        let refused = network
-            .run(&format!("import {file} --genesis genesis.toml --dir imported"))
-            .expect(3);
+        let refused = network.run(&format!("import {file} --genesis genesis.toml --dir imported")).expect(3);
         assert_eq!(refused.error().0, "verification_failed");
         assert_eq!(refused.json()["ok"], false, "what was found is told");
-        assert!(
-            names(network.dir()).iter().all(|name| !name.contains("imported")),
-            "{file}"
-        );
+        assert!(names(network.dir()).iter().all(|name| !name.contains("imported")), "{file}");
     }
     let (code, message) = network.verify("lines").expect(3).error();
     assert!(code == "not_an_export" && message.contains("ndjson"), "{message}");
@@ -141,10 +123,7 @@ fn an_imported_chain_becomes_a_node_of_the_network(network: &Network) {
     let made = network.quipu(&import).expect(0).json();
     assert_eq!((&made["dir"], &made["ok"]), (&json!("imported"), &json!(true)));
     network.quipu(&import).fails(1, "exists");
-    assert_eq!(
-        network.ok("backup verify imported --genesis genesis.toml")["tip"],
-        made["tip"]
-    );
+    assert_eq!(network.ok("backup verify imported --genesis genesis.toml")["tip"], made["tip"]);
 
     let restore = "backup restore imported spare --genesis genesis.toml --name spare";
     network.ok(&format!("{restore} --address {}", free_address()));

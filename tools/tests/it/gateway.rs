@@ -45,15 +45,8 @@ impl Gateway {
         command.arg("--dir").arg(dir).args(["--listen", &address.to_string()]);
         let process = Process::spawn(command, &log);
         process.wait_until(STARTED, || process.log().matches(STARTED).count() > starts);
-        let token = fs::read_to_string(dir.join("token"))
-            .unwrap_or_default()
-            .trim()
-            .to_owned();
-        Self {
-            process,
-            address,
-            token,
-        }
+        let token = fs::read_to_string(dir.join("token")).unwrap_or_default().trim().to_owned();
+        Self { process, address, token }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -67,8 +60,7 @@ impl Gateway {
     pub(crate) fn restart(&mut self) {
         let starts = self.log().matches(STARTED).count();
         self.process.restart();
-        self.process
-            .wait_until(STARTED, || self.log().matches(STARTED).count() > starts);
+        self.process.wait_until(STARTED, || self.log().matches(STARTED).count() > starts);
     }
 
     pub(crate) fn log(&self) -> String {

@@ -37,10 +37,7 @@ impl Consortium {
     /// the genesis nor another key. Returns what `request show` said there.
     fn approve_apart(&self, change: &str, administrators: &[&str]) -> Value {
         let _ = fs::remove_file(self.path("request"));
-        self.ok(&format!(
-            "{change} --sign request --administrator {}.key",
-            administrators[0]
-        ));
+        self.ok(&format!("{change} --sign request --administrator {}.key", administrators[0]));
         let mut shown = Value::Null;
         for name in &administrators[1..] {
             let desk = tempfile::tempdir().unwrap();
@@ -135,9 +132,7 @@ fn admit_dune(network: &mut Consortium) {
     }
     // The new threshold applies, and the new organisation counts towards it.
     network.approve_apart("node promote dune", &["acme", "bank"]);
-    network
-        .run("request send request")
-        .complains(6, "2 approvals, 3 are needed");
+    network.run("request send request").complains(6, "2 approvals, 3 are needed");
     network.ok("request sign request --administrator dune.key");
     network.ok("request send request");
 }
@@ -172,14 +167,8 @@ fn remove_city(network: &Consortium) {
     assert_eq!(column(&organisations, "name"), json!(["acme", "bank", "dune"]));
     assert_eq!(organisations[2]["members"], json!(["auditor-dune", "clerk-dune"]));
     assert_eq!(column(&list("node"), "name"), json!(["acme", "bank", "dune"]));
-    assert_eq!(
-        column(&list("member"), "organisation"),
-        json!(["dune", "acme", "bank", "dune"])
-    );
-    assert_eq!(
-        column(&list("namespace"), "writers"),
-        json!([["everyone"], ["organisation:dune"]])
-    );
+    assert_eq!(column(&list("member"), "organisation"), json!(["dune", "acme", "bank", "dune"]));
+    assert_eq!(column(&list("namespace"), "writers"), json!([["everyone"], ["organisation:dune"]]));
     let remove = "organisation remove dune --administrator acme.key";
     network.run(remove).complains(1, "approvals = 3 could never be met");
 }
@@ -197,10 +186,7 @@ fn expect_removed_keys_refused(network: &Consortium) {
         assert_eq!(network.run(command).expect(6).error().0, "stranger", "{command}");
     }
     let relayed = ["clerk-city", "clerk-bank"].map(|sender| network.relay(sender));
-    assert!(
-        matches!(relayed, [ResponseBody::Rejected(_), ResponseBody::Executed(_)]),
-        "{relayed:?}"
-    );
+    assert!(matches!(relayed, [ResponseBody::Rejected(_), ResponseBody::Executed(_)]), "{relayed:?}");
 
     // `request sign` refuses the old keys. So do the nodes, if another program adds their signatures.
     for (name, refusal) in [("bank", "is not signed by its key"), ("city", "is not an organisation")] {
@@ -240,35 +226,19 @@ fn expect_mistakes_refused(network: &Network) {
     for (command, exit, part) in [
         ("parameter set certificates false", 1, "cannot be undone"),
         ("parameter set certificates off --sign file", 1, "cannot be undone"),
-        (
-            "parameter set state_proofs false",
-            1,
-            "set in the genesis and cannot be changed",
-        ),
+        ("parameter set state_proofs false", 1, "set in the genesis and cannot be changed"),
         ("parameter set approvals 2", 1, "could never be met"),
         ("parameter set approvals 0", 1, "from 1 to the number of organisations"),
         ("parameter set approvals 1", 1, "unchanged"),
         ("parameter set max_lifetime 9s", 1, "is not from 10s to 1d"),
         ("organisation add a.toml", 1, "already has a member named 'client'"),
         ("organisation add b.toml", 1, "already belongs to member 'client'"),
-        (
-            "organisation rotate development node1/node.key",
-            1,
-            "already belongs to node 'node1'",
-        ),
+        ("organisation rotate development node1/node.key", 1, "already belongs to node 'node1'"),
         ("organisation remove development", 1, "the only organisation"),
         ("organisation remove other", 2, "no organisation 'other'"),
         ("namespace add default --writers everyone", 1, "already has a namespace"),
-        (
-            "namespace add orders --writers organisation:other",
-            2,
-            "no organisation 'other'",
-        ),
-        (
-            "namespace set-writers default --writers member:ann",
-            2,
-            "no member 'ann'",
-        ),
+        ("namespace add orders --writers organisation:other", 2, "no organisation 'other'"),
+        ("namespace set-writers default --writers member:ann", 2, "no member 'ann'"),
         ("namespace remove orders", 2, "no namespace 'orders'"),
         ("member set-roles client Writer", 2, "is not a name"),
         ("member set-roles client ,", 2, "use --none"),
@@ -327,9 +297,7 @@ fn remove_a_namespace_and_add_it_again(network: &Network) {
 fn hand_over_to_an_organisation_without_a_node(network: &Network) {
     network.ok("genesis organisation other --administrator other.key --out other.toml");
     assert_warns(&network.ok("organisation add other.toml"), "only 1 of 2");
-    network
-        .run("organisation remove development")
-        .complains(1, "no voter left");
+    network.run("organisation remove development").complains(1, "no voter left");
     let revoked = network.ok("member revoke bob --key bob.key");
     assert!(revoked["height"].is_string(), "an approver's key reads the outcome");
     network.generate_key("other-2");
@@ -338,15 +306,11 @@ fn hand_over_to_an_organisation_without_a_node(network: &Network) {
     network.ok("parameter set approvals 2 --administrator other-2.key");
     let expected = json!({"approvals": "2", "max_lifetime_ms": "60000", "certificates": true, "state_proofs": true});
     assert_eq!(network.ok("parameter list")["parameters"], expected);
-    network
-        .run("tx put k v --expires-in 5min")
-        .complains(6, "expiry_too_far");
+    network.run("tx put k v --expires-in 5min").complains(6, "expiry_too_far");
     // The default expiry follows the new maximum, not the one in the genesis.
     network.ok("tx put k v");
     assert_eq!(network.ok("bench --transactions 5 --clients 1")["committed"], "5");
-    network
-        .run("organisation remove other")
-        .complains(1, "could never be met");
+    network.run("organisation remove other").complains(1, "could never be met");
     let remove = "organisation remove other --approvals 1 --administrator other-2.key";
     network.run(remove).complains(6, "--sign FILE");
     network.ok(&format!("{remove} --administrator administrator.key"));

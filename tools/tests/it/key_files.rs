@@ -106,11 +106,7 @@ fn a_secret_key_in_the_wrong_place_is_not_printed() {
     let (age, seed) = (format!("AGE-SECRET-KEY-PQ-1{SECRET}"), SECRET.repeat(4));
     let check = |output: CommandOutput| {
         assert_ne!(output.code, Some(0));
-        assert!(
-            !output.out.contains(SECRET) && !output.err.contains(SECRET),
-            "{}",
-            output.err
-        );
+        assert!(!output.out.contains(SECRET) && !output.err.contains(SECRET), "{}", output.err);
     };
     for secret in [pem.as_str(), &age, &seed] {
         check(quipu(dir.path(), &["key", "show", secret]));
@@ -119,9 +115,7 @@ fn a_secret_key_in_the_wrong_place_is_not_printed() {
         check(said(command(dir.path(), &["get", "a"]).env("QUIPU_NETWORK", secret)));
     }
     check(quipu(dir.path(), &["key", "generate", &age]));
-    check(said(
-        command(dir.path(), &words("get a --output json")).env("QUIPU_NETWORK", &pem),
-    ));
+    check(said(command(dir.path(), &words("get a --output json")).env("QUIPU_NETWORK", &pem)));
     check(daemon(dir.path(), &["run", "--dir", &age]));
 }
 

@@ -44,18 +44,13 @@ fn chart() -> PathBuf {
 /// Whether all `programs` are installed. If not, the test counts as skipped.
 fn are_installed(programs: &[&str]) -> bool {
     let missing = programs.iter().find(|name| quipu_testkit::find_program(name).is_none());
-    missing
-        .inspect(|name| quipu_testkit::skip(&format!("no {name}")))
-        .is_none()
+    missing.inspect(|name| quipu_testkit::skip(&format!("no {name}"))).is_none()
 }
 
 /// A command that runs in `dir`, and inherits no kubeconfig, proxy or other setting of the user.
 fn tool(dir: &Path, program: &str) -> Command {
     let mut command = Command::new(program);
-    command
-        .current_dir(dir)
-        .env_clear()
-        .env("PATH", std::env::var_os("PATH").unwrap());
+    command.current_dir(dir).env_clear().env("PATH", std::env::var_os("PATH").unwrap());
     command.env("HOME", dir).env("KUBECONFIG", dir.join("kubeconfig"));
     command
 }

@@ -29,11 +29,7 @@ impl Networks {
     fn up(names: &'static [&'static str], options: &str) -> Self {
         let folder = Network::none();
         let networks = Self { folder, names };
-        let nodes = if quipu_testkit::is_bft() {
-            "--engine bft"
-        } else {
-            "--nodes 1"
-        };
+        let nodes = if quipu_testkit::is_bft() { "--engine bft" } else { "--nodes 1" };
         for name in names {
             networks.ok(name, &format!("network up {nodes} --detach {options}"));
         }
@@ -71,10 +67,7 @@ impl Networks {
     #[track_caller]
     fn replay(&self, ledger: &str) -> String {
         self.ok(ledger, &format!("export {ledger}/node1 --out {ledger}/export"));
-        let own = self.ok(
-            ledger,
-            &format!("verify {ledger}/export --genesis {ledger}/genesis.toml"),
-        );
+        let own = self.ok(ledger, &format!("verify {ledger}/export --genesis {ledger}/genesis.toml"));
         let printed = self.verify_py(ledger, &format!("export {ledger}/export")).expect(0).out;
         let tip = format!("{} {},", text(&own["height"]), text(&own["tip"]));
         assert!(labelled(&printed, "tip")[0].starts_with(&tip), "{own} {printed}");
@@ -310,11 +303,7 @@ impl Networks {
 /// Shard proofs about `key` that consist of valid state proofs. `owner` serves the key, and `other` does not.
 fn expect_false_shard_proofs_refused(networks: &Networks, key: &str, owner: &str, other: &str) {
     let check = |ledger, ownership: &StateProof, keys: &StateProof| {
-        let proof = ShardProof {
-            version: SHARD_PROOF_VERSION,
-            ownership: ownership.clone(),
-            keys: keys.clone(),
-        };
+        let proof = ShardProof { version: SHARD_PROOF_VERSION, ownership: ownership.clone(), keys: keys.clone() };
         networks.write("combined.proof", proof.encode());
         networks.verify_py(ledger, "proof combined.proof")
     };
@@ -350,10 +339,7 @@ fn the_verifier_replays_shards_and_checks_their_proofs() {
     assert_eq!(keys, [Some("order/{17}/head"), Some("order/{17}/line")]);
 
     let (owner, read) = networks.prove("get key3", "get.proof");
-    assert!(
-        labelled(&read, "proven")[0].ends_with(", key3 in default held:"),
-        "{read}"
-    );
+    assert!(labelled(&read, "proven")[0].ends_with(", key3 in default held:"), "{read}");
     assert!(labelled(&read, "value")[0].starts_with("key3 spanning, "), "{read}");
     let other = ["net/shard1", "net/shard2"].into_iter().find(|other| *other != owner);
     expect_false_shard_proofs_refused(&networks, "key3", &owner, other.unwrap());

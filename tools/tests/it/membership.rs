@@ -25,11 +25,7 @@ impl Changing {
     fn up() -> Self {
         let network = Network::up(3);
         let (contacts, written) = Default::default();
-        let changing = Self {
-            network,
-            contacts,
-            written,
-        };
+        let changing = Self { network, contacts, written };
         changing.meet();
         changing
     }
@@ -56,9 +52,7 @@ impl Changing {
         println!("{:>5} ms  {}", begun.elapsed().as_millis(), said["changes"]);
         self.meet();
         let before = self.written.load(Ordering::Relaxed);
-        wait_until("the writes continue", || {
-            self.written.load(Ordering::Relaxed) >= before + 4
-        });
+        wait_until("the writes continue", || self.written.load(Ordering::Relaxed) >= before + 4);
     }
 
     /// Writes one key after the other for as long as `more` says so.

@@ -155,9 +155,7 @@ fn following_reports_its_lag_and_ends_on_a_signal(network: &Network, databases: 
         mirror.wait_for_log("lag_seconds");
         mirror.signal(Signal::HUP);
         mirror.wait_for_log("SIGHUP is ignored");
-        wait_for_metric(address, "height", |height| {
-            Some(height) == database.height().map(|own| own as f64)
-        });
+        wait_for_metric(address, "height", |height| Some(height) == database.height().map(|own| own as f64));
         wait_for_metric(address, "transactions_total", |count| count == 2.0);
         wait_for_metric(address, "json_omissions_total", |count| count == 1.0);
         mirror.wait_for_log("json_omissions");

@@ -62,10 +62,7 @@ fn nodes_that_something_else_runs_are_shown_as_they_stand(network: &Network) {
 fn one_transaction_from_put_to_history() {
     let network = Network::up(3);
     let put = network.ok("tx put colour red --memo first");
-    assert_eq!(
-        (text(&put["status"]), put["reason"].is_null()),
-        ("applied".to_owned(), true)
-    );
+    assert_eq!((text(&put["status"]), put["reason"].is_null()), ("applied".to_owned(), true));
     let got = network.ok("get colour");
     assert_eq!(
         (text(&got["key"]), text(&got["value"]), text(&got["namespace"])),
@@ -84,10 +81,7 @@ fn one_transaction_from_put_to_history() {
     );
     let version = format!("{}.{}", text(&put["height"]), text(&put["position"]));
     network.ok(&format!("tx put colour blue --if-version {version}"));
-    assert_eq!(
-        text(&network.ok(&format!("get colour --at {}", text(&put["height"])))["value"]),
-        "red"
-    );
+    assert_eq!(text(&network.ok(&format!("get colour --at {}", text(&put["height"])))["value"]), "red");
     let history = network.ok("history colour");
     let values: Vec<String> = history["entries"].column("value");
     assert_eq!(values, ["red", "blue"]);
@@ -102,35 +96,22 @@ fn one_transaction_from_put_to_history() {
     let page = network.ok("scan --limit 1");
     assert_eq!(page["next"], "colour");
     let past = network.quipu(&["scan", "--at", &text(&put["height"])]).expect(0).json();
-    assert_eq!(
-        (text(&past["entries"][0]["value"]), &past["entries"][1]),
-        ("red".into(), &Value::Null)
-    );
+    assert_eq!((text(&past["entries"][0]["value"]), &past["entries"][1]), ("red".into(), &Value::Null));
     assert_eq!(past["height"], put["height"]);
     network.run("scan --at 999999").expect(4);
-    let raw = network
-        .command(&["get", "ff00", "--hex", "--raw", "--consistency", "local"])
-        .output()
-        .unwrap();
+    let raw = network.command(&["get", "ff00", "--hex", "--raw", "--consistency", "local"]).output().unwrap();
     assert_eq!(raw.stdout, [0x00, 0xfe]);
 
     let block = network.ok(&format!("block show {}", text(&put["height"])));
     for field in ["height", "hash", "previous", "term", "time", "kind"] {
         assert!(block[field].is_string(), "{field}: {block}");
     }
-    assert_eq!(
-        (&block["transactions"][0], &block["kind"]),
-        (&put["id"], &Value::from("transactions"))
-    );
+    assert_eq!((&block["transactions"][0], &block["kind"]), (&put["id"], &Value::from("transactions")));
     // The first block after a certificate stands carries it: this one, or one before it.
-    let carried = block["certificate"]
-        .as_str()
-        .map(|height| height.parse::<u64>().unwrap());
+    let carried = block["certificate"].as_str().map(|height| height.parse::<u64>().unwrap());
     let own: u64 = text(&put["height"]).parse().unwrap();
     assert!(carried.is_none_or(|height| height < own), "{block}");
-    let watched = network
-        .run(&format!("watch --from {} --limit 2", text(&put["height"])))
-        .expect(0);
+    let watched = network.run(&format!("watch --from {} --limit 2", text(&put["height"]))).expect(0);
     assert_eq!(watched.out.lines().count(), 2);
     let status = network.status();
     for field in ["name", "role", "term", "height", "executed", "tip", "quic", "data"] {
@@ -150,12 +131,9 @@ fn one_transaction_from_put_to_history() {
 
 /// What is not there, not allowed, or not this network's.
 fn exit_codes(network: &Network) {
-    for words in [
-        &["get", "nope"][..],
-        &["history", "nope"],
-        &["block", "show", "99999"],
-        &["get", "colour", "--at", "99999"],
-    ] {
+    for words in
+        [&["get", "nope"][..], &["history", "nope"], &["block", "show", "99999"], &["get", "colour", "--at", "99999"]]
+    {
         assert_eq!(network.quipu(words).expect(4).error().0, "not_found", "{words:?}");
     }
     let unknown_id = network.quipu(&["tx", "show", &"0".repeat(64)]).expect(4);
@@ -170,10 +148,7 @@ fn exit_codes(network: &Network) {
     let expired = network.run("tx put k v --expires-in 0s --save late.txs").expect(6);
     assert_eq!(expired.error().0, "expired");
     let never = network.run("tx show late.txs").expect(4);
-    assert_eq!(
-        (text(&never.json()["status"]), never.error().0),
-        ("never".into(), "never".into())
-    );
+    assert_eq!((text(&never.json()["status"]), never.error().0), ("never".into(), "never".into()));
     let running = network.run("verify node1/data --genesis genesis.toml").expect(1);
     assert_eq!(running.error().0, "in_use");
     let unknown = network.run("network stop node9").expect(2);
@@ -184,18 +159,13 @@ fn exit_codes(network: &Network) {
     let put = put.stdout(full).output().unwrap();
     let err = String::from_utf8(put.stderr).unwrap();
     assert_eq!(put.status.code(), Some(1), "{err}");
-    assert!(
-        err.contains("was applied at height") && err.contains("standard output cannot be written"),
-        "{err}"
-    );
+    assert!(err.contains("was applied at height") && err.contains("standard output cannot be written"), "{err}");
 }
 
 /// No node runs: a transaction may be applied later, and its sender can find out.
 fn unavailable(network: &Network) {
     network.run("get colour --timeout 500ms").fails(5, "unreachable");
-    network
-        .run("tx put later yes --timeout 500ms --save later.txs")
-        .expect(5);
+    network.run("tx put later yes --timeout 500ms --save later.txs").expect(5);
     let begun = Instant::now();
     let cut_off = network.run("tx submit later.txs --timeout 2s").expect(5).error();
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
@@ -211,10 +181,7 @@ fn unavailable(network: &Network) {
     assert_eq!(text(&possible.json()["status"]), "possible");
     let first = network.ok("tx submit later.txs");
     let second = network.ok("tx submit later.txs");
-    assert_eq!(
-        (first["already"].as_bool(), second["already"].as_bool()),
-        (Some(false), Some(true))
-    );
+    assert_eq!((first["already"].as_bool(), second["already"].as_bool()), (Some(false), Some(true)));
     assert_eq!((&first["id"], &first["height"]), (&second["id"], &second["height"]));
 }
 
@@ -258,23 +225,14 @@ fn an_import_survives_the_death_of_the_leader() {
     signal(&leader, Signal::KILL);
     let summary = import.join().unwrap().expect(0).json();
     let total = (keys * repeats).to_string();
-    assert_eq!(
-        (text(&summary["submitted"]), text(&summary["applied"])),
-        (total.clone(), total.clone())
-    );
-    assert_eq!(
-        (text(&summary["failed"]), text(&summary["already"])),
-        ("0".to_owned(), "0".to_owned())
-    );
+    assert_eq!((text(&summary["submitted"]), text(&summary["applied"])), (total.clone(), total.clone()));
+    assert_eq!((text(&summary["failed"]), text(&summary["already"])), ("0".to_owned(), "0".to_owned()));
     assert!(summary["seconds"].is_f64());
 
     // The same signed file once more, with the dead node back: nothing changes.
     network.quipu(&["network", "start", &text(&leader["name"])]).expect(0);
     let again = network.ok("tx submit many.txs");
-    assert_eq!(
-        (text(&again["already"]), text(&again["applied"])),
-        (total.clone(), "0".to_owned())
-    );
+    assert_eq!((text(&again["already"]), text(&again["applied"])), (total.clone(), "0".to_owned()));
     in_order(&network, &file);
     assert_eq!(text(&network.down_and_verify()["transactions"]), total);
 }
@@ -321,10 +279,7 @@ fn an_import_that_broke_off_goes_on() {
     let csv = network.path("some.csv");
     std::fs::write(&csv, "id,price\npear,3\nplum,4\n").unwrap();
     network.ok("tx import some.csv --key id");
-    assert_eq!(
-        text(&network.ok("get plum")["value"]),
-        "{\"id\":\"plum\",\"price\":\"4\"}"
-    );
+    assert_eq!(text(&network.ok("get plum")["value"]), "{\"id\":\"plum\",\"price\":\"4\"}");
 
     network.down();
     tampered(&network);

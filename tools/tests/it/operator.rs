@@ -34,21 +34,14 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
     assert_eq!(roles.iter().filter(|role| *role == "leader").count(), 1, "{top}");
     assert!(listed(&top).iter().all(|node| node["memory"] != Value::Null), "{top}");
 
-    assert!(
-        listed(&top)
-            .iter()
-            .all(|node| node["engine"] == quipu_testkit::engine("raft")),
-        "{top}"
-    );
+    assert!(listed(&top).iter().all(|node| node["engine"] == quipu_testkit::engine("raft")), "{top}");
 
     let checks = examined(&network, &leader, 0);
     assert_eq!(verdicts(&checks, "peer"), ["fine", "fine"], "{checks:?}");
     for check in ["configuration", "store", "this node", "clock", "engine", "tasks"] {
         assert_eq!(verdicts(&checks, check), ["fine"], "{checks:?}");
     }
-    let silent = checks
-        .iter()
-        .filter(|(_, verdict, hint)| verdict != "fine" && hint.is_null());
+    let silent = checks.iter().filter(|(_, verdict, hint)| verdict != "fine" && hint.is_null());
     assert_eq!(silent.count(), 0, "each says what to do: {checks:?}");
 
     // A file in place of the directory of backups.
@@ -62,10 +55,7 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
     let top = network.ok("top --once");
     let missing = listed(&top).iter().find(|node| node["name"] == leader).unwrap();
     assert_eq!(missing["role"], Value::Null, "{top}");
-    let other = ["node1", "node2", "node3"]
-        .into_iter()
-        .find(|node| *node != leader)
-        .unwrap();
+    let other = ["node1", "node2", "node3"].into_iter().find(|node| *node != leader).unwrap();
     // Both wait for the killed node, so they run at the same time.
     let (running, stopped) = std::thread::scope(|scope| {
         let stopped = scope.spawn(|| examined(&network, &leader, 0));
@@ -91,10 +81,7 @@ fn a_state_is_carried_over_into_a_new_network() {
     let entries = scanned["entries"].as_array().unwrap().iter();
     let lines: Vec<String> = entries.map(Value::to_string).collect();
     next.write("state.ndjson", lines.join("\n"));
-    assert_eq!(
-        next.ok("tx import state.ndjson --key key --value value --wait certified")["applied"],
-        "2"
-    );
+    assert_eq!(next.ok("tx import state.ndjson --key key --value value --wait certified")["applied"], "2");
     for key in ["colour", "a \"key\""] {
         let value = |network: &Network| network.quipu(&["get", key]).expect(0).json()["value"].clone();
         assert_eq!(value(&next), value(&former), "{key}");
@@ -111,11 +98,7 @@ fn top_gives_the_terminal_back_when_a_key_ends_it() {
         .args(["--quiet", "--return", "--command"])
         .arg(format!("stty rows 40 cols 130; {} top", env!("CARGO_BIN_EXE_quipu")));
     let set = top.get_envs().filter_map(|(name, value)| Some((name, value?)));
-    script
-        .arg("/dev/null")
-        .envs(set)
-        .env("TERM", "xterm")
-        .current_dir(network.dir());
+    script.arg("/dev/null").envs(set).env("TERM", "xterm").current_dir(network.dir());
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut keys = child.stdin.take().unwrap();
     let mut drawn = Vec::new();

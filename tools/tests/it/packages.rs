@@ -41,11 +41,7 @@ impl Project {
         symlink(network.dir(), dir.path().join("net")).unwrap();
         let status = network.ok("network status");
         let status = status.pointer("/shards/0").unwrap_or(&status);
-        Self {
-            dir,
-            url: text(&status["nodes"][0]["http"]),
-            network: text(&status["network"]),
-        }
+        Self { dir, url: text(&status["nodes"][0]["http"]), network: text(&status["network"]) }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -152,19 +148,13 @@ fn python_project(network: &Network) -> Project {
 /// Installs the last commit as the manual says. Git writes symbolic links as plain files here, as it does on Windows.
 fn install_from_git(project: &Project) {
     // pip makes a partial clone. From a shallow repository, git then starts fetches without end.
-    if project
-        .run("git -C \"$CHECKOUT\" rev-parse --is-shallow-repository")
-        .trim()
-        == "true"
-    {
+    if project.run("git -C \"$CHECKOUT\" rev-parse --is-shallow-repository").trim() == "true" {
         return quipu_testkit::skip("pip cannot install from a shallow clone; run `git fetch --unshallow`");
     }
     let no_links = "GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=core.symlinks GIT_CONFIG_VALUE_0=false";
     let url = format!("git+file://$CHECKOUT#subdirectory={PYTHON}");
     project.run("python3 -m venv --without-pip venv");
-    project.run(&format!(
-        "{no_links} PYTHONPATH= python3 -m pip --python venv/bin/python install \"{url}\""
-    ));
+    project.run(&format!("{no_links} PYTHONPATH= python3 -m pip --python venv/bin/python install \"{url}\""));
     project.run_application("PYTHONPATH= venv/bin/python assets.py", "git");
     project.run("PYTHONPATH= venv/bin/python installed.py $URL");
 }
@@ -179,9 +169,7 @@ fn the_typescript_client_packs_and_installs_with_its_types() {
 
     // Packing compiles. It works on a copy without `dist`, which other tests use meanwhile.
     let packed = Project::new(&network);
-    packed.run(&format!(
-        "tar -cC \"$CHECKOUT/{TYPESCRIPT}\" --exclude ./dist --exclude ./node_modules . | tar -x"
-    ));
+    packed.run(&format!("tar -cC \"$CHECKOUT/{TYPESCRIPT}\" --exclude ./dist --exclude ./node_modules . | tar -x"));
     symlink(&modules, packed.path("node_modules")).unwrap();
     let tarball = packed.path(packed.run("npm pack --silent --offline").trim());
 
@@ -221,9 +209,7 @@ fn the_rust_example_runs() {
     let network = Network::up(1);
     let mut output = Vec::new();
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime
-        .block_on(assets::run(network.dir(), "rust", &mut output))
-        .unwrap();
+    runtime.block_on(assets::run(network.dir(), "rust", &mut output)).unwrap();
     expect_story(&String::from_utf8(output).unwrap(), "rust");
 }
 

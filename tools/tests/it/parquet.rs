@@ -47,10 +47,7 @@ fn duckdb_gives_the_answers_of_a_real_node_from_every_kind_of_source() {
     compare_keys(&network, &mut db, &first_height);
     compare_balances(&network, &mut db);
     let activity = db.query("activity_by_organisation", &json!({}));
-    let city = select(
-        &activity[..1],
-        "organisation members transactions applied failed operations",
-    );
+    let city = select(&activity[..1], "organisation members transactions applied failed operations");
     assert_eq!(city, json!([["city", "1", "2", "1", "1", "6"]]));
 
     // Once a transaction has a receipt, a certificate covers its outcome, so an archive can include it.
@@ -154,14 +151,7 @@ fn compare_keys(network: &Network, db: &mut DuckDb, first_height: &str) {
     assert_eq!(select(&db.query("json_field", &red), "key"), json!([["it's é"]]));
 
     let shared = "value deleted time member organisation";
-    for key in [
-        b"\x00\xff".as_slice(),
-        b"empty",
-        b"gone",
-        b"twice",
-        b"never",
-        "it's é".as_bytes(),
-    ] {
+    for key in [b"\x00\xff".as_slice(), b"empty", b"gone", b"twice", b"never", "it's é".as_bytes()] {
         let hex = hex::encode(key);
         let key = str::from_utf8(key).map_or(json!({"hex": hex}), |text| json!(text));
         let versions = db.query("key_history", &json!({"namespace": "default", "key": key}));
@@ -172,14 +162,8 @@ fn compare_keys(network: &Network, db: &mut DuckDb, first_height: &str) {
         );
     }
     let memberships = "SELECT DISTINCT [organisation] || roles FROM members WHERE member = 'alice' ORDER BY 1";
-    assert_eq!(
-        db.column(memberships),
-        json!([["city", "writer"], ["development", "writer"]])
-    );
-    assert_eq!(
-        db.column("SELECT DISTINCT roles FROM members WHERE member = 'bob'"),
-        json!([[]])
-    );
+    assert_eq!(db.column(memberships), json!([["city", "writer"], ["development", "writer"]]));
+    assert_eq!(db.column("SELECT DISTINCT roles FROM members WHERE member = 'bob'"), json!([[]]));
     let failed = "SELECT concat_ws(' ', kind, key_text, decode(value), condition) FROM operations \
                   WHERE NOT applied AND namespace = 'default' ORDER BY operation";
     assert_eq!(db.column(failed), json!(["put twice failed", "require gone present"]));
@@ -197,21 +181,10 @@ fn compare_balances(network: &Network, db: &mut DuckDb) {
     let kinds = "SELECT kind FROM postings GROUP BY kind HAVING count(*) = 2 ORDER BY 1";
     assert_eq!(db.column(kinds), json!(["order", "post", "refund", "takeover"]));
     let refunds = "SELECT [account_id, counterparty_id, original, original_owner] FROM refunded_payments";
-    let refund = [
-        "organisation:development/till",
-        "member:bob",
-        "sale",
-        "organisation:development",
-    ];
+    let refund = ["organisation:development/till", "member:bob", "sale", "organisation:development"];
     assert_eq!(db.column(refunds), json!([refund]));
-    assert_eq!(
-        db.column("SELECT status FROM status_changes ORDER BY height"),
-        json!(["frozen", "active"])
-    );
-    assert_eq!(
-        db.column("SELECT account_id FROM issuer_changes"),
-        json!(["member:bob"])
-    );
+    assert_eq!(db.column("SELECT status FROM status_changes ORDER BY height"), json!(["frozen", "active"]));
+    assert_eq!(db.column("SELECT account_id FROM issuer_changes"), json!(["member:bob"]));
     for row in &balances {
         let shown = run(network, 0, &format!("asset balance {} EUR!", text(&row["account"])));
         assert_eq!(shown["account"], row["account"]);

@@ -40,12 +40,7 @@ fn policies_are_added_enforced_and_explained() {
         network.ok(&format!("key generate {name}.key"));
     }
     // Without policies, a name can be reused as before.
-    for line in [
-        "add bob eve.key",
-        "revoke bob",
-        "add bob bob.key",
-        "add alice alice.key",
-    ] {
+    for line in ["add bob eve.key", "revoke bob", "add bob bob.key", "add alice alice.key"] {
         network.ok(&format!("member {line}"));
     }
     refuse_before_the_upgrade(&network);
@@ -59,11 +54,9 @@ fn policies_are_added_enforced_and_explained() {
     network.down();
     assert_eq!(level(&network), Value::Null);
     network.ok("export node1 --out chain");
-    for (source, depth, level) in [
-        ("node1", "replay", json!("1")),
-        ("node1", "headers", json!("1")),
-        ("chain", "bodies", json!("1")),
-    ] {
+    for (source, depth, level) in
+        [("node1", "replay", json!("1")), ("node1", "headers", json!("1")), ("chain", "bodies", json!("1"))]
+    {
         let report = network.ok(&format!("verify {source} --genesis genesis.toml --level {depth}"));
         assert_eq!(report["protocol_level"], level, "{source} {depth}");
     }
@@ -102,35 +95,16 @@ fn add_namespaces(network: &Network) {
     let notary = network.ok("namespace add notary --policy write-once --writers everyone");
     assert_eq!(notary["changes"].rows().len(), 2, "{notary}");
     network.ok("namespace add cash --policy assets --writers everyone");
-    assert_mentions(
-        &refused(network, "malformed", "tx put k v --namespace cash")["hint"],
-        "quipu asset",
-    );
+    assert_mentions(&refused(network, "malformed", "tx put k v --namespace cash")["hint"], "quipu asset");
     run(network, 1, "namespace add cash.balance --writers everyone");
 
-    assert_mentions(
-        &network.ok("namespace remove cash")["warnings"],
-        "policy assets of 'cash' stays",
-    );
+    assert_mentions(&network.ok("namespace remove cash")["warnings"], "policy assets of 'cash' stays");
     assert_eq!(network.ok("namespace list")["unlisted"][0]["name"], "cash");
-    refused(
-        network,
-        "policy_exists",
-        "namespace add cash --policy owned --writers everyone",
-    );
-    assert_mentions(
-        &network.ok("namespace add cash --writers everyone")["warnings"],
-        "stays",
-    );
+    refused(network, "policy_exists", "namespace add cash --policy owned --writers everyone");
+    assert_mentions(&network.ok("namespace add cash --writers everyone")["warnings"], "stays");
     let listed = network.ok("namespace list");
-    let policies = listed["namespaces"]
-        .rows()
-        .iter()
-        .map(|listed| listed["policy"].clone());
-    assert_eq!(
-        Value::from_iter(policies),
-        json!(["assets", "owned", null, "write-once"])
-    );
+    let policies = listed["namespaces"].rows().iter().map(|listed| listed["policy"].clone());
+    assert_eq!(Value::from_iter(policies), json!(["assets", "owned", null, "write-once"]));
     assert_eq!(network.ok("namespace show deeds")["policy"], "owned");
     run(network, 4, "namespace show absent");
 }
@@ -140,19 +114,12 @@ fn own_and_hand_over(network: &Network) {
     let first = network.ok(&by("alice", "tx put plot house"));
     assert_eq!(owner(network, "plot"), "alice");
     let theft = run(network, 6, &by("bob", "tx put plot stolen --save theft"));
-    assert_eq!(
-        (&theft.json()["reason"], &theft.json()["detail"]),
-        (&json!("not_permitted"), &json!("not_owner"))
-    );
+    assert_eq!((&theft.json()["reason"], &theft.json()["detail"]), (&json!("not_permitted"), &json!("not_owner")));
     assert_mentions(&theft.error_object()["message"], "not the owner (put 'plot' in deeds)");
     refused(network, "not_owner", "tx submit theft");
     refused(network, "not_owner", &by("bob", "tx delete plot"));
     refused(network, "not_owner", &by("bob", "owner transfer plot --to bob"));
-    refused(
-        network,
-        "unknown_owner",
-        &by("alice", "owner transfer plot --to nobody"),
-    );
+    refused(network, "unknown_owner", &by("alice", "owner transfer plot --to nobody"));
     refused(network, "no_owner", &by("alice", "owner transfer free --to bob"));
 
     network.ok(&by("alice", "owner transfer plot --to bob"));
@@ -160,10 +127,7 @@ fn own_and_hand_over(network: &Network) {
     network.ok(&by("bob", "tx delete plot"));
     refused(network, "not_owner", &by("alice", "tx put plot back"));
     assert_eq!(owner(network, "plot"), "bob");
-    assert_eq!(
-        owner(network, &format!("plot --at {}", text(&first["height"]))),
-        "alice"
-    );
+    assert_eq!(owner(network, &format!("plot --at {}", text(&first["height"]))), "alice");
     run(network, 4, "owner show plot --namespace deeds --at 1");
     run(network, 4, "owner show plot --namespace deeds --at 99999");
     run(network, 2, "owner show plot");
@@ -215,27 +179,17 @@ fn import_into_owned(network: &Network) {
 
     // This record fits in a transaction only without its claim.
     let large = json!({"id": "k".repeat(1000), "value": "v".repeat(260_000)});
-    network.write(
-        "large.ndjson",
-        format!("{{\"id\":\"small\",\"value\":\"v\"}}\n{large}\n"),
-    );
+    network.write("large.ndjson", format!("{{\"id\":\"small\",\"value\":\"v\"}}\n{large}\n"));
     let import = "tx import large.ndjson --key id --value value";
     network.ok(import);
-    assert_mentions(
-        &run(network, 2, &format!("{import} --namespace deeds")).error_object(),
-        "line 2",
-    );
+    assert_mentions(&run(network, 2, &format!("{import} --namespace deeds")).error_object(), "line 2");
     run(network, 4, "get small --namespace deeds");
 }
 
 fn write_once(network: &Network) {
     let import = |code, rows: &str| {
         network.write("hashes.csv", format!("id,value\n{rows}"));
-        run(
-            network,
-            code,
-            "tx import hashes.csv --key id --value value --namespace notary",
-        )
+        run(network, code, "tx import hashes.csv --key id --value value --namespace notary")
     };
     assert_eq!(import(6, "a,1\nb,2\na,3\n").error_object()["detail"], "already_written");
     run(network, 4, "get a --namespace notary");

@@ -37,26 +37,16 @@ fn prepared_directories_are_filled_and_leftovers_block_nothing() {
 /// Each command that fills a directory, and the file that it puts there last.
 fn commands(dir: &str) -> [(Vec<&str>, &'static str); 3] {
     [
-        (
-            [&["backup", "restore", "backup", dir], &GENESIS[..], &ADDRESS].concat(),
-            "node.toml",
-        ),
+        ([&["backup", "restore", "backup", dir], &GENESIS[..], &ADDRESS].concat(), "node.toml"),
         ([&["import", "chain", "--dir", dir], &GENESIS[..]].concat(), "manifest"),
-        (
-            [&["init", "--dir", dir, "--name", "new"], &ADDRESS[..]].concat(),
-            "node.toml",
-        ),
+        ([&["init", "--dir", dir, "--name", "new"], &ADDRESS[..]].concat(), "node.toml"),
     ]
 }
 
 fn command(network: &Network, words: &[&str]) -> Command {
     let mut init = Command::new(node_program());
     init.args(words).current_dir(network.dir());
-    if words[0] == "init" {
-        init
-    } else {
-        network.command(words)
-    }
+    if words[0] == "init" { init } else { network.command(words) }
 }
 
 fn identity(dir: &Path) -> (u64, u32, u32, u32) {
@@ -94,9 +84,7 @@ fn a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode(network: &Ne
 
     fs::create_dir_all(volume.join("lost+found")).unwrap();
     fs::set_permissions(&volume, Permissions::from_mode(0o700)).unwrap();
-    network
-        .quipu(&[&["verify", "backup", "--scratch", "link"], &GENESIS[..]].concat())
-        .expect(0);
+    network.quipu(&[&["verify", "backup", "--scratch", "link"], &GENESIS[..]].concat()).expect(0);
 }
 
 fn a_node_directory_may_have_its_genesis_and_a_separate_data_volume(network: &Network) {
@@ -147,9 +135,7 @@ fn a_failed_or_killed_attempt_does_not_block_the_next(network: &Network) {
     // This import waits for input that never comes.
     let mut waiting = network.command(&[&["import", "/dev/stdin", "--dir", "new"], &GENESIS[..]].concat());
     let mut waiting = waiting.stdin(Stdio::piped()).spawn().unwrap();
-    wait_until("the import has begun", || {
-        network.path("new/.quipu-unfinished").exists()
-    });
+    wait_until("the import has begun", || network.path("new/.quipu-unfinished").exists());
     let (_, message) = network.quipu(&import).expect(1).error();
     assert!(message.contains("another process"), "{message}");
     waiting.kill().unwrap();

@@ -83,18 +83,13 @@ fn a_disclosure_verifies_offline_and_age_opens_the_same_bytes() {
     test.put("price");
     test.assert_fails("city", "disclose price --out old", 4, "not_a_reader");
     for options in [&format!("old --at {}", text(&first["height"])), "new"] {
-        test.private("bank", &format!("disclose price --out {options}"))
-            .expect(0);
+        test.private("bank", &format!("disclose price --out {options}")).expect(0);
     }
     test.assert_fails("bank", "disclose price --out old", 1, "exists");
     assert_eq!(test.shell("stat -c %a old/opening bank.identity"), "600\n600");
     test.down();
 
-    let verify = |file| {
-        test.run(&format!(
-            "receipt verify old/receipt --genesis genesis.toml --file {file}"
-        ))
-    };
+    let verify = |file| test.run(&format!("receipt verify old/receipt --genesis genesis.toml --file {file}"));
     assert_eq!(verify("old/opening").expect(0).json()["matched"]["key"], "price");
     let opening = test.read_text("old/opening");
     assert!(opening.ends_with(&format!(" deals {}\n{MARKER}", hex::encode("price"))));
@@ -142,26 +137,21 @@ fn a_changed_swapped_or_truncated_file_gives_no_output_and_sync_repairs_it() {
 
     fs::remove_file(test.path(&test.file_of(&other, "bank"))).unwrap();
     let report = test.private("bank", "sync").expect(3).json();
-    assert_eq!(
-        json!([report["damaged"], report["missing"]]),
-        json!([["price"], ["other"]])
-    );
+    assert_eq!(json!([report["damaged"], report["missing"]]), json!([["price"], ["other"]]));
     let repaired = test.private("bank", "sync --from backup --output text").expect(0);
     assert!(repaired.err.contains("checked 0 of 2 keys"), "{}", repaired.err);
     assert!(test.files("shared") == test.files("backup"));
 
     // An earlier version is repaired from a backup, or by its owner.
     let at = text(&old["height"]);
-    for (name, repair) in [
-        ("bank", "sync --from backup".to_owned()),
-        ("acme", format!("share price --with bank --at {at}")),
-    ] {
+    for (name, repair) in
+        [("bank", "sync --from backup".to_owned()), ("acme", format!("share price --with bank --at {at}"))]
+    {
         test.write(&test.file_of(&old, "bank"), "damaged");
         let report = test.private("bank", "sync").expect(0).json();
         assert_eq!(report["damaged_earlier"], json!(["price"]));
         test.private(name, &repair).expect(0);
-        test.private("bank", &format!("get price --at {at} --out {name}.copy"))
-            .expect(0);
+        test.private("bank", &format!("get price --at {at} --out {name}.copy")).expect(0);
     }
 
     // The file matches the hash in the chain, but its first line names another key.

@@ -38,9 +38,7 @@ impl Node {
     #[track_caller]
     fn request(&self, line: &str, body: &[u8], status: u16) -> Value {
         let headers = [("Content-Type", "application/octet-stream")];
-        http::request(&self.address, line, &headers, body)
-            .unwrap()
-            .expect(status)
+        http::request(&self.address, line, &headers, body).unwrap().expect(status)
     }
 
     #[track_caller]
@@ -52,10 +50,7 @@ impl Node {
     fn signer(&self) -> impl Fn(Vec<Operation>) -> SignedTransaction {
         let key = self.network.secret_key("client.key");
         let genesis = self.network.genesis("");
-        let (network, lifetime) = (
-            genesis.network_id(),
-            genesis.membership().parameters.max_lifetime_ms / 2,
-        );
+        let (network, lifetime) = (genesis.network_id(), genesis.membership().parameters.max_lifetime_ms / 2);
         move |operations| fixture::signed_by(&key, network, clock::wall().plus(lifetime), operations)
     }
 
@@ -92,11 +87,7 @@ fn write_under_changing_names(node: &Node) -> Vec<(Value, Value)> {
         ("member add alice a.key --role writer", "a.key", "alice"),
         ("member rotate alice b.key", "b.key", "alice"),
         // The same key under another name, and then the old name with another key.
-        (
-            "member revoke alice; member add bob b.key --role writer",
-            "b.key",
-            "bob",
-        ),
+        ("member revoke alice; member add bob b.key --role writer", "b.key", "bob"),
         ("member add alice c.key --role writer", "c.key", "alice"),
     ];
     let writes = writes.map(write).into();
@@ -137,20 +128,12 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
 
     let height = |index: usize| text(&writes[index].0["height"]);
     prune_below(&node.network, height(3).parse().unwrap());
-    let pruned = node
-        .network
-        .ok(&format!("tx show {} --timeout 1h", text(&writes[0].0["id"])));
+    let pruned = node.network.ok(&format!("tx show {} --timeout 1h", text(&writes[0].0["id"])));
     assert_eq!(origin(&pruned), json!([null, null, null, null]));
-    assert_eq!(
-        (&pruned["status"], &pruned["operations"]),
-        (&json!("applied"), &Value::Null)
-    );
+    assert_eq!((&pruned["status"], &pruned["operations"]), (&json!("applied"), &Value::Null));
     // The membership block that names this sender is below the pruned height.
     let (after, kept) = (format!("{}.0", height(2)), json!([history["entries"][3]]));
-    assert_eq!(
-        node.network.ok(&format!("history parcel --after {after}"))["entries"],
-        kept
-    );
+    assert_eq!(node.network.ok(&format!("history parcel --after {after}"))["entries"], kept);
     let page = node.get(&format!("/v1/history/default/parcel?after={after}"));
     assert_eq!(page["entries"], kept);
 }
@@ -180,17 +163,11 @@ fn transactions_are_found_and_described() {
 
 fn operations_are_listed_and_the_failed_one_is_named(node: &Node) {
     let sign = node.signer();
-    let mut operations = vec![
-        put("a", "secret"),
-        fixture::require("default", "a", Condition::Value("secret".into())),
-    ];
+    let mut operations = vec![put("a", "secret"), fixture::require("default", "a", Condition::Value("secret".into()))];
     operations.extend((0..23).map(|number| put(format!("\x1b[2J\t{number}"), [0xff])));
     let applied = node.submit(&sign(operations));
     assert_eq!(applied.get("failed_operation"), Some(&Value::Null));
-    let failed = node.submit(&sign(vec![
-        put("b", "1"),
-        fixture::require("default", "a", Condition::Absent),
-    ]));
+    let failed = node.submit(&sign(vec![put("b", "1"), fixture::require("default", "a", Condition::Absent)]));
     assert_eq!(failed["failed_operation"], "1");
 
     for (outcome, count) in [(&applied, 25), (&failed, 2)] {
@@ -208,9 +185,7 @@ fn operations_are_listed_and_the_failed_one_is_named(node: &Node) {
         assert_eq!(keys[1], json!({"kind": "require", "namespace": "default", "key": "a"}));
     }
 
-    let receipt = node
-        .network
-        .ok(&format!("receipt get {} --out receipt", text(&applied["id"])));
+    let receipt = node.network.ok(&format!("receipt get {} --out receipt", text(&applied["id"])));
     let released = json!([
         {"kind": "require", "namespace": "default", "key": "a", "condition": {"value": "secret"}},
         {"kind": "put", "namespace": "default", "key": "\x1b[2J\t0", "value": {"hex": "ff"}},
@@ -265,10 +240,7 @@ fn transactions_are_found_by_prefix_and_blocks_name_their_signers(node: &Node) {
     let find = |query: &str| node.get(&format!("/v1/transactions?prefix={query}"));
     let common = &ids[0][..4];
     assert_eq!(find(&format!("{common}&limit=2")), json!({"ids": ids, "more": false}));
-    assert_eq!(
-        find(&format!("{common}&limit=1")),
-        json!({"ids": [ids[0]], "more": true})
-    );
+    assert_eq!(find(&format!("{common}&limit=1")), json!({"ids": [ids[0]], "more": true}));
     for id in &ids {
         for prefix in [id, &id[..33].to_uppercase()] {
             assert_eq!(find(prefix), json!({"ids": [id], "more": false}));

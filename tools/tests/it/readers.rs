@@ -19,11 +19,7 @@ use crate::run::network::Network;
 #[test]
 fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
     let devnet = Network::up(1);
-    devnet.ok_all(&[
-        "network upgrade",
-        "key generate reader.key",
-        "member add reader reader.key",
-    ]);
+    devnet.ok_all(&["network upgrade", "key generate reader.key", "member add reader reader.key"]);
     let [reader, writer] = ["reader.key", "client.key"].map(|file| devnet.secret_key(file));
     let genesis = devnet.genesis("");
     let (network, runtime) = (genesis.network_id(), quipu_client::transport::runtime().unwrap());
@@ -31,10 +27,7 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
         let transaction = signed_by(key, network, clock::wall().plus(60_000), operations);
         // A client that has been told to wait would answer "busy" without asking the node.
         let client = Client::for_network(KnownNetwork::new(genesis.block()), key, ClientSettings::default()).unwrap();
-        match runtime
-            .block_on(client.offer(&transaction, Duration::from_secs(60)))
-            .unwrap()
-        {
+        match runtime.block_on(client.offer(&transaction, Duration::from_secs(60))).unwrap() {
             ResponseBody::Executed(status) if status.outcome == Outcome::Applied => "applied",
             ResponseBody::Executed(_) => "failed",
             ResponseBody::Rejected(rejection) => rejection.code(),
@@ -56,17 +49,10 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
         signed
     };
     let refuse = |signed| Step::Refuse(signed, Name::new("intent_expired").unwrap());
-    let abort = |signed: SignedIntent| Step::Decide {
-        intent: signed.intent,
-        decision: Decision::Abort,
-        proofs: Vec::new(),
-    };
+    let abort =
+        |signed: SignedIntent| Step::Decide { intent: signed.intent, decision: Decision::Abort, proofs: Vec::new() };
 
-    let invented = [
-        Step::Execute(intent(&reader, 600_000)),
-        refuse(intent(&reader, 0)),
-        abort(intent(&writer, 0)),
-    ];
+    let invented = [Step::Execute(intent(&reader, 600_000)), refuse(intent(&reader, 0)), abort(intent(&writer, 0))];
     assert_eq!(invented.map(relay), ["not_permitted"; 3]);
     // Without refunds, each of these loops would use up the allowance.
     for _ in 0..20 {

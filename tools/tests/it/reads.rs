@@ -101,11 +101,7 @@ fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
     }
     let last = b"\xff\xff";
     let expected = [numbers, vec!["old".to_owned()]].concat();
-    for command in [
-        "scan --limit 1",
-        "scan --limit 5 --hex",
-        "scan --limit 4 --proof --max-age 1h",
-    ] {
+    for command in ["scan --limit 1", "scan --limit 5 --hex", "scan --limit 4 --proof --max-age 1h"] {
         put(&network, last, "old");
         let change = || {
             network.ok("tx put --hex ffff 00 --wait certified");
@@ -116,19 +112,10 @@ fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
     // Each change is to a key that the reverse scan has yet to reach.
     let change = || drop(put(&network, keys[0], "new"));
     let descending = ["5", "4", "3", "2", "1", "0"];
-    assert_eq!(
-        follow(&network, "scan --reverse --hex --end fffe --limit 4", change),
-        descending
-    );
-    assert_eq!(
-        follow(&network, "scan --reverse --end hex:ff --limit 1", || ()),
-        ["3", "2", "1", "new"]
-    );
+    assert_eq!(follow(&network, "scan --reverse --hex --end fffe --limit 4", change), descending);
+    assert_eq!(follow(&network, "scan --reverse --end hex:ff --limit 1", || ()), ["3", "2", "1", "new"]);
     network.ok("tx put z 9 --wait certified");
-    for command in [
-        "scan --after '#' --end hex:ff --limit 1",
-        "scan --after '#' --end hex:ff --limit 1 --proof",
-    ] {
+    for command in ["scan --after '#' --end hex:ff --limit 1", "scan --after '#' --end hex:ff --limit 1 --proof"] {
         assert_eq!(follow(&network, command, || ()), ["2", "3"], "{command}");
     }
     in_shell(&network, "scan --after '#' --end hex:ff --proof").complains(0, "at or after --end are not listed");
@@ -171,10 +158,7 @@ fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_t
     };
     assert_eq!(rest(routes[0], &scan), ["old", "same"]);
     assert_eq!(rest(routes[1], &history), ["2", "3"]);
-    assert_eq!(
-        [values(&descending), rest(reverse, &descending)].concat(),
-        ["same", "old", "3"]
-    );
+    assert_eq!([values(&descending), rest(reverse, &descending)].concat(), ["same", "old", "3"]);
     assert_eq!(values(&get(&nodes[0], "/v1/state/default?end=%62b", 200)), ["4", "new"]);
     get(&nodes[0], "/v1/state/default?reverse=yes", 400);
 
@@ -223,10 +207,7 @@ fn a_quiet_network_certifies_a_fresh_block_on_request_and_only_then() {
         assert!(certified("1s") > before);
     }
 
-    let routes = [
-        ("proof", "/v1/proof/default/k".to_owned()),
-        ("receipt", format!("/v1/transactions/{id}/receipt")),
-    ];
+    let routes = [("proof", "/v1/proof/default/k".to_owned()), ("receipt", format!("/v1/transactions/{id}/receipt"))];
     for (kind, route) in routes {
         get_bytes(node, &format!("{route}?max_age=3600"), 200);
         let before = height(&latest());
@@ -263,13 +244,7 @@ fn a_missing_namespace_is_named_and_a_removed_one_stays_readable(network: &Netwo
     let node = &network.status()[0];
     let run = |line: &str| in_shell(network, line);
     // The chain has no transaction yet, so the first proof needs a new block.
-    for read in [
-        "scan",
-        "get k",
-        "scan --consistency local",
-        "scan --proof",
-        "get k --proof",
-    ] {
+    for read in ["scan", "get k", "scan --consistency local", "scan --proof", "get k --proof"] {
         let missing = run(&format!("{read} --namespace old")).expect(4);
         let expected =
             "error: there is no namespace 'old' in this network\nhint: pass one of these with --namespace: default";
@@ -289,8 +264,5 @@ fn a_missing_namespace_is_named_and_a_removed_one_stays_readable(network: &Netwo
     assert_eq!(run("scan other --namespace old").expect(0).out, "");
     run("get other --namespace old").complains(4, "no key 'other'");
     let page = get(node, "/v1/state/old", 200);
-    assert_eq!(
-        (values(&page).concat(), &page["namespace_exists"]),
-        ("v".to_owned(), &false.into())
-    );
+    assert_eq!((values(&page).concat(), &page["namespace_exists"]), ("v".to_owned(), &false.into()));
 }

@@ -55,21 +55,11 @@ fn receipts_and_state_proofs_convince_a_reader_who_has_only_the_genesis() {
 fn a_unique_prefix_stands_for_an_id(network: &Network) {
     let put = network.ok("tx put abbreviated yes --save 2026");
     let id = text(&put["id"]);
-    for subject in [
-        &id[..15],
-        &id[..16].to_uppercase(),
-        &format!("{}…{}", &id[..12], &id[58..]),
-        "2026",
-    ] {
+    for subject in [&id[..15], &id[..16].to_uppercase(), &format!("{}…{}", &id[..12], &id[58..]), "2026"] {
         assert_eq!(network.ok(&format!("tx show {subject}"))["id"], id);
     }
-    assert_eq!(
-        network.ok(&format!("receipt get {}", &id[..16]))["file"],
-        format!("{id}.receipt")
-    );
-    network
-        .run(&format!("tx show {}...0000000000", &id[..12]))
-        .fails(4, "not_found");
+    assert_eq!(network.ok(&format!("receipt get {}", &id[..16]))["file"], format!("{id}.receipt"));
+    network.run(&format!("tx show {}...0000000000", &id[..12])).fails(4, "not_found");
     network.run("tx show 0000000000000000").fails(4, "not_found");
     network.run("receipt get abc").complains(2, "4 to 64 hex digits");
     network.run("tx show abcd --expires-at 1").complains(2, "all 64 digits");
@@ -81,29 +71,17 @@ fn a_unique_prefix_stands_for_an_id(network: &Network) {
         std::fs::write(network.path("more.ndjson"), String::from_iter(records)).unwrap();
         network.ok("tx import more.ndjson --key id");
         let first = std::mem::replace(&mut height, number(&network.ok("block show")["height"])) + 1;
-        let ids = (first..=height).flat_map(|height| {
-            network.ok(&format!("block show {height}"))["transactions"]
-                .rows()
-                .clone()
-        });
-        ids.map(|id| text(&id)[..4].to_owned())
-            .find(|prefix| !prefixes.insert(prefix.clone()))
+        let ids = (first..=height)
+            .flat_map(|height| network.ok(&format!("block show {height}"))["transactions"].rows().clone());
+        ids.map(|id| text(&id)[..4].to_owned()).find(|prefix| !prefixes.insert(prefix.clone()))
     });
-    network
-        .run(&format!("receipt get {}", shared.unwrap()))
-        .fails(2, "ambiguous");
+    network.run(&format!("receipt get {}", shared.unwrap())).fails(2, "ambiguous");
 }
 
 fn the_status_names_the_explorer_to_a_member_without_the_nodes_files(network: &Network) {
     let config = quipu_node::config::ConfigFile::read(&network.path("node1")).unwrap();
-    let status = quipu(
-        &network.path(""),
-        &words("network status --network genesis.toml --key client.key"),
-    );
-    assert_has(
-        &status.expect(0).out,
-        &format!("\nexplorer {}\n", config.http.unwrap().url()),
-    );
+    let status = quipu(&network.path(""), &words("network status --network genesis.toml --key client.key"));
+    assert_has(&status.expect(0).out, &format!("\nexplorer {}\n", config.http.unwrap().url()));
 }
 
 /// What the reader compares the receipts with.
@@ -119,9 +97,7 @@ fn get_receipts(parties: &Parties) -> Receipts {
     let put = parties.network.ok("tx put colour red");
     let failed = parties.network.run("tx put --if-absent colour blue").expect(6).json();
     let count = quipu_testkit::by_tier(600, 3000);
-    let many: String = (0..count)
-        .map(|number| format!("{{\"id\": \"key{number}\"}}\n"))
-        .collect();
+    let many: String = (0..count).map(|number| format!("{{\"id\": \"key{number}\"}}\n")).collect();
     std::fs::write(parties.network.path("many.ndjson"), many).unwrap();
     parties.network.ok("tx import many.ndjson --key id");
     let version = parties.network.ok(&format!("get key{}", count * 2 / 3))["version"].clone();
@@ -134,10 +110,7 @@ fn get_receipts(parties: &Parties) -> Receipts {
     let first = parties.receipt(&text(&failed["id"]), "failed", &[]);
     let one = parties.receipt(&among_many, "one", &[]);
     let bytes: usize = text(&one["bytes"]).parse().unwrap();
-    println!(
-        "{bytes} bytes, of {} in a block",
-        block["transactions"].as_array().unwrap().len()
-    );
+    println!("{bytes} bytes, of {} in a block", block["transactions"].as_array().unwrap().len());
     assert!(bytes <= 2048, "{one}");
 
     // A node leaves, and so does the whole network: the receipts stay what they are.
@@ -151,26 +124,13 @@ fn get_receipts(parties: &Parties) -> Receipts {
     let unknown = "0".repeat(64);
     let said = parties.network.quipu(&["receipt", "get", &unknown]).expect(4);
     assert_eq!(said.error().0, "not_found");
-    Receipts {
-        put,
-        failed,
-        first,
-        trust,
-    }
+    Receipts { put, failed, first, trust }
 }
 
 fn verify_receipts(parties: &Parties, receipts: Receipts) {
-    let Receipts {
-        put,
-        failed,
-        first,
-        trust,
-    } = receipts;
+    let Receipts { put, failed, first, trust } = receipts;
     let proven = parties.verify("put", &[]).expect(0).json();
-    assert_eq!(
-        (&proven["status"], &proven["height"]),
-        (&json!("applied"), &put["height"])
-    );
+    assert_eq!((&proven["status"], &proven["height"]), (&json!("applied"), &put["height"]));
     assert_eq!(proven["operations"][0]["value"], "red");
     assert!(proven["signers"].as_array().unwrap().len() >= 2, "{proven}");
     let proven = parties.verify("failed", &[]).expect(0).json();
@@ -178,9 +138,7 @@ fn verify_receipts(parties: &Parties, receipts: Receipts) {
     assert_eq!(proven["reason"], first["reason"]);
     let own = text(&failed["id"]);
     parties.verify("failed", &["--id", &own]).expect(0);
-    parties
-        .verify("put", &["--applied", "--id", &text(&put["id"])])
-        .expect(0);
+    parties.verify("put", &["--applied", "--id", &text(&put["id"])]).expect(0);
     parties.verify("newest", &["--max-age", "1h"]).expect(0);
     parties.verify("trusting", &["--trust", &trust]).expect(0);
 
@@ -245,18 +203,12 @@ fn get_state_proofs(parties: &Parties) {
     assert_eq!(now["value"], "blue");
     assert_eq!(now["proof"]["file"], "now");
     let before = prove(&["get", "colour", "--at", &then], "before").expect(0).json();
-    assert_eq!(
-        (&before["value"], &before["proof"]["height"]),
-        (&json!("red"), &json!(then))
-    );
+    assert_eq!((&before["value"], &before["proof"]["height"]), (&json!("red"), &json!(then)));
     assert_eq!(prove(&["get", "color"], "absent").expect(4).error().0, "not_found");
     let two = prove(&["scan", "co"], "scan").expect(0).json();
     assert_eq!(two["entries"].as_array().unwrap().len(), 2);
     let page = prove(&["scan", "co", "--limit", "1"], "page").expect(0).json();
-    assert_eq!(
-        (&page["next"], &page["entries"][0]["value"]),
-        (&json!("colour"), &json!("blue"))
-    );
+    assert_eq!((&page["next"], &page["entries"][0]["value"]), (&json!("colour"), &json!("blue")));
     // A node could show an old state, and prove it.
     let get = ["get", "colour", "--proof", "--max-age"];
     parties.network.quipu(&[&get[..], &["1h"]].concat()).expect(0);

@@ -29,9 +29,7 @@ fn lose_the_quorum_under_load(network: &Network) -> Vec<u64> {
     std::thread::scope(|scope| {
         let load = scope.spawn(|| write(network, &heights));
         let height = || heights.lock().unwrap().get(by_tier(8, 50)).copied();
-        wait_until("the load has made progress", || {
-            height().is_some() || load.is_finished()
-        });
+        wait_until("the load has made progress", || height().is_some() || load.is_finished());
         wait_until("city has a certificate for it", || {
             let status = network.ok("network status");
             let certified = listed(&status)[2]["certified"].as_str();
@@ -84,18 +82,12 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     let after = network.ok("tx put after value --wait certified");
     let height = text(&after["recovered"]);
     let recovery = network.ok(&format!("block show {height}"))["recoveries"][0].clone();
-    assert_eq!(
-        (&recovery["survivor"], &recovery["organisations"]),
-        (&json!("city"), &json!(["acme", "city"]))
-    );
+    assert_eq!((&recovery["survivor"], &recovery["organisations"]), (&json!("city"), &json!(["acme", "city"])));
     let certified: u64 = text(&recovery["certified"]).parse().unwrap();
     let ended = height.parse::<u64>().unwrap() - 1;
     let kept = written.iter().filter(|height| **height <= ended).count();
     let proven = written.iter().filter(|height| **height <= certified).count();
-    println!(
-        "{} writes were acknowledged, {kept} are kept, {proven} of them certified",
-        written.len()
-    );
+    println!("{} writes were acknowledged, {kept} are kept, {proven} of them certified", written.len());
     assert!(proven > 5, "the load made progress: {written:?}, certified {certified}");
 
     // Two new machines, and the network has its three votes again.
@@ -112,10 +104,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     let values = scan["entries"].column("value");
     assert_eq!(values, Vec::from_iter((0..kept).map(|count| format!("value{count}"))));
     for report in network.verify(&["city", "acme2", "bank2"]) {
-        assert_eq!(
-            (&report["ok"], &report["recoveries"]),
-            (&json!(true), &json!([recovery]))
-        );
+        assert_eq!((&report["ok"], &report["recoveries"]), (&json!(true), &json!([recovery])));
     }
 }
 
@@ -140,10 +129,7 @@ fn another_node_that_is_left_follows_the_survivor() {
     network
         .daemon("recover --dir dune --request go-on --keep unknown")
         .complains(1, "the other nodes are acme, bank, city, east");
-    let stand = network
-        .daemon("recover --dir dune --request go-on --keep east")
-        .expect(0)
-        .out;
+    let stand = network.daemon("recover --dir dune --request go-on --keep east").expect(0).out;
     assert!(stand.contains("east\treachable, its tip is block"), "{stand}");
     go_on(&mut network, "dune");
     network.ok("tx put after value");
@@ -202,10 +188,7 @@ fn a_network_without_certificates_is_told_that_it_stays_with_the_survivor() {
     let before = network.daemon("recover --dir acme --request go-on").expect(0).out;
     let after = go_on(&mut network, "acme");
     for said in [before, after] {
-        assert!(
-            said.contains("create a new network") && !said.contains("add nodes"),
-            "{said}"
-        );
+        assert!(said.contains("create a new network") && !said.contains("add nodes"), "{said}");
     }
     assert_eq!(network.ok("get first")["value"], "value");
 }

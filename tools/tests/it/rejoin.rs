@@ -43,9 +43,7 @@ fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_has_everything_again() 
     wait_for("the node has backfilled the chain", || {
         put(&network, 2);
         let node = shown(&network, "again");
-        (node["role"] == "learner" && node["arriving"].is_null())
-            .then_some(())
-            .ok_or(node)
+        (node["role"] == "learner" && node["arriving"].is_null()).then_some(()).ok_or(node)
     });
     let log = again.log();
     assert!(log.contains("state sync complete"), "{log}");

@@ -14,20 +14,14 @@ fn archiving_network(nodes: u32) -> Network {
     let network = Network::created(nodes);
     fs::create_dir(network.path("node1/cold")).unwrap();
     network.configure("node1", |config| config + "[archive]\nplace = 'cold'\n");
-    network.ok(&format!(
-        "network up --detach --engine {}",
-        quipu_testkit::engine("paxos")
-    ));
+    network.ok(&format!("network up --detach --engine {}", quipu_testkit::engine("paxos")));
     network
 }
 
 fn has_first_nodes_settings(network: &Network, dir: &str) -> bool {
     let (_, extra) = config::read_all(&network.path(dir)).unwrap();
     let engine = config::read_all(&network.path("node1")).unwrap().1.engine;
-    extra.engine == engine
-        && extra
-            .archive
-            .is_some_and(|archive| archive.place.ends_with("/node1/cold"))
+    extra.engine == engine && extra.archive.is_some_and(|archive| archive.place.ends_with("/node1/cold"))
 }
 
 /// Runs `network up`, and returns the name and slot of each node. All must be running the first node's engine.
@@ -37,10 +31,7 @@ fn up(network: &Network) -> Vec<String> {
         assert_eq!(node["engine"], quipu_testkit::engine("paxos"), "{node}");
         ["name", "slot"].map(|field| text(&node[field])).join(" ")
     };
-    listed(&network.ok("network up --detach"))
-        .iter()
-        .map(describe)
-        .collect()
+    listed(&network.ok("network up --detach")).iter().map(describe).collect()
 }
 
 #[test]
@@ -48,9 +39,7 @@ fn a_backup_passes_its_settings_on_unless_they_are_damaged_or_unwanted() {
     let network = archiving_network(1);
     let backup = text(&network.ok("backup create")["backup"]);
     let restore = |rest: &str| {
-        network.run(&format!(
-            "backup restore {backup} --genesis genesis.toml --address 127.0.0.1:9 {rest}"
-        ))
+        network.run(&format!("backup restore {backup} --genesis genesis.toml --address 127.0.0.1:9 {rest}"))
     };
     restore("kept").expect(0);
     let init = format!("init --dir fresh --name fresh --address 127.0.0.1:9 --settings {backup}");

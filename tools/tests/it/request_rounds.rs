@@ -52,10 +52,7 @@ fn administrators_collect_changes_and_learn_what_became_of_them() {
     let failure: Value = serde_json::from_str(&unsent.err).unwrap();
     assert_mentions(&failure["warnings"], "warnings may be missing");
     let signed = network.ok("request sign late --administrator bank.key --timeout 200ms");
-    assert_eq!(
-        (&signed["status"], &signed["approvals"]),
-        (&json!("unchecked"), &json!(["acme", "bank"]))
-    );
+    assert_eq!((&signed["status"], &signed["approvals"]), (&json!("unchecked"), &json!(["acme", "bank"])));
     let offline = run::quipu(network.dir(), &words("request show late")).expect(0);
     assert_has(&offline.out, &text(&signed["request"]));
     assert_has(&offline.out, "not checked against the chain: no network");
@@ -71,16 +68,8 @@ fn changes_that_do_not_combine_leave_the_file_alone(network: &Network) {
     let owned = "--policy owned --writers everyone";
     for (first, second, cause) in [
         ("node add dune/node.pub.toml", "node promote dune", "catch up"),
-        (
-            "member revoke clerk-bank",
-            "member add clerk-bank ann.key",
-            "like a new key",
-        ),
-        (
-            &format!("namespace add a {owned}"),
-            &format!("namespace add b {owned}"),
-            "only one",
-        ),
+        ("member revoke clerk-bank", "member add clerk-bank ann.key", "like a new key"),
+        (&format!("namespace add a {owned}"), &format!("namespace add b {owned}"), "only one"),
         ("network upgrade", "namespace remove a", "outlast"),
     ] {
         append(network, "mixed", first).expect(0);
@@ -105,10 +94,7 @@ fn one_file_adds_a_member_and_its_grant(network: &Network) {
     let added = append(network, "ann", &format!("{grant} --discard-approvals")).expect(0);
     assert_mentions(&added.json()["warnings"], "bank must sign again");
     let shown = network.ok("request show ann");
-    assert_eq!(
-        (&shown["approvals"], &shown["expires_at"]),
-        (&json!(["acme"]), &first["expires_at"])
-    );
+    assert_eq!((&shown["approvals"], &shown["expires_at"]), (&json!(["acme"]), &first["expires_at"]));
     let early = network.run("request send ann").expect(6).error_object();
     assert_mentions(&early["hint"], "`quipu request sign ann`");
     let both = "parameter set max_lifetime 1h --administrator bank.key";
@@ -123,10 +109,7 @@ fn one_file_adds_a_member_and_its_grant(network: &Network) {
     run::quipu(network.dir(), &words(&send)).expect(0);
     network.ok("tx put k v --key ann.key");
     network.run("tx put k v").expect(6);
-    assert_eq!(
-        [status(network, "ann"), status(network, "mixed")],
-        ["applied", "overtaken"]
-    );
+    assert_eq!([status(network, "ann"), status(network, "mixed")], ["applied", "overtaken"]);
     assert_mentions(&sign(network, "mixed")["warnings"], "overtaken");
     refuse_append(network, "ann", "member revoke ann", "has been sent");
     refuse_append(network, "mixed", "member revoke ann", "membership changed");
@@ -134,15 +117,7 @@ fn one_file_adds_a_member_and_its_grant(network: &Network) {
 
 fn refuse_append_to_an_altered_file(network: &Network) {
     let mut altered = RequestFile::read_bundle(&network.path("ann")).unwrap();
-    altered
-        .signed
-        .change
-        .as_mut()
-        .unwrap()
-        .request
-        .membership
-        .parameters
-        .approvals = 1;
+    altered.signed.change.as_mut().unwrap().request.membership.parameters.approvals = 1;
     altered.create_bundle(&network.path("altered"), &[]).unwrap();
     refuse_append(network, "altered", "namespace remove log", "lack the approval of acme");
 }
@@ -172,9 +147,7 @@ fn empty_namespaces_get_policies(network: &Network) {
     assert_eq!(status(network, "deeds"), "open");
     network.ok("request send deeds");
     assert_eq!(network.ok("request show deeds")["status_text"], "already applied");
-    let closed = network
-        .run(&format!("namespace set-policy deeds owned {BOTH}"))
-        .expect(2);
+    let closed = network.run(&format!("namespace set-policy deeds owned {BOTH}")).expect(2);
     assert_mentions(&closed.error_object()["hint"], "last writers were everyone");
 
     for (name, policy, options, writers) in [
@@ -185,10 +158,7 @@ fn empty_namespaces_get_policies(network: &Network) {
         let line = format!("namespace set-policy {name} {policy}{options}");
         network.change(&line);
         let shown = network.ok(&format!("namespace show {name}"));
-        assert_eq!(
-            (&shown["policy"], &shown["writers"]),
-            (&json!(policy), &json!([writers]))
-        );
+        assert_eq!((&shown["policy"], &shown["writers"]), (&json!(policy), &json!([writers])));
         assert_eq!(network.change(&line)["already"], true);
     }
     network.ok("asset define EUR --decimals 2 --namespace cash");
@@ -197,24 +167,15 @@ fn empty_namespaces_get_policies(network: &Network) {
 }
 
 fn warnings_come_once_and_before_the_change(network: &Network) {
-    assert_has(
-        &network.run(&format!("network upgrade {ACME}")).expect(6).err,
-        "cannot be rolled back",
-    );
+    assert_has(&network.run(&format!("network upgrade {ACME}")).expect(6).err, "cannot be rolled back");
     let line = format!("network upgrade {BOTH} --network genesis.toml --key ann.key");
     let warnings = run::quipu(network.dir(), &words(&line)).expect(0).err;
     assert_eq!(warnings.trim(), "warning: an upgrade cannot be rolled back");
     let removed = write(network, "remove", "namespace remove log");
     assert!(!removed["warnings"].to_string().contains("not deleted"), "{removed}");
-    network.write(
-        "rules.toml",
-        "[rule.a]\ncheck = \"'judge' in sender.roles\"\nmessage = 'no'\n",
-    );
+    network.write("rules.toml", "[rule.a]\ncheck = \"'judge' in sender.roles\"\nmessage = 'no'\n");
     network.change("rules set rules.toml --namespace default");
-    assert_eq!(
-        write(network, "role", "member set-roles ann judge")["warnings"],
-        json!([])
-    );
+    assert_eq!(write(network, "role", "member set-roles ann judge")["warnings"], json!([]));
 }
 
 #[test]
@@ -231,18 +192,12 @@ fn the_files_of_all_shards_are_extended_or_none() {
     assert_eq!(network.ok("request show ann.shard2")["status"], "open");
     network.ok("request send ann.shard2");
 
-    let (set, there) = (
-        "namespace set-policy notes write-once",
-        "--namespace notes --key ann.key --network shard2",
-    );
+    let (set, there) = ("namespace set-policy notes write-once", "--namespace notes --key ann.key --network shard2");
     network.ok(&format!("tx put k v {there}"));
     assert_has(&network.run(set).expect(6).error().1, "keys on shard shard2");
     network.ok_all(&[&format!("tx delete k {there}"), set, &format!("tx put k v {there}")]);
     network.run(&format!("tx put k w {there}")).expect(6);
-    assert_has(
-        &network.run("namespace set-policy default owned").expect(6).error().1,
-        "is sharded",
-    );
+    assert_has(&network.run("namespace set-policy default owned").expect(6).error().1, "is sharded");
 
     let puts = Value::from_iter((0..16).map(|key| json!({"op": "put", "key": key.to_string(), "value": "v"})));
     network.write("puts.json", puts.to_string());
@@ -269,10 +224,7 @@ fn an_old_network_is_warned_of_the_programs_that_it_can_have() {
     if quipu_testkit::is_bft() {
         return;
     }
-    assert_mentions(
-        &write(&network, "linked", "network upgrade")["warnings"],
-        "update every relayer",
-    );
+    assert_mentions(&write(&network, "linked", "network upgrade")["warnings"], "update every relayer");
 }
 
 #[test]

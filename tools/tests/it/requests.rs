@@ -81,10 +81,7 @@ fn a_change_that_leaves_no_reachable_quorum_is_refused_with_the_count(network: &
     let refused = network.run(&format!("node remove acme {BOTH}")).expect(6).error();
     assert_eq!(
         refused,
-        (
-            "no_quorum".to_owned(),
-            "need 2 of 2 voters, but only 1 responded; unreachable: city".to_owned()
-        )
+        ("no_quorum".to_owned(), "need 2 of 2 voters, but only 1 responded; unreachable: city".to_owned())
     );
     network.ok("tx put last value");
 }

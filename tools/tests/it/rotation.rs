@@ -15,9 +15,7 @@ fn rotate(site: &Site, name: &str) {
     site.run(&rotate).expect(0);
     let answers =
         |node: &serde_json::Value| node["name"] == name && (node["role"] == "leader" || node["role"] == "follower");
-    wait_until("the node answers with its new key", || {
-        site.status().iter().any(answers)
-    });
+    wait_until("the node answers with its new key", || site.status().iter().any(answers));
 }
 
 fn forget(site: &Site) {

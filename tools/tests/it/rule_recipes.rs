@@ -17,10 +17,7 @@ fn each_recipe_accepts_and_refuses_within_a_quarter_of_its_budget() {
     let file = dir.path().join("recipe.toml");
     for recipe in recipes {
         fs::write(&file, &recipe).unwrap();
-        let report = offline
-            .quipu(&["rules", "test", file.to_str().unwrap()])
-            .expect(0)
-            .json();
+        let report = offline.quipu(&["rules", "test", file.to_str().unwrap()]).expect(0).json();
         let tests = report["tests"].as_array().unwrap();
         let passes = tests.iter().filter(|test| test["result"] == "pass").count();
         assert!(0 < passes && passes < tests.len(), "{report}");

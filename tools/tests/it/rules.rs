@@ -26,16 +26,9 @@ fn write_records(network: &Network, records: impl IntoIterator<Item = Value>) {
 pub(crate) fn refused_by(output: CommandOutput, name: &str) -> CommandOutput {
     let output = output.expect(6);
     let error = &output.err.parse::<Value>().unwrap()["error"];
-    assert_eq!(
-        [&error["detail"], &error["rule"]["name"]],
-        ["rule_failed", name],
-        "{error}"
-    );
+    assert_eq!([&error["detail"], &error["rule"]["name"]], ["rule_failed", name], "{error}");
     let [namespace, message] = ["namespace", "message"].map(|field| error["rule"][field].as_str().unwrap());
-    assert_has(
-        &output.error().1,
-        &format!("rule '{name}' of namespace {namespace}: {message}"),
-    );
+    assert_has(&output.error().1, &format!("rule '{name}' of namespace {namespace}: {message}"));
     output
 }
 
@@ -69,9 +62,7 @@ mod full_tier {
         prune_below(&network, height.parse().unwrap());
         enforces(&|line| network.run(line));
         assert_eq!(network.run_text("rules show").out, PARENT_RULE);
-        network
-            .run(&format!("rules explain {id} --timeout 3s"))
-            .complains(5, "pruned");
+        network.run(&format!("rules explain {id} --timeout 3s")).complains(5, "pruned");
         assert_eq!(network.ok(&format!("tx show {id}"))["status"], "failed");
     }
 
@@ -81,9 +72,8 @@ mod full_tier {
         let (network, id) = with_a_refusal();
         let (backup, address) = (text(&network.ok("backup create")["backup"]), daemon::free_address());
         network.ok(&format!("backup verify {backup} --genesis genesis.toml"));
-        let spare = network.ok(&format!(
-            "backup restore {backup} spare --name spare --genesis genesis.toml --address {address}"
-        ));
+        let spare = network
+            .ok(&format!("backup restore {backup} spare --name spare --genesis genesis.toml --address {address}"));
         let _spare = daemon::start(network.dir(), "spare");
         network.ok_all(&[
             "node add spare/node.pub.toml",
@@ -94,10 +84,7 @@ mod full_tier {
         let contact = format!("--contact {}@{address}", text(&spare["key"]));
         let run = |line: &str| network.run(&format!("{line} {contact}"));
         enforces(&run);
-        assert_eq!(
-            run(&format!("tx show {id}")).json()["rule"]["message"],
-            "The parent must exist."
-        );
+        assert_eq!(run(&format!("tx show {id}")).json()["rule"]["message"], "The parent must exist.");
         assert_eq!(run(&format!("rules explain {id}")).json()["verdict"], "refused");
     }
 }

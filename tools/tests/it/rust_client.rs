@@ -117,28 +117,16 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
     assert!(cash.has_controls().await.unwrap());
     let membership = client.membership(TIMEOUT).await.unwrap();
     let account = |text: &str| Account::parse(text, &membership).unwrap();
-    let payment = |from, to, units| Payment {
-        from: account(from),
-        to: account(to),
-        amount: Amount::new(units).unwrap(),
-    };
+    let payment =
+        |from, to, units| Payment { from: account(from), to: account(to), amount: Amount::new(units).unwrap() };
     let read = async || cash.asset(&euro).await.unwrap().unwrap();
-    let make = async |id: &str, action| {
-        writer
-            .with_memo(id)
-            .instruct(&read().await, name(id), action)
-            .await
-            .unwrap()
-    };
+    let make = async |id: &str, action| writer.with_memo(id).instruct(&read().await, name(id), action).await.unwrap();
     for opened in ["client/a", "client/b", "development"] {
         make(opened, AssetAction::Open(account(opened))).await;
     }
     make("sale", AssetAction::Transfer(payment("client", "client/a", 10))).await;
     let sale = instruction_of(account("client").owner, "sale");
-    let refund = AssetAction::Refund {
-        original: sale.clone(),
-        payment: payment("client/a", "client", 3),
-    };
+    let refund = AssetAction::Refund { original: sale.clone(), payment: payment("client/a", "client", 3) };
     make("credit", refund).await;
     assert_eq!(cash.refunded(&sale).await.unwrap(), Amount::new(3).ok());
     let frozen = account("client/a");
@@ -160,15 +148,9 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
     hand_over("client").await;
     let late = AssetAction::Transfer(payment("client/b", "client", 1));
     let late = writer.instruct(&stale, name("late"), late).await.unwrap();
-    assert_eq!(
-        network.ok(&format!("tx show {}", late.id.unwrap()))["instructions"][0]["issuer"],
-        "client"
-    );
+    assert_eq!(network.ok(&format!("tx show {}", late.id.unwrap()))["instructions"][0]["issuer"], "client");
 
-    network.write(
-        "allow.toml",
-        r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#,
-    );
+    network.write("allow.toml", r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#);
     network.ok("rules set allow.toml --namespace cash");
     let (limit, deadline) = (Amount::new(5).unwrap(), TimeMs(u64::MAX));
     let allow = AssetAction::Allow {
@@ -178,9 +160,7 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
     };
     make("mandate", allow).await;
     make("debit", AssetAction::Draw(payment("client", "client/b", 2))).await;
-    let allowances = cash
-        .allowances(&account("client"), &euro, &ReadOptions::default())
-        .await;
+    let allowances = cash.allowances(&account("client"), &euro, &ReadOptions::default()).await;
     assert_eq!(allowances.unwrap().items[0].1.left, 3);
 
     let own = AssetAction::Allow {
@@ -191,32 +171,19 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
     make("own mandate", own).await;
     let (stale, draw) = (read().await, AssetAction::Draw(payment("client", "client/b", 1)));
     let changed = writer.instruct(&stale, name("debit"), draw.clone()).await;
-    assert!(
-        matches!(changed, Err(WriteError::Failed { detail, .. }) if detail == Some(Detail::IdUsed)),
-        "{changed:?}"
-    );
+    assert!(matches!(changed, Err(WriteError::Failed { detail, .. }) if detail == Some(Detail::IdUsed)), "{changed:?}");
     make("mint", AssetAction::Open(account("client/mint"))).await;
     hand_over("client/mint").await;
     make("savings", AssetAction::Transfer(payment("client/mint", "client", 5))).await;
     let issue = writer.instruct(&stale, name("issue"), draw.clone()).await;
-    assert!(
-        matches!(issue, Err(WriteError::Failed { detail: None, .. })),
-        "{issue:?}"
-    );
+    assert!(matches!(issue, Err(WriteError::Failed { detail: None, .. })), "{issue:?}");
     make("issue", draw).await;
 
-    let newest_first = StatementFilter {
-        reverse: true,
-        ..StatementFilter::default()
-    };
+    let newest_first = StatementFilter { reverse: true, ..StatementFilter::default() };
     let options = ReadOptions::default();
     let lines = cash.statement_lines(&frozen, &euro, newest_first, &options).await;
     let lines = lines.unwrap().unwrap().items;
-    let shown = Vec::from_iter(
-        lines
-            .iter()
-            .map(|it| (it.posting.kind.name(), str::from_utf8(&it.memo).unwrap())),
-    );
+    let shown = Vec::from_iter(lines.iter().map(|it| (it.posting.kind.name(), str::from_utf8(&it.memo).unwrap())));
     assert_eq!(shown, [("order", "court"), ("refund", "credit"), ("transfer", "sale")]);
     assert_eq!(lines[1].original, Some(sale));
     let plain = cash.statement(&frozen, &euro, &options).await.unwrap().unwrap().items;
@@ -238,11 +205,7 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     let asset = cash.asset(&name(tag)).await.unwrap().unwrap();
     let membership = client.membership(TIMEOUT).await.unwrap();
     let [from, to] = ["alice", "bob"].map(|text| Account::parse(text, &membership).unwrap());
-    let payment = |units| Payment {
-        from: from.clone(),
-        to: to.clone(),
-        amount: Amount::new(units).unwrap(),
-    };
+    let payment = |units| Payment { from: from.clone(), to: to.clone(), amount: Amount::new(units).unwrap() };
     let pay = |asset: &Asset, id, units| {
         let (owner, id) = (from.owner.clone(), name(id));
         let instruction = asset.instruction(AssetAction::Transfer(payment(units)));
@@ -273,10 +236,7 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     let plain = Asset::new(Namespace::new("notary").unwrap(), name(tag), asset.definition().clone());
     let look_alike = pay(&plain.unwrap(), "rust-2", 100);
     alice.apply(&look_alike[..1]).await.unwrap();
-    assert_eq!(
-        detail(alice.apply(&look_alike[..1]).await),
-        Some(Detail::AlreadyWritten)
-    );
+    assert_eq!(detail(alice.apply(&look_alike[..1]).await), Some(Detail::AlreadyWritten));
 
     let (payment, deadline) = (payment(200), TimeMs(u64::MAX));
     let hold = hold_action(payment.clone(), deadline);
@@ -297,10 +257,7 @@ async fn void_an_expired_hold(payer: &Writer, asset: &Asset, payment: Payment) {
         let (payment, deadline) = (payment.clone(), TimeMs(deadline.as_millis().try_into().unwrap()));
         let hold = AssetAction::Hold { payment, deadline };
         match payer.instruct(asset, name("rust-brief"), hold).await {
-            Err(WriteError::Failed {
-                detail: Some(Detail::DeadlinePassed),
-                ..
-            }) => lifetime *= 2,
+            Err(WriteError::Failed { detail: Some(Detail::DeadlinePassed), .. }) => lifetime *= 2,
             placed => break assert!(!placed.unwrap().repeated),
         }
     }
@@ -320,10 +277,7 @@ async fn ignore_records_before_the_policy(client: &Client, alice: &Account) {
         let history = client.history(companion, key, &ReadOptions::default(), TIMEOUT).await;
         Some(history.unwrap().items[0].version.height)
     };
-    let (old, euro) = (
-        client.assets(&namespace("old"), TIMEOUT).await,
-        Name::new("EUR").unwrap(),
-    );
+    let (old, euro) = (client.assets(&namespace("old"), TIMEOUT).await, Name::new("EUR").unwrap());
     let (old, record) = (old.unwrap().unwrap(), RecordKey::Account(alice.clone(), euro.clone()));
     let mut then = ReadOptions::default();
     then.at = forged_at(old.balances(), &codec::encode(&record)).await;

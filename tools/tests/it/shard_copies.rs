@@ -13,9 +13,7 @@ use crate::run::{number, said};
 pub(crate) fn stopped_ledgers() -> Network {
     let network = Network::none();
     for name in ["format-2", "tables"] {
-        let file = source(&format!(
-            "tools/tests/compatibility/fixtures/f71a5ca-levels-2-3/{name}.tar.gz"
-        ));
+        let file = source(&format!("tools/tests/compatibility/fixtures/f71a5ca-levels-2-3/{name}.tar.gz"));
         said(Command::new("tar").arg("-xzf").arg(file).current_dir(network.dir())).expect(0);
     }
     network
@@ -28,13 +26,7 @@ mod full_tier {
     #[ignore = "full tier"]
     fn no_command_takes_a_shard_for_the_whole_network() {
         let net = stopped_ledgers();
-        for line in [
-            "verify net",
-            "audit net",
-            "import net --dir copy",
-            "export net --out file",
-            "backup verify net",
-        ] {
+        for line in ["verify net", "audit net", "import net --dir copy", "export net --out file", "backup verify net"] {
             let (_, message) = net.run(&format!("{line} --genesis genesis.toml")).expect(2).error();
             assert!(message.contains("sharded network"), "{line}: {message}");
         }
@@ -47,17 +39,10 @@ mod full_tier {
         ] {
             for (ledger, is_shard) in [("net/shard1", true), ("east", false)] {
                 let line = format!("{line} --genesis @/genesis.toml").replace('@', ledger);
-                assert_eq!(
-                    net.run_text(&line).expect(0).out.contains("one shard of several"),
-                    is_shard,
-                    "{line}"
-                );
+                assert_eq!(net.run_text(&line).expect(0).out.contains("one shard of several"), is_shard, "{line}");
             }
         }
-        let alone = net
-            .run_text("verify net/shard1/node1 --genesis genesis.toml")
-            .expect(0)
-            .out;
+        let alone = net.run_text("verify net/shard1/node1 --genesis genesis.toml").expect(0).out;
         assert!(alone.contains("shard2, a shard of 'default', is missing"), "{alone}");
 
         // The hint is a command that works, although these shards were stopped during a move.

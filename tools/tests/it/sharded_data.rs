@@ -127,17 +127,12 @@ fn single_writes_and_their_receipts(net: &Sharded, key: &str) {
     assert_has(&net.fails(4, &format!("tx show {unknown}")).1, "no other shard");
     assert_has(&net.fails(4, &format!("receipt get {unknown}")).1, "another shard");
 
-    assert_eq!(
-        net.ok(&format!("receipt get {id} --out put.receipt"))["shard"],
-        "shard2"
-    );
+    assert_eq!(net.ok(&format!("receipt get {id} --out put.receipt"))["shard"], "shard2");
     let verified = net.run_text("receipt verify put.receipt --applied --genesis shard2/genesis.toml");
     assert_has(&verified.expect(0).out, &format!("set {key} to one"));
     let verified = net.ok("receipt verify put.receipt --genesis .");
     assert_eq!(verified["operations"][0]["plain_key"], key);
-    let wrong = net
-        .run_text("receipt verify put.receipt --genesis genesis.toml")
-        .expect(3);
+    let wrong = net.run_text("receipt verify put.receipt --genesis genesis.toml").expect(3);
     assert_has(&wrong.err, "a directory of shards");
     net.fails(3, "receipt verify put.receipt --genesis shard3");
     let ordinary = net.fails(3, "receipt verify put.receipt --genesis . --committed");
@@ -184,10 +179,7 @@ fn proofs(net: &Sharded, key: &str) {
 
     net.fails(4, "get never --proof --out absent.proof");
     let verified = net.ok("proof verify absent.proof --genesis .");
-    assert_eq!(
-        (&verified["asked"]["key"], &verified["entries"]),
-        (&json!("never"), &json!([]))
-    );
+    assert_eq!((&verified["asked"]["key"], &verified["entries"]), (&json!("never"), &json!([])));
 
     // A proof of absence without a shard's record is about one ledger, so it must not pass for a directory of them.
     net.fails(4, "get never --namespace quipu.system --proof --out bare.proof");
@@ -215,10 +207,7 @@ fn writes_that_span_shards(net: &Sharded, near: &str, far: &str) {
     };
     net.write("first.json", swap("first"));
     for option in ["--memo note", "--save intent.tx", "--expires-in 1min"] {
-        assert_has(
-            &net.fails(2, &format!("tx apply first.json {option}")).1,
-            "several shards",
-        );
+        assert_has(&net.fails(2, &format!("tx apply first.json {option}")).1, "several shards");
     }
     let applied = net.ok("tx apply first.json --wait certified");
     let (id, intent) = (text(&applied["id"]), text(&applied["intent"]));
@@ -248,22 +237,12 @@ fn writes_that_span_shards(net: &Sharded, near: &str, far: &str) {
     // The decision to abort is an applied transaction too.
     let message = refused.error().1;
     let aborted = message.split(' ').find(|word| word.len() == 64).unwrap();
-    let decision = net.ok(&format!(
-        "history decision/{aborted} --namespace quipu.system --network shard2"
-    ));
-    net.ok(&format!(
-        "receipt get {} --out abort.receipt",
-        column(&decision, "id")[0]
-    ));
-    let shown = net
-        .run_text("receipt verify abort.receipt --genesis . --applied")
-        .expect(0);
+    let decision = net.ok(&format!("history decision/{aborted} --namespace quipu.system --network shard2"));
+    net.ok(&format!("receipt get {} --out abort.receipt", column(&decision, "id")[0]));
+    let shown = net.run_text("receipt verify abort.receipt --genesis . --applied").expect(0);
     assert_has(&shown.out, "\ndecision      abort\n");
     assert_has(&shown.err, "does not commit the intent");
-    assert_has(
-        &net.fails(3, "receipt verify abort.receipt --genesis . --committed").1,
-        "was aborted",
-    );
+    assert_has(&net.fails(3, "receipt verify abort.receipt --genesis . --committed").1, "was aborted");
 }
 
 fn writes_that_cannot_be_routed(net: &Sharded) {
@@ -272,10 +251,7 @@ fn writes_that_cannot_be_routed(net: &Sharded) {
     let long = "k".repeat(1023);
     assert_has(&net.fails(2, &format!("tx put {long} 1")).1, "1022");
 
-    net.write_records(
-        "long.ndjson",
-        [("short".to_owned(), String::new()), (long, String::new())],
-    );
+    net.write_records("long.ndjson", [("short".to_owned(), String::new()), (long, String::new())]);
     assert_has(&net.run("tx import long.ndjson --key k").error().1, "line 2");
     net.fails(4, "get short");
 }
@@ -308,10 +284,7 @@ fn an_import_loses_nothing_while_buckets_move_and_history_follows_the_keys() {
     let history = net.ok(&format!("history {moved} --limit 10000"));
     assert_eq!(column(&history, "value"), ["0", "1", "2"].repeat(imports));
     let shards = column(&history, "shard");
-    assert!(
-        BTreeSet::from_iter(&shards).len() == 2 && shards.is_sorted(),
-        "{shards:?}"
-    );
+    assert!(BTreeSet::from_iter(&shards).len() == 2 && shards.is_sorted(), "{shards:?}");
     let paged = net.pages(&format!("history {moved} --limit {}", imports + 1), "id");
     assert_eq!(paged, column(&history, "id"));
     assert_has(&net.fails(2, &format!("history {moved} --at 1")).1, "moved");
@@ -343,10 +316,7 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
         nonce: [0; 16],
         deadline: TimeMs(quipu_node::clock::wall().get() + 600_000),
         home: home.network(),
-        legs: vec![
-            leg(&home, vec![put("notes", b"n".to_vec()), balance]),
-            leg(&other, stored.to_vec()),
-        ],
+        legs: vec![leg(&home, vec![put("notes", b"n".to_vec()), balance]), leg(&other, stored.to_vec())],
     });
     signed.sign(&home.key);
     let (id, ledgers) = (signed.intent.id().to_string(), Ledgers::new(home));
@@ -362,15 +332,9 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     let failed: Value = serde_json::from_str(&failed).unwrap();
     assert_eq!(failed["error"]["code"], "not_found");
     assert_eq!(failed["warnings"], read["warnings"]);
-    assert_has(
-        &net.run_text("get n --namespace notes").expect(0).err,
-        &format!("in doubt: intent {id}"),
-    );
+    assert_has(&net.run_text("get n --namespace notes").expect(0).err, &format!("in doubt: intent {id}"));
 
-    for read in [
-        "owner show n --namespace notes",
-        "asset balance client/till --asset EUR --namespace cash",
-    ] {
+    for read in ["owner show n --namespace notes", "asset balance client/till --asset EUR --namespace cash"] {
         assert_eq!(net.ok(read)["in_doubt"], id);
     }
 
@@ -378,10 +342,7 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     let pay = "asset import pay.csv --asset EUR --namespace cash";
     let issue = "asset issue 1 --to client/till --asset EUR --namespace cash --id 2";
     let notes = [("n", "1"), ("free", "1"), ("n", "2")];
-    net.write_records(
-        "notes.ndjson",
-        notes.map(|(key, value)| (key.to_owned(), value.to_owned())),
-    );
+    net.write_records("notes.ndjson", notes.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let import = "tx import notes.ndjson --key k --value v --namespace notes --save notes.tx --resume";
     std::thread::scope(|scope| {
         for line in [&format!("tx put {far} late"), import, pay, issue] {
@@ -398,10 +359,7 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
         let first = writer.sign(stored.to_vec()).unwrap();
         let sending = writer.send(Draft::signed(first.clone(), true).replaceable(stored.len()));
         let last = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(sending)).unwrap();
-        assert_eq!(
-            (last.transaction, last.detail),
-            (first, Some(quipu_ledger::policy::Detail::Locked))
-        );
+        assert_eq!((last.transaction, last.detail), (first, Some(quipu_ledger::policy::Detail::Locked)));
     });
 
     let mut waiting = net.plain(&["tx", "put", far, "after", "--save", "after.tx"]);
@@ -410,18 +368,12 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     assert_has(&notes.next().unwrap().unwrap(), "waiting for an intent");
     relayer.run(Phase::Finished, TIMEOUT).await.unwrap();
     assert!(waiting.wait().unwrap().success());
-    assert_eq!(
-        column(&net.ok(&format!("history {far}")), "value"),
-        [far, "intent", "after"]
-    );
+    assert_eq!(column(&net.ok(&format!("history {far}")), "value"), [far, "intent", "after"]);
     assert_eq!(net.ok("tx show after.tx")["status"], "applied");
 
     // The first record is signed again once, however often the import is resumed.
     assert_eq!(net.ok(import)["failed"], "0");
     assert_eq!(net.ok(import)["already"], "3");
-    assert_eq!(
-        column(&net.ok("history n --namespace notes"), "value"),
-        ["0", "intent", "1", "2"]
-    );
+    assert_eq!(column(&net.ok("history n --namespace notes"), "value"), ["0", "intent", "1", "2"]);
     ledgers.close().await;
 }

@@ -49,9 +49,7 @@ fn a_network_with_round_trips_above_the_default_election_timeout_works_with_long
     let quality = Quality::lossless(650, 10_000_000);
     for name in ["a", "b"] {
         init_behind(&mut site, &links, name, quality);
-        site.configure(name, |config| {
-            config + "\n[timing]\nelection_ms = 2000\nheartbeat_ms = 200\n"
-        });
+        site.configure(name, |config| config + "\n[timing]\nelection_ms = 2000\nheartbeat_ms = 200\n");
     }
     site.found();
     site.start_all();
@@ -93,11 +91,7 @@ fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
 #[test]
 #[ignore = "a benchmark: it prints figures and takes minutes"]
 fn measure_a_wide_area_network() {
-    let quality = Quality {
-        round_trip: Duration::from_millis(150),
-        loss: 0.01,
-        bits_per_second: 100_000_000,
-    };
+    let quality = Quality { round_trip: Duration::from_millis(150), loss: 0.01, bits_per_second: 100_000_000 };
     for _ in 0..quipu_testkit::number("QUIPU_ROUNDS", 1) {
         for (election_ms, heartbeat_ms) in [(300, 50), (1_000, 100)] {
             let timing = format!("\n[timing]\nelection_ms = {election_ms}\nheartbeat_ms = {heartbeat_ms}\n");
@@ -116,18 +110,13 @@ fn measure(quality: Quality, timing: &str) -> String {
             site.start_all();
         }
         let direct = init_behind(&mut site, &links, name, quality);
-        site.configure(name, |config| {
-            config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20") + timing
-        });
+        site.configure(name, |config| config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20") + timing);
         contacts.push(format!("{}@{direct}", site.key(name)));
     }
     site.variables.push(("QUIPU_CONTACTS", contacts[..3].join(",")));
     site.put("first");
     let term = |site: &Site| -> u64 {
-        let terms = site
-            .status()
-            .into_iter()
-            .filter_map(|node| node["term"].as_str()?.parse().ok());
+        let terms = site.status().into_iter().filter_map(|node| node["term"].as_str()?.parse().ok());
         terms.max().unwrap()
     };
     let before = term(&site);

@@ -61,31 +61,15 @@ fn errors_of_executors_are_no_verdict(session: &mut Session, dir: &Path) {
     let hide = r#"case "$*" in *--stage=map*) shift 3; set -- --output=json audit /unmounted "$@";; esac"#;
     wrap_quipu(dir, "unmounted", hide);
     let error = session.ask(&audit(SOUND, json!({"quipu": "unmounted"})))["error"].take();
-    assert_eq!(
-        (&error["code"], &error["exit_code"]),
-        (&json!("no_archive"), &json!(1)),
-        "{error}"
-    );
+    assert_eq!((&error["code"], &error["exit_code"]), (&json!("no_archive"), &json!(1)), "{error}");
     let text = error["text"].as_str().unwrap();
-    assert!(
-        text.contains("/unmounted") && text.contains("stage map on") && text.lines().count() == 2,
-        "{text}"
-    );
+    assert!(text.contains("/unmounted") && text.contains("stage map on") && text.lines().count() == 2, "{text}");
 
-    for (name, stage, exit, passed_on) in [
-        ("too-old", "map", 7, 7),
-        ("claims-findings", "map", 3, 1),
-        ("prints-no-report", "report", 0, 1),
-    ] {
-        wrap_quipu(
-            dir,
-            name,
-            &format!(r#"case "$*" in *--stage={stage}*) exit {exit};; esac"#),
-        );
-        assert_eq!(
-            session.ask(&audit(SOUND, json!({"quipu": name})))["error"]["exit_code"],
-            passed_on
-        );
+    for (name, stage, exit, passed_on) in
+        [("too-old", "map", 7, 7), ("claims-findings", "map", 3, 1), ("prints-no-report", "report", 0, 1)]
+    {
+        wrap_quipu(dir, name, &format!(r#"case "$*" in *--stage={stage}*) exit {exit};; esac"#));
+        assert_eq!(session.ask(&audit(SOUND, json!({"quipu": name})))["error"]["exit_code"], passed_on);
     }
 }
 
@@ -129,11 +113,7 @@ fn the_command_and_spark_submit_report_and_exit_as_quipu_does() {
         (&[SOUND, "--genesis", GENESIS, "--master", "local[many]"], 1, "spark"),
     ] {
         let output = run(&[&["audit", "--output", "json"], words].concat()).expect(exit);
-        assert_eq!(
-            (output.error().0.as_str(), output.out.as_str()),
-            (code, ""),
-            "{words:?}"
-        );
+        assert_eq!((output.error().0.as_str(), output.out.as_str()), (code, ""), "{words:?}");
         assert!(!output.err.contains("\tat "), "{}", output.err);
     }
 

@@ -44,16 +44,9 @@ fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed(network: &Net
     ]);
     assert_eq!(apply(network, &operations).expect(6).json()["failed_operation"], "3");
     let named = "operation 3: the required condition did not hold (require 'b\\n' in default to have value 'yes')";
-    for line in [
-        "tx apply operations.json --save failed.signed",
-        "tx submit failed.signed",
-    ] {
+    for line in ["tx apply operations.json --save failed.signed", "tx submit failed.signed"] {
         let failed = network.run_text(line).expect(6);
-        assert!(
-            failed.out.contains(named) && failed.err.contains(named),
-            "{line}: {}",
-            failed.out
-        );
+        assert!(failed.out.contains(named) && failed.err.contains(named), "{line}: {}", failed.out);
     }
     assert_eq!(state(network), "a=1\n");
 
@@ -102,11 +95,7 @@ fn transactions_signed_offline_take_effect_only_when_they_are_submitted(network:
     for file in ["genesis.toml", "client.key"] {
         fs::copy(network.path(file), offline.path().join(file)).unwrap();
     }
-    fs::write(
-        offline.path().join("list"),
-        r#"[{"op": "put", "key": "b", "value": "2"}]"#,
-    )
-    .unwrap();
+    fs::write(offline.path().join("list"), r#"[{"op": "put", "key": "b", "value": "2"}]"#).unwrap();
     let sign = |command: &str, file: &str| {
         let line = format!("tx {command} --offline --save {file} --network genesis.toml --key client.key");
         let signed = quipu_json(offline.path(), &line.split(' ').collect::<Vec<_>>());
@@ -161,10 +150,7 @@ fn a_receipt_verifies_only_the_file_whose_hash_took_effect(network: &Network) {
     for (operations, code) in [
         (json!([with_hash("put"), with_hash("require")]), 0),
         (json!([with_hash("require")]), 3),
-        (
-            json!([with_hash("put"), {"op": "put", "key": "doc", "value": "other"}]),
-            3,
-        ),
+        (json!([with_hash("put"), {"op": "put", "key": "doc", "value": "other"}]), 3),
         (json!([with_hash("put"), {"op": "delete", "key": "doc"}]), 3),
     ] {
         verify(apply(network, &operations).expect(0), "original").expect(code);

@@ -102,10 +102,7 @@ fn root_does_not_write_into_the_directory_of_another_user(network: &Network) {
             let line = line.replace("feeder.pub", &network.secret_key("client.key").public().to_string());
             node(network, &line).complains(1, "belongs to user 65534");
         }
-        let (_, message) = network
-            .run("gateway --dir node1 --listen 127.0.0.1:0")
-            .expect(1)
-            .error();
+        let (_, message) = network.run("gateway --dir node1 --listen 127.0.0.1:0").expect(1).error();
         assert!(message.contains("belongs to user 65534"), "{message}");
     });
     chown(network.path("node1/data/CURRENT"), Some(0), None).unwrap();

@@ -33,9 +33,7 @@ fn run(network: &Network, code: i32, line: &str) -> CommandOutput {
 
 /// Runs `request show` without a network.
 fn show_offline(network: &Network, file: &str) -> Value {
-    run::quipu_json(network.dir(), &["request", "show", file])
-        .expect(0)
-        .json()
+    run::quipu_json(network.dir(), &["request", "show", file]).expect(0).json()
 }
 
 /// Writes an edited copy of a request file.
@@ -63,10 +61,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
     network.init("dune");
     network.change("node add dune/node.pub.toml");
     let (code, message) = run(&network, 6, &format!("network upgrade {BOTH} --timeout 3s")).error();
-    assert!(
-        code == "nodes_not_ready" && message.contains("dune does not respond"),
-        "{message}"
-    );
+    assert!(code == "nodes_not_ready" && message.contains("dune does not respond"), "{message}");
     assert_eq!(levels(&network), json!(["0", ["7", "7", null]]));
     network.change("node remove dune");
     assert_eq!(run(&network, 6, "request send stale").error().0, "overtaken");
@@ -79,10 +74,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         "adds namespace deeds for everyone",
     ]);
     assert_eq!(show_offline(&network, "deeds")["changes"], expected);
-    assert_eq!(
-        run(&network, 6, "request send deeds").error_object()["detail"],
-        "not_approved"
-    );
+    assert_eq!(run(&network, 6, "request send deeds").error_object()["detail"], "not_approved");
     let signed = network.ok("request sign deeds --administrator bank.key");
     assert_eq!(signed["approvals"], json!(["acme", "bank"]));
 
@@ -93,16 +85,11 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
     assert_eq!(show_offline(&network, "short")["approvals"], json!(["acme"]));
     run(&network, 6, "request send short");
     edit(&network, "deeds", "altered", |bundle| {
-        bundle.change.as_mut().unwrap().request.membership.namespaces[0]
-            .writers
-            .clear();
+        bundle.change.as_mut().unwrap().request.membership.namespaces[0].writers.clear();
     });
     assert_mentions(&show_offline(&network, "altered")["warnings"], "is not valid");
     run(&network, 6, "request send altered");
-    assert_eq!(
-        run(&network, 6, "request send deeds --key bank.key").error().0,
-        "unknown_member"
-    );
+    assert_eq!(run(&network, 6, "request send deeds --key bank.key").error().0, "unknown_member");
     assert_eq!(levels(&network), json!(["0", ["7", "7"]]));
 
     // These leave what an interruption after the first and after the second step would.
@@ -111,15 +98,10 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
     network.ok("request send upgrade");
     assert_eq!(network.ok(&format!("network upgrade {BOTH}"))["already"], true);
     assert_eq!(levels(&network), json!(["7", ["7", "7"]]));
-    network.ok(&format!(
-        "namespace add late --policy assets --writers everyone {BOTH} --sign late"
-    ));
+    network.ok(&format!("namespace add late --policy assets --writers everyone {BOTH} --sign late"));
     edit(&network, "deeds", "partial", |bundle| bundle.change = None);
     network.ok("request send partial");
-    assert_eq!(
-        run(&network, 6, "request send late").error_object()["detail"],
-        "wrong_sequence"
-    );
+    assert_eq!(run(&network, 6, "request send late").error_object()["detail"], "wrong_sequence");
     let height = network.ok("request send deeds")["height"].take();
     network.ok("tx put plot house --namespace deeds");
 
@@ -150,18 +132,11 @@ fn reuse_the_names_of_an_organisation(network: &Network) {
     network.ok("request send reuse");
     network.ok("request send silent --reuse-name");
 
-    let system = run(
-        network,
-        2,
-        "genesis new --name x --namespace quipu.system=everyone --out x.toml acme.toml",
-    );
+    let system = run(network, 2, "genesis new --name x --namespace quipu.system=everyone --out x.toml acme.toml");
     assert_mentions(&system.error_object(), "never be upgraded");
     let genesis = network.read_text("genesis.toml");
     network.write("x.toml", genesis.replace("\"default\"", "\"quipu.system\""));
-    assert_mentions(
-        &run(network, 1, "genesis sign x.toml --key acme.key").error_object(),
-        "never be upgraded",
-    );
+    assert_mentions(&run(network, 1, "genesis sign x.toml --key acme.key").error_object(), "never be upgraded");
 }
 
 #[test]
@@ -190,11 +165,7 @@ fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
     });
     run(0, "namespace remove quipu.system");
 
-    for line in [
-        "network upgrade",
-        "request send upgrade",
-        "namespace add cash --policy assets --writers everyone",
-    ] {
+    for line in ["network upgrade", "request send upgrade", "namespace add cash --policy assets --writers everyone"] {
         assert_eq!(run(6, line).error_object()["detail"], "not_upgradable", "{line}");
     }
     assert_eq!(run(0, "network status").json()["level"], "0");
@@ -204,15 +175,10 @@ fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
 pub(crate) fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -> Block {
     let key = |file: &str| network.secret_key(file);
     let genesis = ChainTip::genesis(&blocks[0]).unwrap();
-    let tip = blocks[1..]
-        .iter()
-        .fold(genesis, |tip, block| tip.extend(block).unwrap());
+    let tip = blocks[1..].iter().fold(genesis, |tip, block| tip.extend(block).unwrap());
     let (last, sender) = (tip.header(), key("client.key"));
-    let request = Upgrade {
-        network: last.network,
-        level: Level(Level::HIGHEST.0 + 1),
-        expires_at: last.time.plus(60_000),
-    };
+    let request =
+        Upgrade { network: last.network, level: Level(Level::HIGHEST.0 + 1), expires_at: last.time.plus(60_000) };
     let approvals = vec![("development".to_owned(), key("administrator.key").sign(&request.hash()))];
     let body = transactions_of(vec![signed_by(
         &sender,
@@ -251,9 +217,7 @@ fn a_chain_above_the_programs_level_needs_an_upgrade_and_is_not_corrupt() {
         let bytes = fs::read(file.path()).unwrap();
         let hash = Hasher::new(Context::BackupFile).update(&bytes).finish();
         let length = u64::try_from(bytes.len()).unwrap();
-        manifest
-            .files
-            .insert(file.file_name().into_string().unwrap(), FileRecord { length, hash });
+        manifest.files.insert(file.file_name().into_string().unwrap(), FileRecord { length, hash });
     }
     fs::write(network.path("backup").join(MANIFEST_FILE), manifest.encode()).unwrap();
 
@@ -267,15 +231,8 @@ fn a_chain_above_the_programs_level_needs_an_upgrade_and_is_not_corrupt() {
         "doctor node1",
     ] {
         let (code, message) = run(7, line).error();
-        assert!(
-            code == "upgrade_needed" && message.contains("protocol level"),
-            "{line}: {message}"
-        );
+        assert!(code == "upgrade_needed" && message.contains("protocol level"), "{line}: {message}");
     }
     run::daemon::daemon(network.dir(), &["run", "--dir", "node1"]).complains(1, "upgrade needed: block");
-    assert!(
-        ["copy", "again", "spare"]
-            .iter()
-            .all(|name| !network.path(name).exists())
-    );
+    assert!(["copy", "again", "spare"].iter().all(|name| !network.path(name).exists()));
 }

@@ -31,9 +31,9 @@ fn help_and_version_are_data() {
     let dir = tempfile::tempdir().unwrap();
     let help = quipu(dir.path(), &["--help"]).expect(0);
     assert_has(&help.out, "Exit codes: 0 ok, 1 failure, 2 usage");
-    for verb in [
-        "network", "key", "genesis", "tx", "get", "scan", "history", "block", "watch", "verify", "backup", "bench",
-    ] {
+    for verb in
+        ["network", "key", "genesis", "tx", "get", "scan", "history", "block", "watch", "verify", "backup", "bench"]
+    {
         assert!(help.out.contains(&format!("\n  {verb} ")), "{verb} is not in the help");
     }
     assert_has(&help.out, "<COMMAND>\n\nEveryday commands:\n  get ");
@@ -45,12 +45,8 @@ fn help_and_version_are_data() {
 fn a_missing_input_is_named_with_advice() {
     let dir = tempfile::tempdir().unwrap();
     quipu(dir.path(), &["get", "k"]).complains(2, "--network or QUIPU_NETWORK");
-    said(
-        command(dir.path(), &["get", "k"])
-            .env("QUIPU_NETWORK", "")
-            .env("QUIPU_KEY", ""),
-    )
-    .complains(2, "no network was given");
+    said(command(dir.path(), &["get", "k"]).env("QUIPU_NETWORK", "").env("QUIPU_KEY", ""))
+        .complains(2, "no network was given");
     quipu(dir.path(), &["get", "k", "--network", "."]).complains(1, "quipu network up --dir");
     quipu_json(dir.path(), &["get", "k", "--network", "nowhere.toml"]).fails(1, "genesis");
     quipu_json(dir.path(), &["key", "show", "none.key"]).fails(1, "key_file");
@@ -61,11 +57,8 @@ fn a_missing_input_is_named_with_advice() {
 #[test]
 fn a_reader_that_goes_away_is_no_failure() {
     let dir = tempfile::tempdir().unwrap();
-    let mut child = command(dir.path(), &["completions", "bash"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut child =
+        command(dir.path(), &["completions", "bash"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // Closed before anything can have been written to its end: the script is longer than a pipe holds.
     drop(child.stdout.take());
     let mut err = String::new();
@@ -106,20 +99,9 @@ fn an_encrypted_key_needs_its_passphrase() {
 fn documents_follow_from_the_tree() {
     let dir = tempfile::tempdir().unwrap();
     for shell in ["bash", "zsh", "fish"] {
-        assert!(
-            quipu(dir.path(), &["completions", shell])
-                .expect(0)
-                .out
-                .contains("network"),
-            "{shell}"
-        );
+        assert!(quipu(dir.path(), &["completions", shell]).expect(0).out.contains("network"), "{shell}");
     }
-    assert!(
-        quipu(dir.path(), &["man", "tx", "import"])
-            .expect(0)
-            .out
-            .contains(".TH")
-    );
+    assert!(quipu(dir.path(), &["man", "tx", "import"]).expect(0).out.contains(".TH"));
     assert!(quipu(dir.path(), &["man", "fly"]).expect(2).err.contains("quipu help"));
     quipu(dir.path(), &["man", "--dir", "pages"]).expect(0);
     for page in ["quipu.1", "quipu-tx-import.1", "quipu-network-up.1"] {

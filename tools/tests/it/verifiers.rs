@@ -18,15 +18,8 @@ impl Network {
             std::fs::write(self.path("changed"), changed).unwrap();
             let refused = self.verify_py(&[kind, "changed"]);
             println!("byte {place}: {}", refused.err.trim_end());
-            assert!(
-                refused.err.starts_with("error: changed is refused: "),
-                "byte {place} of {file}"
-            );
-            assert_eq!(
-                (refused.code, refused.out.as_str()),
-                (Some(3), ""),
-                "byte {place} of {file}"
-            );
+            assert!(refused.err.starts_with("error: changed is refused: "), "byte {place} of {file}");
+            assert_eq!((refused.code, refused.out.as_str()), (Some(3), ""), "byte {place} of {file}");
         }
     }
 }
@@ -60,18 +53,12 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
     let put = network.ok("tx put colour red");
     let failed = network.run("tx put --if-absent colour blue");
     let failed = failed.expect(6).json();
-    let many: String = (0..300)
-        .map(|number| format!("{{\"id\": \"key{number}\"}}\n"))
-        .collect();
+    let many: String = (0..300).map(|number| format!("{{\"id\": \"key{number}\"}}\n")).collect();
     network.write("many.ndjson", many);
     network.ok("tx import many.ndjson --key id");
     network.ok("node remove node3");
     network.ok("tx put colour green --wait certified");
-    let receipt = |id: &str, more: &[&str]| {
-        network
-            .quipu(&[&["receipt", "get", id, "--out"], more].concat())
-            .expect(0)
-    };
+    let receipt = |id: &str, more: &[&str]| network.quipu(&[&["receipt", "get", id, "--out"], more].concat()).expect(0);
     receipt(&text(&put["id"]), &["put", "--newest"]);
     receipt(&text(&failed["id"]), &["failed"]);
     get_state_proofs(&network, &text(&put["height"]));
@@ -80,10 +67,7 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
     network.ok("network down");
     network.ok("export node1 --out chain");
 
-    let proven = network
-        .verify_py(&["export", "chain", "--expect", &known])
-        .expect(0)
-        .out;
+    let proven = network.verify_py(&["export", "chain", "--expect", &known]).expect(0).out;
     assert!(proven.contains("\ntransactions  303\n"), "{proven}");
     assert_has(&proven, "as a majority has signed: node1 of development");
     let proven = network.verify_py(&["receipt", "put", "--max-age", "1h"]).expect(0).out;

@@ -51,25 +51,16 @@ fn running_nodes_and_copies_are_verified_and_compared() {
 
 fn the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it(network: &Network) {
     let headers = network.verify("node2 --level headers").expect(0).json();
-    assert_eq!(
-        (&headers["level"], &headers["transactions"]),
-        (&"headers".into(), &"0".into())
-    );
+    assert_eq!((&headers["level"], &headers["transactions"]), (&"headers".into(), &"0".into()));
     assert!(height(&headers) >= 3 && !headers["certified"].is_null(), "{headers}");
     let replay = network.verify("node2").expect(0).json();
-    assert_eq!(
-        (&replay["transactions"], &replay["findings"]),
-        (&"3".into(), &Value::Array(vec![]))
-    );
+    assert_eq!((&replay["transactions"], &replay["findings"]), (&"3".into(), &Value::Array(vec![])));
 
     // A copy of one of them, taken earlier than what the others have by now.
     network.run("network stop node1").expect(0);
     network.put("later");
     let behind = network.verify("net/node1 --against node2").expect(0).json();
-    assert_eq!(
-        (&behind["ok"], &behind["against"]["relation"]),
-        (&true.into(), &"shorter".into())
-    );
+    assert_eq!((&behind["ok"], &behind["against"]["relation"]), (&true.into(), &"shorter".into()));
     assert!(height(&behind["against"]) > height(&behind), "{behind}");
     let stopped = network.verify("net/node1 --against node1").expect(5);
     assert_eq!(stopped.out, "", "the node is stopped: nothing was compared");
@@ -78,18 +69,13 @@ fn the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it(networ
 fn every_source_is_exported_in_every_format(network: &Network) {
     for (source, out) in [("node2", "first"), ("first.blocks", "second")] {
         for format in ["blocks", "ndjson", "parquet"] {
-            network
-                .run(&format!("export {source} --format {format} --out {out}.{format}"))
-                .expect(0);
+            network.run(&format!("export {source} --format {format} --out {out}.{format}")).expect(0);
         }
         let lines = network.0.read_text(&format!("{out}.ndjson"));
         assert_eq!(lines.matches(r#""status":"applied""#).count(), 4);
     }
     assert_eq!(network.0.read("first.blocks"), network.0.read("second.blocks"));
-    assert_eq!(
-        network.verify("second.blocks --certified").expect(0).json()["transactions"],
-        "4"
-    );
+    assert_eq!(network.verify("second.blocks --certified").expect(0).json()["transactions"], "4");
     network.run("export node9 --out none").fails(1, "no_store");
 }
 
@@ -133,11 +119,7 @@ fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others(net
 
     let dir = network.0.dir();
     let data = dir.join("net/node1/data");
-    let store = if data.join("CURRENT").exists() {
-        data
-    } else {
-        data.join("store")
-    };
+    let store = if data.join("CURRENT").exists() { data } else { data.join("store") };
     let height = rewrite(&dir.join("net"), &store, &dir.join("forged"));
     let alone = network.verify("forged").expect(0).json(); // sound by itself
     assert_eq!(text(&alone["on_trust"]), "1");
@@ -149,16 +131,10 @@ fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others(net
     }
     let said = network.verify("net/node1 --against forged --evidence proofs").expect(3);
     let against = &said.json()["against"];
-    assert_eq!(
-        (&against["relation"], &against["findings"][0]["kind"]),
-        (&"fork".into(), &"fork".into())
-    );
+    assert_eq!((&against["relation"], &against["findings"][0]["kind"]), (&"fork".into(), &"fork".into()));
     assert_eq!(text(&against["there"]["height"]), height.to_string());
     let liar = &against["liars"][0];
-    assert_eq!(
-        (&liar["slot"], &liar["lie"]),
-        (&against["there"]["proposer"], &"two_blocks".into())
-    );
+    assert_eq!((&liar["slot"], &liar["lie"]), (&against["there"]["proposer"], &"two_blocks".into()));
     let evidence = std::fs::read(dir.join(text(&liar["evidence"]))).unwrap();
     let genesis = network.0.genesis("net");
     let guilty = Evidence::decode(&evidence).unwrap().verify(&genesis.block()).unwrap();

@@ -19,10 +19,7 @@ const TRUST: &str = "--genesis genesis.toml --witnesses witnesses.toml";
 
 /// Starts `count` witnesses on reserved ports, so that they can be restarted, and returns the network's status.
 fn start_witnesses(net: &Network, count: u8) -> Value {
-    for name in (1..=count)
-        .map(|number| format!("witness{number}"))
-        .chain(["feeder".to_owned()])
-    {
+    for name in (1..=count).map(|number| format!("witness{number}")).chain(["feeder".to_owned()]) {
         fs::create_dir(net.path(&name)).unwrap();
         fs::write(net.path(&name).join("address"), free_address()).unwrap();
     }
@@ -106,10 +103,8 @@ fn a_receipt_needs_the_cosignatures_of_its_own_block(net: &Network) {
         let line = format!("receipt verify {files} --genesis genesis.toml");
         assert!(net.run(&line).fails(1, "no_such_file").starts_with("missing"));
     }
-    net.run("witness feed --witnesses other.toml")
-        .fails(3, "witness_policy");
-    net.run(&format!("witness feed {POLICY} --node node9"))
-        .fails(2, "usage");
+    net.run("witness feed --witnesses other.toml").fails(3, "witness_policy");
+    net.run(&format!("witness feed {POLICY} --node node9")).fails(2, "usage");
 }
 
 fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
@@ -123,8 +118,7 @@ fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
     // It is refused also when a listed feeder has left it nothing to send.
     net.ok("key generate reader.key");
     net.ok("member add reader reader.key");
-    net.run(&format!("witness feed {POLICY} --once --connect-key reader.key"))
-        .expect(0);
+    net.run(&format!("witness feed {POLICY} --once --connect-key reader.key")).expect(0);
     net.run(&format!("{unlisted} --connect-key client.key")).expect(0);
     net.run(&unlisted).fails(6, "not_allowed");
 
@@ -137,14 +131,8 @@ fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
     for name in ["witness2", "witness3", "witness4", "feeder"] {
         net.ok(&format!("network start {name}"));
     }
-    assert_eq!(
-        signers(&receipt(net, &id, "third")),
-        ["witness2", "witness3", "witness4"]
-    );
-    assert_has(
-        &net.run_text("network status").out,
-        "witnesses.toml; 3 of 4 running; feeder running",
-    );
+    assert_eq!(signers(&receipt(net, &id, "third")), ["witness2", "witness3", "witness4"]);
+    assert_has(&net.run_text("network status").out, "witnesses.toml; 3 of 4 running; feeder running");
     net.ok("network up --detach");
 }
 
@@ -175,11 +163,9 @@ fn every_kind_of_source_must_contain_the_cosigned_block(net: &Network) {
     let [report, ..] = ["node1", "export", "archive", "node1 --level headers"].map(check);
     let expect = |hash: &Value| format!("export --expect {}:{}", text(&report["height"]), text(hash));
     check(&expect(&report["tip"]));
-    net.run(&verify(&expect(&highest["hash"])))
-        .fails(3, "verification_failed");
+    net.run(&verify(&expect(&highest["hash"]))).fails(3, "verification_failed");
     assert!(net.run(&verify(".old")).expect(3).json()["witnessed"].is_null());
-    net.run(&format!("verify export {TRUST} --cosignatures flipped"))
-        .fails(3, "not_witnessed");
+    net.run(&format!("verify export {TRUST} --cosignatures flipped")).fails(3, "not_witnessed");
 }
 
 fn a_rewritten_history_is_not_cosigned(net: &Network) {
@@ -194,10 +180,7 @@ fn a_rewritten_history_is_not_cosigned(net: &Network) {
     let get = format!("receipt get {} {POLICY} --out forged --timeout 60s", put(net));
     net.run(&get).fails(3, "witness_conflict");
     net.ok("receipt verify forged --genesis genesis.toml");
-    net.run(&format!(
-        "receipt verify forged {TRUST} --cosignatures first.cosignatures"
-    ))
-    .fails(3, "not_witnessed");
+    net.run(&format!("receipt verify forged {TRUST} --cosignatures first.cosignatures")).fails(3, "not_witnessed");
     // The fork is reported while the new chain is shorter than the witnesses', and once it is longer.
     let feed = format!("witness feed {POLICY} --once");
     net.run(&feed).fails(3, "fork");
@@ -208,11 +191,6 @@ fn a_rewritten_history_is_not_cosigned(net: &Network) {
     net.down();
     // A resumed verification checks the cosigned block too.
     net.ok("verify node1 --genesis genesis.toml --scratch scratch");
-    let report = net
-        .run(&format!(
-            "verify node1 {TRUST} --cosignatures highest --scratch scratch"
-        ))
-        .expect(3)
-        .json();
+    let report = net.run(&format!("verify node1 {TRUST} --cosignatures highest --scratch scratch")).expect(3).json();
     assert_eq!(report["findings"][0]["kind"], "unexpected_block");
 }

@@ -48,10 +48,8 @@ impl AgentNetwork {
     /// Signs a genesis, starts `node1`, admits Bob through a request file, and saves `bob.receipt` for his first write.
     pub(crate) fn found(&self) -> Process {
         daemon::init(self.network.dir(), "node1");
-        self.ok(
-            "genesis organisation acme --administrator agent:acme.pub --member ann=ann.pub:writer \
-             --node node1/node.pub.toml --out acme.toml",
-        );
+        self.ok("genesis organisation acme --administrator agent:acme.pub --member ann=ann.pub:writer \
+             --node node1/node.pub.toml --out acme.toml");
         self.ok("genesis organisation bank --administrator bank.pub --out bank.toml");
         self.ok("genesis new --name andes --approvals 2 --out genesis.toml acme.toml bank.toml");
         self.ok("genesis sign genesis.toml --key agent:acme.pub");

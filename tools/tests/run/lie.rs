@@ -18,9 +18,7 @@ use quipu_ledger::vote::EngineId;
 use crate::run::network::chain_format;
 
 fn network_id(folder: &Path) -> NetworkId {
-    ceremony::read_complete(&folder.join("genesis.toml"))
-        .unwrap()
-        .network_id()
+    ceremony::read_complete(&folder.join("genesis.toml")).unwrap().network_id()
 }
 
 /// Returns evidence in which node2 of the network in `folder` signed two different blocks of one height, and which
@@ -36,10 +34,7 @@ pub(crate) fn evidence(folder: &Path, by: u32) -> Vec<u8> {
             hash: Hash::from_bytes([block; 32]),
             membership: Height::ZERO,
         };
-        (
-            statement,
-            key.sign(&statement.digest_under(QuorumRule::of(chain_format()))),
-        )
+        (statement, key.sign(&statement.digest_under(QuorumRule::of(chain_format()))))
     });
     let lie = Misbehaviour::in_stored(Slot(by), said[0], said[1]).unwrap();
     Evidence::of_founder(lie).encode()
@@ -68,25 +63,14 @@ pub(crate) fn overruled(folder: &Path) -> Vec<u8> {
         (slot, false, key)
     };
     let certified = CertifiedHeader {
-        footing: MembershipAnchor {
-            header: codec::encode(&header),
-            path: Vec::new(),
-        },
+        footing: MembershipAnchor { header: codec::encode(&header), path: Vec::new() },
         certificate: certificate(&header, header.term, &[signer(2), signer(3)]),
         roll: None,
     };
     let overruled = HaltProof {
         version: HALT_PROOF_VERSION,
-        held: LocalClaim::Block {
-            hash: Hash::from_bytes([1; 32]),
-            certified: None,
-        },
-        certified: Certification {
-            naming: None,
-            certified,
-            since: None,
-            steps: Vec::new(),
-        },
+        held: LocalClaim::Block { hash: Hash::from_bytes([1; 32]), certified: None },
+        certified: Certification { naming: None, certified, since: None, steps: Vec::new() },
     };
     overruled.encode()
 }

@@ -60,13 +60,7 @@ impl CommandOutput {
     /// Standard output as one object.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
-        assert_eq!(
-            self.out.lines().count(),
-            1,
-            "not one line: {}\nstderr: {}",
-            self.out,
-            self.err
-        );
+        assert_eq!(self.out.lines().count(), 1, "not one line: {}\nstderr: {}", self.out, self.err);
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {}", self.out))
     }
 

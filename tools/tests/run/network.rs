@@ -111,9 +111,7 @@ impl Network {
     /// Builds a `quipu` command for this network, with text output.
     pub(crate) fn plain(&self, words: &[&str]) -> Command {
         let mut command = command(self.dir(), words);
-        command
-            .env("QUIPU_NETWORK", self.dir())
-            .env("QUIPU_NODE_BIN", node_program());
+        command.env("QUIPU_NETWORK", self.dir()).env("QUIPU_NODE_BIN", node_program());
         command
     }
 

@@ -31,10 +31,7 @@ impl Web {
         }
         let up = network.ok("network up --detach");
         let nodes: Vec<String> = listed(&up).iter().map(|node| text(&node["http"])).collect();
-        Self {
-            nodes: nodes.join(","),
-            network,
-        }
+        Self { nodes: nodes.join(","), network }
     }
 
     /// Like [`run`], with the variables that lead to this network.
@@ -52,11 +49,7 @@ impl Web {
 pub(crate) fn run(folder: &str, words: &[&str], variables: &[(&str, &Path)]) {
     let mut command = Command::new(words[0]);
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
-    let output = command
-        .args(&words[1..])
-        .envs(variables.iter().copied())
-        .output()
-        .unwrap();
+    let output = command.args(&words[1..]).envs(variables.iter().copied()).output().unwrap();
     println!("{}", String::from_utf8_lossy(&output.stdout));
     println!("{}", String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{} in {folder} fails", words[0]);
@@ -67,11 +60,7 @@ pub(crate) fn run(folder: &str, words: &[&str], variables: &[(&str, &Path)]) {
 pub(crate) fn compile_client() {
     let script =
         r#"changed=$(find src example -newer dist/example/built.json) && test -z "$changed" || npm run prepare"#;
-    run(
-        "clients/typescript",
-        &["flock", "package.json", "sh", "-c", script],
-        &[],
-    );
+    run("clients/typescript", &["flock", "package.json", "sh", "-c", script], &[]);
 }
 
 /// Python, with the packages that programs in it need.

@@ -62,10 +62,7 @@ pub(crate) fn check_semver(root: &Path, environment: &Environment) -> anyhow::Re
     };
     // Private fields decide whether outside code can build a struct.
     let document = |mut cargo: Command, folder: &Path| rustdoc_json(cargo.arg("--document-private-items"), folder);
-    let baselines = document(
-        released::cargo(root, environment, "doc", &release)?,
-        &release.join("api"),
-    )?;
+    let baselines = document(released::cargo(root, environment, "doc", &release)?, &release.join("api"))?;
     document(cargo_doc(root, environment)?, &target.join("api"))?;
     let mut broken = Vec::new();
     for baseline in baselines {
@@ -84,11 +81,7 @@ pub(crate) fn check_semver(root: &Path, environment: &Environment) -> anyhow::Re
         }
     }
     let commit = released::LATEST.commit;
-    ensure!(
-        broken.is_empty(),
-        "the API of {commit} is broken in {}; see above",
-        broken.join(", ")
-    );
+    ensure!(broken.is_empty(), "the API of {commit} is broken in {}; see above", broken.join(", "));
     Ok(Outcome::Passed)
 }
 
@@ -105,9 +98,7 @@ fn generate_listing(root: &Path, environment: &Environment) -> anyhow::Result<Pa
 
 fn cargo_doc(root: &Path, environment: &Environment) -> anyhow::Result<Command> {
     let mut cargo = command::cargo(root, environment);
-    cargo
-        .arg("doc")
-        .env("CARGO_BUILD_BUILD_DIR", setup::target_directory(root)?);
+    cargo.arg("doc").env("CARGO_BUILD_BUILD_DIR", setup::target_directory(root)?);
     Ok(cargo)
 }
 
@@ -119,12 +110,7 @@ fn rustdoc_json(cargo: &mut Command, folder: &Path) -> anyhow::Result<Vec<PathBu
     let rustdoc = folder.join("rustdoc");
     setup::write_script(&rustdoc, RUSTDOC)?;
     cargo.args(["--release", "--workspace", "--lib", "--no-deps", "--target-dir"]);
-    command::run(
-        cargo
-            .arg(folder)
-            .env("RUSTDOC", rustdoc)
-            .env("RUSTDOCFLAGS", RUSTDOC_FLAGS),
-    )?;
+    command::run(cargo.arg(folder).env("RUSTDOC", rustdoc).env("RUSTDOCFLAGS", RUSTDOC_FLAGS))?;
     let mut files = Vec::new();
     for entry in fs::read_dir(folder.join("doc"))? {
         files.push(entry?.path());

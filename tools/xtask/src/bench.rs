@@ -116,12 +116,9 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::Figures(options)) => ratios::figures::run(root, options),
         Some(Benchmark::Ratios(options)) => ratios::run(root, options),
         Some(Benchmark::Latency(options)) => interleaved::run(root, options),
-        Some(Benchmark::Throughput {
-            puts,
-            keys,
-            memory,
-            threads,
-        }) => run_in_process(root, &format!("throughput {puts} {keys} {memory} {threads}")),
+        Some(Benchmark::Throughput { puts, keys, memory, threads }) => {
+            run_in_process(root, &format!("throughput {puts} {keys} {memory} {threads}"))
+        }
         Some(Benchmark::Execution { rounds, threads }) => {
             run_in_process(root, &format!("execution {rounds} {threads}"))
         }
@@ -133,9 +130,5 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
 fn run_in_process(root: &Path, arguments: &str) -> anyhow::Result<()> {
     let mut cargo = command::cargo(root, &setup::prepare(root, setup::Purpose::Build, false)?);
     // Selecting a package would change the features of dependencies, and compile them again.
-    command::run(
-        cargo
-            .args(["bench", "--bench", "ledger", "--"])
-            .args(arguments.split(' ')),
-    )
+    command::run(cargo.args(["bench", "--bench", "ledger", "--"]).args(arguments.split(' ')))
 }

@@ -36,9 +36,7 @@ pub(crate) fn check(root: &Path, environment: &Environment) -> anyhow::Result<Ou
     let site = tempfile::tempdir()?;
     build(root, site.path())?;
     let mut node = Command::new("node");
-    node.arg(root.join("tools/tests/explorer/site.js"))
-        .arg(browser)
-        .arg(site.path());
+    node.arg(root.join("tools/tests/explorer/site.js")).arg(browser).arg(site.path());
     command::run(node.envs(environment.iter().cloned()))?;
     Ok(Outcome::Passed)
 }
@@ -49,15 +47,9 @@ pub(crate) fn build(root: &Path, site: &Path) -> anyhow::Result<()> {
     for name in ["book.toml", "diagrams.js", "site.css"] {
         fs::copy(root.join("tools/book").join(name), book.path().join(name))?;
     }
-    fs::copy(
-        root.join(MERMAID).join("dist/mermaid.tiny.js"),
-        book.path().join("mermaid.tiny.js"),
-    )?;
+    fs::copy(root.join(MERMAID).join("dist/mermaid.tiny.js"), book.path().join("mermaid.tiny.js"))?;
     copy_pages(root, &book.path().join("src"))?;
-    fs::copy(
-        root.join(MERMAID).join("LICENSE"),
-        book.path().join("src/mermaid-LICENSE.txt"),
-    )?;
+    fs::copy(root.join(MERMAID).join("LICENSE"), book.path().join("src/mermaid-LICENSE.txt"))?;
 
     let program = setup::downloads::mdbook(&setup::target_directory(root)?).context("mdBook is not installed")?;
     let mut mdbook = Command::new(program);
@@ -124,9 +116,7 @@ fn summary(index: &str) -> anyhow::Result<(String, Vec<String>)> {
         if let Some(part) = line.strip_prefix("## ") {
             writeln!(summary, "\n# {part}\n")?;
         } else if let Some(row) = line.strip_prefix("| [") {
-            let links = row
-                .split('[')
-                .filter_map(|link| link.split_once(')')?.0.split_once("]("));
+            let links = row.split('[').filter_map(|link| link.split_once(')')?.0.split_once("]("));
             for (number, (title, link)) in links.enumerate() {
                 let (indent, page) = (if number == 0 { "" } else { "  " }, resolve(INDEX, link));
                 writeln!(summary, "{indent}- [{title}]({page})")?;
@@ -146,10 +136,7 @@ fn rewrite_links(page: &str, text: &str, rename: impl Fn(&str) -> anyhow::Result
     while let Some(node) = pending.pop() {
         pending.extend(node.children().into_iter().flatten());
         if let Node::Link(Link { url, .. }) | Node::Image(Image { url, .. }) = node
-            && let Some(link) = url
-                .split('#')
-                .next()
-                .filter(|link| !link.is_empty() && !link.contains(':'))
+            && let Some(link) = url.split('#').next().filter(|link| !link.is_empty() && !link.contains(':'))
             && let Some(start) = node.position().and_then(|span| text.get(..span.end.offset)?.rfind(url))
         {
             let target = to_root.clone() + &rename(&resolve(page, link))?;

@@ -57,12 +57,8 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     suite.report(background)?;
     suite.run_tests("tests", suite.test_runner(None))?;
     if full {
-        suite.check("listing of the public API", |suite| {
-            api::check_listing(root, &suite.environment)
-        });
-        suite.check("Rust API of the latest release", |suite| {
-            api::check_semver(root, &suite.environment)
-        });
+        suite.check("listing of the public API", |suite| api::check_listing(root, &suite.environment));
+        suite.check("Rust API of the latest release", |suite| api::check_semver(root, &suite.environment));
         if setup::prepare(root, Purpose::Pkcs11, false).is_ok() {
             let name = quipu_testkit::SshAgent::PKCS11_TOOLS.to_owned();
             suite.environment.push((name, suite.target.display().to_string()));
@@ -137,11 +133,7 @@ impl<'a> Suite<'a> {
 
     /// Where the tier's programs go. The quick tier's are barely optimised, so they must not replace the real ones.
     fn output_folder(&self) -> PathBuf {
-        if self.full {
-            self.target.clone()
-        } else {
-            self.target.join("quick")
-        }
+        if self.full { self.target.clone() } else { self.target.join("quick") }
     }
 
     /// A cargo command that compiles our crates with the tier's settings; `options` follow `command`.
@@ -178,12 +170,8 @@ impl<'a> Suite<'a> {
 
     fn static_checks(&mut self) {
         self.check_format();
-        self.check("Python lints and types", |suite| {
-            lint::python(suite.root, &suite.environment)
-        });
-        self.check("JavaScript lints and types", |suite| {
-            lint::javascript(suite.root, &suite.environment)
-        });
+        self.check("Python lints and types", |suite| lint::python(suite.root, &suite.environment));
+        self.check("JavaScript lints and types", |suite| lint::javascript(suite.root, &suite.environment));
         self.check("licences, sources and direction of dependencies", Self::supply_chain);
         if self.full {
             self.check("lints of Go, Java, the curl example and the workflows", |suite| {
@@ -211,10 +199,8 @@ impl<'a> Suite<'a> {
     /// Like [`Self::test_runner`], for the test binaries that cargo's options `targets` select.
     fn runner_for(&self, targets: &str, ignored: Option<&str>) -> Command {
         let nextest = setup::nextest().is_some();
-        let mut runner = self.compile(
-            if nextest { "nextest run" } else { "test" },
-            &format!("{targets} --no-fail-fast --"),
-        );
+        let mut runner =
+            self.compile(if nextest { "nextest run" } else { "test" }, &format!("{targets} --no-fail-fast --"));
         // Cargo's own runner knows nothing of the limits in .config/nextest.toml.
         runner.args((!nextest).then_some("--test-threads=1"));
         // These runs leave the two slots of the group `idle` free, which must not go to tests with real nodes.
@@ -250,9 +236,7 @@ impl<'a> Suite<'a> {
             self.check(&page, |_| manual_test::check(root, &page, &programs));
         }
         self.check("demo", |_| demo::check(root, &programs));
-        self.check("metrics, alerts and dashboard", |_| {
-            monitoring_test::check(root, &programs)
-        });
+        self.check("metrics, alerts and dashboard", |_| monitoring_test::check(root, &programs));
         Ok(())
     }
 
@@ -271,10 +255,7 @@ impl<'a> Suite<'a> {
             return Ok(());
         }
         let mut runner = self.test_runner(Some("spark::"));
-        runner.env(
-            quipu_testkit::SparkCluster::PACKAGES,
-            setup::spark::packages(&self.target),
-        );
+        runner.env(quipu_testkit::SparkCluster::PACKAGES, setup::spark::packages(&self.target));
         self.run_tests("tests on a Spark cluster", runner)
     }
 
@@ -287,9 +268,7 @@ impl<'a> Suite<'a> {
             package::check(root, &programs)
         });
         self.check("files of a release", |_| dist::check(root, &programs));
-        self.check("install from a git URL", |suite| {
-            install_test::check(root, &suite.environment)
-        });
+        self.check("install from a git URL", |suite| install_test::check(root, &suite.environment));
         for release in released::ALL {
             let mut variables = None;
             self.check(&format!("build of release {}", release.commit), |suite| {

@@ -15,13 +15,7 @@ use anyhow::{Context, ensure};
 pub(crate) fn cargo(root: &Path, variables: &[(String, String)]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root).stdin(Stdio::null());
-    let ours = [
-        "CARGO_PKG_",
-        "CARGO_MANIFEST_",
-        "CARGO_BIN_",
-        "CARGO_CRATE_",
-        "CARGO_PRIMARY_",
-    ];
+    let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
     for (name, _) in std::env::vars_os() {
         if ours.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);
@@ -54,11 +48,7 @@ pub(crate) fn stdout(command: &mut Command) -> anyhow::Result<String> {
 
 /// Runs a program and returns its trimmed standard output, or `None` if it is missing, fails or prints nothing.
 pub(crate) fn output_of<I: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = I>) -> Option<String> {
-    let output = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output()
-        .ok()?;
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     (output.status.success() && !text.is_empty()).then_some(text)
 }
@@ -71,21 +61,10 @@ pub(crate) fn git(root: &Path, arguments: &[&str]) -> Option<String> {
 
 /// Every file of the checkout that git tracks or would add, relative to `root`.
 pub(crate) fn git_files(root: &Path) -> anyhow::Result<Vec<String>> {
-    let arguments = [
-        "ls-files",
-        "-z",
-        "--cached",
-        "--others",
-        "--exclude-standard",
-        "--deduplicate",
-    ];
+    let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--deduplicate"];
     let list = git(root, &arguments).context("`git ls-files` lists no files; the checks need a git checkout")?;
     // A file that is deleted but not yet committed is still listed.
-    Ok(list
-        .split('\0')
-        .filter(|path| root.join(path).is_file())
-        .map(str::to_owned)
-        .collect())
+    Ok(list.split('\0').filter(|path| root.join(path).is_file()).map(str::to_owned).collect())
 }
 
 /// Prints and runs a command that must succeed.
@@ -97,14 +76,9 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
 
 /// Formats a command as a user would type it.
 pub(crate) fn display(command: &Command) -> String {
-    let program = Path::new(command.get_program())
-        .file_name()
-        .unwrap_or(command.get_program());
+    let program = Path::new(command.get_program()).file_name().unwrap_or(command.get_program());
     let words = std::iter::once(program).chain(command.get_args());
-    words
-        .map(|word| shell_quote(&word.to_string_lossy()))
-        .collect::<Vec<_>>()
-        .join(" ")
+    words.map(|word| shell_quote(&word.to_string_lossy())).collect::<Vec<_>>().join(" ")
 }
 
 /// Quotes a word for a POSIX shell, if it needs quoting.
@@ -119,9 +93,7 @@ pub(crate) fn shell_quote(word: &str) -> String {
 
 /// Runs a command to completion, and returns whether it succeeded.
 pub(crate) fn succeeds(command: &mut Command) -> anyhow::Result<bool> {
-    let status = command
-        .status()
-        .with_context(|| format!("cannot start `{}`", display(command)))?;
+    let status = command.status().with_context(|| format!("cannot start `{}`", display(command)))?;
     Ok(status.success())
 }
 
@@ -129,9 +101,7 @@ pub(crate) fn succeeds(command: &mut Command) -> anyhow::Result<bool> {
 /// the lines of both streams.
 pub(crate) fn run_captured(command: &mut Command) -> anyhow::Result<(bool, Vec<String>)> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command
-        .spawn()
-        .with_context(|| format!("cannot start `{}`", display(command)))?;
+    let mut child = command.spawn().with_context(|| format!("cannot start `{}`", display(command)))?;
     let output = child.stdout.take().context("standard output is not piped")?;
     let errors = child.stderr.take().context("standard error is not piped")?;
     let reader = std::thread::spawn(move || echo_lines(errors));
@@ -149,10 +119,7 @@ pub(crate) fn wait_until(
 ) -> anyhow::Result<()> {
     let started = Instant::now();
     while !is_done()? {
-        ensure!(
-            started.elapsed() < timeout,
-            "timed out after {timeout:?} waiting until {what}"
-        );
+        ensure!(started.elapsed() < timeout, "timed out after {timeout:?} waiting until {what}");
         std::thread::sleep(interval);
     }
     Ok(())

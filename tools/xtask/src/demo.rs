@@ -43,10 +43,7 @@ pub(crate) fn run(root: &Path, built: Option<&Path>, keep: bool) -> anyhow::Resu
     let result = run_steps(&runner);
     let cleaned = guard.finish(keep || result.is_err());
     result.with_context(|| {
-        format!(
-            "the demo failed; its nodes are stopped, and its files are in {}",
-            folder.display()
-        )
+        format!("the demo failed; its nodes are stopped, and its files are in {}", folder.display())
     })?;
     cleaned?;
     if keep {
@@ -127,10 +124,7 @@ fn read(runner: &Runner) -> anyhow::Result<()> {
     runner.show(&["history", KEY])?;
     let latest = runner.last_record(UPDATES, "package", KEY)?;
     let value = text(&entry, "/value")?;
-    ensure!(
-        is_same_record(&value, &latest),
-        "the value of {KEY} is not the last record of the file, but {value}"
-    );
+    ensure!(is_same_record(&value, &latest), "the value of {KEY} is not the last record of the file, but {value}");
     expect_history(runner, 3)
 }
 
@@ -141,15 +135,9 @@ fn is_same_record(value: &str, record: &Value) -> bool {
 
 fn expect_history(runner: &Runner, count: usize) -> anyhow::Result<()> {
     let history = runner.json(&["history", KEY, "--limit", "100000"])?;
-    let entries = history
-        .pointer("/entries")
-        .and_then(Value::as_array)
-        .context("the output of `history` has no entries")?;
-    ensure!(
-        entries.len() == count,
-        "{KEY} was written {count} times, but its history has {} entries",
-        entries.len()
-    );
+    let entries =
+        history.pointer("/entries").and_then(Value::as_array).context("the output of `history` has no entries")?;
+    ensure!(entries.len() == count, "{KEY} was written {count} times, but its history has {} entries", entries.len());
     Ok(())
 }
 
@@ -216,17 +204,11 @@ fn verify(runner: &Runner) -> anyhow::Result<()> {
     runner.heading("An auditor verifies all three copies, offline");
     let mut tips = Vec::new();
     for node in NODES {
-        let (data, genesis) = (
-            runner.in_network(&format!("{node}/data")),
-            runner.in_network("genesis.toml"),
-        );
+        let (data, genesis) = (runner.in_network(&format!("{node}/data")), runner.in_network("genesis.toml"));
         runner.show(&["verify", &data, "--genesis", &genesis])?;
         tips.push(text(&runner.json(&["verify", &data, "--genesis", &genesis])?, "/tip")?);
     }
-    ensure!(
-        all_equal(&tips),
-        "the three copies are valid, but their tips differ: {tips:?}"
-    );
+    ensure!(all_equal(&tips), "the three copies are valid, but their tips differ: {tips:?}");
     Ok(())
 }
 
@@ -240,10 +222,8 @@ fn detect_corruption(runner: &Runner) -> anyhow::Result<()> {
     println!("(one byte changed: {flipped})");
     runner.show_failing(&["verify", &changed, "--genesis", &genesis], VERIFICATION_FAILED)?;
     let report = runner.json_failing(&["verify", &changed, "--genesis", &genesis], VERIFICATION_FAILED)?;
-    let findings = report
-        .pointer("/findings")
-        .and_then(Value::as_array)
-        .context("the output of `verify` has no findings")?;
+    let findings =
+        report.pointer("/findings").and_then(Value::as_array).context("the output of `verify` has no findings")?;
     let first = findings.first().context("`verify` found nothing in the corrupt copy")?;
     let height = text(first, "/height").context("the first finding has no height")?;
     println!("(found at height {height})");

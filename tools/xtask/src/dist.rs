@@ -58,9 +58,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     let scratch = tempfile::Builder::new().prefix("dist-").tempdir_in(&target)?;
     let release = Release::make(root, &environment, &programs, scratch.path())?;
     if options.play {
-        test_install::check(&release)?
-            .report(quipu_testkit::is_ci())
-            .map(drop)?;
+        test_install::check(&release)?.report(quipu_testkit::is_ci()).map(drop)?;
     }
     let folder = target.join("dist");
     if folder.exists() {
@@ -123,14 +121,7 @@ impl Names {
     }
 
     fn all(&self) -> [&str; 6] {
-        [
-            &self.tarball,
-            &self.debian,
-            &self.wheel,
-            &self.npm,
-            &self.chart,
-            &self.sbom,
-        ]
+        [&self.tarball, &self.debian, &self.wheel, &self.npm, &self.chart, &self.sbom]
     }
 }
 
@@ -160,13 +151,7 @@ impl<'a> Release<'a> {
                 programs.display()
             );
         }
-        let release = Self {
-            root,
-            environment,
-            scratch,
-            folder: scratch.join("dist"),
-            names: Names::new()?,
-        };
+        let release = Self { root, environment, scratch, folder: scratch.join("dist"), names: Names::new()? };
         let Self { folder, names, .. } = &release;
         fs::create_dir(folder)?;
         let commit_time = command::git(root, &["log", "-1", "--no-show-signature", "--format=%cI"])
@@ -194,18 +179,8 @@ impl<'a> Release<'a> {
         }
         let helm = format!("helm package . --app-version {VERSION} --destination");
         for (base, source, line, name) in [
-            (
-                self.root,
-                PYTHON,
-                "python3 -B -m hatchling build --target wheel --directory",
-                &self.names.wheel,
-            ),
-            (
-                self.scratch,
-                TYPESCRIPT,
-                "npm pack --loglevel=error --pack-destination",
-                &self.names.npm,
-            ),
+            (self.root, PYTHON, "python3 -B -m hatchling build --target wheel --directory", &self.names.wheel),
+            (self.scratch, TYPESCRIPT, "npm pack --loglevel=error --pack-destination", &self.names.npm),
             (self.root, CHART, &helm, &self.names.chart),
         ] {
             command::run(self.tool(line, &base.join(source)).arg(&self.folder))?;
@@ -233,8 +208,7 @@ impl<'a> Release<'a> {
         // The archive records neither the user, the umask nor the time of the run.
         let line = "tar --create --gzip --format=gnu --sort=name --owner=0 --group=0 --numeric-owner --mode=a=rX,u+w";
         let mut tar = self.tool(line, self.scratch);
-        tar.args(["--mtime", commit_time, "--file"])
-            .arg(self.folder.join(&self.names.tarball));
+        tar.args(["--mtime", commit_time, "--file"]).arg(self.folder.join(&self.names.tarball));
         command::run(tar.arg(tarball_folder()))
     }
 
@@ -250,9 +224,7 @@ impl<'a> Release<'a> {
     fn tool(&self, line: &str, folder: &Path) -> Command {
         let mut words = line.split(' ');
         let mut tool = Command::new(words.next().unwrap_or_default());
-        tool.args(words)
-            .current_dir(folder)
-            .envs(self.environment.iter().cloned());
+        tool.args(words).current_dir(folder).envs(self.environment.iter().cloned());
         tool
     }
 }
@@ -266,8 +238,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let git = |line: &str| {
             let mut git = Command::new("git");
-            git.args(["-c", "user.name=a", "-c", "user.email=a@example.org"])
-                .args(line.split(' '));
+            git.args(["-c", "user.name=a", "-c", "user.email=a@example.org"]).args(line.split(' '));
             command::stdout(git.env("GIT_CONFIG_GLOBAL", "/dev/null").current_dir(&root)).unwrap();
         };
         let error = |tag: &str| check_tag(root.path(), tag).unwrap_err().to_string();

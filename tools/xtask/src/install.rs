@@ -21,25 +21,14 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
-    let variables = ["CARGO_INSTALL_ROOT", "CARGO_HOME"]
-        .into_iter()
-        .filter_map(std::env::var_os);
+    let variables = ["CARGO_INSTALL_ROOT", "CARGO_HOME"].into_iter().filter_map(std::env::var_os);
     let variable = variables.map(PathBuf::from).find(|path| !path.as_os_str().is_empty());
-    let prefix = options
-        .root
-        .clone()
-        .or(variable)
-        .or_else(|| Some(std::env::home_dir()?.join(".cargo")));
+    let prefix = options.root.clone().or(variable).or_else(|| Some(std::env::home_dir()?.join(".cargo")));
     let folder = std::path::absolute(prefix.context("there is no home folder; pass --root")?.join("bin"))?;
     // This fails before the long build.
     fs::create_dir_all(&folder)
         .and_then(|()| tempfile::tempfile_in(&folder))
-        .with_context(|| {
-            format!(
-                "cannot write to {}; choose another folder with --root",
-                folder.display()
-            )
-        })?;
+        .with_context(|| format!("cannot write to {}; choose another folder with --root", folder.display()))?;
 
     replace(&setup::programs(root, options.programs.as_deref())?, &folder)?;
     println!("\nInstalled quipu and quipu-node in {}.", folder.display());
@@ -48,10 +37,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         found == folder.join(name).canonicalize().ok()
     };
     if !PROGRAMS.iter().all(is_found) {
-        println!(
-            "Your PATH does not lead to them. Run: export PATH=\"{}:$PATH\"",
-            folder.display()
-        );
+        println!("Your PATH does not lead to them. Run: export PATH=\"{}:$PATH\"", folder.display());
     }
     Ok(())
 }
@@ -68,8 +54,7 @@ fn replace(programs: &Path, folder: &Path) -> anyhow::Result<()> {
         copies.push((copy.into_temp_path(), folder.join(name)));
     }
     for (copy, path) in copies {
-        copy.persist(&path)
-            .with_context(|| format!("cannot replace {}", path.display()))?;
+        copy.persist(&path).with_context(|| format!("cannot replace {}", path.display()))?;
     }
     Ok(())
 }
@@ -87,26 +72,15 @@ mod tests {
             for name in names {
                 fs::write(built.path().join(name), text).unwrap();
             }
-            run(
-                folder.path(),
-                &Options {
-                    root: Some(path("")),
-                    programs: Some(built.path().into()),
-                },
-            )
+            run(folder.path(), &Options { root: Some(path("")), programs: Some(built.path().into()) })
         };
         install(&PROGRAMS, "old").unwrap();
         let running = fs::File::open(path("bin/quipu-node")).unwrap();
         install(&PROGRAMS, "new").unwrap();
         install(&PROGRAMS[..1], "half").unwrap_err();
         assert_eq!(std::io::read_to_string(running).unwrap(), "old");
-        let files = fs::read_dir(path("bin"))
-            .unwrap()
-            .map(|file| fs::read_to_string(file.unwrap().path()).unwrap());
+        let files = fs::read_dir(path("bin")).unwrap().map(|file| fs::read_to_string(file.unwrap().path()).unwrap());
         assert_eq!(Vec::from_iter(files), ["new", "new"]);
-        assert_eq!(
-            fs::metadata(path("bin/quipu")).unwrap().permissions().mode() & 0o777,
-            0o755
-        );
+        assert_eq!(fs::metadata(path("bin/quipu")).unwrap().permissions().mode() & 0o777, 0o755);
     }
 }

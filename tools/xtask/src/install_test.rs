@@ -13,9 +13,7 @@ use crate::{command, manual_test, setup};
 /// Runs the check. The build folder is kept inside the target folder, so later runs compile only our crates.
 pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Result<Outcome> {
     let readme = std::fs::read_to_string(root.join("README.md"))?;
-    let line = readme
-        .lines()
-        .find(|line| line.contains("cargo install --locked --git"));
+    let line = readme.lines().find(|line| line.contains("cargo install --locked --git"));
     let line = line.context("README.md has no line with `cargo install --locked --git`")?;
     let build = setup::target_directory(root)?.join("install");
     std::fs::create_dir_all(&build)?;
@@ -23,14 +21,9 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
     let prefix = tempfile::tempdir()?;
     println!("$ {line}");
     let mut shell = Command::new("sh");
-    shell
-        .args(["-c", line])
-        .current_dir(&build)
-        .envs(environment.iter().cloned());
+    shell.args(["-c", line]).current_dir(&build).envs(environment.iter().cloned());
     shell.env("URL", format!("file://{}", root.display()));
-    shell
-        .env("CARGO_INSTALL_ROOT", prefix.path())
-        .env("CARGO_TERM_COLOR", "never");
+    shell.env("CARGO_INSTALL_ROOT", prefix.path()).env("CARGO_TERM_COLOR", "never");
     // Optimisation takes most of the time, and changes neither what is compiled nor what the programs need.
     shell.envs([("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"), ("CXXFLAGS", "-O0")]);
     let (installed, lines) = command::run_captured(shell.env_remove("CARGO_TARGET_DIR"))?;
@@ -56,10 +49,7 @@ fn compiled_twice(lines: &[String]) -> Vec<&str> {
     let mut earlier = BTreeSet::new();
     let mut twice = Vec::new();
     for build in lines.split(|line| line.trim_start().starts_with("Finished ")) {
-        let compiled: BTreeSet<_> = build
-            .iter()
-            .filter_map(|line| line.trim().strip_prefix("Compiling "))
-            .collect();
+        let compiled: BTreeSet<_> = build.iter().filter_map(|line| line.trim().strip_prefix("Compiling ")).collect();
         twice.extend(compiled.intersection(&earlier));
         earlier.extend(compiled);
     }
@@ -72,13 +62,7 @@ mod tests {
 
     #[test]
     fn a_package_in_both_builds_is_found() {
-        let lines = [
-            " Compiling a v1",
-            " Compiling b v1",
-            " Finished `release`",
-            " Compiling b v1",
-            " Compiling a v2",
-        ];
+        let lines = [" Compiling a v1", " Compiling b v1", " Finished `release`", " Compiling b v1", " Compiling a v2"];
         assert_eq!(compiled_twice(&lines.map(str::to_owned)), ["b v1"]);
     }
 }

@@ -44,25 +44,18 @@ pub(crate) fn python(root: &Path, environment: &Environment) -> anyhow::Result<O
 
 /// Checks the JavaScript and TypeScript files of the git checkout at `root`.
 pub(crate) fn javascript(root: &Path, environment: &Environment) -> anyhow::Result<Outcome> {
-    let (files, settings) = (
-        files(root, &["js", "mjs", "cjs", "jsx", "ts", "mts", "cts", "tsx"])?,
-        settings()?,
-    );
+    let (files, settings) = (files(root, &["js", "mjs", "cjs", "jsx", "ts", "mts", "cts", "tsx"])?, settings()?);
     let tool = |name: &str| {
         let mut node = tool(root, environment, "node", &[]);
         node.arg(settings.join("node_modules/.bin").join(name));
         node
     };
     if !succeeds_quietly(tool("tsc").arg("--version")) {
-        return Ok(Outcome::Skipped(
-            "Node.js or the packages of tools/lint are not installed",
-        ));
+        return Ok(Outcome::Skipped("Node.js or the packages of tools/lint are not installed"));
     }
     let mut failed = Vec::new();
     let mut eslint = tool("eslint");
-    eslint
-        .args(["--max-warnings", "0", "--config"])
-        .arg(settings.join("eslint.config.js"));
+    eslint.args(["--max-warnings", "0", "--config"]).arg(settings.join("eslint.config.js"));
     if !files.is_empty() && !command::succeeds(eslint.args(&files))? {
         failed.push("eslint");
     }
@@ -78,18 +71,8 @@ pub(crate) fn javascript(root: &Path, environment: &Environment) -> anyhow::Resu
 const FULL_TIER: [(&str, &str, &str, &str); 6] = [
     ("", "go", "gofmt", r#"gofmt "$1" | diff "$1" -"#),
     ("", "go", "go", r#"go vet "$1""#),
-    (
-        "",
-        "java",
-        "javac",
-        r#"javac -Xlint:all -Werror --release 17 -d "$SCRATCH" "$1""#,
-    ),
-    (
-        "",
-        "java",
-        "checkstyle",
-        r#"checkstyle -c "$SETTINGS/checkstyle.xml" "$1""#,
-    ),
+    ("", "java", "javac", r#"javac -Xlint:all -Werror --release 17 -d "$SCRATCH" "$1""#),
+    ("", "java", "checkstyle", r#"checkstyle -c "$SETTINGS/checkstyle.xml" "$1""#),
     ("tools/clients/", "sh", "shellcheck", r#"shellcheck "$1""#),
     (".github/workflows/", "yml", "actionlint", r#"actionlint "$1""#),
 ];
@@ -108,10 +91,7 @@ pub(crate) fn examples_and_workflows(root: &Path, environment: &Environment) -> 
             outcome = Outcome::Skipped("a linter is not installed; run `cargo xtask setup --full`");
             continue;
         }
-        for file in files(root, &[extension])?
-            .into_iter()
-            .filter(|file| file.starts_with(folder))
-        {
+        for file in files(root, &[extension])?.into_iter().filter(|file| file.starts_with(folder)) {
             if !command::succeeds(&mut shell(line, &file))? {
                 failed.push(name);
             }
@@ -125,8 +105,7 @@ pub(crate) fn examples_and_workflows(root: &Path, environment: &Environment) -> 
 fn type_check(mut tsc: Command, settings: &Path, sources: &[&String]) -> anyhow::Result<bool> {
     let options = "--noEmit --strict --allowJs --checkJs --skipLibCheck --pretty false --target es2022 \
                    --module preserve --moduleResolution bundler --types node --typeRoots";
-    tsc.args(options.split_whitespace())
-        .arg(settings.join("node_modules/@types"));
+    tsc.args(options.split_whitespace()).arg(settings.join("node_modules/@types"));
     let output = tsc.args(sources).output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     // An error is `FILE(LINE,COLUMN): ...`, followed by indented lines.
@@ -244,10 +223,7 @@ mod tests {
         #[test]
         #[ignore = "full tier: needs Go, a JDK and their linters"]
         fn each_linter_of_the_examples_and_workflows_finds_its_fault() {
-            if FULL_TIER
-                .iter()
-                .any(|(_, _, name, _)| quipu_testkit::find_program(name).is_none())
-            {
+            if FULL_TIER.iter().any(|(_, _, name, _)| quipu_testkit::find_program(name).is_none()) {
                 return quipu_testkit::skip("a linter of the full tier is not installed");
             }
             let files = [

@@ -214,10 +214,7 @@ fn workspace_root() -> anyhow::Result<PathBuf> {
         None => std::env::current_dir()?,
     };
     let is_root = |directory: &&Path| directory.join("tools/xtask/Cargo.toml").is_file();
-    let root = start
-        .ancestors()
-        .find(is_root)
-        .context("not inside a checkout of Quipu")?;
+    let root = start.ancestors().find(is_root).context("not inside a checkout of Quipu")?;
     Ok(root.to_path_buf())
 }
 

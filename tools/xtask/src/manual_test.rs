@@ -32,28 +32,12 @@ use shell::Shell;
 
 /// Optional tools: how a command uses one, a shell line that succeeds if it works, and what to say if it does not.
 const TOOLS: [(&str, &str, &str); 6] = [
-    (
-        "sqlite3 ",
-        "sqlite3 :memory: \"SELECT '{}' ->> 'a'\"",
-        "no sqlite3 of version 3.38 or later",
-    ),
+    ("sqlite3 ", "sqlite3 :memory: \"SELECT '{}' ->> 'a'\"", "no sqlite3 of version 3.38 or later"),
     ("ssh-add ", "command -v ssh-agent", "ssh-agent is not installed"),
     ("curl ", "curl --version", "curl is not installed"),
-    (
-        "python3 ",
-        "python3 -c 'import tomllib, blake3, cryptography'",
-        "no Python 3.11 with blake3 and cryptography",
-    ),
-    (
-        "node tools/",
-        "node --version && test -d tools/clients/typescript/dist",
-        "no Node.js with the TypeScript client",
-    ),
-    (
-        "xdg-open ",
-        "command -v chromium && test -d tools/tests/explorer/node_modules",
-        "no Chromium with Playwright",
-    ),
+    ("python3 ", "python3 -c 'import tomllib, blake3, cryptography'", "no Python 3.11 with blake3 and cryptography"),
+    ("node tools/", "node --version && test -d tools/clients/typescript/dist", "no Node.js with the TypeScript client"),
+    ("xdg-open ", "command -v chromium && test -d tools/tests/explorer/node_modules", "no Chromium with Playwright"),
 ];
 
 /// One command of a page, with its expected exit code and output.
@@ -74,9 +58,7 @@ pub(crate) fn run(root: &Path, chosen: &[String], built: Option<&Path>) -> anyho
     let programs = setup::programs(root, built)?;
     let all = pages(root)?;
     for page in if chosen.is_empty() { &all } else { chosen } {
-        check_on(root, page, &programs, quipu_testkit::is_bft())?
-            .report(quipu_testkit::is_ci())
-            .map(drop)?;
+        check_on(root, page, &programs, quipu_testkit::is_bft())?.report(quipu_testkit::is_ci()).map(drop)?;
     }
     Ok(())
 }
@@ -101,10 +83,7 @@ pub(crate) fn check_on(root: &Path, page: &str, programs: &Path, is_bft: bool) -
     let text = text.replace("127.0.0.1:7300", &quipu_testkit::reserve_address().to_string());
     let mut steps = parse_commands(page, &text)?;
     if is_bft {
-        ensure!(
-            bft::adapt(&mut steps),
-            "{page} creates no development network to run on BFT"
-        );
+        ensure!(bft::adapt(&mut steps), "{page} creates no development network to run on BFT");
     }
     if quipu_testkit::find_program("javac").is_none() {
         for step in steps.extract_if(.., |step| step.command.starts_with("java ")) {
@@ -144,10 +123,7 @@ pub(crate) fn check_in_chroot(chroot: &Path, folder: &str, page: &str) -> anyhow
     let (_, found) = shell.run("command -v cargo rustc cc")?;
     ensure!(found.is_empty(), "the chroot has a compiler: {found}");
     run_commands(page, &steps, &shell)?;
-    println!(
-        "{page}: {} commands print the expected output without Rust",
-        steps.len()
-    );
+    println!("{page}: {} commands print the expected output without Rust", steps.len());
     Ok(())
 }
 
@@ -156,9 +132,7 @@ fn missing_tool(root: &Path, steps: &[PageCommand]) -> Option<&'static str> {
     let missing = TOOLS.iter().find(|(usage, probe, _)| {
         let works = || {
             let target = setup::target_directory(root);
-            let environment = target
-                .map(|target| setup::interpreter_environment(&target))
-                .unwrap_or_default();
+            let environment = target.map(|target| setup::interpreter_environment(&target)).unwrap_or_default();
             let mut shell = Command::new("sh");
             let output = shell.args(["-c", probe]).current_dir(root).envs(environment).output();
             output.is_ok_and(|output| output.status.success())
@@ -174,22 +148,15 @@ fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell) -> anyhow::Res
         let command = pattern::substitute(&step.command, &bound);
         println!("$ {command}");
         let started = Instant::now();
-        let (exit, output) = shell
-            .run(&command)
-            .map_err(|error| anyhow::anyhow!("{page}: {error:#}"))?;
+        let (exit, output) = shell.run(&command).map_err(|error| anyhow::anyhow!("{page}: {error:#}"))?;
         print!("{output}");
         let actual: Vec<&str> = output.lines().collect();
         let (line, expected_code) = (step.line, step.exit);
-        ensure!(
-            exit == expected_code,
-            "{page}:{line}: exits with {exit}, but the page says {expected_code}"
-        );
+        ensure!(exit == expected_code, "{page}:{line}: exits with {exit}, but the page says {expected_code}");
         if !step.output.is_empty() {
             bound = pattern::match_output(&step.output, &actual, &bound).map_err(|matched| {
                 let expected = step.output.get(matched).map_or("no more lines", String::as_str);
-                let after = line
-                    .saturating_add(step.command.lines().count())
-                    .saturating_add(matched);
+                let after = line.saturating_add(step.command.lines().count()).saturating_add(matched);
                 anyhow::anyhow!("{page}:{after}: the command above does not print: {expected}")
             })?;
         }
@@ -219,12 +186,7 @@ fn parse_commands(page: &str, text: &str) -> anyhow::Result<Vec<PageCommand>> {
                 });
             }
         } else if inside && let Some(command) = line.strip_prefix("$ ") {
-            steps.push(PageCommand {
-                line: number,
-                command: command.to_owned(),
-                exit: 0,
-                output: Vec::new(),
-            });
+            steps.push(PageCommand { line: number, command: command.to_owned(), exit: 0, output: Vec::new() });
             continues = true;
         } else if inside {
             let Some(step) = steps.get_mut(first..).and_then(<[PageCommand]>::last_mut) else {
@@ -253,9 +215,7 @@ fn expected_exit(command: &str) -> anyhow::Result<i32> {
     let Some((_, code)) = command.rsplit_once("# exits with ") else {
         return Ok(0);
     };
-    code.trim()
-        .parse()
-        .with_context(|| format!("no exit code in `{command}`"))
+    code.trim().parse().with_context(|| format!("no exit code in `{command}`"))
 }
 
 #[cfg(test)]
@@ -274,10 +234,7 @@ mod tests {
             exit,
             output: output.iter().map(|line| (*line).to_owned()).collect(),
         };
-        let expected = [
-            step(6, "one \\\ntwo", 0, &["out", "", "more"]),
-            step(11, "three  # exits with 3", 3, &[]),
-        ];
+        let expected = [step(6, "one \\\ntwo", 0, &["out", "", "more"]), step(11, "three  # exits with 3", 3, &[])];
         assert_eq!(parse_commands(README, text).unwrap(), expected);
         assert!(parse_commands(README, "```console\nout first\n```\n").is_err());
         assert!(parse_commands(README, "```console\n$ x # exits with pleasure\n```\n").is_err());
@@ -314,14 +271,8 @@ mod tests {
     #[test]
     fn a_false_tour_is_found() {
         for (text, error) in [
-            (
-                "```console\n$ echo one\ntwo\n```\n",
-                "README.md:3: the command above does not print: two",
-            ),
-            (
-                "```console\n$ false\n```\n",
-                "README.md:2: exits with 1, but the page says 0",
-            ),
+            ("```console\n$ echo one\ntwo\n```\n", "README.md:3: the command above does not print: two"),
+            ("```console\n$ false\n```\n", "README.md:2: exits with 1, but the page says 0"),
             ("# no commands\n", "README.md has no ```console block to test"),
             ("```console\n$ exit 1\n```\n", "README.md: the shell exited"),
         ] {

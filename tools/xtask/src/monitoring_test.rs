@@ -32,9 +32,7 @@ pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
     if built.is_none() {
         setup::prepare(root, setup::Purpose::Tests, false)?;
     }
-    check(root, &setup::programs(root, built)?)?
-        .report(quipu_testkit::is_ci())
-        .map(drop)
+    check(root, &setup::programs(root, built)?)?.report(quipu_testkit::is_ci()).map(drop)
 }
 
 /// Runs the test with the programs in `programs`. Skipped if Prometheus is not installed.
@@ -47,16 +45,10 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let tools = Tools { prometheus, promtool };
     for arguments in [["check", "rules", ALERTS], ["test", "rules", ALERT_TESTS]] {
         let mut check = Command::new(&tools.promtool);
-        ensure!(
-            command::succeeds(check.args(arguments).current_dir(root))?,
-            "promtool {} failed",
-            arguments.join(" ")
-        );
+        ensure!(command::succeeds(check.args(arguments).current_dir(root))?, "promtool {} failed", arguments.join(" "));
     }
     let quipu = programs.join("quipu");
-    CleanupGuard::scope("observe", &quipu, |folder| {
-        check_live_network(root, &tools, &quipu, folder)
-    })?;
+    CleanupGuard::scope("observe", &quipu, |folder| check_live_network(root, &tools, &quipu, folder))?;
     Ok(Outcome::Passed)
 }
 
@@ -72,10 +64,7 @@ fn check_live_network(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -
     // Only a node with an archive has the metrics of the archive's panels.
     run(&["network", "down"])?;
     let config = network.join("node1/node.toml");
-    std::fs::write(
-        &config,
-        std::fs::read_to_string(&config)? + "\n[archive]\nplace = 'archive'\n",
-    )?;
+    std::fs::write(&config, std::fs::read_to_string(&config)? + "\n[archive]\nplace = 'archive'\n")?;
     run(&["network", "up", "--detach"])?;
     let targets = ["node1", "node2", "node3"].map(|node| operations_address(&network.join(node)));
     let targets = targets.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
@@ -98,10 +87,7 @@ fn check_live_network(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -
     ensure!(firing.is_empty(), "an alert fires on a healthy network: {firing}");
     let failures = evaluate(tools, &url, "prometheus_rule_evaluation_failures_total > 0")?;
     ensure!(failures.is_empty(), "alerts cannot be evaluated: {failures}");
-    println!(
-        "   all {} dashboard queries return data, and no alert fires",
-        queries.len()
-    );
+    println!("   all {} dashboard queries return data, and no alert fires", queries.len());
     Ok(())
 }
 
@@ -109,9 +95,7 @@ fn operations_address(node: &Path) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(node.join("node.toml"))?;
     let config: toml::Table = toml::from_str(&text)?;
     let listen = config.get("operations").and_then(|section| section.get("listen"));
-    let listen = listen
-        .and_then(toml::Value::as_str)
-        .context("node.toml has no `operations.listen`")?;
+    let listen = listen.and_then(toml::Value::as_str).context("node.toml has no `operations.listen`")?;
     Ok(listen.to_owned())
 }
 
@@ -152,18 +136,11 @@ fn start_prometheus(
 /// Returns the dashboard's queries, with Grafana's variables filled in.
 fn dashboard_queries(root: &Path) -> anyhow::Result<Vec<String>> {
     let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(root.join(DASHBOARD))?)?;
-    let panels = dashboard
-        .get("panels")
-        .and_then(Value::as_array)
-        .context("the dashboard has no panels")?;
-    let targets = panels
-        .iter()
-        .filter_map(|panel| panel.get("targets")?.as_array())
-        .flatten();
+    let panels = dashboard.get("panels").and_then(Value::as_array).context("the dashboard has no panels")?;
+    let targets = panels.iter().filter_map(|panel| panel.get("targets")?.as_array()).flatten();
     let expressions = targets.filter_map(|target| target.get("expr")?.as_str());
-    let expressions: Vec<String> = expressions
-        .map(|expression| expression.replace("$__rate_interval", "5s").replace("$node", ".*"))
-        .collect();
+    let expressions: Vec<String> =
+        expressions.map(|expression| expression.replace("$__rate_interval", "5s").replace("$node", ".*")).collect();
     match expressions.is_empty() {
         true => bail!("{DASHBOARD} has no queries"),
         false => Ok(expressions),
@@ -172,9 +149,7 @@ fn dashboard_queries(root: &Path) -> anyhow::Result<Vec<String>> {
 
 /// Evaluates a PromQL query. The result is empty if there is no data.
 fn evaluate(tools: &Tools, url: &str, query: &str) -> anyhow::Result<String> {
-    let output = Command::new(&tools.promtool)
-        .args(["query", "instant", url, query])
-        .output()?;
+    let output = Command::new(&tools.promtool).args(["query", "instant", url, query]).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{query}: {}", errors.trim());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())

@@ -69,12 +69,7 @@ impl Parts {
         for program in PROGRAMS {
             let path = parts.join(program);
             std::fs::copy(programs.join(program), &path).with_context(|| format!("there is no built {program}"))?;
-            command::run(
-                Command::new("strip")
-                    .arg("--remove-section=.comment")
-                    .arg("--strip-all")
-                    .arg(&path),
-            )?;
+            command::run(Command::new("strip").arg("--remove-section=.comment").arg("--strip-all").arg(&path))?;
             let done = command::succeeds(Command::new(&path).args(["man", "--dir"]).arg(parts.join("man")))?;
             ensure!(done, "{program} wrote no manual pages");
             for shell in ["bash", "zsh", "fish"] {
@@ -125,9 +120,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
     let has_systemd = command::output_of("systemd-analyze", ["--version"]).is_some();
     if !setup::can_use_apt() || !has_systemd || setup::downloads::cargo_deb(&target).is_none() {
-        return Ok(Outcome::Skipped(
-            "testing the package needs Debian, root, systemd and cargo-deb",
-        ));
+        return Ok(Outcome::Skipped("testing the package needs Debian, root, systemd and cargo-deb"));
     }
     for name in UNITS {
         check_unit(root, name, programs)?;
@@ -143,11 +136,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
 pub(crate) fn create_chroot() -> anyhow::Result<TempDir> {
     let folder = tempfile::Builder::new().prefix("quipu-package-").tempdir()?;
     let chroot = folder.path();
-    let made = command::succeeds(
-        Command::new("sh")
-            .args(["-c", CREATE_CHROOT, "create_chroot.sh"])
-            .arg(chroot),
-    )?;
+    let made = command::succeeds(Command::new("sh").args(["-c", CREATE_CHROOT, "create_chroot.sh"]).arg(chroot))?;
     ensure!(made, "cannot create the chroot; see above");
     Ok(folder)
 }
@@ -159,19 +148,9 @@ pub(crate) fn test_install(root: &Path, package: &Path, chroot: &Path) -> anyhow
     std::fs::copy(root.join(demo::PACKAGES), chroot.join("records.ndjson"))?;
     std::fs::write(chroot.join("test_install.sh"), TEST_INSTALL)?;
     let mut script = Command::new("timeout");
-    script
-        .args(["--foreground", "120", "chroot"])
-        .arg(chroot)
-        .args(["sh", "/test_install.sh", &loopback_address()]);
-    script
-        .env_clear()
-        .env("PATH", PATH)
-        .env("HOME", "/root")
-        .env("LC_ALL", "C.UTF-8");
-    ensure!(
-        command::succeeds(&mut script)?,
-        "the test of the installed package failed; see above"
-    );
+    script.args(["--foreground", "120", "chroot"]).arg(chroot).args(["sh", "/test_install.sh", &loopback_address()]);
+    script.env_clear().env("PATH", PATH).env("HOME", "/root").env("LC_ALL", "C.UTF-8");
+    ensure!(command::succeeds(&mut script)?, "the test of the installed package failed; see above");
     Ok(())
 }
 
@@ -186,16 +165,9 @@ fn check_unit(root: &Path, name: &str, programs: &Path) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let unit = folder.path().join(name);
     let text = std::fs::read_to_string(root.join("node/packaging").join(name))?;
-    std::fs::write(
-        &unit,
-        text.replace("/usr/bin/quipu", &programs.join("quipu").display().to_string()),
-    )?;
+    std::fs::write(&unit, text.replace("/usr/bin/quipu", &programs.join("quipu").display().to_string()))?;
     let mut verify = Command::new("systemd-analyze");
-    let output = verify
-        .args(["verify", "--man=no"])
-        .arg(&unit)
-        .output()
-        .context("cannot start systemd-analyze")?;
+    let output = verify.args(["verify", "--man=no"]).arg(&unit).output().context("cannot start systemd-analyze")?;
     let errors = String::from_utf8_lossy(&output.stderr);
     // systemd also reports problems in this machine's own units.
     let ours: Vec<&str> = errors.lines().filter(|line| line.contains("quipu")).collect();

@@ -26,11 +26,7 @@ pub(crate) const LATEST: Release = Release {
     commit: "5be288a",
     store_format: 5,
     // These need a release that lacks protocol level 4.
-    skipped_tests: &[
-        "released::levels::",
-        "released::system::",
-        "released::linked::the_released_cli_",
-    ],
+    skipped_tests: &["released::levels::", "released::system::", "released::linked::the_released_cli_"],
 };
 
 pub(crate) const ALL: [Release; 3] = [
@@ -97,11 +93,7 @@ impl Release {
         fs::create_dir_all(&source)?;
         // The files get the commit's time, so unpacking them again does not make cargo rebuild.
         let mut git = Command::new("git");
-        command::run(
-            git.args(["archive", commit, "--output"])
-                .arg(&archive)
-                .current_dir(root),
-        )?;
+        command::run(git.args(["archive", commit, "--output"]).arg(&archive).current_dir(root))?;
         command::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
 
         let read = |dir: &Path| anyhow::Ok(fs::read_to_string(dir.join("Cargo.toml"))?.parse::<toml::Table>()?);

@@ -99,16 +99,8 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         "Quipu needs Linux. On other systems, use a virtual machine; see docs/install.md"
     );
     let target = target_directory(root)?;
-    let looked: Vec<_> = purpose
-        .needs()
-        .into_iter()
-        .map(|need| (need, (need.find)(&target)))
-        .collect();
-    let missing: Vec<&Need> = looked
-        .iter()
-        .filter(|(_, found)| found.is_none())
-        .map(|(need, _)| *need)
-        .collect();
+    let looked: Vec<_> = purpose.needs().into_iter().map(|need| (need, (need.find)(&target))).collect();
+    let missing: Vec<&Need> = looked.iter().filter(|(_, found)| found.is_none()).map(|(need, _)| *need).collect();
     if !check && !missing.is_empty() {
         install(&missing, &target);
     }
@@ -160,23 +152,13 @@ fn huge_pages() -> Option<(String, String)> {
 /// Returns the folder with both programs: `built` if it is given, or else the target folder, after building them.
 pub(crate) fn programs(root: &Path, built: Option<&Path>) -> anyhow::Result<PathBuf> {
     if let Some(folder) = built {
-        return folder
-            .canonicalize()
-            .with_context(|| format!("no folder {}", folder.display()));
+        return folder.canonicalize().with_context(|| format!("no folder {}", folder.display()));
     }
     println!("== What the build needs");
     let environment = prepare(root, Purpose::Build, false)?;
     println!("\n== Building the programs. The first build compiles RocksDB, and prints nothing for some minutes.");
     let mut cargo = command::cargo(root, &environment);
-    command::run(cargo.args([
-        "build",
-        "--release",
-        "--timings",
-        "--bin",
-        "quipu",
-        "--bin",
-        "quipu-node",
-    ]))?;
+    command::run(cargo.args(["build", "--release", "--timings", "--bin", "quipu", "--bin", "quipu-node"]))?;
     Ok(target_directory(root)?.join("release"))
 }
 
@@ -184,12 +166,7 @@ pub(crate) fn programs(root: &Path, built: Option<&Path>) -> anyhow::Result<Path
 /// [`prepare`]: finding the interpreters takes about a second, so it is done once in a process.
 pub(crate) fn interpreter_environment(target: &Path) -> Environment {
     static FOUND: Mutex<BTreeMap<PathBuf, Environment>> = Mutex::new(BTreeMap::new());
-    let find = || {
-        python::environment(target)
-            .into_iter()
-            .chain([path_with(&interpreters(target))])
-            .collect()
-    };
+    let find = || python::environment(target).into_iter().chain([path_with(&interpreters(target))]).collect();
     let mut found = FOUND.lock();
     found.entry(target.to_owned()).or_insert_with(find).clone()
 }
@@ -208,10 +185,7 @@ fn path_with(folders: &[PathBuf]) -> (String, String) {
 
 /// Cargo's target folder, which also holds the tools that we install.
 pub(crate) fn target_directory(root: &Path) -> anyhow::Result<PathBuf> {
-    let metadata = cargo_metadata::MetadataCommand::new()
-        .current_dir(root)
-        .no_deps()
-        .exec()?;
+    let metadata = cargo_metadata::MetadataCommand::new().current_dir(root).no_deps().exec()?;
     Ok(metadata.target_directory.into_std_path_buf())
 }
 
@@ -256,17 +230,9 @@ fn install(missing: &[&Need], target: &Path) {
 fn announcement(need: &Need, with_apt: bool) -> Option<String> {
     let package = need.package.filter(|_| with_apt);
     let by_apt = package.map(|package| format!("with apt, as the system package {package}"));
-    let ways: Vec<String> = by_apt
-        .into_iter()
-        .chain(need.install.map(|(how, _)| how.to_owned()))
-        .collect();
+    let ways: Vec<String> = by_apt.into_iter().chain(need.install.map(|(how, _)| how.to_owned())).collect();
     let (name, why) = (need.name, need.why);
-    (!ways.is_empty()).then(|| {
-        format!(
-            "Will install {name} ({why}) {}.",
-            ways.join("; if it is still missing, ")
-        )
-    })
+    (!ways.is_empty()).then(|| format!("Will install {name} ({why}) {}.", ways.join("; if it is still missing, ")))
 }
 
 /// Whether we run as root on a system with apt.
@@ -280,11 +246,7 @@ fn apt_install(packages: &[&str]) -> bool {
 }
 
 fn apt(arguments: &[&str]) -> bool {
-    run_with_retries(
-        Command::new("apt-get")
-            .args(arguments)
-            .env("DEBIAN_FRONTEND", "noninteractive"),
-    )
+    run_with_retries(Command::new("apt-get").args(arguments).env("DEBIAN_FRONTEND", "noninteractive"))
 }
 
 /// Prints and runs a command that downloads something, with retries. Returns whether it succeeded.
@@ -310,10 +272,7 @@ fn run_with_retries(command: &mut Command) -> bool {
 /// Installs packages from PyPI into `folder`. Returns whether it succeeded.
 fn pip_install(folder: &Path, packages: &[&str]) -> bool {
     if command::output_of("python3", ["-m", "pip", "--version"]).is_none() {
-        println!(
-            "    cannot install {}: there is no python3 with pip",
-            packages.join(", ")
-        );
+        println!("    cannot install {}: there is no python3 with pip", packages.join(", "));
         return false;
     }
     let mut pip = Command::new("python3");

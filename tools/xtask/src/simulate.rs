@@ -142,23 +142,13 @@ fn refuse_fault_options(engine: &str, options: &Options) -> anyhow::Result<()> {
 fn run_bft(root: &Path, options: &Options) -> anyhow::Result<()> {
     refuse_fault_options("bft", options)?;
     ensure!(!options.scale, "--scale works only with --engine chord");
-    ensure!(
-        options.minutes.is_none(),
-        "--minutes does not apply to --engine bft; use --seeds"
-    );
+    ensure!(options.minutes.is_none(), "--minutes does not apply to --engine bft; use --seeds");
     let (first, seeds, lines) = match options.trace {
         Some(seed) => (seed, 1, options.lines),
         None => (options.first_seed, options.seeds.unwrap_or(2_000), 0),
     };
-    let variables = [
-        (quipu_testkit::FIRST_SEED, first),
-        ("QUIPU_SEEDS", seeds),
-        ("QUIPU_TRACE_LINES", lines),
-    ];
-    let mut cargo = command::cargo(
-        root,
-        &variables.map(|(name, value)| (name.to_owned(), value.to_string())),
-    );
+    let variables = [(quipu_testkit::FIRST_SEED, first), ("QUIPU_SEEDS", seeds), ("QUIPU_TRACE_LINES", lines)];
+    let mut cargo = command::cargo(root, &variables.map(|(name, value)| (name.to_owned(), value.to_string())));
     cargo.args(["test", "--release", "--package", "quipu-consensus", "--test", "it"]);
     execute(cargo.args(["--", "--nocapture", "bft::twins::no_seed_violates_an_invariant"]))
 }
@@ -186,9 +176,6 @@ fn run_simulator(cargo: &mut Command, options: &Options, numbers: &[(&str, Optio
 
 fn execute(cargo: &mut Command) -> anyhow::Result<()> {
     println!("$ {}", command::display(cargo));
-    ensure!(
-        command::succeeds(cargo)?,
-        "an invariant was violated, or the simulator did not run; see above"
-    );
+    ensure!(command::succeeds(cargo)?, "an invariant was violated, or the simulator did not run; see above");
     Ok(())
 }

@@ -49,9 +49,7 @@ impl Crate {
         let mut authors = self.package.authors.clone();
         authors.push(format!("the contributors to {repository}"));
         let authors = authors.join(", ");
-        Ok(format!(
-            "Ships no licence file. Used under {chosen}, whose text is below. Copyright: {authors}"
-        ))
+        Ok(format!("Ships no licence file. Used under {chosen}, whose text is below. Copyright: {authors}"))
     }
 
     pub(crate) fn folder(&self) -> PathBuf {
@@ -74,14 +72,7 @@ impl Inventory {
             let id = format!("{}@{}", package.name, package.version);
             if let Some(dependencies) = graph.remove(&id) {
                 let checksum = checksums.remove(&id);
-                crates.insert(
-                    id,
-                    Crate {
-                        package,
-                        checksum,
-                        dependencies,
-                    },
-                );
+                crates.insert(id, Crate { package, checksum, dependencies });
             }
         }
         ensure!(graph.is_empty(), "`cargo metadata` does not list {:?}", graph.keys());
@@ -94,10 +85,7 @@ impl Inventory {
         fs::write(folder.join("THIRD-PARTY.txt"), self.notices()?)?;
         let rust = Path::new(&rustc_print("sysroot")?).join("share/doc/rust/COPYRIGHT-library.html");
         if let Err(error) = fs::copy(&rust, folder.join("rust-std.html")) {
-            println!(
-                "warning: the notices of Rust's standard library are left out: {}: {error}",
-                rust.display()
-            );
+            println!("warning: the notices of Rust's standard library are left out: {}: {error}", rust.display());
         }
         Ok(())
     }
@@ -152,11 +140,7 @@ fn parse_tree(tree: &str) -> anyhow::Result<BTreeMap<String, BTreeSet<String>>> 
     let mut ancestors: Vec<String> = Vec::new();
     for line in tree.lines().filter(|line| !line.is_empty()) {
         let mut words = line.split(' ');
-        let mut word = || {
-            words
-                .next()
-                .with_context(|| format!("unexpected line from `cargo tree`: {line}"))
-        };
+        let mut word = || words.next().with_context(|| format!("unexpected line from `cargo tree`: {line}"));
         ancestors.truncate(word()?.parse()?);
         let id = format!("{}@{}", word()?, word()?.trim_start_matches('v'));
         if let Some(parent) = ancestors.last() {
@@ -173,18 +157,13 @@ fn checksums(root: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let packages = lock.get("package").and_then(toml::Value::as_array);
     let entry = |package: &toml::Value| {
         let field = |name: &str| package.get(name)?.as_str();
-        Some((
-            format!("{}@{}", field("name")?, field("version")?),
-            field("checksum")?.to_owned(),
-        ))
+        Some((format!("{}@{}", field("name")?, field("version")?), field("checksum")?.to_owned()))
     };
     Ok(packages.into_iter().flatten().filter_map(entry).collect())
 }
 
 fn rustc_print(what: &str) -> anyhow::Result<String> {
-    Ok(command::stdout(Command::new("rustc").args(["--print", what]))?
-        .trim()
-        .to_owned())
+    Ok(command::stdout(Command::new("rustc").args(["--print", what]))?.trim().to_owned())
 }
 
 #[cfg(test)]

@@ -200,12 +200,7 @@ impl<C: Contact, R: Rules> Chord<C, R> {
     pub fn leave(&mut self) -> Vec<Query<C>> {
         self.has_left = true;
         self.outbox.clear();
-        let mut neighbours: Vec<C> = self
-            .predecessor
-            .iter()
-            .chain(self.successors.first())
-            .cloned()
-            .collect();
+        let mut neighbours: Vec<C> = self.predecessor.iter().chain(self.successors.first()).cloned().collect();
         neighbours.dedup_by_key(|neighbour| neighbour.position());
         for neighbour in neighbours {
             self.send(neighbour, Request::Leave, Purpose::Leave);

@@ -15,23 +15,15 @@ fn position() -> impl Strategy<Value = Position> {
 }
 
 fn peer() -> impl Strategy<Value = Peer> {
-    (position(), 0..2_u32).prop_map(|(position, address)| Peer {
-        position,
-        host: 0,
-        address,
-    })
+    (position(), 0..2_u32).prop_map(|(position, address)| Peer { position, host: 0, address })
 }
 
 /// A response or a timeout, and whether the right peer gives it.
 fn reply() -> impl Strategy<Value = (Option<Response<Peer>>, bool)> {
     let list = || prop_oneof![vec(peer(), 0..3), vec(peer(), 0..2 * MAX_CONTACTS)];
     let response = (peer(), option::of(peer()), list(), list());
-    let response = response.prop_map(|(own, predecessor, successors, closer)| Response {
-        own,
-        predecessor,
-        successors,
-        closer,
-    });
+    let response =
+        response.prop_map(|(own, predecessor, successors, closer)| Response { own, predecessor, successors, closer });
     (option::weighted(0.8, response), prop::bool::weighted(0.9))
 }
 

@@ -93,11 +93,7 @@ enum Action {
 }
 
 fn contact(host: usize) -> Peer {
-    Peer {
-        position: Position((host as u64) << 61),
-        host,
-        address: 0,
-    }
+    Peer { position: Position((host as u64) << 61), host, address: 0 }
 }
 
 impl State {
@@ -113,10 +109,7 @@ impl State {
     fn input<T>(&mut self, host: usize, input: impl FnOnce(&mut Chord<Peer, Protocol>) -> T) -> Option<T> {
         let peer = self.peers[host].as_mut()?;
         let output = input(peer);
-        let requests = peer
-            .poll(0)
-            .into_iter()
-            .map(|query| ((host, query.id), Message::Request(query)));
+        let requests = peer.poll(0).into_iter().map(|query| ((host, query.id), Message::Request(query)));
         self.messages.extend(requests);
         Some(output)
     }
@@ -193,12 +186,7 @@ impl Model for Ring {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let hosts = |letter| {
-            self.layout
-                .match_indices(letter)
-                .map(|(host, _)| host)
-                .collect::<Vec<_>>()
-        };
+        let hosts = |letter| self.layout.match_indices(letter).map(|(host, _)| host).collect::<Vec<_>>();
         let mut state = State {
             peers: vec![None; self.layout.len()],
             unjoined: hosts('j'),
@@ -224,12 +212,7 @@ impl Model for Ring {
         for peer in &ring {
             let host = peer.own().host;
             if self.layout.as_bytes()[host] == b'm' {
-                actions.extend(
-                    state
-                        .unjoined
-                        .iter()
-                        .map(|&joiner| Action::Join { joiner, through: host }),
-                );
+                actions.extend(state.unjoined.iter().map(|&joiner| Action::Join { joiner, through: host }));
             }
             if budget.failures > 0 && (!self.has_assumptions || may_fail(&ring, peer.own(), LIST_LENGTH)) {
                 actions.extend([Action::Crash(host), Action::Leave(host)]);
@@ -292,12 +275,7 @@ impl Model for Ring {
                 let mut state = state.clone();
                 // A joiner whose only hint has died needs another one.
                 let is_member = |peer: &&Chord<Peer, Protocol>| !peer.successors().is_empty();
-                let members: Vec<Peer> = state
-                    .ring()
-                    .into_iter()
-                    .filter(is_member)
-                    .map(|peer| *peer.own())
-                    .collect();
+                let members: Vec<Peer> = state.ring().into_iter().filter(is_member).map(|peer| *peer.own()).collect();
                 let live = state.live();
                 for &host in &live {
                     if !(model.has_assumptions && members.contains(&contact(host))) {
@@ -319,11 +297,7 @@ impl Ring {
         Self {
             protocol: Protocol::Corrected,
             layout,
-            budget: Budget {
-                failures,
-                ticks,
-                ..Budget::default()
-            },
+            budget: Budget { failures, ticks, ..Budget::default() },
             has_assumptions: true,
         }
     }
@@ -332,23 +306,14 @@ impl Ring {
         Self {
             protocol: Protocol::Corrected,
             layout,
-            budget: Budget {
-                failures,
-                ticks,
-                losses,
-                restarts,
-            },
+            budget: Budget { failures, ticks, losses, restarts },
             has_assumptions: false,
         }
     }
 
     /// Searches the whole state space.
     fn check(self) {
-        let checker = self
-            .checker()
-            .finish_when(HasDiscoveries::AnyFailures)
-            .spawn_dfs()
-            .join();
+        let checker = self.checker().finish_when(HasDiscoveries::AnyFailures).spawn_dfs().join();
         println!("{self:?}: {} states", checker.unique_state_count());
         checker.assert_properties();
     }
@@ -376,10 +341,7 @@ fn rings_below_the_stable_base_heal_to_the_last_state() {
 
 /// Searches one join and two failures for a state from which stabilise and rectify alone never reach an ideal ring.
 fn lasting_break(protocol: Protocol) -> Option<State> {
-    let model = Ring {
-        protocol,
-        ..Ring::within_assumptions("mjmmm", 2, 0)
-    };
+    let model = Ring { protocol, ..Ring::within_assumptions("mjmmm", 2, 0) };
     let mut queue = VecDeque::from(model.init_states());
     let mut seen = HashSet::new();
     while let Some(mut state) = queue.pop_front() {
@@ -403,10 +365,7 @@ fn without_recovery_rules_a_mutant_leaves_a_peer_without_a_successor_for_ever() 
     for protocol in [Protocol::OriginalJoin, Protocol::OriginalStabilise] {
         let state = lasting_break(protocol).unwrap();
         let ring = state.ring();
-        println!(
-            "{protocol:?}: {:#?}",
-            Vec::from_iter(ring.iter().map(|peer| describe(peer)))
-        );
+        println!("{protocol:?}: {:#?}", Vec::from_iter(ring.iter().map(|peer| describe(peer))));
         assert!(ring.len() > 1 && ring.iter().any(|peer| peer.successors().is_empty()));
     }
 }
@@ -415,10 +374,7 @@ fn without_recovery_rules_a_mutant_leaves_a_peer_without_a_successor_for_ever() 
 #[test]
 fn a_mutant_violates_one_live_successor() {
     for protocol in [Protocol::OriginalJoin, Protocol::OriginalStabilise] {
-        let ring = Ring {
-            protocol,
-            ..Ring::within_assumptions("mjmmm", 2, 0)
-        };
+        let ring = Ring { protocol, ..Ring::within_assumptions("mjmmm", 2, 0) };
         let finish = HasDiscoveries::AnyOf([ONE_RING].into());
         let checker = ring.checker().finish_when(finish).spawn_bfs().join();
         let path = checker.assert_any_discovery(ONE_RING);

@@ -25,11 +25,7 @@ fn holders_are_the_first_of_three_organisations_or_the_next_best() {
         ("a+ b+ c!", &[0, 1], false),
     ] {
         let candidates = candidates(text);
-        assert_eq!(
-            (&holders(&candidates)[..], is_enough(&candidates)),
-            (expected, enough),
-            "{text}"
-        );
+        assert_eq!((&holders(&candidates)[..], is_enough(&candidates)), (expected, enough), "{text}");
     }
     assert!(!is_enough(&candidates(&"a! ".repeat(MAX_CANDIDATES - 1))));
     assert!(is_enough(&candidates(&"a! ".repeat(MAX_CANDIDATES))));

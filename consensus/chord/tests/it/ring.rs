@@ -26,11 +26,7 @@ fn ring(seed: u64, size: usize, list_length: usize) -> World {
 }
 
 fn peer(position: u64) -> Peer {
-    Peer {
-        position: Position(position),
-        host: 0,
-        address: 0,
-    }
+    Peer { position: Position(position), host: 0, address: 0 }
 }
 
 fn response(own: u64, successors: &[u64]) -> Response<Peer> {
@@ -202,10 +198,7 @@ fn a_ring_that_winds_twice_round_the_circle_is_repaired() {
             let next = order[(index + 2) % size];
             chord.introduce(next);
             while let Some(query) = chord.poll(0).pop() {
-                let alone = Response {
-                    own: next,
-                    ..response(0, &[])
-                };
+                let alone = Response { own: next, ..response(0, &[]) };
                 chord.on_response(0, query.id, Some(alone));
             }
             chord.answer(Some(&order[(index + size - 2) % size]), Request::Notify);
@@ -274,10 +267,7 @@ fn a_successor_list_is_sorted_and_cut_and_survives_an_empty_one() {
 #[test]
 fn a_timeout_at_an_old_address_keeps_the_new_one() {
     let mut chord = joined();
-    let moved = Peer {
-        address: 1,
-        ..peer(200)
-    };
+    let moved = Peer { address: 1, ..peer(200) };
     let queries = chord.poll(INTERVAL_MS);
     chord.answer(Some(&moved), Request::Route(Position(0)));
     queries.iter().for_each(|query| chord.on_response(0, query.id, None));

@@ -37,9 +37,6 @@ mod full_tier {
         let rows = scale::SIZES.map(|size| scale::measure(size, scale::JOINS, 1).unwrap().to_string());
         let table = format!("{}\n{}\n", scale::HEADER, rows.join("\n"));
         let manual = include_str!("../../../../docs/chord.md");
-        assert!(
-            manual.contains(&table),
-            "docs/chord.md should have this table:\n{table}"
-        );
+        assert!(manual.contains(&table), "docs/chord.md should have this table:\n{table}");
     }
 }

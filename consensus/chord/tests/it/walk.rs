@@ -47,11 +47,7 @@ fn a_walk_fails_if_no_start_answers() {
 }
 
 fn at(position: u64) -> Peer {
-    Peer {
-        position: Position(position),
-        host: 0,
-        address: 0,
-    }
+    Peer { position: Position(position), host: 0, address: 0 }
 }
 
 /// Runs a walk from key 0 in which every position answers with `neighbours`. Returns the steps other than requests.
@@ -88,8 +84,5 @@ fn liars_with_endless_identities_reach_the_limits() {
     assert_eq!((steps.last(), hops), (Some(&Step::Failed), MAX_ASKS));
     // The ring never ends.
     let (steps, _) = walk_among(u64::MAX, |own| (own.wrapping_sub(1), own.wrapping_add(1)));
-    assert_eq!(
-        (steps.last(), steps.len()),
-        (Some(&Step::Failed), MAX_PEERS as usize + 1)
-    );
+    assert_eq!((steps.last(), steps.len()), (Some(&Step::Failed), MAX_PEERS as usize + 1));
 }

@@ -36,9 +36,7 @@ impl Oracle {
 
     /// Whether `slot` had reached a term after `term` before its disk lost writes.
     pub(super) fn had_later_term(&self, slot: Slot, term: Term) -> bool {
-        self.nodes
-            .get(&slot)
-            .is_some_and(|history| history.term_before_loss > term)
+        self.nodes.get(&slot).is_some_and(|history| history.term_before_loss > term)
     }
 
     /// Whether the disk of `slot` once had block `id` and lost it to a fault.

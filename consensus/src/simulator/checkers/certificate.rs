@@ -27,10 +27,7 @@ impl Oracle {
         let slot = node.slot;
         if block.term != term {
             // A majority that stores a block of an earlier term does not make it final (figure 8 of the Raft paper).
-            return violation(
-                "I16",
-                format!("{slot} signed {block} in term {term}, which is not the block's term"),
-            );
+            return violation("I16", format!("{slot} signed {block} in term {term}, which is not the block's term"));
         }
         let key = (slot, term, block.height);
         let first = *self.signatures.statements.entry(key).or_insert(block.hash);
@@ -59,10 +56,7 @@ impl Oracle {
     pub(super) fn check_certified_is_final(&self, block: BlockId) -> InvariantResult {
         let index = usize::try_from(block.height.get()).unwrap_or(usize::MAX);
         if let Some((link, _)) = self.committed.get(index).filter(|(link, _)| link.id != block) {
-            return violation(
-                "I16",
-                format!("{block} is certified, but {} is committed at that height", link.id),
-            );
+            return violation("I16", format!("{block} is certified, but {} is committed at that height", link.id));
         }
         let mut later = self.leader_logs.iter().filter(|(term, _)| **term > block.term);
         if let Some((term, _)) = later.find(|(_, chain)| chain.get(index).is_some_and(|id| *id != block)) {

@@ -16,20 +16,14 @@ impl Oracle {
         // Equal hashes imply equal prefixes, so the search stops at the highest unchanged block.
         let mut common = history.chain.len().min(chain.len());
         while common > 0 {
-            let (old, new) = (
-                history.chain.get(common.saturating_sub(1)),
-                chain.get(common.saturating_sub(1)),
-            );
+            let (old, new) = (history.chain.get(common.saturating_sub(1)), chain.get(common.saturating_sub(1)));
             if old.map(|(id, _)| *id) == new.map(|link| link.id) {
                 break;
             }
             common = common.saturating_sub(1);
         }
         let truncated = common < history.chain.len();
-        let removed = history
-            .chain
-            .drain(common..)
-            .map(|(id, appended_in)| (id, appended_in, term));
+        let removed = history.chain.drain(common..).map(|(id, appended_in)| (id, appended_in, term));
         history.truncated.extend(removed);
         let mut parent = common.checked_sub(1).and_then(|index| chain.get(index));
         let mut changes = Vec::new();
@@ -44,17 +38,11 @@ impl Oracle {
                     ));
                 }
             }
-            let first = *self
-                .blocks
-                .entry((link.id.height, link.id.term))
-                .or_insert(link.id.hash);
+            let first = *self.blocks.entry((link.id.height, link.id.term)).or_insert(link.id.hash);
             if first != link.id.hash {
                 return Err(new_violation(
                     "I2",
-                    format!(
-                        "{slot} has {}, but {first} was seen at the same height and term",
-                        link.id
-                    ),
+                    format!("{slot} has {}, but {first} was seen at the same height and term", link.id),
                 ));
             }
             history.chain.push((link.id, term));

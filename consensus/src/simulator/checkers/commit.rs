@@ -25,10 +25,7 @@ impl Oracle {
         view_of: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
     ) -> Result<bool, Violation> {
         if !contains_block(node.chain, upto) {
-            return Err(new_violation(
-                "I4",
-                format!("{} committed {upto}, which is not in its log", node.slot),
-            ));
+            return Err(new_violation("I4", format!("{} committed {upto}, which is not in its log", node.slot)));
         }
         let common = self.final_height().min(upto.height);
         // Comparing the highest common height is enough, because equal hashes imply equal prefixes.
@@ -38,10 +35,7 @@ impl Oracle {
         {
             return Err(new_violation(
                 "I4",
-                format!(
-                    "{} committed {}, but {} is already committed at that height",
-                    node.slot, theirs.id, ours.id
-                ),
+                format!("{} committed {}, but {} is already committed at that height", node.slot, theirs.id, ours.id),
             ));
         }
         if upto.height <= self.final_height() && !self.committed.is_empty() {
@@ -65,10 +59,7 @@ impl Oracle {
             has_older_terms |= link.id.term < upto.term && link.id.height.get() > 0;
             self.committed.push((link.clone(), term));
         }
-        let first = BlockId {
-            height: common.next(),
-            ..BlockId::default()
-        };
+        let first = BlockId { height: common.next(), ..BlockId::default() };
         for block in self.signatures.certified.range(first..) {
             self.check_certified_is_final(*block)?;
         }
@@ -88,10 +79,7 @@ impl Oracle {
             let status = node.status.map(|status| (status.role, status.term));
             return violation(
                 "I7",
-                format!(
-                    "{} {status:?} was first to commit {upto}, but does not lead its term",
-                    node.slot
-                ),
+                format!("{} {status:?} was first to commit {upto}, but does not lead its term", node.slot),
             );
         }
         let durable = |slot| {
@@ -99,10 +87,7 @@ impl Oracle {
         };
         let mut members = self.configurations_from(node, upto.height);
         if !members.any(|members| quorum::is_quorum(members, durable)) {
-            return violation(
-                "I6",
-                format!("{} committed {upto}, which is not durable on a quorum", node.slot),
-            );
+            return violation("I6", format!("{} committed {upto}, which is not durable on a quorum", node.slot));
         }
         Ok(())
     }
@@ -112,12 +97,7 @@ impl Oracle {
             return &self.genesis_configuration;
         }
         let upto = usize::try_from(height.get()).unwrap_or(usize::MAX).saturating_add(1);
-        let latest = node
-            .chain
-            .iter()
-            .take(upto)
-            .rev()
-            .find_map(|link| link.configuration.as_ref());
+        let latest = node.chain.iter().take(upto).rev().find_map(|link| link.configuration.as_ref());
         latest.unwrap_or(&self.genesis_configuration)
     }
 
@@ -128,10 +108,7 @@ impl Oracle {
         let before = std::mem::replace(&mut history.commit, status.commit.height);
         let (commit, tip, durable) = (status.commit, status.tip, status.durable);
         if commit.height < before {
-            return violation(
-                "I9",
-                format!("{}: commit height decreased from {before} to {commit}", node.slot),
-            );
+            return violation("I9", format!("{}: commit height decreased from {before} to {commit}", node.slot));
         }
         if !contains_block(node.chain, commit)
             || !contains_block(node.chain, tip)
@@ -139,10 +116,7 @@ impl Oracle {
         {
             return violation(
                 "I9",
-                format!(
-                    "{}: one of commit {commit}, tip {tip} and durable {durable} is not in its log",
-                    node.slot
-                ),
+                format!("{}: one of commit {commit}, tip {tip} and durable {durable} is not in its log", node.slot),
             );
         }
         // A block first committed in this step is checked later, when the commit effect is processed.
@@ -150,10 +124,7 @@ impl Oracle {
         if let Some((link, _)) = self.committed.get(index)
             && link.id != commit
         {
-            return violation(
-                "I5",
-                format!("{}: commit is {commit}, but {} is committed there", node.slot, link.id),
-            );
+            return violation("I5", format!("{}: commit is {commit}, but {} is committed there", node.slot, link.id));
         }
         Ok(())
     }

@@ -29,10 +29,7 @@ impl Oracle {
         let before = std::mem::replace(&mut history.vote, node.vote);
         let changed = before.term == node.vote.term && before.voted_for.is_some() && before != node.vote;
         if node.vote.term < before.term || changed {
-            return violation(
-                "I8",
-                format!("{}: vote record {before:?} became {:?}", node.slot, node.vote),
-            );
+            return violation("I8", format!("{}: vote record {before:?} became {:?}", node.slot, node.vote));
         }
         Ok(())
     }
@@ -47,15 +44,9 @@ impl Oracle {
         history.compared = 0;
         let first = *self.leaders.entry(status.term).or_insert(node.slot);
         if first != node.slot {
-            return violation(
-                "I1",
-                format!("{first} and {} both lead term {}", node.slot, status.term),
-            );
+            return violation("I1", format!("{first} and {} both lead term {}", node.slot, status.term));
         }
-        let own_vote = VoteRecord {
-            term: status.term,
-            voted_for: Some(node.slot),
-        };
+        let own_vote = VoteRecord { term: status.term, voted_for: Some(node.slot) };
         // The host may already have proposed blocks in the new term.
         let elected_with = node.chain.iter().map(|link| link.id).rfind(|id| id.term < status.term);
         let voted = |slot| {
@@ -65,10 +56,7 @@ impl Oracle {
             sent || (slot == node.slot && node.vote == own_vote)
         };
         if !quorum::is_quorum(self.configuration_at(node, status.tip.height), voted) {
-            let detail = format!(
-                "{} leads term {} without a quorum's votes for its log",
-                node.slot, status.term
-            );
+            let detail = format!("{} leads term {} without a quorum's votes for its log", node.slot, status.term);
             return violation("I1", detail);
         }
         self.check_leader_completeness(node, status)?;
@@ -92,10 +80,7 @@ impl Oracle {
         if let Some((link, term)) = before.filter(|(link, _)| !contains_block(node.chain, link.id)) {
             return violation(
                 "I3",
-                format!(
-                    "{} leads term {} without {}, committed in term {term}",
-                    node.slot, status.term, link.id
-                ),
+                format!("{} leads term {} without {}, committed in term {term}", node.slot, status.term, link.id),
             );
         }
         Ok(())

@@ -54,22 +54,12 @@ impl Oracle {
         let uncommitted = before.filter(|before| before.id.height > self.final_height());
         if let Some(before) = uncommitted {
             let (one, two) = (before.id, link.id);
-            return violation(
-                "I11",
-                format!("{slot} appended membership block {two} before {one} was committed"),
-            );
+            return violation("I11", format!("{slot} appended membership block {two} before {one} was committed"));
         }
         let members = before.and_then(|before| before.configuration.as_ref());
         let members = members.unwrap_or(&self.genesis_configuration);
-        if let Some(next) = link
-            .configuration
-            .as_ref()
-            .filter(|next| !do_quorums_intersect(members, next))
-        {
-            return violation(
-                "I12",
-                format!("{slot}: quorums of {next:?} and {members:?} can be disjoint"),
-            );
+        if let Some(next) = link.configuration.as_ref().filter(|next| !do_quorums_intersect(members, next)) {
+            return violation("I12", format!("{slot}: quorums of {next:?} and {members:?} can be disjoint"));
         }
         Ok(())
     }
@@ -85,19 +75,13 @@ impl Oracle {
         let height = last.map_or(Height::ZERO, |link| link.id.height);
         if status.membership != height {
             let reported = status.membership;
-            return violation(
-                "I11",
-                format!("{} uses membership {reported}, but its log has {height}", node.slot),
-            );
+            return violation("I11", format!("{} uses membership {reported}, but its log has {height}", node.slot));
         }
         let members = last.and_then(|link| link.configuration.as_ref());
         let is_removed = members.is_some_and(|members| !members.is_voter(node.slot));
         let has_proposed = status.tip.term == status.term && status.tip.height > height;
         if status.role == Role::Leader && has_proposed && is_removed {
-            return violation(
-                "M-7",
-                format!("{} proposed {} after removing itself", node.slot, status.tip),
-            );
+            return violation("M-7", format!("{} proposed {} after removing itself", node.slot, status.tip));
         }
         Ok(())
     }
@@ -109,9 +93,7 @@ fn do_quorums_intersect(one: &Configuration, other: &Configuration) -> bool {
     let sets = [&one.voters, &one.outgoing, &other.voters, &other.outgoing];
     let all: BTreeSet<Slot> = sets.into_iter().flatten().copied().collect();
     let all: Vec<Slot> = all.into_iter().collect();
-    let subsets = 1_u32
-        .checked_shl(u32::try_from(all.len()).unwrap_or(u32::MAX))
-        .unwrap_or(0);
+    let subsets = 1_u32.checked_shl(u32::try_from(all.len()).unwrap_or(u32::MAX)).unwrap_or(0);
     (0..subsets).all(|subset| {
         let inside = |slot: Slot| all.binary_search(&slot).is_ok_and(|index| subset >> index & 1 == 1);
         !(quorum::is_quorum(one, inside) && quorum::is_quorum(other, |slot| !inside(slot)))

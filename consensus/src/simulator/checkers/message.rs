@@ -34,10 +34,7 @@ impl Oracle {
         if !is_durable {
             return violation(
                 "I20",
-                format!(
-                    "{} sent {to} {claim:?} before it was durable; its disk has {vote:?}",
-                    node.slot
-                ),
+                format!("{} sent {to} {claim:?} before it was durable; its disk has {vote:?}", node.slot),
             );
         }
         if let DurabilityClaim::Accepted(term, id) = claim {
@@ -55,10 +52,7 @@ impl Oracle {
         if let DurabilityClaim::Candidacy(term) = claim {
             let first = *self.votes.entry((node.slot, term)).or_insert(node.slot);
             if first != node.slot {
-                return violation(
-                    "I8",
-                    format!("{} campaigns in term {term}, but voted for {first}", node.slot),
-                );
+                return violation("I8", format!("{} campaigns in term {term}, but voted for {first}", node.slot));
             }
         }
         Ok(())
@@ -75,10 +69,8 @@ impl Oracle {
             return false;
         };
         let index = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
-        let has_block = history
-            .chain
-            .get(index)
-            .is_some_and(|(block, appended_in)| *block == id && *appended_in <= term);
+        let has_block =
+            history.chain.get(index).is_some_and(|(block, appended_in)| *block == id && *appended_in <= term);
         let had_block = |(truncated, appended_in, truncated_in): &(BlockId, Term, Term)| {
             *truncated == id && *appended_in <= term && term < *truncated_in
         };

@@ -120,10 +120,7 @@ impl Oracle {
     /// Creates an oracle for a new cluster with the configuration `members`.
     #[must_use]
     pub fn new(members: Configuration) -> Self {
-        Self {
-            genesis_configuration: members,
-            ..Self::default()
-        }
+        Self { genesis_configuration: members, ..Self::default() }
     }
 
     /// The highest height that any node has committed.

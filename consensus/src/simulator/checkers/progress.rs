@@ -21,11 +21,7 @@ impl Oracle {
     /// next index is above it.
     pub(super) fn check_match_acknowledged(&self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         for (slot, peer) in &status.peers {
-            let acknowledged = self
-                .acknowledged_heights
-                .get(&(*slot, status.term))
-                .copied()
-                .unwrap_or(Height::ZERO);
+            let acknowledged = self.acknowledged_heights.get(&(*slot, status.term)).copied().unwrap_or(Height::ZERO);
             if peer.matched > acknowledged {
                 let matched = peer.matched;
                 return violation(
@@ -39,10 +35,7 @@ impl Oracle {
             if peer.next <= peer.matched {
                 return violation(
                     "R-14",
-                    format!(
-                        "{} has for {slot} next index {} and match index {}",
-                        node.slot, peer.next, peer.matched
-                    ),
+                    format!("{} has for {slot} next index {} and match index {}", node.slot, peer.next, peer.matched),
                 );
             }
         }
@@ -72,10 +65,7 @@ impl Oracle {
             if !contains_block(other.durable, link.id) && !self.has_lost_block(*slot, link.id) {
                 return violation(
                     "I10",
-                    format!(
-                        "{} matched {slot} at {}, which is not durable there",
-                        node.slot, link.id
-                    ),
+                    format!("{} matched {slot} at {}, which is not durable there", node.slot, link.id),
                 );
             }
         }

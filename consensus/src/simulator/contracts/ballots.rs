@@ -79,16 +79,11 @@ impl BallotContract {
 
     fn check_support(&self, step: &EngineStep<'_>) -> InvariantResult {
         let supporters = &self.supporters;
-        if quorum::is_quorum(step.members, |slot| {
-            slot == step.after.slot || supporters.contains(&slot)
-        }) {
+        if quorum::is_quorum(step.members, |slot| slot == step.after.slot || supporters.contains(&slot)) {
             return Ok(());
         }
         let term = step.after.term;
-        contract_violation(
-            "B1",
-            format!("began ballot {term} with the support of only {supporters:?}"),
-        )
+        contract_violation("B1", format!("began ballot {term} with the support of only {supporters:?}"))
     }
 
     fn check_takeover_wait(&mut self, step: &EngineStep<'_>) -> InvariantResult {
@@ -103,10 +98,7 @@ impl BallotContract {
         if waited_ms >= required_ms {
             return Ok(());
         }
-        contract_violation(
-            "B2",
-            format!("took over after {waited_ms} ms, but had to wait {required_ms} ms"),
-        )
+        contract_violation("B2", format!("took over after {waited_ms} ms, but had to wait {required_ms} ms"))
     }
 }
 
@@ -115,10 +107,7 @@ fn check_removed_candidate(step: &EngineStep<'_>) -> InvariantResult {
     let is_removed = !step.members.is_voter(after.slot) && after.membership <= after.commit.height;
     if after.role == Role::Candidate && after.tip != step.before.tip && is_removed {
         let height = after.membership;
-        return contract_violation(
-            "M-7",
-            format!("is still a candidate after adopting its removal at {height}"),
-        );
+        return contract_violation("M-7", format!("is still a candidate after adopting its removal at {height}"));
     }
     Ok(())
 }

@@ -28,11 +28,7 @@ pub(super) struct DownloadContract {
 
 impl DownloadContract {
     pub(super) const fn new(chain: Vec<BlockId>) -> Self {
-        Self {
-            chain,
-            requested: None,
-            repeated_since: None,
-        }
+        Self { chain, requested: None, repeated_since: None }
     }
 
     pub(super) fn check_step(&mut self, step: &EngineStep<'_>) -> InvariantResult {
@@ -74,17 +70,11 @@ impl DownloadContract {
     fn check_adoption(&mut self, step: &EngineStep<'_>, source: Slot, target: BlockId) -> InvariantResult {
         let tip = step.after.tip;
         if (target.term, target.height) <= (tip.term, tip.height) {
-            return contract_violation(
-                "B3",
-                format!("adopts {target}, which is no better than its own tip {tip}"),
-            );
+            return contract_violation("B3", format!("adopts {target}, which is no better than its own tip {tip}"));
         }
         let waited_ms = step.now.since(*self.repeated_since.get_or_insert(step.now));
         if waited_ms > step.settings.stall_ms {
-            return contract_violation(
-                "B6",
-                format!("still asks {source} for the same piece after {waited_ms} ms"),
-            );
+            return contract_violation("B6", format!("still asks {source} for the same piece after {waited_ms} ms"));
         }
         Ok(())
     }

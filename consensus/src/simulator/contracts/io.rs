@@ -63,10 +63,7 @@ impl IoContract {
         for output in step.outputs {
             match output {
                 Output::ReadReady { .. } | Output::ReadLost { .. } => self.answered = self.answered.saturating_add(1),
-                Output::Send {
-                    message: Message::Append(append),
-                    ..
-                } => self.record_block_sizes(&append.blocks),
+                Output::Send { message: Message::Append(append), .. } => self.record_block_sizes(&append.blocks),
                 _ => {}
             }
         }
@@ -94,10 +91,7 @@ impl IoContract {
         match status.peers.iter().find(|(_, peer)| peer.in_flight > limit) {
             Some((slot, peer)) => {
                 let bytes = peer.in_flight;
-                contract_violation(
-                    "L4",
-                    format!("{bytes} bytes are in flight to {slot}, but the limit is {limit}"),
-                )
+                contract_violation("L4", format!("{bytes} bytes are in flight to {slot}, but the limit is {limit}"))
             }
             None => Ok(()),
         }

@@ -57,24 +57,14 @@ impl LeaderContract {
         let is_fetch = |output: &&Output<_>| matches!(output, Output::Fetch { .. });
         let completed = usize::from(matches!(step.cause, StepInput::Loaded));
         self.pending_fetches = self.pending_fetches.saturating_sub(completed);
-        self.pending_fetches = self
-            .pending_fetches
-            .saturating_add(step.outputs.iter().filter(is_fetch).count());
+        self.pending_fetches = self.pending_fetches.saturating_add(step.outputs.iter().filter(is_fetch).count());
         if step.after.role != Role::Leader {
             let stepped_down = step.before.role == Role::Leader && step.before.term == step.after.term;
-            return if stepped_down {
-                self.check_step_down(step)
-            } else {
-                Ok(())
-            };
+            return if stepped_down { self.check_step_down(step) } else { Ok(()) };
         }
         if self.term != step.after.term {
             let (term, fetches) = (step.after.term, self.pending_fetches);
-            *self = Self {
-                term,
-                pending_fetches: fetches,
-                ..Self::default()
-            };
+            *self = Self { term, pending_fetches: fetches, ..Self::default() };
         }
         self.observe_step(step, accepts_proposals, disk_full);
         self.check_sends_promptly(step)?;
@@ -98,10 +88,9 @@ impl LeaderContract {
         let applies = rejection.term == self.term && reported >= rejection.previous && !acknowledges;
         let next = step.after.peers.get(&from).map(|peer| peer.next);
         match next.filter(|next| applies && *next <= reported) {
-            Some(next) => contract_violation(
-                "R-16",
-                format!("{from} reported tip {reported}, but its next index is {next}"),
-            ),
+            Some(next) => {
+                contract_violation("R-16", format!("{from} reported tip {reported}, but its next index is {next}"))
+            }
             None => Ok(()),
         }
     }
@@ -119,11 +108,7 @@ impl LeaderContract {
                 peer.last_advance = Some(now);
             }
             let stalled = progress.matched == peer.matched && progress.in_flight > 0 && !clock_jumped;
-            peer.waiting_since = if stalled {
-                peer.waiting_since.or(Some(now))
-            } else {
-                None
-            };
+            peer.waiting_since = if stalled { peer.waiting_since.or(Some(now)) } else { None };
             peer.matched = progress.matched;
         }
         let behind = status.durable.height < status.commit.height && accepts_proposals && !clock_jumped;
@@ -141,11 +126,7 @@ impl LeaderContract {
         for output in step.outputs {
             match output {
                 Output::Fetch { .. } => self.peers.values_mut().for_each(|peer| peer.sent = true),
-                Output::Send {
-                    to,
-                    message: Message::Append(append),
-                    ..
-                } if !append.blocks.is_empty() => {
+                Output::Send { to, message: Message::Append(append), .. } if !append.blocks.is_empty() => {
                     self.peers.entry(*to).and_modify(|peer| peer.sent = true);
                 }
                 _ => {}
@@ -172,9 +153,7 @@ impl LeaderContract {
         }
         peer.sent &= after.matched <= before.matched && after.next <= before.next;
         let lacks_blocks = after.next <= step.after.tip.height && after.in_flight == 0;
-        let probed = step
-            .sent_messages()
-            .any(|(to, message)| to == from && matches!(message, Message::Append(_)));
+        let probed = step.sent_messages().any(|(to, message)| to == from && matches!(message, Message::Append(_)));
         if lacks_blocks && !peer.sent && !probed && self.pending_fetches == 0 {
             let next = after.next;
             return contract_violation(
@@ -187,15 +166,9 @@ impl LeaderContract {
 
     fn check_deadlines(&self, step: &EngineStep<'_>) -> InvariantResult {
         let (now, election_max_ms) = (step.now, step.settings.election_max_ms);
-        let lost = |peer: &ObservedPeer| {
-            peer.waiting_since
-                .is_some_and(|since| now.since(since) > election_max_ms)
-        };
+        let lost = |peer: &ObservedPeer| peer.waiting_since.is_some_and(|since| now.since(since) > election_max_ms);
         if let Some((slot, _)) = self.peers.iter().find(|(_, peer)| lost(peer)) {
-            return contract_violation(
-                "R-13",
-                format!("blocks in flight to {slot} were lost and not sent again"),
-            );
+            return contract_violation("R-13", format!("blocks in flight to {slot} were lost and not sent again"));
         }
         let limit = election_max_ms.saturating_mul(3);
         if self.refusing_since.is_some_and(|since| now.since(since) > limit) {

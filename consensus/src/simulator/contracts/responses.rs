@@ -31,10 +31,7 @@ pub(super) fn check_responses(step: &EngineStep<'_>) -> InvariantResult {
 /// Checks that a stale message causes no output, except for a write of piggybacked records that were already due.
 fn check_no_effect(step: &EngineStep<'_>, rule: &'static str) -> InvariantResult {
     let is_piggybacked = |operation: &LogOperation<_>| {
-        matches!(
-            operation,
-            LogOperation::Remember { .. } | LogOperation::CommitHint(_) | LogOperation::Watermark(_)
-        )
+        matches!(operation, LogOperation::Remember { .. } | LogOperation::CommitHint(_) | LogOperation::Watermark(_))
     };
     let is_effect = |output: &&Output<_>| match output {
         Output::Persist { operations, .. } => !operations.iter().all(is_piggybacked),
@@ -71,24 +68,18 @@ fn check_reported_tip(step: &EngineStep<'_>, append: &AppendSummary, rejection: 
         return Ok(());
     }
     let (reported, previous) = (rejection.tip, append.previous);
-    contract_violation(
-        "R-16",
-        format!("reported tip {reported} although the leader's {previous} matches"),
-    )
+    contract_violation("R-16", format!("reported tip {reported} although the leader's {previous} matches"))
 }
 
 fn check_conflict_not_followed(step: &EngineStep<'_>, append: &AppendSummary) -> InvariantResult {
     let (from, received) = (append.from, append.previous);
     let is_current_heartbeat =
         append.term == step.after.term && received.term <= append.term && append.last == received;
-    let conflicting = append
-        .held
-        .filter(|held| held.term == received.term && *held != received);
+    let conflicting = append.held.filter(|held| held.term == received.term && *held != received);
     match conflicting.filter(|_| is_current_heartbeat && step.after.leader == Some(from)) {
-        Some(held) => contract_violation(
-            "H-1",
-            format!("follows {from}, which presented {received} in conflict with {held}"),
-        ),
+        Some(held) => {
+            contract_violation("H-1", format!("follows {from}, which presented {received} in conflict with {held}"))
+        }
         None => Ok(()),
     }
 }

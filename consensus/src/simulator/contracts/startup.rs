@@ -68,10 +68,8 @@ impl StartupContract {
                 }
                 LogOperation::SetVote(record) if inactive && record.voted_for.is_none() => {
                     if matches!(step.cause, StepInput::Tick | StepInput::Welcome(..)) {
-                        let detail = format!(
-                            "the vote in term {} is free again, although it may have been cast",
-                            record.term
-                        );
+                        let detail =
+                            format!("the vote in term {} is free again, although it may have been cast", record.term);
                         return contract_violation("D-10", detail);
                     }
                 }
@@ -94,10 +92,7 @@ impl StartupContract {
     /// same blocks.
     fn check_enough_active_peers(&self, step: &EngineStep<'_>) -> InvariantResult {
         if quorum::is_quorum(step.members, |slot| !self.active_peers.contains(&slot)) {
-            let detail = format!(
-                "the recovery ended with only {:?} known to be active",
-                self.active_peers
-            );
+            let detail = format!("the recovery ended with only {:?} known to be active", self.active_peers);
             return contract_violation("D-10", detail);
         }
         Ok(())

@@ -24,10 +24,7 @@ pub(super) struct StorageContract {
 
 impl StorageContract {
     pub(super) fn new(signed: Option<(Term, BlockId)>) -> Self {
-        Self {
-            signed,
-            corrupt: BTreeMap::new(),
-        }
+        Self { signed, corrupt: BTreeMap::new() }
     }
 
     /// Records that the host could not read the block with this height and hash.
@@ -53,11 +50,7 @@ impl StorageContract {
                 Output::Sign { view, block, .. } if self.signed != Some((*view, *block)) => {
                     return contract_violation("H-5", format!("signed {block} in term {view} without recording it"));
                 }
-                Output::Persist {
-                    operations,
-                    sync: false,
-                    ..
-                } => {
+                Output::Persist { operations, sync: false, .. } => {
                     let is_peer_watermark =
                         |operation: &LogOperation<_>| matches!(operation, LogOperation::Remember { .. });
                     if operations.iter().any(is_peer_watermark) {
@@ -74,10 +67,9 @@ impl StorageContract {
         let position = |(view, id): (Term, BlockId)| (view, id.height);
         let before = self.signed.replace((view, block));
         match before.filter(|last| *last != (view, block) && position(*last) >= (view, block.height)) {
-            Some((last, id)) => contract_violation(
-                "H-5",
-                format!("signed {block} in term {view} after {id} in term {last}"),
-            ),
+            Some((last, id)) => {
+                contract_violation("H-5", format!("signed {block} in term {view} after {id} in term {last}"))
+            }
             None => Ok(()),
         }
     }

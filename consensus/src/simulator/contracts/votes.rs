@@ -71,10 +71,7 @@ impl VotingContract {
     fn check_grant(&self, step: &EngineStep<'_>, to: Slot, request: &VoteRequest) -> InvariantResult {
         let (candidate_tip, own_tip) = (request.last, step.before.tip);
         if (candidate_tip.term, candidate_tip.height) < (own_tip.term, own_tip.height) {
-            return contract_violation(
-                "V-6",
-                format!("voted for {to}, whose tip {candidate_tip} is behind {own_tip}"),
-            );
+            return contract_violation("V-6", format!("voted for {to}, whose tip {candidate_tip} is behind {own_tip}"));
         }
         self.check_open_to_candidate(step, to, request)
     }
@@ -82,16 +79,11 @@ impl VotingContract {
     /// The conditions that a vote and a promise share.
     fn check_open_to_candidate(&self, step: &EngineStep<'_>, to: Slot, request: &VoteRequest) -> InvariantResult {
         if self.suspects.get(&to).is_some_and(|until| step.now < *until) {
-            return contract_violation(
-                "H-1",
-                format!("supported {to}, which has just presented a conflicting block"),
-            );
+            return contract_violation("H-1", format!("supported {to}, which has just presented a conflicting block"));
         }
         let election_min_ms = step.settings.election_min_ms;
         let follows = step.before.leader.is_some_and(|leader| leader != to);
-        let leader_is_live = self
-            .leader_heard
-            .is_some_and(|heard| step.now.since(heard) < election_min_ms);
+        let leader_is_live = self.leader_heard.is_some_and(|heard| step.now.since(heard) < election_min_ms);
         if !request.transfer && (step.before.role == Role::Leader || (follows && leader_is_live)) {
             let leader = step.before.leader;
             return contract_violation("V-10", format!("supported {to} while leader {leader:?} is alive"));
@@ -107,9 +99,6 @@ fn check_transfer_campaign(step: &EngineStep<'_>, cause: &StepInput) -> Invarian
         {
             Ok(())
         }
-        _ => contract_violation(
-            "V-12",
-            format!("skipped the pre-vote without its leader's request, on {cause:?}"),
-        ),
+        _ => contract_violation("V-12", format!("skipped the pre-vote without its leader's request, on {cause:?}")),
     }
 }

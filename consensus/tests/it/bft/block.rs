@@ -47,11 +47,7 @@ impl TestBlock {
     /// An empty child, which gets its hash from `Oracle::seal`.
     pub(super) fn child(&self, term: Term, leader: Slot) -> Contents {
         Contents {
-            id: BlockId {
-                height: self.id.height.next(),
-                term,
-                hash: Hash::ZERO,
-            },
+            id: BlockId { height: self.id.height.next(), term, hash: Hash::ZERO },
             parent: Some(self.clone()),
             leader: Some(leader),
             certificate: self.certificate.clone(),
@@ -68,9 +64,7 @@ impl TestBlock {
     }
 
     pub(super) fn extends(&self, other: &Self) -> bool {
-        self.chain()
-            .find(|block| block.id.height <= other.id.height)
-            .is_some_and(|block| block.id == other.id)
+        self.chain().find(|block| block.id.height <= other.id.height).is_some_and(|block| block.id == other.id)
     }
 
     pub(super) fn conflicts_with(&self, other: &Self) -> bool {
@@ -133,11 +127,7 @@ pub(super) struct Key(pub(super) Slot);
 
 impl Key {
     pub(super) fn signature(&self) -> VoterSignature {
-        VoterSignature {
-            slot: self.0,
-            outgoing: false,
-            signature: Signature::EMPTY,
-        }
+        VoterSignature { slot: self.0, outgoing: false, signature: Signature::EMPTY }
     }
 }
 
@@ -147,13 +137,6 @@ impl Signer<TestBlock> for Key {
     }
 
     fn sign_vote(&self, term: Term, candidate: Slot, last: BlockId) -> VoteSignature {
-        VoteSignature(
-            [
-                &term.0.to_le_bytes()[..],
-                &candidate.0.to_le_bytes(),
-                &last.hash.as_bytes()[..4],
-            ]
-            .concat(),
-        )
+        VoteSignature([&term.0.to_le_bytes()[..], &candidate.0.to_le_bytes(), &last.hash.as_bytes()[..4]].concat())
     }
 }

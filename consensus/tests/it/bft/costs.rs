@@ -20,14 +20,7 @@ fn execution_backlog(seconds: u64, ignores_vouching: bool) -> ([u64; 2], u64) {
         world.run(25);
     }
     assert_eq!(world.status(0).leader, Some(slot(1)));
-    let backlogs = [0, 2].map(|node| {
-        world
-            .oracle
-            .committed
-            .id
-            .height
-            .since(world.machines[node].disk.view.executed)
-    });
+    let backlogs = [0, 2].map(|node| world.oracle.committed.id.height.since(world.machines[node].disk.view.executed));
     world.filter(|sent| sent.from != 1 || !is_signature(sent));
     world.time_out(1);
     for _ in 0..seconds * 4 {
@@ -46,11 +39,7 @@ fn a_backlog_on_the_slowest_voter_stops_no_write_if_others_vouch_for_the_results
         let ([slowest, second], waited_ms) = execution_backlog(seconds, ignores_vouching);
         assert!(second <= MAX_BACKLOG_BLOCKS + 1);
         assert!(slowest <= second + seconds * (20 - 5) + 1);
-        let expected_ms = if ignores_vouching {
-            promised_ms(4)..slowest * 200
-        } else {
-            0..1_000
-        };
+        let expected_ms = if ignores_vouching { promised_ms(4)..slowest * 200 } else { 0..1_000 };
         assert!(expected_ms.contains(&waited_ms));
     }
 }
@@ -68,16 +57,11 @@ fn duplicates(world: &mut World, case: &str) -> u64 {
         world.process(1).work.writes.is_empty() && world.process(0).commit.id == world.process(1).commit.id
     });
     let done_ms = world.network.now;
-    world.expect(600_000, "the links drain", |world| {
-        world.network.downlinks[&0].is_idle()
-    });
+    world.expect(600_000, "the links drain", |world| world.network.downlinks[&0].is_idle());
     world.run(100);
     let chain: u64 = world.oracle.committed.chain().map(TestBlock::size).sum();
     let percent = world.machines[0].received_bytes.saturating_sub(chain) * 100 / chain;
-    println!(
-        "{case}: {percent} % twice, done after {done_ms} ms in term {}",
-        world.latest_term()
-    );
+    println!("{case}: {percent} % twice, done after {done_ms} ms in term {}", world.latest_term());
     percent
 }
 
@@ -145,14 +129,8 @@ fn timeouts_rise_until_full_blocks_commit_and_fall_again() {
     limit(&mut world, &[0, 1, 2, 3], FULL / 8);
     for _ in 0..3 {
         world.write(0, FULL);
-        world.expect(120_000, "a full block commits", |world| {
-            world.process(0).work.writes.is_empty()
-        });
-        println!(
-            "a block of 8 s commits at {} ms, k = {}",
-            world.network.now,
-            world.backoff()
-        );
+        world.expect(120_000, "a full block commits", |world| world.process(0).work.writes.is_empty());
+        println!("a block of 8 s commits at {} ms, k = {}", world.network.now, world.backoff());
     }
     let raised = world.backoff();
     assert!(raised >= 2);

@@ -84,10 +84,7 @@ impl Store {
 
     /// Goes back to an older copy, but keeps the watermark file.
     pub(super) fn roll_back(&mut self, older: Self) {
-        *self = Self {
-            watermark: self.watermark,
-            ..older
-        };
+        *self = Self { watermark: self.watermark, ..older };
     }
 
     /// Drops the blocks that are not known to be committed, as a starting node does if they are corrupt.
@@ -118,12 +115,7 @@ impl Store {
             signed: self.signed.map(|block| (block.term, block)),
             retired: None,
         };
-        RestoredBft {
-            state,
-            lock: self.lock.clone(),
-            certificate: self.certificate.clone(),
-            leader: self.tip().leader,
-        }
+        RestoredBft { state, lock: self.lock.clone(), certificate: self.certificate.clone(), leader: self.tip().leader }
     }
 }
 
@@ -144,15 +136,10 @@ impl Disk {
 
     pub(super) fn sync(&mut self, upto: PersistSeq) {
         let last = self.unsynced.iter().position(|batch| batch.seq == Some(upto)).unwrap();
-        self.unsynced
-            .drain(..=last)
-            .for_each(|batch| self.durable.apply(&batch));
+        self.unsynced.drain(..=last).for_each(|batch| self.durable.apply(&batch));
     }
 
     pub(super) fn crash(&mut self, surviving: usize) {
-        self.unsynced
-            .drain(..)
-            .take(surviving)
-            .for_each(|batch| self.durable.apply(&batch));
+        self.unsynced.drain(..).take(surviving).for_each(|batch| self.durable.apply(&batch));
     }
 }

@@ -128,17 +128,14 @@ impl Host<'_> {
     }
 
     fn tick(&mut self) {
-        self.network
-            .schedule(self.network.now + self.process.tick_ms, self.node, Event::Tick);
+        self.network.schedule(self.network.now + self.process.tick_ms, self.node, Event::Tick);
         self.step(Input::Tick);
         self.execute();
         let (clock, process) = (self.clock(), &mut *self.process);
         if let Some(oldest) = process.work.writes.values().next() {
             self.machine.longest_wait_ms = self.machine.longest_wait_ms.max(clock.since(*oldest));
         }
-        let since = process
-            .work
-            .waiting_since(&process.commit, self.machine.disk.view.executed, clock);
+        let since = process.work.waiting_since(&process.commit, self.machine.disk.view.executed, clock);
         if std::mem::replace(&mut process.waiting_since, since) != since {
             self.step_bft(BftInput::Waiting { since });
         }
@@ -157,33 +154,20 @@ impl Host<'_> {
         if let Some(lock) = view.lock.as_ref().filter(|_| status.role != Role::Recovering) {
             self.oracle.check_lock(self.slot, lock.block);
         }
-        let (limit, free_at) = (
-            status.commit.height.min(status.durable.height),
-            &mut self.process.executor_free_at,
-        );
-        assert!(
-            view.executed <= limit,
-            "I9: executed blocks are no longer committed and durable"
-        );
+        let (limit, free_at) = (status.commit.height.min(status.durable.height), &mut self.process.executor_free_at);
+        assert!(view.executed <= limit, "I9: executed blocks are no longer committed and durable");
         while view.executed < limit && *free_at <= self.network.now {
             view.executed = view.executed.next();
             let block = view.at(view.executed);
-            assert_eq!(
-                durable.at(view.executed).id,
-                block.id,
-                "I9: an executed block is not durable"
-            );
-            self.oracle
-                .require(!block.has_wrong_results, "I19: wrong results are committed", block);
+            assert_eq!(durable.at(view.executed).id, block.id, "I9: an executed block is not durable");
+            self.oracle.require(!block.has_wrong_results, "I19: wrong results are committed", block);
             *free_at += self.machine.execution_ms * u64::from(!block.writes.is_empty());
         }
         *free_at = self.network.now.max(*free_at);
         durable.executed = view.executed;
         let (height, digest) = (view.executed, view.at(view.executed).id.hash);
         if self.process.work.executed.insert(self.slot, height) != Some(height) {
-            self.step(Input::Executed {
-                report: ExecutionReport { height, digest },
-            });
+            self.step(Input::Executed { report: ExecutionReport { height, digest } });
         }
     }
 
@@ -196,13 +180,7 @@ impl Host<'_> {
         if leader == self.slot {
             self.process.work.admit(writes);
         } else if let Some(session) = self.process.sessions.get(&leader) {
-            self.network.send(
-                self.node,
-                leader,
-                *session,
-                StreamClass::Control,
-                &Packet::Forward(writes),
-            );
+            self.network.send(self.node, leader, *session, StreamClass::Control, &Packet::Forward(writes));
         }
     }
 
@@ -239,9 +217,7 @@ impl Host<'_> {
                     known.extend(has_parent.then_some(block.id));
                     has_parent
                 });
-                branch
-                    .certificates
-                    .retain(|certificate| known.contains(&certificate.block));
+                branch.certificates.retain(|certificate| known.contains(&certificate.block));
                 true
             }
             _ => true,
@@ -258,10 +234,8 @@ impl Host<'_> {
         } else {
             (unchecked.is_vouched_for && !self.machine.ignores_vouching).then_some(true)?
         };
-        (block.is_opening() || !self.must_pace(block.id.height)).then_some(BftInput::Checked {
-            block: block.id,
-            has_passed,
-        })
+        (block.is_opening() || !self.must_pace(block.id.height))
+            .then_some(BftInput::Checked { block: block.id, has_passed })
     }
 
     fn must_pace(&self, height: Height) -> bool {
@@ -283,18 +257,13 @@ impl Host<'_> {
             let block = self.oracle.seal(contents);
             self.process.known.insert(block.id);
             self.process.paced_from = store.executed;
-            self.step(Input::Propose {
-                block,
-                awaited_by: BTreeSet::new(),
-            });
+            self.step(Input::Propose { block, awaited_by: BTreeSet::new() });
         }
     }
 
     fn step(&mut self, input: Input<TestBlock>) {
         let mut outputs = Vec::new();
-        self.process
-            .engine
-            .step(self.clock(), &mut self.network.random, input, &mut outputs);
+        self.process.engine.step(self.clock(), &mut self.network.random, input, &mut outputs);
         self.perform(outputs);
     }
 
@@ -309,12 +278,9 @@ impl Host<'_> {
         for output in self.process.engine.take_bft_outputs() {
             self.show_signatures(&output);
             match output {
-                BftOutput::Send {
-                    to,
-                    session,
-                    class,
-                    message,
-                } => self.network.send(self.node, to, session, class, &Packet::Bft(message)),
+                BftOutput::Send { to, session, class, message } => {
+                    self.network.send(self.node, to, session, class, &Packet::Bft(message))
+                }
                 BftOutput::Lock { seq, lock } => new_lock = Some((seq, lock)),
                 BftOutput::Certified(newest) => certificate = Some(newest),
                 BftOutput::TermEnded { .. } => {}
@@ -324,57 +290,33 @@ impl Host<'_> {
         for output in outputs {
             match output {
                 Output::Persist { seq, operations, sync } => {
-                    let lock = new_lock
-                        .take_if(|(write, _)| *write == seq && sync)
-                        .map(|(_, lock)| lock);
-                    self.machine.disk.submit(Batch {
-                        seq: Some(seq),
-                        operations,
-                        lock,
-                        certificate: None,
-                    });
+                    let lock = new_lock.take_if(|(write, _)| *write == seq && sync).map(|(_, lock)| lock);
+                    self.machine.disk.submit(Batch { seq: Some(seq), operations, lock, certificate: None });
                     let done_at = self.network.now + 1 + self.network.random.between(0, self.machine.sync_ms);
                     self.process.disk_free_at = self.process.disk_free_at.max(done_at);
-                    self.network
-                        .schedule(self.process.disk_free_at, self.node, Event::Written { seq, sync });
+                    self.network.schedule(self.process.disk_free_at, self.node, Event::Written { seq, sync });
                 }
-                Output::Send {
-                    to,
-                    session,
-                    class,
-                    message,
-                    ..
-                } => self
-                    .network
-                    .send(self.node, to, session, class, &Packet::Repair(message)),
+                Output::Send { to, session, class, message, .. } => {
+                    self.network.send(self.node, to, session, class, &Packet::Repair(message))
+                }
                 Output::Commit { upto } => self.on_commit(upto),
-                Output::Fetch {
-                    fetch,
-                    first,
-                    last,
-                    max_bytes,
-                } => self.load(fetch, first, last, max_bytes),
+                Output::Fetch { fetch, first, last, max_bytes } => self.load(fetch, first, last, max_bytes),
                 Output::ReadReady { ticket, height } => {
                     let decided = self.process.reads.remove(&ticket).unwrap();
-                    self.oracle
-                        .require(height >= decided.id.height, "I18: a read misses a block", &decided);
+                    self.oracle.require(height >= decided.id.height, "I18: a read misses a block", &decided);
                     self.machine.served_reads += 1;
                 }
                 Output::ReadLost { ticket } => drop(self.process.reads.remove(&ticket).unwrap()),
                 Output::Role(role) => self.on_role(role),
-                Output::Truncated { from } => assert!(
-                    from > self.process.commit.id.height,
-                    "I5: a committed block is truncated"
-                ),
+                Output::Truncated { from } => {
+                    assert!(from > self.process.commit.id.height, "I5: a committed block is truncated")
+                }
                 Output::Sign { .. } | Output::Evidence(_) | Output::Halt(_) => panic!("node {}: {output:?}", self.node),
             }
         }
         assert_eq!(new_lock, None, "a lock has no synced write");
         if certificate.is_some() {
-            self.machine.disk.submit(Batch {
-                certificate,
-                ..Batch::default()
-            });
+            self.machine.disk.submit(Batch { certificate, ..Batch::default() });
         }
         if self.process.engine.proposal().is_some_and(|at| at.opening) {
             self.propose();
@@ -386,20 +328,16 @@ impl Host<'_> {
         let (slot, durable) = (self.slot, &self.machine.disk.durable);
         match output {
             _ if !self.is_honest() => {}
-            BftOutput::Send {
-                to,
-                message: BftMessage::Vote(vote),
-                ..
-            } => self.oracle.on_vote(slot, *to, vote, durable),
-            BftOutput::Send {
-                message: BftMessage::Signed(signed),
-                ..
-            } => self.oracle.on_signature(slot, signed.phase, signed.block, durable),
+            BftOutput::Send { to, message: BftMessage::Vote(vote), .. } => {
+                self.oracle.on_vote(slot, *to, vote, durable)
+            }
+            BftOutput::Send { message: BftMessage::Signed(signed), .. } => {
+                self.oracle.on_signature(slot, signed.phase, signed.block, durable)
+            }
             BftOutput::Lock { lock: certificate, .. } | BftOutput::Certified(certificate)
                 if certificate.signatures.iter().any(|each| each.slot == slot) =>
             {
-                self.oracle
-                    .on_signature(slot, certificate.phase, certificate.block, durable);
+                self.oracle.on_signature(slot, certificate.phase, certificate.block, durable);
             }
             _ => {}
         }
@@ -408,14 +346,8 @@ impl Host<'_> {
     fn on_commit(&mut self, upto: BlockId) {
         let block = self.machine.disk.view.at(upto.height).clone();
         let earlier = std::mem::replace(&mut self.process.commit, block.clone());
-        assert!(
-            block.id == upto && block.extends(&earlier),
-            "I5: the commit point leaves {earlier:?}"
-        );
-        block
-            .chain()
-            .take_while(|each| each.id != earlier.id)
-            .for_each(|each| self.process.work.on_commit(each));
+        assert!(block.id == upto && block.extends(&earlier), "I5: the commit point leaves {earlier:?}");
+        block.chain().take_while(|each| each.id != earlier.id).for_each(|each| self.process.work.on_commit(each));
         if self.is_honest() {
             self.oracle.on_commit(&block);
         }
@@ -430,10 +362,7 @@ impl Host<'_> {
                 let has_voted = |voter| {
                     voter == self.slot || votes.contains(&(voter, Key(voter).sign_vote(term, self.slot, parent.id)))
                 };
-                assert!(
-                    self.oracle.rules.is_quorum(&parent.members, &has_voted),
-                    "S1: an opening block lacks votes"
-                );
+                assert!(self.oracle.rules.is_quorum(&parent.members, &has_voted), "S1: an opening block lacks votes");
                 self.process.work.on_elected(&self.machine.disk.view);
                 (term, Some(self.slot))
             }
@@ -448,8 +377,7 @@ impl Host<'_> {
         for block in (first.0..=last.0).map(|height| store.at(Height(height))) {
             let BlockId { height, hash, .. } = block.id;
             if store.corrupt.contains(&height) {
-                self.network
-                    .schedule(done_at, self.node, Event::Input(Input::Damaged { height, hash }));
+                self.network.schedule(done_at, self.node, Event::Input(Input::Damaged { height, hash }));
                 break;
             }
             bytes += block.size();
@@ -459,14 +387,6 @@ impl Host<'_> {
             blocks.push(block.clone());
         }
         let previous = store.at(first.previous().unwrap_or_default()).id;
-        self.network.schedule(
-            done_at,
-            self.node,
-            Event::Input(Input::Loaded {
-                fetch,
-                previous,
-                blocks,
-            }),
-        );
+        self.network.schedule(done_at, self.node, Event::Input(Input::Loaded { fetch, previous, blocks }));
     }
 }

@@ -25,16 +25,7 @@ struct Forger<'a> {
 
 impl Forger<'_> {
     fn near(&mut self, real: u64) -> u64 {
-        [
-            real,
-            real,
-            real,
-            real + 1,
-            real.saturating_sub(1),
-            0,
-            u64::MAX,
-            self.random.bits(),
-        ][pick(&mut self.random, 8)]
+        [real, real, real, real + 1, real.saturating_sub(1), 0, u64::MAX, self.random.bits()][pick(&mut self.random, 8)]
     }
 
     fn block(&mut self) -> TestBlock {
@@ -47,11 +38,7 @@ impl Forger<'_> {
 
     fn claim(&mut self) -> BlockId {
         let real = self.block().id;
-        BlockId {
-            height: Height(self.near(real.height.0)),
-            term: Term(self.near(real.term.0)),
-            ..real
-        }
+        BlockId { height: Height(self.near(real.height.0)), term: Term(self.near(real.term.0)), ..real }
     }
 
     fn phase(&mut self) -> Phase {
@@ -62,21 +49,14 @@ impl Forger<'_> {
         let mut last = self.block();
         for _ in 0..pick(&mut self.random, length + 1) * usize::from(last.leader == Some(slot(LIAR))) {
             let oracle = &mut self.world.oracle;
-            let certificate = last
-                .chain()
-                .find_map(|block| oracle.certificate(Phase::Commit, block.id));
-            last = oracle.seal(Contents {
-                certificate,
-                ..last.child(last.id.term, slot(LIAR))
-            });
+            let certificate = last.chain().find_map(|block| oracle.certificate(Phase::Commit, block.id));
+            last = oracle.seal(Contents { certificate, ..last.child(last.id.term, slot(LIAR)) });
         }
         let mut blocks: Vec<_> = last.chain().take(length).cloned().collect();
         blocks.reverse();
         let wanted = [(self.phase(), self.block().id), (self.phase(), last.id)];
-        let certificates = wanted
-            .into_iter()
-            .filter_map(|(phase, block)| self.world.oracle.certificate(phase, block))
-            .collect();
+        let certificates =
+            wanted.into_iter().filter_map(|(phase, block)| self.world.oracle.certificate(phase, block)).collect();
         Branch { blocks, certificates }
     }
 
@@ -94,45 +74,19 @@ impl Forger<'_> {
                 executed,
                 ..self.world.status_like(to)
             }),
-            2 => BftMessage::Vote(Vote {
-                term,
-                last: block,
-                signature: key.sign_vote(term, slot(to), block),
-            }),
+            2 => BftMessage::Vote(Vote { term, last: block, signature: key.sign_vote(term, slot(to), block) }),
             3 | 4 => BftMessage::Propose(self.branch(1)),
             5 => BftMessage::Proposed(claim),
-            6 => BftMessage::Signed(Signed {
-                phase: self.phase(),
-                block,
-                signatures: vec![key.signature()],
-                executed,
-            }),
-            7 => self
-                .branch(0)
-                .certificates
-                .pop()
-                .map_or(BftMessage::Proposed(block), BftMessage::Certified),
-            8 => BftMessage::Fetch(Fetch {
-                after: claim,
-                commit: height,
-                to_tip: self.random.chance(500),
-            }),
+            6 => BftMessage::Signed(Signed { phase: self.phase(), block, signatures: vec![key.signature()], executed }),
+            7 => self.branch(0).certificates.pop().map_or(BftMessage::Proposed(block), BftMessage::Certified),
+            8 => BftMessage::Fetch(Fetch { after: claim, commit: height, to_tip: self.random.chance(500) }),
             9 => BftMessage::Blocks(self.branch(12)),
             10 => BftMessage::ReadRequest(height.0),
             11 => BftMessage::ReadResponse(self.near(2), claim),
             12 => {
-                let (session, message) = (
-                    self.world.process(to).sessions[&key.0],
-                    Message::Want(RepairRequest { height, hash }),
-                );
-                return self.world.input(
-                    to,
-                    Input::Receive {
-                        from: key.0,
-                        session,
-                        message,
-                    },
-                );
+                let (session, message) =
+                    (self.world.process(to).sessions[&key.0], Message::Want(RepairRequest { height, hash }));
+                return self.world.input(to, Input::Receive { from: key.0, session, message });
             }
             13 => return self.world.read(to),
             14 => return self.world.write(to, FULL),

@@ -31,14 +31,8 @@ fn endure(world: &mut World, seconds: usize) {
         world.write(node, 100);
         world.run(500);
         let (waited_ms, footprint) = (world.machines[node].longest_wait_ms, world.footprint(node));
-        assert!(
-            waited_ms <= promised_ms(nodes),
-            "progress: a write has waited {waited_ms} ms"
-        );
-        assert!(
-            footprint <= FOOTPRINT_PER_NODE * nodes,
-            "node {node} keeps {footprint} values"
-        );
+        assert!(waited_ms <= promised_ms(nodes), "progress: a write has waited {waited_ms} ms");
+        assert!(footprint <= FOOTPRINT_PER_NODE * nodes, "node {node} keeps {footprint} values");
         assert_eq!(world.backoff(), 0);
     }
     world.expect_writes(&honest, promised_ms(nodes));
@@ -46,10 +40,7 @@ fn endure(world: &mut World, seconds: usize) {
 }
 
 pub(super) fn is_signature(sent: &Envelope) -> bool {
-    matches!(
-        sent.packet,
-        Packet::Bft(BftMessage::Signed(_) | BftMessage::Certified(_) | BftMessage::Blocks(_))
-    )
+    matches!(sent.packet, Packet::Bft(BftMessage::Signed(_) | BftMessage::Certified(_) | BftMessage::Blocks(_)))
 }
 
 pub(super) fn signed_phase(sent: &Envelope) -> Option<Phase> {
@@ -98,9 +89,7 @@ fn wanting_the_highest_term_ends_one_honest_term_in_five_seconds() {
 
 #[test]
 fn leaders_that_send_heartbeats_but_no_certificates_are_replaced() {
-    for mut world in networks(Rules::Standard, |sent| {
-        !is_signature(sent) && sent.packet.blocks().is_empty()
-    }) {
+    for mut world in networks(Rules::Standard, |sent| !is_signature(sent) && sent.packet.blocks().is_empty()) {
         endure(&mut world, 14);
     }
 }
@@ -122,9 +111,9 @@ fn a_liar_that_stalls_each_of_its_turns_does_not_raise_the_timeouts() {
 
 #[test]
 fn a_leader_cannot_leave_a_node_behind() {
-    for mut world in networks(Rules::Standard, |sent| {
-        sent.to != 0 || matches!(sent.packet, Packet::Bft(BftMessage::Status(_)))
-    }) {
+    for mut world in
+        networks(Rules::Standard, |sent| sent.to != 0 || matches!(sent.packet, Packet::Bft(BftMessage::Status(_))))
+    {
         endure(&mut world, 8);
         assert!(world.machines[0].longest_wait_ms < 1_000);
     }
@@ -163,16 +152,7 @@ pub(super) fn censor_one_node(rules: Rules) {
 
 #[test]
 fn a_leader_cannot_censor_a_node_by_keeping_it_far_behind() {
-    let mut world = World::new(
-        Rules::Standard,
-        EngineSettings {
-            near_blocks: 2,
-            ..SETTINGS
-        },
-        4,
-        0,
-        1,
-    );
+    let mut world = World::new(Rules::Standard, EngineSettings { near_blocks: 2, ..SETTINGS }, 4, 0, 1);
     world.oracle.liars.insert(slot(1));
     world.filter(|sent| {
         sent.delay_ms += 400 * u64::from(sent.class == StreamClass::Bulk);
@@ -194,9 +174,7 @@ fn a_download_follows_a_peer_that_moves_on_without_a_pause() {
         world.grow(2, 1, FULL);
         world.inject(2, 0, BftMessage::Status(world.status_like(2)));
     }
-    world.expect(500, "the download reaches the first claim", |world| {
-        world.status(0).commit.height > Height(1)
-    });
+    world.expect(500, "the download reaches the first claim", |world| world.status(0).commit.height > Height(1));
     let reached = world.status(0).commit;
     world.expect(70, "it goes on", |world| world.status(0).commit != reached);
 }
@@ -215,9 +193,7 @@ pub(super) fn lie_in_headers(rules: Rules) {
     for lie in [Lie::WrongResults, Lie::FrozenResults, Lie::FrozenTime] {
         for mut world in networks(rules, |_| true) {
             let (voters, liars) = (world.machines.len(), world.oracle.liars.len());
-            world.machines[1..=liars]
-                .iter_mut()
-                .for_each(|machine| machine.lie = Some(lie));
+            world.machines[1..=liars].iter_mut().for_each(|machine| machine.lie = Some(lie));
             world.grow(0, 1, 100);
             let (written, time) = (world.status(0).commit.height, world.network.now + 1);
             for node in world.running() {
@@ -248,14 +224,7 @@ pub(super) fn hide_certificates(world: &mut World, count: usize) -> Vec<BlockId>
 
 pub(super) fn reveal(world: &mut World, to: usize, lock: BlockId) {
     let certificate = world.oracle.certificate(Phase::Prepare, lock).unwrap();
-    world.inject(
-        1,
-        to,
-        BftMessage::Status(Status {
-            lock,
-            ..world.status_like(to)
-        }),
-    );
+    world.inject(1, to, BftMessage::Status(Status { lock, ..world.status_like(to) }));
     world.inject(1, to, BftMessage::Certified(certificate));
 }
 

@@ -14,9 +14,7 @@ use super::world::{World, members, promised_ms, slot};
 #[track_caller]
 fn change(world: &mut World, wanted: &Configuration, ms: u64) {
     world.request_change(wanted);
-    world.expect(ms, "the change completes", |world| {
-        *world.oracle.committed.members == *wanted
-    });
+    world.expect(ms, "the change completes", |world| *world.oracle.committed.members == *wanted);
 }
 
 #[test]
@@ -29,11 +27,7 @@ fn one_to_three_voters_write_read_and_restart() {
             world.run(3);
             world.crash(node, 0);
             world.run(1_000);
-            assert_eq!(
-                world.serves_read(voters),
-                voters == 3,
-                "a quorum is one of one, two of two, and two of three"
-            );
+            assert_eq!(world.serves_read(voters), voters == 3, "a quorum is one of one, two of two, and two of three");
             world.start(node);
             world.expect_writes(&all, 1_000);
             assert!(world.serves_read(node));
@@ -71,10 +65,7 @@ fn a_removed_node_learns_of_its_removal_and_gets_no_further_block() {
         world.grow(2, 12, FULL);
         world.heal();
         world.run(1_000);
-        assert_eq!(
-            (world.status(removed).role, world.status(removed).tip),
-            (Role::Retired, last)
-        );
+        assert_eq!((world.status(removed).role, world.status(removed).tip), (Role::Retired, last));
     }
 }
 
@@ -82,9 +73,7 @@ fn a_removed_node_learns_of_its_removal_and_gets_no_further_block() {
 fn a_leader_hands_over_without_a_timeout() {
     let mut world = World::open(Rules::Standard, 4, 0, &[]);
     world.input(1, Input::Transfer { to: None });
-    world.expect(50, "the next voter leads", |world| {
-        world.status(0).leader == Some(slot(2))
-    });
+    world.expect(50, "the next voter leads", |world| world.status(0).leader == Some(slot(2)));
 }
 
 #[test]
@@ -97,9 +86,7 @@ fn all_voters_are_replaced_although_the_leader_fails_at_any_moment() {
         world.input(1, Input::Tick);
         world.run(after_ms);
         world.crash(1, 0);
-        world.expect(2_000, "the change completes", |world| {
-            *world.process(4).commit.members == wanted
-        });
+        world.expect(2_000, "the change completes", |world| *world.process(4).commit.members == wanted);
         // Node 7 has missed the change, and none of the voters that it knows is left.
         [0, 2, 3, 5].into_iter().for_each(|node| world.crash(node, 0));
         world.start(7);
@@ -116,15 +103,9 @@ fn the_only_voter_that_knows_a_change_to_be_committed_crashes() {
     world.run(150);
     let joint = world.status(2).tip;
     world.isolate(&[2]);
-    world.inject(
-        1,
-        2,
-        BftMessage::Certified(world.oracle.certificate(Phase::Commit, joint).unwrap()),
-    );
+    world.inject(1, 2, BftMessage::Certified(world.oracle.certificate(Phase::Commit, joint).unwrap()));
     world.crash(1, 0);
-    world.expect(150, "the joint block is executed", |world| {
-        world.machines[2].disk.view.executed == joint.height
-    });
+    world.expect(150, "the joint block is executed", |world| world.machines[2].disk.view.executed == joint.height);
     world.crash(2, 0);
     world.start(2);
     world.heal();
@@ -154,7 +135,5 @@ pub(super) fn read_from_replaced_voters(rules: Rules) {
     world.read(8);
     world.run(1_000);
     world.heal();
-    world.expect(1_000, "the new voters confirm the read", |world| {
-        world.machines[8].served_reads == 1
-    });
+    world.expect(1_000, "the new voters confirm the read", |world| world.machines[8].served_reads == 1);
 }

@@ -8,25 +8,13 @@ use super::{liars, membership, reports, storage, twins};
 /// Each mutant with its script and the start of the violation.
 const BY_SCRIPT: [(Rules, Script, &str); 10] = [
     (Rules::OneVoterSet, membership::split_the_two_voter_sets, "I4"),
-    (
-        Rules::ReadUnderEarlierMembers,
-        membership::read_from_replaced_voters,
-        "I18",
-    ),
+    (Rules::ReadUnderEarlierMembers, membership::read_from_replaced_voters, "I18"),
     (Rules::TwoPrepares, liars::equivocate, "accused"),
     (Rules::AppendUnchecked, liars::lie_in_headers, "I19"),
     (Rules::LockFromAnyone, liars::reveal_certificates_one_by_one, "progress"),
-    (
-        Rules::EnterOnFewRequests,
-        liars::lure_one_voter_out_of_its_term,
-        "progress",
-    ),
+    (Rules::EnterOnFewRequests, liars::lure_one_voter_out_of_its_term, "progress"),
     (Rules::NoRotation, liars::censor_one_node, "progress"),
-    (
-        Rules::OpeningNeverLowersLock,
-        reports::lock_on_different_blocks,
-        "progress",
-    ),
+    (Rules::OpeningNeverLowersLock, reports::lock_on_different_blocks, "progress"),
     (Rules::LeadAfterRestart, storage::forget_an_opening_block, "accused"),
     (Rules::RecoverInSameTerm, storage::forget_a_signature, "accused"),
 ];
@@ -48,21 +36,15 @@ const BY_SEED: [(Rules, u64, &str); 10] = [
 type Script = fn(Rules);
 
 fn violates(outcome: std::thread::Result<()>, property: &str) -> bool {
-    outcome.is_err_and(|panic| {
-        panic
-            .downcast_ref::<String>()
-            .is_some_and(|text| text.contains(&format!("{property}: ")))
-    })
+    outcome
+        .is_err_and(|panic| panic.downcast_ref::<String>().is_some_and(|text| text.contains(&format!("{property}: "))))
 }
 
 #[test]
 fn scripts_pass_the_standard_rules_and_catch_their_mutants() {
     for (mutant, script, property) in BY_SCRIPT {
         script(Rules::Standard);
-        assert!(
-            violates(catch_unwind(|| script(mutant)), property),
-            "{mutant:?} survives"
-        );
+        assert!(violates(catch_unwind(|| script(mutant)), property), "{mutant:?} survives");
     }
 }
 

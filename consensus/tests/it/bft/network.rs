@@ -101,9 +101,7 @@ impl Network {
     }
 
     pub(super) fn cancel_events(&mut self, node: usize) {
-        self.events
-            .iter_mut()
-            .for_each(|events| events.retain(|(each, _)| *each != node));
+        self.events.iter_mut().for_each(|events| events.retain(|(each, _)| *each != node));
     }
 
     /// Advances the time to the next event, or to `limit` if there is none until then.
@@ -127,24 +125,14 @@ impl Network {
                 continue;
             }
             let delay_ms = self.random.between(self.latency_ms.0, self.latency_ms.1);
-            let mut envelope = Envelope {
-                from,
-                to,
-                session,
-                class,
-                delay_ms,
-                packet: packet.clone(),
-            };
+            let mut envelope = Envelope { from, to, session, class, delay_ms, packet: packet.clone() };
             if !(self.filter)(&mut envelope) {
                 continue;
             }
             match self.downlinks.get_mut(&to).filter(|_| class != StreamClass::Control) {
                 Some(link) => {
                     let bytes = envelope.packet.blocks().iter().map(TestBlock::size).sum();
-                    link.streams
-                        .entry((from, class))
-                        .or_default()
-                        .push_back((bytes, envelope));
+                    link.streams.entry((from, class)).or_default().push_back((bytes, envelope));
                 }
                 None => self.propagate(envelope),
             }
@@ -166,10 +154,7 @@ impl Network {
     }
 
     fn propagate(&mut self, envelope: Envelope) {
-        let last = self
-            .last_arrivals
-            .entry((envelope.from, envelope.to, envelope.class))
-            .or_default();
+        let last = self.last_arrivals.entry((envelope.from, envelope.to, envelope.class)).or_default();
         *last = (envelope.session, self.now + envelope.delay_ms).max(*last);
         let at = last.1.max(self.now);
         self.schedule(at, envelope.to, Event::Arrived(envelope));

@@ -43,10 +43,7 @@ fn raise(highest: &mut TestBlock, block: &TestBlock) {
 
 impl Oracle {
     pub(super) fn new(rules: Rules, members: Configuration) -> Self {
-        let genesis = TestBlock(Rc::new(Contents {
-            members: Rc::new(members),
-            ..Contents::default()
-        }));
+        let genesis = TestBlock(Rc::new(Contents { members: Rc::new(members), ..Contents::default() }));
         Self {
             rules,
             liars: BTreeSet::new(),
@@ -91,22 +88,12 @@ impl Oracle {
     }
 
     fn check_opening(&self, opening: &TestBlock, decided: &TestBlock) {
-        self.require(
-            opening.extends(decided),
-            "I4: a later term opens without a decided block",
-            decided,
-        );
+        self.require(opening.extends(decided), "I4: a later term opens without a decided block", decided);
     }
 
     fn check_one_chain(&mut self, signer: Slot, phase: Option<Phase>, block: &TestBlock) {
-        let highest = self
-            .highest
-            .entry((signer, block.id.term, phase))
-            .or_insert_with(|| block.clone());
-        assert!(
-            !block.conflicts_with(highest),
-            "accused: {signer} signs {highest:?} and {block:?}"
-        );
+        let highest = self.highest.entry((signer, block.id.term, phase)).or_insert_with(|| block.clone());
+        assert!(!block.conflicts_with(highest), "accused: {signer} signs {highest:?} and {block:?}");
         raise(highest, block);
     }
 
@@ -114,25 +101,16 @@ impl Oracle {
     pub(super) fn certificate(&self, phase: Phase, block: BlockId) -> Option<QuorumCertificate> {
         let honest = self.signers.get(&(block, phase));
         let signers = || honest.into_iter().flatten().chain(&self.liars);
-        let is_quorum = self
-            .rules
-            .is_quorum(&self.block(block).members, &|slot| signers().any(|each| *each == slot));
+        let is_quorum = self.rules.is_quorum(&self.block(block).members, &|slot| signers().any(|each| *each == slot));
         let signatures = signers().map(|slot| Key(*slot).signature());
-        is_quorum.then(|| QuorumCertificate {
-            phase,
-            block,
-            signatures: signatures.collect(),
-        })
+        is_quorum.then(|| QuorumCertificate { phase, block, signatures: signatures.collect() })
     }
 
     pub(super) fn on_vote(&mut self, voter: Slot, candidate: Slot, vote: &Vote, durable: &Store) {
         let first = *self.candidates.entry((voter, vote.term)).or_insert(candidate);
         assert_eq!(first, candidate, "accused: {voter} votes twice in term {}", vote.term);
         let is_stored = (durable.vote.term, durable.vote.voted_for) == (vote.term, Some(candidate));
-        assert!(
-            is_stored && is_locked(durable, vote.last),
-            "I20: the vote of {voter} is not durable"
-        );
+        assert!(is_stored && is_locked(durable, vote.last), "I20: the vote of {voter} is not durable");
     }
 
     pub(super) fn on_signature(&mut self, voter: Slot, phase: Phase, id: BlockId, durable: &Store) {
@@ -141,26 +119,15 @@ impl Oracle {
         }
         let block = self.block(id).clone();
         self.check_one_chain(voter, Some(phase), &block);
-        self.require(
-            !block.has_wrong_results,
-            "I19: an honest voter signs wrong results",
-            &block,
-        );
+        self.require(!block.has_wrong_results, "I19: an honest voter signs wrong results", &block);
         let is_recorded = match phase {
             Phase::Prepare => durable.signed.map(rank) >= Some(rank(id)),
             Phase::Commit => is_locked(durable, id),
         };
         let is_stored = is_recorded && durable.vote.term >= id.term && durable.tip().extends(&block);
-        assert!(
-            is_stored,
-            "I20: {voter} signs {phase:?} of {id} without the durable record"
-        );
+        assert!(is_stored, "I20: {voter} signs {phase:?} of {id} without the durable record");
         if phase == Phase::Commit && self.certificate(phase, id).is_some() {
-            self.require(
-                !block.conflicts_with(&self.decided),
-                "I4: commit certificates conflict",
-                &block,
-            );
+            self.require(!block.conflicts_with(&self.decided), "I4: commit certificates conflict", &block);
             let later = self.openings.iter().filter(|opening| opening.id.term > id.term);
             later.for_each(|opening| self.check_opening(opening, &block));
             raise(&mut self.decided, &block);
@@ -173,22 +140,14 @@ impl Oracle {
     /// Checks the lock of a voter that is not recovering.
     pub(super) fn check_lock(&self, voter: Slot, lock: BlockId) {
         if let Some(promised) = self.promised.get(&voter) {
-            self.require(
-                self.block(lock).extends(promised),
-                "S4: a signer's lock leaves a decided block",
-                promised,
-            );
+            self.require(self.block(lock).extends(promised), "S4: a signer's lock leaves a decided block", promised);
         }
     }
 
     pub(super) fn on_commit(&mut self, block: &TestBlock) {
         self.has_forked |= block.conflicts_with(&self.committed);
         self.require(!self.has_forked, "I4: honest nodes commit conflicting blocks", block);
-        self.require(
-            self.decided.extends(block),
-            "S5: a block commits without a commit certificate",
-            block,
-        );
+        self.require(self.decided.extends(block), "S5: a block commits without a commit certificate", block);
         raise(&mut self.committed, block);
     }
 }

@@ -78,13 +78,7 @@ fn peers_that_claim_heights_and_serve_nothing_do_not_freeze_a_download() {
     world.grow(1, 10, FULL / 2);
     let lies = |sent: &mut Envelope| claim_false_heights(sent) && !is_signature(sent);
     // The liars take every place that they can before an honest peer is heard.
-    world.filter(move |sent| {
-        if (1..4).contains(&sent.from) {
-            sent.to != 3
-        } else {
-            lies(sent)
-        }
-    });
+    world.filter(move |sent| if (1..4).contains(&sent.from) { sent.to != 3 } else { lies(sent) });
     world.start(3);
     world.run(400);
     // Without the leader's notice of a lost proposal, whose download never waits for a place.
@@ -93,9 +87,7 @@ fn peers_that_claim_heights_and_serve_nothing_do_not_freeze_a_download() {
         _ => lies(sent),
     });
     let target = world.status(1).commit;
-    world.expect(1_000, "node 3 catches up", |world| {
-        world.status(3).commit.height >= target.height
-    });
+    world.expect(1_000, "node 3 catches up", |world| world.status(3).commit.height >= target.height);
     world.filter(move |sent| (1..4).contains(&sent.from) || lies(sent));
     world.expect_writes(&[1, 2, 3], 500);
     assert_eq!(world.latest_term(), Term(1));
@@ -111,23 +103,8 @@ fn votes_for_future_terms_and_endless_proposals_take_no_memory() {
     let [early, late] = [2..20, 20..500].map(|terms| {
         for term in terms.map(Term) {
             let signature = Key(slot(1)).sign_vote(term, slot(0), base.id);
-            world.inject(
-                1,
-                0,
-                BftMessage::Status(Status {
-                    term,
-                    ..world.status_like(0)
-                }),
-            );
-            world.inject(
-                1,
-                0,
-                BftMessage::Vote(Vote {
-                    term,
-                    last: base.id,
-                    signature,
-                }),
-            );
+            world.inject(1, 0, BftMessage::Status(Status { term, ..world.status_like(0) }));
+            world.inject(1, 0, BftMessage::Vote(Vote { term, last: base.id, signature }));
             tip = world.propose_as(1, &tip, &[0]);
             world.propose_as(1, &base, &[0]);
         }
@@ -148,9 +125,7 @@ fn a_restarted_voter_repeats_the_signature_that_was_lost() {
         world.crash(0, 0);
         world.heal();
         world.start(0);
-        world.expect(150, "the block commits", |world| {
-            world.process(1).work.writes.is_empty()
-        });
+        world.expect(150, "the block commits", |world| world.process(1).work.writes.is_empty());
         assert_eq!(world.latest_term(), Term(1));
     }
 }

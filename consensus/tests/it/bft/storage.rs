@@ -46,9 +46,7 @@ pub(super) fn forget_a_signature(rules: Rules) {
             world.run(6);
             assert_eq!(world.status(0).role, Role::Recovering);
         }
-        world.expect(promised_ms(4), "the recovery ends", |world| {
-            world.status(0).role == Role::Follower
-        });
+        world.expect(promised_ms(4), "the recovery ends", |world| world.status(0).role == Role::Follower);
         world.crash(1, 0);
         world.expect_writes(&[0], 100);
     }

@@ -60,13 +60,7 @@ impl Run {
         }
         let frail = random.chance(200).then(|| world.honest()[0]);
         let frail = frail.map(|node| (node, world.machines[node].disk.durable.clone()));
-        Self {
-            world,
-            random,
-            voters,
-            slots: voters + learners,
-            frail,
-        }
+        Self { world, random, voters, slots: voters + learners, frail }
     }
 
     fn inject_faults(&mut self) {
@@ -75,10 +69,7 @@ impl Run {
             self.partition();
             for _ in 0..self.random.between(2, 16) {
                 self.act();
-                if self
-                    .world
-                    .run_until(self.random.below(20), |world| world.latest_term() > term)
-                {
+                if self.world.run_until(self.random.below(20), |world| world.latest_term() > term) {
                     break;
                 }
             }
@@ -132,10 +123,7 @@ impl Run {
                 }
             }
             58 if random.chance(300) => {
-                world
-                    .running()
-                    .into_iter()
-                    .for_each(|node| world.crash(node, pick(random, 2)));
+                world.running().into_iter().for_each(|node| world.crash(node, pick(random, 2)));
                 (0..world.machines.len()).for_each(|node| world.start(node));
             }
             59..61 => world.reconnect(node),
@@ -146,9 +134,8 @@ impl Run {
             75..78 => world.machines[node].execution_ms = random.below(60),
             78..82 if self.slots > self.voters => {
                 let mut voters: Vec<_> = (0..self.slots).collect();
-                let learners: Vec<_> = (0..random.between(1, 2))
-                    .map(|_| voters.remove(pick(random, voters.len())))
-                    .collect();
+                let learners: Vec<_> =
+                    (0..random.between(1, 2)).map(|_| voters.remove(pick(random, voters.len()))).collect();
                 world.request_change(&members(voters, learners));
             }
             82..86 => self.lose_writes(),
@@ -179,21 +166,15 @@ impl Run {
             world.host(node).process.work.change = None;
             world.input(node, Input::MayAppend(true));
             world.input(node, Input::MayCampaign(true));
-            let stops = if self.frail.is_some() {
-                node >= self.slots
-            } else {
-                liars_stop && !world.honest().contains(&node)
-            };
+            let stops =
+                if self.frail.is_some() { node >= self.slots } else { liars_stop && !world.honest().contains(&node) };
             if stops {
                 world.crash(node, 0);
             }
         }
         let honest = world.honest();
         world.expect_writes(&honest, HEALING_MS);
-        assert!(
-            (0..4).any(|_| world.serves_read(honest[0])),
-            "progress: no read is served"
-        );
+        assert!((0..4).any(|_| world.serves_read(honest[0])), "progress: no read is served");
     }
 }
 
@@ -217,12 +198,7 @@ fn no_seed_violates_an_invariant() {
         let last = &world.oracle.committed;
         terms += last.id.term.0;
         committed += last.id.height.0;
-        abandoned += world
-            .oracle
-            .blocks
-            .iter()
-            .filter(|block| block.conflicts_with(last))
-            .count();
+        abandoned += world.oracle.blocks.iter().filter(|block| block.conflicts_with(last)).count();
         changed += u64::from(last.members_since.0 > 0);
     }
     println!(

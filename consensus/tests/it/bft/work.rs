@@ -50,11 +50,7 @@ impl Work {
         let latest = committed.last_write.min(executed);
         self.results = self.results.or((committed.executed < latest).then_some((latest, now)));
         let change = self.change.as_ref().map(|(_, since)| *since);
-        let others = [
-            change,
-            self.time.map(|(_, since)| since),
-            self.results.map(|(_, since)| since),
-        ];
+        let others = [change, self.time.map(|(_, since)| since), self.results.map(|(_, since)| since)];
         self.writes.values().copied().chain(others.into_iter().flatten()).min()
     }
 
@@ -64,24 +60,16 @@ impl Work {
     }
 
     pub(super) fn admit(&mut self, writes: Vec<Write>) {
-        self.mempool
-            .extend(writes.into_iter().filter(|write| self.admitted.insert(*write)));
+        self.mempool.extend(writes.into_iter().filter(|write| self.admitted.insert(*write)));
     }
 
     /// The height that the leader and a quorum have executed, and that a certificate covers.
     fn agreed_results(&self, store: &Store) -> Height {
-        let certified = store
-            .certificate
-            .as_ref()
-            .map_or(Height::ZERO, |newest| newest.block.height);
+        let certified = store.certificate.as_ref().map_or(Height::ZERO, |newest| newest.block.height);
         let tip = store.tip();
         let is_agreed =
             |height: &Height| StandardRules.is_quorum(&tip.members, &|slot| self.executed.get(&slot) >= Some(height));
-        (tip.executed.0 + 1..=certified.min(store.executed).0)
-            .rev()
-            .map(Height)
-            .find(is_agreed)
-            .unwrap_or(tip.executed)
+        (tip.executed.0 + 1..=certified.min(store.executed).0).rev().map(Height).find(is_agreed).unwrap_or(tip.executed)
     }
 
     /// The next block, if one is due.
@@ -94,22 +82,14 @@ impl Work {
         lie: Option<Lie>,
     ) -> Option<Contents> {
         let tip = store.tip();
-        let executed = if lie == Some(Lie::FrozenResults) {
-            tip.executed
-        } else {
-            self.agreed_results(store)
-        };
+        let executed = if lie == Some(Lie::FrozenResults) { tip.executed } else { self.agreed_results(store) };
         let time = if lie == Some(Lie::FrozenTime) { tip.time } else { now };
         let members = match (at.change, &self.change) {
             _ if lie == Some(Lie::NoChange) => None,
-            (AllowedChange::Final, _) => Some(Configuration {
-                outgoing: BTreeSet::new(),
-                ..(*tip.members).clone()
-            }),
-            (AllowedChange::Joint, Some((wanted, _))) => Some(Configuration {
-                outgoing: tip.members.voters.clone(),
-                ..wanted.clone()
-            }),
+            (AllowedChange::Final, _) => Some(Configuration { outgoing: BTreeSet::new(), ..(*tip.members).clone() }),
+            (AllowedChange::Joint, Some((wanted, _))) => {
+                Some(Configuration { outgoing: tip.members.voters.clone(), ..wanted.clone() })
+            }
             _ => None,
         };
         let owes_header = (tip.executed < tip.last_write && tip.last_write <= executed)

@@ -101,13 +101,8 @@ impl World {
         if self.processes[node].is_none() {
             self.record(node, &"starts");
             let (slot, machine) = (self.network.slots[node], &mut self.machines[node]);
-            self.processes[node] = Some(Process::start(
-                slot,
-                machine,
-                self.settings,
-                self.oracle.rules,
-                self.network.now,
-            ));
+            self.processes[node] =
+                Some(Process::start(slot, machine, self.settings, self.oracle.rules, self.network.now));
             self.handle(node, Event::Tick);
             self.reconnect(node);
         }
@@ -125,10 +120,8 @@ impl World {
     /// Replaces the sessions of a node's slot, or ends them if it is down.
     pub(super) fn reconnect(&mut self, node: usize) {
         let (session, peer) = (SessionId(self.next_serial()), self.network.slots[node]);
-        let (copies, others): (Vec<_>, Vec<_>) = self
-            .running()
-            .into_iter()
-            .partition(|each| self.network.slots[*each] == peer);
+        let (copies, others): (Vec<_>, Vec<_>) =
+            self.running().into_iter().partition(|each| self.network.slots[*each] == peer);
         for other in others {
             if let Some(session) = self.host(other).process.sessions.remove(&peer) {
                 self.input(other, Input::PeerDown { peer, session });
@@ -147,9 +140,7 @@ impl World {
     }
 
     pub(super) fn running(&self) -> Vec<usize> {
-        (0..self.processes.len())
-            .filter(|node| self.processes[*node].is_some())
-            .collect()
+        (0..self.processes.len()).filter(|node| self.processes[*node].is_some()).collect()
     }
 
     /// The honest nodes that are running.
@@ -167,21 +158,12 @@ impl World {
     }
 
     pub(super) fn latest_term(&self) -> Term {
-        self.processes
-            .iter()
-            .flatten()
-            .map(|process| process.term)
-            .max()
-            .unwrap_or_default()
+        self.processes.iter().flatten().map(|process| process.term).max().unwrap_or_default()
     }
 
     /// The highest `k` of an honest node.
     pub(super) fn backoff(&self) -> u32 {
-        self.honest()
-            .into_iter()
-            .map(|node| self.process(node).engine.bft_status().unwrap().backoff)
-            .max()
-            .unwrap()
+        self.honest().into_iter().map(|node| self.process(node).engine.bft_status().unwrap().backoff).max().unwrap()
     }
 
     /// A measure of an engine's memory: the number of values in its state, without the log's entries.
@@ -211,8 +193,7 @@ impl World {
 
     fn record(&mut self, node: usize, event: &dyn std::fmt::Debug) {
         if self.trace_lines > 0 {
-            self.trace
-                .push_back(format!("{} ms, node {node}: {event:?}", self.network.now));
+            self.trace.push_back(format!("{} ms, node {node}: {event:?}", self.network.now));
             if self.trace.len() as u64 > self.trace_lines {
                 self.trace.pop_front();
             }
@@ -228,27 +209,15 @@ impl World {
         let (session, packet) = (self.process(to).sessions[&slot(from)], Packet::Bft(message));
         self.handle(
             to,
-            Event::Arrived(Envelope {
-                from,
-                to,
-                session,
-                class: StreamClass::Control,
-                delay_ms: 0,
-                packet,
-            }),
+            Event::Arrived(Envelope { from, to, session, class: StreamClass::Control, delay_ms: 0, packet }),
         );
     }
 
     /// Makes a liar propose a new child of `parent`, in the parent's term.
     pub(super) fn propose_as(&mut self, liar: usize, parent: &TestBlock, recipients: &[usize]) -> TestBlock {
         let block = self.oracle.seal(parent.child(parent.id.term, slot(liar)));
-        let branch = Branch {
-            blocks: vec![block.clone()],
-            certificates: Vec::new(),
-        };
-        recipients
-            .iter()
-            .for_each(|to| self.inject(liar, *to, BftMessage::Propose(branch.clone())));
+        let branch = Branch { blocks: vec![block.clone()], certificates: Vec::new() };
+        recipients.iter().for_each(|to| self.inject(liar, *to, BftMessage::Propose(branch.clone())));
         block
     }
 
@@ -284,9 +253,7 @@ impl World {
     /// Makes a node want the next term, as a timeout would.
     pub(super) fn time_out(&mut self, node: usize) {
         let (status, voters) = (self.status(node), &self.process(node).commit.members.voters);
-        let candidate = voters
-            .iter()
-            .nth(usize::try_from(status.term.0).unwrap() % voters.len());
+        let candidate = voters.iter().nth(usize::try_from(status.term.0).unwrap() % voters.len());
         let leader = status.leader.or(candidate.copied()).unwrap();
         self.input(node, Input::Distrust { leader });
     }
@@ -337,9 +304,7 @@ impl World {
     #[track_caller]
     pub(super) fn expect_writes(&mut self, nodes: &[usize], ms: u64) {
         nodes.iter().for_each(|node| self.write(*node, 100));
-        self.expect(ms, "writes commit", |world| {
-            nodes.iter().all(|node| world.process(*node).work.writes.is_empty())
-        });
+        self.expect(ms, "writes commit", |world| nodes.iter().all(|node| world.process(*node).work.writes.is_empty()));
     }
 
     /// Returns whether a read at `node` is served.
@@ -355,9 +320,7 @@ impl World {
     pub(super) fn grow(&mut self, node: usize, count: usize, bytes: u64) {
         for _ in 0..count {
             self.write(node, bytes);
-            self.expect(5_000, "a block commits", |world| {
-                world.process(node).work.writes.is_empty()
-            });
+            self.expect(5_000, "a block commits", |world| world.process(node).work.writes.is_empty());
         }
     }
 }

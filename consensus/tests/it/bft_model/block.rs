@@ -96,10 +96,7 @@ pub(super) struct Membership {
 
 impl Membership {
     pub(super) fn of(voters: Nodes) -> Self {
-        Self {
-            incoming: voters,
-            outgoing: voters,
-        }
+        Self { incoming: voters, outgoing: voters }
     }
 
     pub(super) fn is_joint(self) -> bool {

@@ -25,38 +25,21 @@ use search::{exhaust, sample};
 
 /// Four voters, of which one lies. `blocks` has the number of blocks for each term.
 const fn four_voters(blocks: &'static [usize]) -> Network {
-    Network {
-        liars: 1,
-        voter_sets: &[0b111],
-        blocks,
-        transactions: true,
-        mutant: None,
-    }
+    Network { liars: 1, voter_sets: &[0b111], blocks, transactions: true, mutant: None }
 }
 
 /// Five voters, so that a quorum is more than a majority.
 const fn five_voters(blocks: &'static [usize]) -> Network {
-    Network {
-        voter_sets: &[0b1111],
-        ..four_voters(blocks)
-    }
+    Network { voter_sets: &[0b1111], ..four_voters(blocks) }
 }
 
 const fn two_liars(blocks: &'static [usize]) -> Network {
-    Network {
-        liars: 2,
-        voter_sets: &[0b11],
-        ..four_voters(blocks)
-    }
+    Network { liars: 2, voter_sets: &[0b11], ..four_voters(blocks) }
 }
 
 /// One of four voters is replaced, so an old and a new quorum may share only the liar.
 const fn replacement(blocks: &'static [usize]) -> Network {
-    Network {
-        voter_sets: &[0b0111, 0b1011],
-        transactions: false,
-        ..four_voters(blocks)
-    }
+    Network { voter_sets: &[0b0111, 0b1011], transactions: false, ..four_voters(blocks) }
 }
 
 /// Each removed rule, the network that shows its effect, and that effect.
@@ -99,37 +82,18 @@ fn membership_changes_within_a_term_are_safe() {
 #[test]
 fn two_liars_fork_the_chain_but_cannot_accuse_an_honest_voter() {
     exhaust(two_liars(by_tier(&[2, 1], &[2, 2])), &[ACCUSED], &[&[FORK, TRUNCATION]]);
-    sample(
-        two_liars(&[3; 7]),
-        by_tier(50, 5_000),
-        &[ACCUSED],
-        &[&[FORK], EQUIVOCATIONS],
-    );
+    sample(two_liars(&[3; 7]), by_tier(50, 5_000), &[ACCUSED], &[&[FORK], EQUIVOCATIONS]);
 }
 
 #[test]
 fn seven_terms_are_safe_in_random_walks() {
-    sample(
-        four_voters(&[3; 7]),
-        by_tier(100, 20_000),
-        VIOLATIONS,
-        &[LEADER_CHANGES, EQUIVOCATIONS],
-    );
+    sample(four_voters(&[3; 7]), by_tier(100, 20_000), VIOLATIONS, &[LEADER_CHANGES, EQUIVOCATIONS]);
 }
 
 #[test]
 fn competing_membership_changes_are_safe_in_random_walks() {
-    let network = Network {
-        voter_sets: &[0b0111, 0b1011, 0b1101, 0b1111],
-        ..four_voters(&[5; 7])
-    };
-    let milestones = [
-        LEADER_CHANGES,
-        EQUIVOCATIONS,
-        CHANGES,
-        &[SECOND_CHANGE],
-        INTERRUPTED_CHANGES,
-    ];
+    let network = Network { voter_sets: &[0b0111, 0b1011, 0b1101, 0b1111], ..four_voters(&[5; 7]) };
+    let milestones = [LEADER_CHANGES, EQUIVOCATIONS, CHANGES, &[SECOND_CHANGE], INTERRUPTED_CHANGES];
     sample(network, by_tier(300, 20_000), VIOLATIONS, &milestones);
 }
 
@@ -173,10 +137,6 @@ mod full_tier {
     #[test]
     #[ignore = "searches millions of states"]
     fn a_membership_change_that_ends_in_the_next_term_is_safe() {
-        exhaust(
-            replacement(&[2, 2]),
-            VIOLATIONS,
-            &[LEADER_CHANGES, EQUIVOCATIONS, CHANGES],
-        );
+        exhaust(replacement(&[2, 2]), VIOLATIONS, &[LEADER_CHANGES, EQUIVOCATIONS, CHANGES]);
     }
 }

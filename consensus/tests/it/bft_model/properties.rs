@@ -6,14 +6,8 @@ use super::rules::{Network, Node, Record, State};
 /// A named condition on a state.
 pub(super) type Condition = (&'static str, fn(&Network, &State) -> bool);
 
-pub(super) const ALL: &[&[Condition]] = &[
-    VIOLATIONS,
-    LEADER_CHANGES,
-    EQUIVOCATIONS,
-    CHANGES,
-    &[SECOND_CHANGE],
-    INTERRUPTED_CHANGES,
-];
+pub(super) const ALL: &[&[Condition]] =
+    &[VIOLATIONS, LEADER_CHANGES, EQUIVOCATIONS, CHANGES, &[SECOND_CHANGE], INTERRUPTED_CHANGES];
 
 pub(super) const FORK: Condition = ("two commit certificates conflict", |network, state| {
     any_conflict(state, |record| network.is_committed(record), |_, _| true)
@@ -24,24 +18,20 @@ pub(super) const LOST_LOCK: Condition = ("a signer's lock leaves a committed blo
     })
 });
 /// Wider than the evidence *two stored*, which also needs equal heights.
-pub(super) const ACCUSED: Condition = (
-    "an honest voter signs two branches in one term and phase",
-    |_, state| {
-        any_conflict(
-            state,
-            |_| true,
-            |first, second| {
-                first.term() == second.term() && {
-                    let (first, second) = (&state.blocks[&first], &state.blocks[&second]);
-                    first.prepares & second.prepares != 0 || first.commits & second.commits != 0
-                }
-            },
-        )
-    },
-);
-pub(super) const STALE_READ: Condition = ("a read is stale", |network, state| {
-    any_block(state, |block, _| network.serves_stale_read(state, block))
+pub(super) const ACCUSED: Condition = ("an honest voter signs two branches in one term and phase", |_, state| {
+    any_conflict(
+        state,
+        |_| true,
+        |first, second| {
+            first.term() == second.term() && {
+                let (first, second) = (&state.blocks[&first], &state.blocks[&second]);
+                first.prepares & second.prepares != 0 || first.commits & second.commits != 0
+            }
+        },
+    )
 });
+pub(super) const STALE_READ: Condition =
+    ("a read is stale", |network, state| any_block(state, |block, _| network.serves_stale_read(state, block)));
 pub(super) const VIOLATIONS: &[Condition] = &[FORK, LOST_LOCK, ACCUSED, STALE_READ];
 
 /// Milestones of a search with more than one term.
@@ -59,10 +49,7 @@ pub(super) const LEADER_CHANGES: &[Condition] = &[
     }),
     ("an opening block lowers a lock", |_, state| {
         any_block(state, |block, record| {
-            record
-                .votes
-                .iter()
-                .any(|&voters| any_node(state, voters, |node| block.outranks(node.lock)))
+            record.votes.iter().any(|&voters| any_node(state, voters, |node| block.outranks(node.lock)))
         })
     }),
 ];
@@ -83,21 +70,17 @@ pub(super) const EQUIVOCATIONS: &[Condition] = &[
         )
     }),
 ];
-pub(super) const TRUNCATION: Condition = ("a node truncates a block of its term", |_, state| {
-    state.nodes.iter().any(|node| node.truncated)
-});
+pub(super) const TRUNCATION: Condition =
+    ("a node truncates a block of its term", |_, state| state.nodes.iter().any(|node| node.truncated));
 
 /// Milestones of a membership change.
 pub(super) const CHANGES: &[Condition] = &[
     ("a final block commits", |network, state| {
-        any_block(state, |block, record| {
-            block.kind() == Kind::Final && network.is_committed(record)
-        })
+        any_block(state, |block, record| block.kind() == Kind::Final && network.is_committed(record))
     }),
-    (
-        "a joint block follows an uncommitted opening block",
-        |network, state| has_early_joint_block(network, state, Block::is_opening),
-    ),
+    ("a joint block follows an uncommitted opening block", |network, state| {
+        has_early_joint_block(network, state, Block::is_opening)
+    }),
 ];
 pub(super) const SECOND_CHANGE: Condition = ("a joint block follows an uncommitted final block", |network, state| {
     has_early_joint_block(network, state, |parent| parent.kind() == Kind::Final)
@@ -108,9 +91,7 @@ pub(super) const INTERRUPTED_CHANGES: &[Condition] = &[
     ("a prepared joint block is abandoned", |network, state| {
         is_abandoned(network, state, |kind| matches!(kind, Kind::Joint(_)))
     }),
-    ("a prepared final block is abandoned", |network, state| {
-        is_abandoned(network, state, |kind| kind == Kind::Final)
-    }),
+    ("a prepared final block is abandoned", |network, state| is_abandoned(network, state, |kind| kind == Kind::Final)),
     ("a term opens on an uncommitted final block", |network, state| {
         any_block(state, |block, _| {
             block.is_opening()
@@ -133,9 +114,7 @@ fn is_abandoned(network: &Network, state: &State, is_kind: fn(Kind) -> bool) -> 
     any_block(state, |block, record| {
         is_kind(block.kind())
             && network.is_prepared(record)
-            && any_block(state, |other, record| {
-                other.conflicts(block) && network.is_committed(record)
-            })
+            && any_block(state, |other, record| other.conflicts(block) && network.is_committed(record))
     })
 }
 

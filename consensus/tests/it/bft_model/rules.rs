@@ -90,11 +90,7 @@ impl Network {
     fn is_quorum(&self, membership: Membership, signers: Nodes) -> bool {
         let suffices = |set: Nodes| {
             let voters = set.count_ones() + self.liars;
-            let size = if self.has(Mutant::MajorityQuorum) {
-                voters / 2 + 1
-            } else {
-                (2 * voters).div_ceil(3)
-            };
+            let size = if self.has(Mutant::MajorityQuorum) { voters / 2 + 1 } else { (2 * voters).div_ceil(3) };
             (set & signers).count_ones() + self.liars >= size
         };
         (suffices(membership.incoming) || self.has(Mutant::OnlyOutgoingVoters))
@@ -132,10 +128,7 @@ impl Network {
 
     pub(super) fn start(&self) -> State {
         let honest = self.voter_sets.iter().fold(0, |all, set| all | set);
-        let genesis = Record {
-            membership: Membership::of(self.voter_sets[0]),
-            ..Record::default()
-        };
+        let genesis = Record { membership: Membership::of(self.voter_sets[0]), ..Record::default() };
         let mut state = State {
             nodes: vec![Node::default(); honest.count_ones() as usize],
             blocks: BTreeMap::from([(Block::GENESIS, genesis)]),
@@ -222,15 +215,10 @@ impl Network {
         }
         assert!(node.tip.extends(node.lock), "the lock is a block of the log");
         let membership = state.blocks[&node.tip.parent()].membership.after(node.tip.kind());
-        state.blocks.entry(node.tip).or_insert(Record {
-            membership,
-            ..Record::default()
-        });
+        state.blocks.entry(node.tip).or_insert(Record { membership, ..Record::default() });
         // The node's signatures may complete a prepare certificate below another node's lock.
         self.sign(state, index);
-        (0..state.nodes.len())
-            .filter(|&other| other != index)
-            .for_each(|other| self.sign(state, other));
+        (0..state.nodes.len()).filter(|&other| other != index).for_each(|other| self.sign(state, other));
     }
 
     /// S4: puts `block` into the log, and truncates only what conflicts with it.
@@ -245,12 +233,7 @@ impl Network {
 
     /// Adds every signature that S1, S2 and S3 allow the node.
     fn sign(&self, state: &mut State, index: usize) {
-        let Node {
-            term,
-            tip,
-            lock,
-            truncated,
-        } = state.nodes[index];
+        let Node { term, tip, lock, truncated } = state.nodes[index];
         if truncated {
             return;
         }

@@ -33,9 +33,7 @@ impl Model for Network {
             Step::Enter(_) if index > 0 => return None,
             Step::Enter(term) => {
                 (0..state.nodes.len()).for_each(|index| self.apply(&mut next, index, step));
-                next.blocks
-                    .values_mut()
-                    .for_each(|record| forget_ended_terms(self, term, record));
+                next.blocks.values_mut().for_each(|record| forget_ended_terms(self, term, record));
             }
             _ => self.apply(&mut next, index, step),
         }
@@ -44,9 +42,7 @@ impl Model for Network {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let conditions = ALL.concat().into_iter();
-        conditions
-            .map(|(name, holds)| Property::sometimes(name, holds))
-            .collect()
+        conditions.map(|(name, holds)| Property::sometimes(name, holds)).collect()
     }
 }
 

@@ -42,12 +42,7 @@ impl Forgeable for HostMessage {
 
 /// The setup of `count` voters.
 pub fn setup<R>(rules: R, count: u32) -> EngineSetup<R> {
-    EngineSetup {
-        settings: SETTINGS,
-        rules,
-        configuration: voters(count),
-        large_one_of: 0,
-    }
+    EngineSetup { settings: SETTINGS, rules, configuration: voters(count), large_one_of: 0 }
 }
 
 /// The network of `seed`: it has 3, 5 or 7 members.
@@ -58,11 +53,7 @@ pub fn run<R: Rules + Clone>(rules: R, seed: u64) -> RunReport {
     } else {
         lies_for_a_while::<EngineHost<R>>(setup(rules, count), seed, count)
     };
-    RunReport {
-        seed,
-        violation: verdict.err(),
-        ..RunReport::default()
-    }
+    RunReport { seed, violation: verdict.err(), ..RunReport::default() }
 }
 
 /// One of `count` members sends arbitrary messages for a while. Afterwards the others must elect a leader and commit,
@@ -196,9 +187,7 @@ impl<P: SimProcess<Image = EngineDisk, Message: Forgeable>> Bus<P> {
                         P::apply(disk, &write);
                         self.queue.push_back((slot, ProcessEvent::Written(seq)));
                     }
-                    SimEffect::Send {
-                        to, session, message, ..
-                    } => {
+                    SimEffect::Send { to, session, message, .. } => {
                         match message.opened() {
                             AnyHostMessage::Shared(HostMessage::Engine(Message::Hello(hello))) if to == self.lies => {
                                 self.processes.insert(slot, hello.nonce);
@@ -207,8 +196,7 @@ impl<P: SimProcess<Image = EngineDisk, Message: Forgeable>> Bus<P> {
                             AnyHostMessage::Paxos(request) if to == self.lies => self.liar.overhear(request),
                             _ => {}
                         }
-                        self.queue
-                            .push_back((to, ProcessEvent::Receive(slot, session, message)));
+                        self.queue.push_back((to, ProcessEvent::Receive(slot, session, message)));
                     }
                     SimEffect::Acknowledge(..) => self.acknowledged += 1,
                     SimEffect::Halt(detail, _) => {
@@ -231,8 +219,7 @@ impl<P: SimProcess<Image = EngineDisk, Message: Forgeable>> Bus<P> {
         for _ in 0..ms / 10 {
             self.now += 10;
             let slots: Vec<Slot> = self.nodes.keys().copied().collect();
-            self.queue
-                .extend(slots.into_iter().map(|slot| (slot, ProcessEvent::Tick)));
+            self.queue.extend(slots.into_iter().map(|slot| (slot, ProcessEvent::Tick)));
             self.drain();
         }
     }

@@ -2,13 +2,7 @@
 //! maximal.
 
 // A test's module, of which each target uses its part.
-#![allow(
-    dead_code,
-    unreachable_pub,
-    clippy::arithmetic_side_effects,
-    clippy::indexing_slicing,
-    clippy::unwrap_used
-)]
+#![allow(dead_code, unreachable_pub, clippy::arithmetic_side_effects, clippy::indexing_slicing, clippy::unwrap_used)]
 
 pub mod lying;
 pub mod paxos;
@@ -40,12 +34,7 @@ pub struct Liar {
 impl Liar {
     /// One that knows of block 0 only.
     pub fn new(seed: u64) -> Self {
-        Self {
-            random: SimRng::new(seed),
-            known: vec![SimulatedBlock::genesis()],
-            nonce: 0,
-            requests: Vec::new(),
-        }
+        Self { random: SimRng::new(seed), known: vec![SimulatedBlock::genesis()], nonce: 0, requests: Vec::new() }
     }
 
     fn number(&mut self) -> u64 {
@@ -60,19 +49,12 @@ impl Liar {
 
     /// Usually a plausible term, otherwise one so large that accepting it would prevent all further elections.
     fn term(&mut self) -> Term {
-        if self.random.chance(900) {
-            Term(self.random.below(8))
-        } else {
-            Term(self.number())
-        }
+        if self.random.chance(900) { Term(self.random.below(8)) } else { Term(self.number()) }
     }
 
     fn block(&mut self) -> SimulatedBlock {
         let place = self.random.below(u64::try_from(self.known.len()).unwrap_or(0));
-        let known = usize::try_from(place)
-            .ok()
-            .and_then(|place| self.known.get(place))
-            .cloned();
+        let known = usize::try_from(place).ok().and_then(|place| self.known.get(place)).cloned();
         let mut block = known.unwrap_or_else(SimulatedBlock::genesis);
         match self.random.below(6) {
             0 => block.id.height = Height(self.number()),
@@ -104,24 +86,12 @@ impl Liar {
 
     fn request(&mut self, term: Term) -> VoteRequest {
         let (round, last, membership) = (self.number(), self.id(), Height(self.number()));
-        VoteRequest {
-            term,
-            round,
-            last,
-            membership,
-            transfer: self.random.chance(300),
-        }
+        VoteRequest { term, round, last, membership, transfer: self.random.chance(300) }
     }
 
     fn answer(&mut self, term: Term) -> VoteResponse {
         let (round, granted, last) = (self.random.below(20), self.random.chance(700), self.id());
-        VoteResponse {
-            term,
-            round,
-            granted,
-            last,
-            signature: VoteSignature::default(),
-        }
+        VoteResponse { term, round, granted, last, signature: VoteSignature::default() }
     }
 
     /// Returns an arbitrary message.
@@ -131,23 +101,11 @@ impl Liar {
             0 | 1 => {
                 let (previous, blocks) = self.blocks();
                 let (commit, read_token) = (self.id(), self.number());
-                Message::Append(Append {
-                    term,
-                    previous,
-                    blocks,
-                    commit,
-                    read_token,
-                    sign_at: Height(self.number()),
-                })
+                Message::Append(Append { term, previous, blocks, commit, read_token, sign_at: Height(self.number()) })
             }
             2 => {
                 let (upto, read_token) = (self.id(), self.number());
-                Message::Accepted(AppendAck {
-                    term,
-                    upto,
-                    executed: ExecutionReport::default(),
-                    read_token,
-                })
+                Message::Accepted(AppendAck { term, upto, executed: ExecutionReport::default(), read_token })
             }
             3 => Message::Rejected(AppendRejection {
                 term,
@@ -173,12 +131,8 @@ impl Liar {
                         tip,
                     })
                 } else {
-                    let remembered = Watermark {
-                        start: self.number(),
-                        vote: self.term(),
-                        accepted,
-                        accepted_in: self.term(),
-                    };
+                    let remembered =
+                        Watermark { start: self.number(), vote: self.term(), accepted, accepted_in: self.term() };
                     Message::Welcome(Welcome {
                         nonce: self.nonce,
                         term,
@@ -212,10 +166,7 @@ impl Liar {
 
     /// Returns a reply to a hello that is plausible, except that the remembered start number is close to `u64::MAX`.
     pub fn false_start(&mut self) -> Message<SimulatedBlock> {
-        let remembered = Watermark {
-            start: u64::MAX.saturating_sub(self.random.below(2)),
-            ..Watermark::default()
-        };
+        let remembered = Watermark { start: u64::MAX.saturating_sub(self.random.below(2)), ..Watermark::default() };
         Message::Welcome(Welcome {
             nonce: self.nonce,
             term: Term::ZERO,
@@ -232,17 +183,10 @@ impl Liar {
         loop {
             match self.message() {
                 Message::Append(append) => {
-                    return Message::Append(Append {
-                        blocks: Vec::new(),
-                        commit: BlockId::default(),
-                        ..append
-                    });
+                    return Message::Append(Append { blocks: Vec::new(), commit: BlockId::default(), ..append });
                 }
                 Message::VoteAnswer(answer) => {
-                    return Message::VoteAnswer(VoteResponse {
-                        granted: false,
-                        ..answer
-                    });
+                    return Message::VoteAnswer(VoteResponse { granted: false, ..answer });
                 }
                 Message::Accepted(_) => {}
                 other => return other,

@@ -35,20 +35,10 @@ impl Liar {
                 Paxos::Prepare(self.request(term))
             }
             5 | 6 => Paxos::Promise(self.promise()),
-            7 => Paxos::SuffixRequest(SuffixRequest {
-                target: self.id(),
-                after: self.id(),
-            }),
+            7 => Paxos::SuffixRequest(SuffixRequest { target: self.id(), after: self.id() }),
             8 | 9 => Paxos::Suffix(self.suffix()),
-            10 => Paxos::RelayedHello {
-                origin: self.slot(),
-                nonce: self.number(),
-            },
-            _ => Paxos::RelayedWelcome {
-                origin: self.slot(),
-                responder: self.slot(),
-                welcome: self.welcome(),
-            },
+            10 => Paxos::RelayedHello { origin: self.slot(), nonce: self.number() },
+            _ => Paxos::RelayedWelcome { origin: self.slot(), responder: self.slot(), welcome: self.welcome() },
         }
     }
 
@@ -58,11 +48,7 @@ impl Liar {
     }
 
     fn slot(&mut self) -> Slot {
-        let number = if self.random.chance(700) {
-            self.random.below(5)
-        } else {
-            self.random.bits()
-        };
+        let number = if self.random.chance(700) { self.random.below(5) } else { self.random.bits() };
         Slot(u32::try_from(number % (1 << 32)).unwrap())
     }
 
@@ -76,11 +62,7 @@ impl Liar {
 
     /// Often the end of a chain that [`Self::suffix`] can supply, and otherwise any block.
     fn chain_end(&mut self, term: Term) -> BlockId {
-        let parent = self.known[self
-            .known
-            .len()
-            .saturating_sub(1 + usize::from(self.random.chance(300)))]
-        .id;
+        let parent = self.known[self.known.len().saturating_sub(1 + usize::from(self.random.chance(300)))].id;
         let chain = forged_chain(parent, term.max(parent.term));
         let end = chain[usize::try_from(self.random.below(FORGED_BLOCKS)).unwrap()].id;
         if self.random.chance(700) { end } else { self.id() }
@@ -114,11 +96,7 @@ impl Liar {
         });
         let ballot = ballot.unwrap_or_else(|| self.term());
         let tip = self.chain_end(Term(ballot.get().saturating_sub(1)));
-        Promise {
-            ballot,
-            accepted_round: if self.random.chance(700) { tip.term } else { self.term() },
-            tip,
-        }
+        Promise { ballot, accepted_round: if self.random.chance(700) { tip.term } else { self.term() }, tip }
     }
 
     fn suffix(&mut self) -> Suffix<SimulatedBlock> {
@@ -133,9 +111,7 @@ impl Liar {
             Some((parent.id, chain))
         };
         let fitting = self.known.iter().rev().take(8).find_map(supplies);
-        let (previous, blocks) = fitting
-            .filter(|_| self.random.chance(700))
-            .unwrap_or_else(|| self.blocks());
+        let (previous, blocks) = fitting.filter(|_| self.random.chance(700)).unwrap_or_else(|| self.blocks());
         Suffix {
             target,
             end: Some(Height(self.number())).filter(|_| self.random.chance(900)),

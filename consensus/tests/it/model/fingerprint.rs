@@ -16,12 +16,7 @@ const FAR_MS: u64 = 1000;
 
 /// The fingerprint of `value`, whose times and numbers of writes are seen from `now` and `done`.
 pub(super) fn fingerprint(value: &dyn Debug, now: Tick, done: PersistSeq) -> u64 {
-    let mut relative = Relative {
-        hasher: DefaultHasher::new(),
-        now: now.0,
-        done: done.0,
-        place: Place::Elsewhere,
-    };
+    let mut relative = Relative { hasher: DefaultHasher::new(), now: now.0, done: done.0, place: Place::Elsewhere };
     write!(relative, "{value:?}").expect("hashing never fails");
     relative.hasher.finish()
 }

@@ -129,10 +129,7 @@ impl History {
     }
 
     fn vote(&mut self, voter: Slot, term: Term, candidate: Slot) {
-        let known = self
-            .votes
-            .iter()
-            .find(|(slot, when, _)| (*slot, *when) == (voter, term));
+        let known = self.votes.iter().find(|(slot, when, _)| (*slot, *when) == (voter, term));
         match known {
             Some((_, _, first)) if *first != candidate => self.breaks("I8"),
             Some(_) => {}
@@ -210,11 +207,7 @@ impl History {
         if !node.leads() || node.status.term != upto.term {
             self.breaks("I7");
         }
-        let durable = |slot| {
-            nodes
-                .iter()
-                .any(|other| other.slot == slot && holds(other.durable_chain(), upto))
-        };
+        let durable = |slot| nodes.iter().any(|other| other.slot == slot && holds(other.durable_chain(), upto));
         if !quorum::is_quorum(members, durable) {
             self.breaks("I6");
         }

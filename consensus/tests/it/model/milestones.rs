@@ -57,13 +57,7 @@ impl Downloads {
                     return;
                 }
                 let place = place.unwrap_or_else(|place| {
-                    self.adoptions.insert(
-                        place,
-                        Adoption {
-                            ballot,
-                            ..Adoption::default()
-                        },
-                    );
+                    self.adoptions.insert(place, Adoption { ballot, ..Adoption::default() });
                     place
                 });
                 let adoption = &mut self.adoptions[place];
@@ -99,10 +93,11 @@ pub(super) enum Milestone {
 impl Milestone {
     pub(super) fn property<R: Decides>(self) -> Property<Network<R>> {
         match self {
-            Self::AdopterCommits => Property::sometimes(
-                "an outdated candidate adopts, leads and commits",
-                |_, state: &State<R>| state.has_adoption(|adoption| state.has_committed_after(adoption)),
-            ),
+            Self::AdopterCommits => {
+                Property::sometimes("an outdated candidate adopts, leads and commits", |_, state: &State<R>| {
+                    state.has_adoption(|adoption| state.has_committed_after(adoption))
+                })
+            }
             Self::AdoptionInPieces => Property::sometimes("an adoption has several pieces", |_, state: &State<R>| {
                 state.has_adoption(|adoption| adoption.pieces > 1)
             }),

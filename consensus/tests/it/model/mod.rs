@@ -40,10 +40,7 @@ const WALKS: u32 = 200_000;
 
 /// Prints what a check came to; whether it was the whole space.
 fn report<R: Decides>(bounds: Bounds, begun: Instant, checker: &impl Checker<Network<R>>) -> bool {
-    let (unique, visited) = (
-        checker.unique_state_count(),
-        checker.model().visited.load(Ordering::Relaxed),
-    );
+    let (unique, visited) = (checker.unique_state_count(), checker.model().visited.load(Ordering::Relaxed));
     let (nodes, steps) = checker.model().parts();
     let whole = unique == visited;
     println!(
@@ -70,11 +67,7 @@ fn a_term_with_a_crash_and_a_restart_is_safe_to_the_last_state() {
 /// The whole space, in which all that it is there for must be met; how many states it has.
 fn search_to_the_last_state(bounds: Bounds) -> usize {
     let begun = Instant::now();
-    let checker = Network::new(PaxosRules, bounds)
-        .checker()
-        .threads(THREADS)
-        .spawn_dfs()
-        .join();
+    let checker = Network::new(PaxosRules, bounds).checker().threads(THREADS).spawn_dfs().join();
     assert!(report(bounds, begun, &checker), "the space was not finished");
     checker.assert_properties();
     checker.unique_state_count()
@@ -89,19 +82,12 @@ fn two_terms_with_writes_and_a_crash_are_safe_as_far_as_the_search_goes() {
     let checker = Network::new(PaxosRules, bounds)
         .checker()
         .threads(THREADS)
-        .target_state_count(if long {
-            300_000_000
-        } else {
-            by_tier(600_000, 15_000_000)
-        })
+        .target_state_count(if long { 300_000_000 } else { by_tier(600_000, 15_000_000) })
         .spawn_dfs()
         .join();
     report(bounds, begun, &checker);
     nothing_breaks(&checker);
-    assert!(
-        checker.unique_state_count() >= by_tier(40_000, 1_000_000),
-        "too few states"
-    );
+    assert!(checker.unique_state_count() >= by_tier(40_000, 1_000_000), "too few states");
 }
 
 /// The same space holds what it is there for: runs drawn by chance meet it all.
@@ -138,11 +124,8 @@ fn nothing_breaks<R: Decides>(checker: &impl Checker<Network<R>>) {
 #[test]
 fn the_model_refutes_planted_bugs() {
     for (planted, bounds, invariant) in PLANTED {
-        let (broken, steps) = if bounds.terms == 1 {
-            shortest_harm(planted, bounds)
-        } else {
-            harm_by_chance(planted, bounds)
-        };
+        let (broken, steps) =
+            if bounds.terms == 1 { shortest_harm(planted, bounds) } else { harm_by_chance(planted, bounds) };
         println!("{planted:?} breaks {broken:?} in {} steps:", steps.len());
         for step in &steps {
             println!("    {step:?}");
@@ -154,11 +137,7 @@ fn the_model_refutes_planted_bugs() {
 /// The shortest way to a broken invariant, and all that are broken within as many steps.
 fn shortest_harm(planted: Planted, bounds: Bounds) -> (BTreeSet<&'static str>, Vec<Step>) {
     let begun = Instant::now();
-    let checker = Network::new(planted, bounds)
-        .checker()
-        .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_bfs()
-        .join();
+    let checker = Network::new(planted, bounds).checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     report(bounds, begun, &checker);
     let paths = checker.discoveries().into_values();
     let ways = paths.filter_map(|path| Some((path.last_state().history.broken?, path.into_actions())));

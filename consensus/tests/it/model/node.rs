@@ -57,10 +57,7 @@ pub(super) struct Setup<R> {
 
 impl<R: Decides> Setup<R> {
     fn of_process(&self, slot: Slot, life: u64) -> AnyEngineSetup<R> {
-        AnyEngineSetup {
-            host: self.host.clone(),
-            engines: EngineChoice::All(self.engines.kind(slot, life)),
-        }
+        AnyEngineSetup { host: self.host.clone(), engines: EngineChoice::All(self.engines.kind(slot, life)) }
     }
 }
 
@@ -279,10 +276,8 @@ impl<R: Decides> Node<R> {
             }
             Stimulus::Tick => next.handle(ProcessEvent::Tick, &mut sent, &mut told),
             Stimulus::Change(voters) => {
-                let configuration = Configuration {
-                    voters: voters.iter().copied().map(Slot).collect(),
-                    ..Configuration::default()
-                };
+                let configuration =
+                    Configuration { voters: voters.iter().copied().map(Slot).collect(), ..Configuration::default() };
                 next.handle(ProcessEvent::Change(configuration), &mut sent, &mut told);
             }
             Stimulus::Certify => {
@@ -340,11 +335,7 @@ impl<R: Decides> Node<R> {
     fn told_apart_by(&self) -> u64 {
         let disk = (&self.durable, &self.cached, &self.queue);
         let process = (&self.host, &self.votes, &self.connected, self.life, self.began);
-        let waiting: Vec<_> = self
-            .held
-            .iter()
-            .map(|(seq, letter)| (*seq, letter.fingerprint))
-            .collect();
+        let waiting: Vec<_> = self.held.iter().map(|(seq, letter)| (*seq, letter.fingerprint)).collect();
         fingerprint(&(self.slot, process, disk, waiting), self.clock, self.done)
     }
 
@@ -381,8 +372,7 @@ impl<R: Decides> Node<R> {
 
     fn handle(&mut self, event: ProcessEvent<AnyHostMessage>, sent: &mut Vec<&'static Letter>, told: &mut Vec<Told>) {
         let mut effects = Vec::new();
-        self.host
-            .handle(self.clock, &mut Least, &self.view, event, &mut effects);
+        self.host.handle(self.clock, &mut Least, &self.view, event, &mut effects);
         self.status = self.host.status();
         for effect in effects {
             match effect {
@@ -390,12 +380,7 @@ impl<R: Decides> Node<R> {
                     AnyEngineHost::<R>::apply(&mut self.view, &write);
                     self.queue.push_back((seq, write, sync));
                 }
-                SimEffect::Send {
-                    to,
-                    session,
-                    message,
-                    after,
-                } => {
+                SimEffect::Send { to, session, message, after } => {
                     let letter = self.letter(to, session, message);
                     if let (Role::Candidate, Some(PaxosMessage::SuffixRequest(request))) =
                         (self.status.role, letter.paxos())
@@ -421,10 +406,7 @@ impl<R: Decides> Node<R> {
     /// Twice the same is once: whatever leaves may arrive more than once.
     fn hold(&mut self, seq: PersistSeq, letter: &'static Letter) {
         let place = (seq, letter.fingerprint);
-        if let Err(at) = self
-            .held
-            .binary_search_by_key(&place, |(seq, held)| (*seq, held.fingerprint))
-        {
+        if let Err(at) = self.held.binary_search_by_key(&place, |(seq, held)| (*seq, held.fingerprint)) {
             self.held.insert(at, (seq, letter));
         }
     }
@@ -433,12 +415,6 @@ impl<R: Decides> Node<R> {
         let from = self.slot;
         let fingerprint = fingerprint(&(from, to, session, &message), Tick(0), PersistSeq(0));
         // States refer to it for as long as the test runs, and there are few.
-        Box::leak(Box::new(Letter {
-            fingerprint,
-            from,
-            to,
-            session,
-            message,
-        }))
+        Box::leak(Box::new(Letter { fingerprint, from, to, session, message }))
     }
 }

@@ -44,12 +44,7 @@ const CHANGE_AND_CRASH: Bounds = Bounds::of(9, 0, 0, 1).orderly().with_membershi
 const MAX_STATES: usize = 100_000_000;
 
 const fn paxos(start: Start, bounds: Bounds, milestones: &'static [Milestone]) -> Space {
-    Space {
-        engines: Engines::Paxos,
-        start,
-        bounds,
-        milestones,
-    }
+    Space { engines: Engines::Paxos, start, bounds, milestones }
 }
 
 /// Searches every state of each space. The `large` ones are left to the full tier.
@@ -57,11 +52,7 @@ fn search(small: &[Space], large: &[Space]) {
     for space in small.iter().chain(by_tier(&[][..], large)) {
         println!("{:?} from {:?}", space.engines, space.start);
         let begun = Instant::now();
-        let checker = Network::of(PaxosRules, *space)
-            .checker()
-            .target_state_count(MAX_STATES)
-            .spawn_dfs()
-            .join();
+        let checker = Network::of(PaxosRules, *space).checker().target_state_count(MAX_STATES).spawn_dfs().join();
         let is_finished = report(space.bounds, begun, &checker);
         nothing_breaks(&checker);
         assert!(is_finished, "the space was not finished");
@@ -73,16 +64,8 @@ fn search(small: &[Space], large: &[Space]) {
 fn adoption_and_catch_up_are_safe_with_a_crash_at_any_point() {
     search(
         &[
-            paxos(
-                Start::Lagging,
-                BALLOT_AND_CRASH,
-                &[AdopterCommits, AdoptionInPieces, CrashInAdoption, CatchUp],
-            ),
-            paxos(
-                Start::Divergent,
-                BALLOT_AND_CRASH,
-                &[AdopterCommits, AdoptionTruncates, CatchUp],
-            ),
+            paxos(Start::Lagging, BALLOT_AND_CRASH, &[AdopterCommits, AdoptionInPieces, CrashInAdoption, CatchUp]),
+            paxos(Start::Divergent, BALLOT_AND_CRASH, &[AdopterCommits, AdoptionTruncates, CatchUp]),
             paxos(Start::HalfAdopted, BALLOT_AND_CRASH, &[CommitAfterCrashInAdoption]),
         ],
         &[
@@ -97,11 +80,7 @@ fn a_membership_change_is_safe_with_a_crash_at_any_point() {
     let certified = |bounds: Bounds| bounds.with_membership(0, 1);
     search(
         &[
-            paxos(
-                Start::Joint,
-                certified(TWO_BALLOTS_AND_CRASH),
-                &[AdopterCompletesChange, RestartedNodeLeads],
-            ),
+            paxos(Start::Joint, certified(TWO_BALLOTS_AND_CRASH), &[AdopterCompletesChange, RestartedNodeLeads]),
             paxos(Start::Removed, BALLOT_AND_CRASH, &[AdopterRetires, CrashInAdoption]),
         ],
         &[
@@ -116,48 +95,22 @@ fn a_membership_change_is_safe_with_a_crash_at_any_point() {
 fn adoption_is_safe_with_other_ballots_and_with_reordered_messages() {
     search(
         &[
-            paxos(
-                Start::Uncommitted,
-                BALLOT.orderly(),
-                &[AdopterCommits, AdoptionInPieces],
-            ),
-            paxos(
-                Start::Lagging,
-                TWO_BALLOTS_AND_CRASH,
-                &[AdopterCommits, AdoptionInPieces],
-            ),
+            paxos(Start::Uncommitted, BALLOT.orderly(), &[AdopterCommits, AdoptionInPieces]),
+            paxos(Start::Lagging, TWO_BALLOTS_AND_CRASH, &[AdopterCommits, AdoptionInPieces]),
             paxos(Start::Lagging, BALLOT.without(1), &[AdopterCommits, AdoptionInPieces]),
         ],
         &[
-            paxos(
-                Start::Lagging,
-                Bounds::of(9, 2, 0, 0).without(1),
-                &[AdopterCommits, AdoptionInPieces],
-            ),
+            paxos(Start::Lagging, Bounds::of(9, 2, 0, 0).without(1), &[AdopterCommits, AdoptionInPieces]),
             paxos(Start::Divergent, BALLOT, &[AdopterCommits, AdoptionTruncates, CatchUp]),
-            paxos(
-                Start::Divergent,
-                TWO_BALLOTS,
-                &[AdopterCommits, AdoptionTruncates, CatchUp],
-            ),
+            paxos(Start::Divergent, TWO_BALLOTS, &[AdopterCommits, AdoptionTruncates, CatchUp]),
         ],
     );
 }
 
 #[test]
 fn a_mixed_network_is_safe_when_a_node_restarts_with_the_other_engine() {
-    let space = paxos(
-        Start::Lagging,
-        BALLOT_AND_CRASH,
-        &[AdopterCommits, CrashInAdoption, RestartedNodeLeads],
-    );
-    search(
-        &[Space {
-            engines: Engines::Mixed,
-            ..space
-        }],
-        &[],
-    );
+    let space = paxos(Start::Lagging, BALLOT_AND_CRASH, &[AdopterCommits, CrashInAdoption, RestartedNodeLeads]);
+    search(&[Space { engines: Engines::Mixed, ..space }], &[]);
 }
 
 /// These bounds are too large to search exhaustively.
@@ -187,25 +140,10 @@ fn random_runs_with_more_ballots_writes_and_crashes_are_safe() {
 /// Ranking by the stored term makes a candidate fetch a chain that is a prefix of its own. That alone loses nothing,
 /// because a log is truncated only at a conflict. It loses a committed block once adoption replaces the suffix.
 const PLANTED: [(Planted, Start, Bounds, &str); 7] = [
-    (
-        Planted::RanksByStoredTerm,
-        Start::HalfAdopted,
-        BALLOT.orderly(),
-        "adoption",
-    ),
-    (
-        Planted::RanksByStoredTermAndReplacesSuffix,
-        Start::HalfAdopted,
-        BALLOT.orderly(),
-        "I5",
-    ),
+    (Planted::RanksByStoredTerm, Start::HalfAdopted, BALLOT.orderly(), "adoption"),
+    (Planted::RanksByStoredTermAndReplacesSuffix, Start::HalfAdopted, BALLOT.orderly(), "I5"),
     (Planted::AdoptsWorseChain, Start::Divergent, BALLOT.orderly(), "I5"),
-    (
-        Planted::KeepsVotesForOldTip,
-        Start::Uncommitted,
-        BALLOT.orderly(),
-        "V-5",
-    ),
+    (Planted::KeepsVotesForOldTip, Start::Uncommitted, BALLOT.orderly(), "V-5"),
     (Planted::StandsAfterRemoval, Start::Removed, BALLOT.orderly(), "M-7"),
     (Planted::ForgetsPromise, Start::Uncommitted, TWO_BALLOTS, "I8"),
     (Planted::CommitsByHeight, Start::Divergent, BALLOT.orderly(), "I4"),
@@ -224,10 +162,7 @@ fn the_model_refutes_planted_bugs() {
             .spawn_bfs()
             .join();
         let steps = checker.discovery(name).map(|path| path.into_actions().len());
-        println!(
-            "{planted:?} breaks {name:?} in {steps:?} steps, among {} states",
-            checker.unique_state_count()
-        );
+        println!("{planted:?} breaks {name:?} in {steps:?} steps, among {} states", checker.unique_state_count());
         assert!(steps.is_some(), "{planted:?} does not break {name:?}");
     }
 }

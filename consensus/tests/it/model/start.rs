@@ -58,10 +58,7 @@ impl Start {
             Self::Lagging => {
                 Self::Settled.continue_script(script);
                 // The leader does not announce the commit of a request with an even number.
-                script
-                    .apply(1, &Stimulus::Submit(100))
-                    .apply(1, &Stimulus::Submit(102))
-                    .settle(&[1, 2]);
+                script.apply(1, &Stimulus::Submit(100)).apply(1, &Stimulus::Submit(102)).settle(&[1, 2]);
                 script.time_out_alone(&[2, 3]);
             }
             Self::HalfAdopted => {
@@ -123,13 +120,7 @@ impl<R: Decides> Script<'_, R> {
     /// Like `settle`, but stops once `is_done` and no write is pending.
     fn run_until(&mut self, connected: &[u32], is_done: impl Fn(&State<R>) -> bool) {
         loop {
-            if let Some(slot) = self
-                .state
-                .nodes
-                .iter()
-                .find(|node| node.has_writes())
-                .map(|node| node.slot)
-            {
+            if let Some(slot) = self.state.nodes.iter().find(|node| node.has_writes()).map(|node| node.slot) {
                 self.apply(slot.0, &Stimulus::Written);
                 continue;
             }

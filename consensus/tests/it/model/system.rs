@@ -85,19 +85,12 @@ impl Bounds {
 
     /// The same with requests for membership changes and for their certificates.
     pub(super) const fn with_membership(self, changes: u8, certificates: u8) -> Self {
-        Self {
-            changes,
-            certificates,
-            ..self
-        }
+        Self { changes, certificates, ..self }
     }
 
     /// The same with one node isolated.
     pub(super) const fn without(self, slot: u32) -> Self {
-        Self {
-            isolated: Some(Slot(slot)),
-            ..self
-        }
+        Self { isolated: Some(Slot(slot)), ..self }
     }
 
     /// The same in an orderly network.
@@ -200,37 +193,18 @@ impl fmt::Debug for Step {
 impl<R: Decides> Network<R> {
     /// A new network of Raft nodes.
     pub(super) fn new(rules: R, bounds: Bounds) -> Self {
-        let space = Space {
-            engines: Engines::Raft,
-            start: Start::Blank,
-            bounds,
-            milestones: &[],
-        };
+        let space = Space { engines: Engines::Raft, start: Start::Blank, bounds, milestones: &[] };
         Self::of(rules, space)
     }
 
     pub(super) fn of(rules: R, space: Space) -> Self {
-        let Space {
-            engines,
-            start,
-            bounds,
-            milestones,
-        } = space;
+        let Space { engines, start, bounds, milestones } = space;
         // Every block is a piece of its own, so that short chains are adopted in several pieces.
-        let append_bytes = if engines == Engines::Raft {
-            SETTINGS.append_bytes
-        } else {
-            1
-        };
-        let configuration = Configuration {
-            voters: (1..=bounds.nodes).map(Slot).collect(),
-            ..Configuration::default()
-        };
+        let append_bytes = if engines == Engines::Raft { SETTINGS.append_bytes } else { 1 };
+        let configuration =
+            Configuration { voters: (1..=bounds.nodes).map(Slot).collect(), ..Configuration::default() };
         let host = EngineSetup {
-            settings: EngineSettings {
-                append_bytes,
-                ..SETTINGS
-            },
+            settings: EngineSettings { append_bytes, ..SETTINGS },
             rules,
             configuration,
             large_one_of: 0,
@@ -257,12 +231,7 @@ impl<R: Decides> Network<R> {
             return known;
         }
         let Outcome { node, sent, told } = node.step(&self.setup, stimulus);
-        let node = *self
-            .nodes
-            .write()
-            .unwrap()
-            .entry(node.fingerprint)
-            .or_insert_with(|| Box::leak(Box::new(node)));
+        let node = *self.nodes.write().unwrap().entry(node.fingerprint).or_insert_with(|| Box::leak(Box::new(node)));
         let taken: &'static Taken<R> = Box::leak(Box::new(Taken { node, sent, told }));
         self.steps.write().unwrap().insert(key, taken);
         taken
@@ -274,27 +243,20 @@ impl<R: Decides> Network<R> {
         if self.setup.engines != Engines::Raft {
             state = self.start.play(self, state);
         }
-        State {
-            left: self.bounds,
-            ..state
-        }
+        State { left: self.bounds, ..state }
     }
 
     /// Nodes that have greeted each other and have nothing to do.
     fn after_the_hellos(&self) -> State<R> {
         let slots = || (1..=self.bounds.nodes).map(Slot);
-        let nodes = slots()
-            .map(|slot| -> &'static Node<R> { Box::leak(Box::new(Node::blank(&self.setup, slot))) })
-            .collect();
+        let nodes =
+            slots().map(|slot| -> &'static Node<R> { Box::leak(Box::new(Node::blank(&self.setup, slot))) }).collect();
         let mut state = State {
             nodes,
             letters: Vec::new(),
             heartbeats: Vec::new(),
             history: Arc::default(),
-            left: Bounds {
-                isolated: None,
-                ..self.bounds
-            },
+            left: Bounds { isolated: None, ..self.bounds },
         };
         for (slot, peer) in slots().flat_map(|slot| slots().map(move |peer| (slot, peer))) {
             if slot != peer {
@@ -403,9 +365,7 @@ impl<R: Decides> State<R> {
         if self.left.orderly {
             return self.queue(letter);
         }
-        let place = self
-            .letters
-            .binary_search_by_key(&letter.fingerprint, |known| known.fingerprint);
+        let place = self.letters.binary_search_by_key(&letter.fingerprint, |known| known.fingerprint);
         if let Err(place) = place {
             self.letters.insert(place, letter);
         }
@@ -498,11 +458,7 @@ impl<R: Decides> Model for Network<R> {
         if state.left.crashes > 0 {
             state.crashes(steps);
         }
-        for node in state
-            .nodes
-            .iter()
-            .filter(|node| state.may_be_silent(self.start, self.bounds, node))
-        {
+        for node in state.nodes.iter().filter(|node| state.may_be_silent(self.start, self.bounds, node)) {
             steps.push(Step(node.slot, Stimulus::Silence));
         }
         for node in state.nodes.iter().filter(|node| state.left.submits > 0 && node.leads()) {
@@ -547,31 +503,20 @@ impl<R: Decides> Model for Network<R> {
         let mut properties = vec![
             Property::always("I1 one leader a term", |_, state: &State<R>| state.keeps("I1")),
             Property::always("I2 chains match by hash", |_, state: &State<R>| state.keeps("I2")),
-            Property::always("I3 a leader has what is committed", |_, state: &State<R>| {
-                state.keeps("I3")
-            }),
+            Property::always("I3 a leader has what is committed", |_, state: &State<R>| state.keeps("I3")),
             Property::always("I4 one final chain", |_, state: &State<R>| state.keeps("I4")),
             Property::always("I5 no committed block is lost", |_, state: &State<R>| state.keeps("I5")),
-            Property::always("I6 committed is durable on a quorum", |_, state: &State<R>| {
-                state.keeps("I6")
-            }),
-            Property::always("I7 a leader counts its own term", |_, state: &State<R>| {
-                state.keeps("I7")
-            }),
+            Property::always("I6 committed is durable on a quorum", |_, state: &State<R>| state.keeps("I6")),
+            Property::always("I7 a leader counts its own term", |_, state: &State<R>| state.keeps("I7")),
             Property::always("I8 one vote a term", |_, state: &State<R>| state.keeps("I8")),
-            Property::always("I9 commit within the chain, rising", |_, state: &State<R>| {
-                state.keeps("I9")
-            }),
+            Property::always("I9 commit within the chain, rising", |_, state: &State<R>| state.keeps("I9")),
             Property::always("I10 matched is durable there", |_, state: &State<R>| state.keeps("I10")),
             Property::always("I13 acknowledged is final", |_, state: &State<R>| state.keeps("I13")),
             Property::always("I15 chains hold together", |_, state: &State<R>| state.keeps("I15")),
-            Property::always(
-                "V-5 a leader's votes name the parent of its opening block",
-                |_, state: &State<R>| state.keeps("V-5"),
-            ),
-            Property::always("M-7 a retired node is not elected", |_, state: &State<R>| {
-                state.keeps("M-7")
+            Property::always("V-5 a leader's votes name the parent of its opening block", |_, state: &State<R>| {
+                state.keeps("V-5")
             }),
+            Property::always("M-7 a retired node is not elected", |_, state: &State<R>| state.keeps("M-7")),
             Property::always("adoption only of a better chain", |_, state: &State<R>| {
                 !state.history.adopts_worse_chain
             }),
@@ -598,10 +543,10 @@ impl<R: Decides> Network<R> {
             }),
         ];
         if self.bounds.submits > 0 {
-            properties.push(Property::sometimes(
-                "all clients' writes are final",
-                |network: &Self, state: &State<R>| state.writes_are_final(usize::from(network.bounds.submits)),
-            ));
+            properties
+                .push(Property::sometimes("all clients' writes are final", |network: &Self, state: &State<R>| {
+                    state.writes_are_final(usize::from(network.bounds.submits))
+                }));
         }
         if self.bounds.crashes > 0 {
             properties.extend([
@@ -627,12 +572,7 @@ impl<R: Decides> State<R> {
         self.nodes.iter().any(|node| {
             let upto = node.status.commit.height;
             let last = usize::try_from(upto.get()).unwrap();
-            node.chain()
-                .iter()
-                .take(last + 1)
-                .filter(|link| !link.requests.is_empty())
-                .count()
-                >= count
+            node.chain().iter().take(last + 1).filter(|link| !link.requests.is_empty()).count() >= count
         })
     }
 }

@@ -89,36 +89,18 @@ pub enum Network {
 
 impl Network {
     /// All of them.
-    pub const ALL: [Self; 6] = [
-        Self::Ordinary,
-        Self::Forgetful,
-        Self::Parted,
-        Self::Ailing,
-        Self::Changing,
-        Self::Lying,
-    ];
+    pub const ALL: [Self; 6] =
+        [Self::Ordinary, Self::Forgetful, Self::Parted, Self::Ailing, Self::Changing, Self::Lying];
 
     /// Runs the network of `seed` on `engine`.
     pub fn run<R: BallotRules + Clone>(self, engine: EngineKind, rules: R, seed: u64) -> RunReport {
         let ordinary = lasting(RUN_MS);
         let options = match self {
             Self::Ordinary => ordinary,
-            Self::Forgetful => RunOptions {
-                frail_disks: true,
-                ..ordinary
-            },
-            Self::Parted => RunOptions {
-                parted: true,
-                ..ordinary
-            },
-            Self::Ailing => RunOptions {
-                ailing: true,
-                ..ordinary
-            },
-            Self::Changing => RunOptions {
-                spare_nodes: 2,
-                ..ordinary
-            },
+            Self::Forgetful => RunOptions { frail_disks: true, ..ordinary },
+            Self::Parted => RunOptions { parted: true, ..ordinary },
+            Self::Ailing => RunOptions { ailing: true, ..ordinary },
+            Self::Changing => RunOptions { spare_nodes: 2, ..ordinary },
             Self::Lying => return lying::run(rules, seed),
         };
         match engine {
@@ -173,9 +155,7 @@ impl Mutant {
     /// Returns the scenarios in which an `expect` line fails with this mutant. A different transcript is not enough,
     /// because an extra or missing message can be harmless.
     pub fn breaks<'a>(&self, scenarios: &'a BTreeMap<String, String>) -> Vec<&'a str> {
-        let applicable = scenarios
-            .iter()
-            .filter(|(_, text)| scenario::applies_to(self.engine, text));
+        let applicable = scenarios.iter().filter(|(_, text)| scenario::applies_to(self.engine, text));
         let broken = applicable.filter(|(_, text)| self.play(text).is_err());
         broken.map(|(name, _)| name.as_str()).collect()
     }
@@ -213,9 +193,7 @@ pub fn differing<'a>(seed: u64, mutants: &[&'a Mutant]) -> Vec<&'a Mutant> {
     let compared: Vec<(&Mutant, AtomicBool)> = mutants.iter().map(fresh).collect();
     let product = first.network.run(first.engine, Compared(&compared), seed).violation;
     assert_eq!(product, None, "the product at seed {seed}");
-    let differ = compared
-        .into_iter()
-        .filter(|(_, differs)| differs.load(Ordering::Relaxed));
+    let differ = compared.into_iter().filter(|(_, differs)| differs.load(Ordering::Relaxed));
     differ.map(|(mutant, _)| mutant).collect()
 }
 

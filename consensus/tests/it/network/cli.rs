@@ -20,11 +20,8 @@ use super::runner::{Totals, has_topologies, run_seeds};
 const RAFT: EngineChoice = EngineChoice::All(EngineKind::Raft);
 
 /// The values of `--engine`.
-const ENGINES: [(&str, EngineChoice); 3] = [
-    ("raft", RAFT),
-    ("paxos", EngineChoice::All(EngineKind::Paxos)),
-    ("mixed", EngineChoice::Mixed),
-];
+const ENGINES: [(&str, EngineChoice); 3] =
+    [("raft", RAFT), ("paxos", EngineChoice::All(EngineKind::Paxos)), ("mixed", EngineChoice::Mixed)];
 
 /// The longest run, which is a simulated year.
 const MAX_SECONDS: u64 = 365 * 24 * 3600;
@@ -74,8 +71,7 @@ impl Wanted {
             let text = || value.as_deref().ok_or_else(|| format!("{word} needs a value"));
             let number = || {
                 let text = text()?;
-                text.parse::<u64>()
-                    .map_err(|_| format!("{word} takes a whole number, not {text:?}"))
+                text.parse::<u64>().map_err(|_| format!("{word} takes a whole number, not {text:?}"))
             };
             match word.as_str() {
                 "--first-seed" => wanted.first = number()?,
@@ -140,9 +136,7 @@ impl Wanted {
 
 fn parse_engines(text: &str) -> Result<EngineChoice, String> {
     let found = ENGINES.iter().find(|(name, _)| *name == text);
-    found
-        .map(|(_, engines)| *engines)
-        .ok_or_else(|| format!("--engine takes raft, paxos or mixed, not {text:?}"))
+    found.map(|(_, engines)| *engines).ok_or_else(|| format!("--engine takes raft, paxos or mixed, not {text:?}"))
 }
 
 /// The options of one run.
@@ -190,10 +184,7 @@ pub fn hunt<R: Into<ExtendedReport>>(name: &str, run: &(dyn Fn(SearchOptions) ->
     let totals = run_seeds(wanted.first, count, &|seed| run(wish(seed, false)), |totals| {
         for (seed, violation) in totals.violations.iter().skip(broken) {
             let replay = wanted.replay_command(name, *seed);
-            println!(
-                "seed {seed} breaks {}: {}\n  {replay}",
-                violation.invariant, violation.detail
-            );
+            println!("seed {seed} breaks {}: {}\n  {replay}", violation.invariant, violation.detail);
         }
         broken = totals.violations.len();
         if terminal && said.elapsed() > Duration::from_millis(300) {
@@ -205,9 +196,7 @@ pub fn hunt<R: Into<ExtendedReport>>(name: &str, run: &(dyn Fn(SearchOptions) ->
             println!("after {} s: {}", begun.elapsed().as_secs(), totals.line());
             flush(&wanted, totals, begun);
         }
-        let time = wanted
-            .minutes
-            .map(|minutes| Duration::from_secs(minutes.saturating_mul(60)));
+        let time = wanted.minutes.map(|minutes| Duration::from_secs(minutes.saturating_mul(60)));
         time.is_none_or(|time| begun.elapsed() < time)
     });
     if terminal {
@@ -215,21 +204,13 @@ pub fn hunt<R: Into<ExtendedReport>>(name: &str, run: &(dyn Fn(SearchOptions) ->
     }
     println!("{}", summary(&totals, begun));
     flush(&wanted, &totals, begun);
-    if totals.violations.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if totals.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn summary(totals: &Totals, begun: Instant) -> String {
     let wall = begun.elapsed();
     let speed = u128::from(totals.simulated_ms).checked_div(wall.as_millis().max(1));
-    format!(
-        "{totals}\n{} s of wall time, {} simulated s in each",
-        wall.as_secs(),
-        speed.unwrap_or(0)
-    )
+    format!("{totals}\n{} s of wall time, {} simulated s in each", wall.as_secs(), speed.unwrap_or(0))
 }
 
 fn flush(wanted: &Wanted, totals: &Totals, begun: Instant) {

@@ -34,10 +34,7 @@ pub const TOPOLOGIES: TopologyOptions = TopologyOptions::new(SETTINGS.stall_ms);
 
 /// Voters 1 to `count`.
 pub fn voters(count: u32) -> Configuration {
-    Configuration {
-        voters: (1..=count).map(Slot).collect(),
-        ..Configuration::default()
-    }
+    Configuration { voters: (1..=count).map(Slot).collect(), ..Configuration::default() }
 }
 
 /// How long a run of the tests is, simulated ms.
@@ -52,16 +49,8 @@ pub fn lasting(ms: u64) -> RunOptions {
 pub fn members(seed: u64) -> Configuration {
     let slots = |first: u32, last: u32| (first..=last).map(Slot).collect();
     match seed % 32 {
-        21 => Configuration {
-            voters: slots(3, 5),
-            outgoing: slots(1, 3),
-            ..Configuration::default()
-        },
-        25 => Configuration {
-            voters: slots(1, 3),
-            learners: slots(4, 5),
-            ..Configuration::default()
-        },
+        21 => Configuration { voters: slots(3, 5), outgoing: slots(1, 3), ..Configuration::default() },
+        25 => Configuration { voters: slots(1, 3), learners: slots(4, 5), ..Configuration::default() },
         _ => voters(match seed % 16 {
             0 => 1,
             1..=8 => 3,
@@ -89,12 +78,7 @@ fn network_of<R>(rules: R, seed: u64, options: RunOptions) -> (EngineSetup<R>, R
         watch_ms: if seed % 8 == 3 { 60_000 } else { options.watch_ms },
         ..options
     };
-    let setup = EngineSetup {
-        settings: SETTINGS,
-        rules,
-        configuration: members(seed),
-        large_one_of: 40,
-    };
+    let setup = EngineSetup { settings: SETTINGS, rules, configuration: members(seed), large_one_of: 40 };
     (setup, options)
 }
 
@@ -119,9 +103,6 @@ pub fn simulate_engines<R: BallotRules + Clone>(
 
 /// Runs the network of `seed` for as long as a run of the tests is.
 pub fn simulate<R: Rules + Clone>(rules: R, seed: u64, trace: bool) -> RunReport {
-    let options = RunOptions {
-        trace,
-        ..lasting(RUN_MS)
-    };
+    let options = RunOptions { trace, ..lasting(RUN_MS) };
     simulate_for(rules, seed, options)
 }

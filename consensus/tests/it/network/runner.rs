@@ -121,17 +121,10 @@ impl fmt::Display for Totals {
         let (backlog, seed) = self.backlog;
         writeln!(out, "at most {backlog} things waited in one process (seed {seed})")?;
         let (ms, seed) = self.leader_after_ms;
-        writeln!(
-            out,
-            "a healed network had a leader after at most {ms} simulated ms (seed {seed})"
-        )?;
+        writeln!(out, "a healed network had a leader after at most {ms} simulated ms (seed {seed})")?;
         for (seed, violation) in &self.violations {
             let Violation { invariant, detail } = violation;
-            writeln!(
-                out,
-                "seed {seed} breaks {invariant} ({}): {detail}",
-                describe_invariant(invariant)
-            )?;
+            writeln!(out, "seed {seed} breaks {invariant} ({}): {detail}", describe_invariant(invariant))?;
         }
         write!(out, "{}", self.line())
     }

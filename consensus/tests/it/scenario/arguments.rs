@@ -15,10 +15,7 @@ pub struct Arguments<'a> {
 impl<'a> Arguments<'a> {
     pub fn new(words: &[&'a str]) -> Self {
         let named = words.iter().filter_map(|word| word.split_once('=')).collect();
-        Self {
-            plain: words.iter().copied().filter(|word| !word.contains('=')).collect(),
-            named,
-        }
+        Self { plain: words.iter().copied().filter(|word| !word.contains('=')).collect(), named }
     }
 
     pub fn slot(&self, place: usize) -> Slot {
@@ -50,19 +47,12 @@ impl<'a> Arguments<'a> {
 
     /// The slots of `name=N,M`.
     pub fn listed(&self, name: &str) -> BTreeSet<Slot> {
-        let list = self
-            .value(name)
-            .unwrap_or("")
-            .split(',')
-            .filter(|slot| !slot.is_empty());
+        let list = self.value(name).unwrap_or("").split(',').filter(|slot| !slot.is_empty());
         list.map(|slot| Slot(slot.parse().unwrap())).collect()
     }
 
     pub fn value(&self, name: &str) -> Option<&'a str> {
-        self.named
-            .iter()
-            .find(|(each, _)| *each == name)
-            .map(|(_, value)| *value)
+        self.named.iter().find(|(each, _)| *each == name).map(|(_, value)| *value)
     }
 
     pub fn number(&self, name: &str) -> Option<u64> {

@@ -60,16 +60,14 @@ impl<R: BallotRules + Clone> Script<R> {
     /// Checks a log that a write or a crash has changed.
     pub(super) fn check_log(&mut self, slot: Slot) {
         let term = Host::<R>::vote(&self.nodes[&slot].disk.view).term;
-        self.check(slot, |oracle, node, _| {
-            oracle.after_write(slot, term, node.chain).map(drop)
-        });
+        self.check(slot, |oracle, node, _| oracle.after_write(slot, term, node.chain).map(drop));
     }
 
     pub(super) fn check_effect(&mut self, slot: Slot, effect: &SimEffect<AnyHostMessage, Vec<LogOperation<Block>>>) {
         match effect {
-            SimEffect::Commit(upto) => self.check(slot, |oracle, node, views| {
-                oracle.committed(node, *upto, views).map(drop)
-            }),
+            SimEffect::Commit(upto) => {
+                self.check(slot, |oracle, node, views| oracle.committed(node, *upto, views).map(drop))
+            }
             SimEffect::Acknowledge(request, id) => {
                 self.check(slot, |oracle, _, _| oracle.acknowledged(slot, *request, *id));
             }
@@ -79,9 +77,7 @@ impl<R: BallotRules + Clone> Script<R> {
     }
 
     pub(super) fn check_message(&mut self, from: Slot, to: Slot, message: &AnyHostMessage) {
-        self.check(from, |oracle, node, _| {
-            oracle.on_send(node, to, Host::<R>::claim(message))
-        });
+        self.check(from, |oracle, node, _| oracle.on_send(node, to, Host::<R>::claim(message)));
         if let (Some(oracle), Some(message)) = (&mut self.oracle, Host::<R>::election_message(message)) {
             oracle.on_election_message(from, message);
         }
@@ -91,13 +87,8 @@ impl<R: BallotRules + Clone> Script<R> {
             AnyHostMessage::Shared(HostMessage::Engine(Message::RequestVote(request))) => !request.transfer,
             _ => false,
         };
-        if is_raft_election
-            && [from, to]
-                .iter()
-                .all(|slot| self.nodes[slot].engine == EngineKind::Paxos)
-        {
-            self.violation
-                .get_or_insert(format!("{from} uses Raft's election with {to}, but both run Paxos"));
+        if is_raft_election && [from, to].iter().all(|slot| self.nodes[slot].engine == EngineKind::Paxos) {
+            self.violation.get_or_insert(format!("{from} uses Raft's election with {to}, but both run Paxos"));
         }
     }
 
@@ -115,8 +106,7 @@ impl<R: BallotRules + Clone> Script<R> {
     }
 
     fn record_violation(&mut self, violation: &Violation) {
-        self.violation
-            .get_or_insert(format!("violates {}: {}", violation.invariant, violation.detail));
+        self.violation.get_or_insert(format!("violates {}: {}", violation.invariant, violation.detail));
     }
 }
 

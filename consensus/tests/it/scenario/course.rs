@@ -17,12 +17,7 @@ impl<R: BallotRules + Clone> Script<R> {
         self.running_since = Some(begun);
         while self.now - begun < ms {
             self.now += TICK_MS;
-            let awake: Vec<Slot> = self
-                .nodes
-                .keys()
-                .copied()
-                .filter(|slot| !self.paused.contains(slot))
-                .collect();
+            let awake: Vec<Slot> = self.nodes.keys().copied().filter(|slot| !self.paused.contains(slot)).collect();
             awake.into_iter().for_each(|slot| self.event(slot, ProcessEvent::Tick));
             self.deliver_all();
         }

@@ -37,11 +37,7 @@ impl<R: BallotRules + Clone> Script<R> {
         let node = &self.nodes[&slot];
         let vote = Host::<R>::vote(&node.disk.durable);
         let Some(process) = &node.process else {
-            return if arguments.value("role") == Some("Halted") {
-                Ok(())
-            } else {
-                Err("it is down".to_owned())
-            };
+            return if arguments.value("role") == Some("Halted") { Ok(()) } else { Err("it is down".to_owned()) };
         };
         let status = process.status();
         for (name, wanted) in &arguments.named {
@@ -55,9 +51,7 @@ impl<R: BallotRules + Clone> Script<R> {
                 "commit" => status.commit.height.to_string(),
                 "membership" => status.membership.to_string(),
                 "retired" => status.retired.map_or("no".to_owned(), |height| height.to_string()),
-                "kept" => process
-                    .first_kept()
-                    .map_or("nothing".to_owned(), |height| height.to_string()),
+                "kept" => process.first_kept().map_or("nothing".to_owned(), |height| height.to_string()),
                 "peer" | "near" => {
                     let slot = Slot(wanted.split(':').next().unwrap().parse().unwrap());
                     let Some(peer) = status.peers.get(&slot) else {

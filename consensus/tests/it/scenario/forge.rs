@@ -45,17 +45,10 @@ impl<R: BallotRules + Clone> Script<R> {
         let chain = self.spoken(arguments);
         let upto = arguments.number("upto").map(|upto| usize::try_from(upto).unwrap());
         // A planted bug may leave it shorter than the text supposes.
-        let accepted = chain
-            .get(upto.unwrap_or(chain.len() - 1))
-            .ok_or("the chain ends below")?
-            .id;
+        let accepted = chain.get(upto.unwrap_or(chain.len() - 1)).ok_or("the chain ends below")?.id;
         let disk = &mut self.node(arguments.slot(0)).disk.durable;
-        let noted = Watermark {
-            start: Host::<R>::starts(disk),
-            vote: term(arguments),
-            accepted,
-            accepted_in: accepted.term,
-        };
+        let noted =
+            Watermark { start: Host::<R>::starts(disk), vote: term(arguments), accepted, accepted_in: accepted.term };
         Host::<R>::apply(disk, &vec![LogOperation::Watermark(noted)]);
         Ok(())
     }
@@ -144,10 +137,7 @@ impl<R: BallotRules + Clone> Script<R> {
                 },
                 membership: (Height::ZERO, self.setup.configuration.clone()),
             }),
-            _ => Message::TimeoutNow(TimeoutNow {
-                term,
-                target: arguments.way(0).1,
-            }),
+            _ => Message::TimeoutNow(TimeoutNow { term, target: arguments.way(0).1 }),
         }
     }
 }

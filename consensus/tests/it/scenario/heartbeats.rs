@@ -32,11 +32,7 @@ impl<R: BallotRules + Clone> Script<R> {
         match message {
             AnyHostMessage::Paxos(PaxosMessage::HeartbeatRequest { round }) => {
                 let node = self.node(from);
-                if node
-                    .status
-                    .as_ref()
-                    .is_some_and(|status| status.role == Role::PreCandidate)
-                {
+                if node.status.as_ref().is_some_and(|status| status.role == Role::PreCandidate) {
                     node.election_rounds.insert(*round);
                 }
                 !node.election_rounds.contains(round)

@@ -6,12 +6,7 @@
 //! A script runs on either engine. `heartbeats` explains how its commands apply to Paxos, and `checks` what must hold
 //! besides its `expect` lines.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    clippy::arithmetic_side_effects
-)]
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 #![allow(dead_code, unreachable_pub)] // a test stops where it fails; each target uses its part
 
 mod arguments;
@@ -166,12 +161,7 @@ pub fn play<R: BallotRules + Clone>(
     text: &str,
 ) -> Result<String, Failure> {
     let mut script = Script {
-        setup: EngineSetup {
-            settings: SETTINGS,
-            rules,
-            configuration: voters(0),
-            large_one_of: 0,
-        },
+        setup: EngineSetup { settings: SETTINGS, rules, configuration: voters(0), large_one_of: 0 },
         engine,
         oracle: None,
         violation: None,
@@ -213,10 +203,7 @@ pub fn play<R: BallotRules + Clone>(
         }
         let violation = script.violation.take().filter(|_| checks == Checks::All);
         if let Some(why) = result.err().or(violation) {
-            return Err(Failure {
-                reason: format!("line {}: {line}: {why}", number + 1),
-                transcript: played,
-            });
+            return Err(Failure { reason: format!("line {}: {line}: {why}", number + 1), transcript: played });
         }
         if words[0] != "expect" {
             script.followed = std::mem::take(&mut script.said);
@@ -298,10 +285,7 @@ impl<R: BallotRules + Clone> Script<R> {
                     self.event(arguments.slot(0), ProcessEvent::Submit(self.requests));
                 }
             }
-            "read" => self.event(
-                arguments.slot(0),
-                ProcessEvent::Read(arguments.number("number").unwrap_or(1)),
-            ),
+            "read" => self.event(arguments.slot(0), ProcessEvent::Read(arguments.number("number").unwrap_or(1))),
             // transfer N to=M: the operator wants M to lead. Without `to`, the leader picks its successor.
             "transfer" => {
                 let to = arguments.value("to").map(|slot| Slot(slot.parse().unwrap()));
@@ -352,10 +336,7 @@ impl<R: BallotRules + Clone> Script<R> {
     }
 
     fn setup_for(&self, engine: EngineKind) -> AnyEngineSetup<R> {
-        AnyEngineSetup {
-            host: self.setup.clone(),
-            engines: EngineChoice::All(engine),
-        }
+        AnyEngineSetup { host: self.setup.clone(), engines: EngineChoice::All(engine) }
     }
 
     fn say(&mut self, text: String) {
@@ -373,9 +354,7 @@ impl<R: BallotRules + Clone> Script<R> {
         if !incoming.is_empty() {
             configuration.voters = incoming;
         }
-        configuration
-            .voters
-            .retain(|slot| !configuration.learners.contains(slot));
+        configuration.voters.retain(|slot| !configuration.learners.contains(slot));
         self.oracle = Some(Oracle::new(configuration.clone()));
         self.setup.configuration = configuration;
         for slot in (1..=count).map(Slot) {
@@ -417,14 +396,9 @@ impl<R: BallotRules + Clone> Script<R> {
     fn disk(&mut self, arguments: &Arguments<'_>) {
         let chain = self.chain(arguments.value("chain").unwrap_or(""));
         let voted_for = arguments.number("vote").map(|slot| Slot(u32::try_from(slot).unwrap()));
-        let record = VoteRecord {
-            term: Term(arguments.number("term").unwrap_or(0)),
-            voted_for,
-        };
+        let record = VoteRecord { term: Term(arguments.number("term").unwrap_or(0)), voted_for };
         let mut write = vec![LogOperation::SetVote(record), LogOperation::Append(chain[1..].to_vec())];
-        write.push(LogOperation::CommitHint(Height(
-            arguments.number("commit").unwrap_or(0),
-        )));
+        write.push(LogOperation::CommitHint(Height(arguments.number("commit").unwrap_or(0))));
         let node = self.node(arguments.slot(0));
         Host::<R>::apply(&mut node.disk.durable, &write);
         node.disk.view = node.disk.durable.clone();
@@ -498,9 +472,7 @@ impl<R: BallotRules + Clone> Script<R> {
         }
         let seq = node.disk.complete().unwrap();
         node.done = seq;
-        let (free, held) = std::mem::take(&mut node.held)
-            .into_iter()
-            .partition(|(after, ..)| *after <= seq);
+        let (free, held) = std::mem::take(&mut node.held).into_iter().partition(|(after, ..)| *after <= seq);
         node.held = held;
         let free: Vec<(PersistSeq, Slot, SessionId, AnyHostMessage)> = free;
         for (_, to, session, message) in free {
@@ -525,11 +497,7 @@ impl<R: BallotRules + Clone> Script<R> {
         if self.cut.contains(&way) || (has_blocks(&message) && self.stuck.contains(&way)) {
             return;
         }
-        let queue = if is_background {
-            &mut self.background
-        } else {
-            &mut self.wire
-        };
+        let queue = if is_background { &mut self.background } else { &mut self.wire };
         queue.push((from, to, session, message));
     }
 
@@ -539,10 +507,7 @@ impl<R: BallotRules + Clone> Script<R> {
         let Some(process) = &mut node.process else { return };
         let before = process.status();
         if matches!(event, ProcessEvent::Tick) {
-            let waiting = self
-                .wire
-                .iter()
-                .filter(|(from, _, _, message)| *from == slot && has_blocks(message));
+            let waiting = self.wire.iter().filter(|(from, _, _, message)| *from == slot && has_blocks(message));
             for (_, to, ..) in waiting.filter(|(from, to, ..)| self.busy.contains(&(*from, *to))) {
                 process.link_is_busy(now, *to);
             }
@@ -569,12 +534,7 @@ impl<R: BallotRules + Clone> Script<R> {
                 self.node(slot).disk.submit(seq, write, sync);
                 self.check_log(slot);
             }
-            SimEffect::Send {
-                to,
-                session,
-                message,
-                after,
-            } => {
+            SimEffect::Send { to, session, message, after } => {
                 let node = self.node(slot);
                 match after.filter(|seq| *seq > node.done) {
                     Some(seq) => node.held.push((seq, to, session, message)),
@@ -602,9 +562,7 @@ impl<R: BallotRules + Clone> Script<R> {
     }
 
     fn deliver(&mut self, way: (Slot, Slot)) {
-        let (now, later) = std::mem::take(&mut self.wire)
-            .into_iter()
-            .partition(|(from, to, ..)| (*from, *to) == way);
+        let (now, later) = std::mem::take(&mut self.wire).into_iter().partition(|(from, to, ..)| (*from, *to) == way);
         self.wire = later;
         let now: Vec<(Slot, Slot, SessionId, AnyHostMessage)> = now;
         for (from, to, session, message) in now {
@@ -614,12 +572,7 @@ impl<R: BallotRules + Clone> Script<R> {
 
     fn deliver_all(&mut self) {
         for _ in 0..1000 {
-            let quick: Vec<Slot> = self
-                .nodes
-                .iter()
-                .filter(|(_, node)| !node.slow)
-                .map(|(slot, _)| *slot)
-                .collect();
+            let quick: Vec<Slot> = self.nodes.iter().filter(|(_, node)| !node.slow).map(|(slot, _)| *slot).collect();
             let idle = quick.iter().all(|slot| self.nodes[slot].disk.next().is_none());
             quick.into_iter().for_each(|slot| self.sync(slot));
             let arrives = |(from, to, _, message): &(Slot, Slot, SessionId, AnyHostMessage)| {
@@ -639,11 +592,7 @@ impl<R: BallotRules + Clone> Script<R> {
 
     fn keep(&mut self, arguments: &Arguments<'_>) -> Result<(), String> {
         let way = arguments.way(0);
-        let place = self
-            .wire
-            .iter()
-            .position(|(from, to, ..)| (*from, *to) == way)
-            .ok_or("nothing on the wire")?;
+        let place = self.wire.iter().position(|(from, to, ..)| (*from, *to) == way).ok_or("nothing on the wire")?;
         let message = self.wire.remove(place);
         self.kept.insert(arguments.plain[1].to_owned(), message);
         Ok(())

@@ -41,11 +41,7 @@ fn paxos(message: &PaxosMessage<SimulatedBlock>) -> String {
     match message {
         PaxosMessage::HeartbeatRequest { .. } => "heartbeat?".to_owned(),
         PaxosMessage::HeartbeatReply(reply) => {
-            format!(
-                "heartbeat t{}: would promise: {}",
-                reply.term,
-                answer(reply.would_promise)
-            )
+            format!("heartbeat t{}: would promise: {}", reply.term, answer(reply.would_promise))
         }
         PaxosMessage::Prepare(request) => format!("prepare t{}? last {}", request.term, id(request.last)),
         PaxosMessage::Promise(promise) => format!("promise t{}: tip {}", promise.ballot, id(promise.tip)),
@@ -66,11 +62,7 @@ fn paxos(message: &PaxosMessage<SimulatedBlock>) -> String {
 }
 
 fn asked(height: Height) -> String {
-    if height == Height::ZERO {
-        String::new()
-    } else {
-        format!(", sign {height}")
-    }
+    if height == Height::ZERO { String::new() } else { format!(", sign {height}") }
 }
 
 fn said(message: &Message<SimulatedBlock>) -> String {
@@ -100,11 +92,7 @@ fn said(message: &Message<SimulatedBlock>) -> String {
         Message::Hello(hello) => format!("hello start {} t{} tip {}", hello.start, hello.term, id(hello.tip)),
         Message::Welcome(welcome) => format!(
             "welcome{}, remembers start {} vote t{} accepted {}",
-            if welcome.takes_part {
-                ""
-            } else {
-                " by one who takes no part"
-            },
+            if welcome.takes_part { "" } else { " by one who takes no part" },
             welcome.remembered.start,
             welcome.remembered.vote,
             id(welcome.remembered.accepted)

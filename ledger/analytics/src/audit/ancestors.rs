@@ -24,12 +24,7 @@ pub(super) struct SegmentAncestors<'a> {
 
 impl<'a> SegmentAncestors<'a> {
     pub(super) fn new(archive: &'a Archive) -> Self {
-        Self {
-            archive,
-            headers: BTreeMap::new(),
-            tip: Height::ZERO,
-            fetched: RefCell::default(),
-        }
+        Self { archive, headers: BTreeMap::new(), tip: Height::ZERO, fetched: RefCell::default() }
     }
 
     pub(super) fn push(&mut self, context: &ChainContext) {

@@ -35,20 +35,12 @@ pub(super) enum Stop {
 
 impl Finding {
     pub(super) fn at(height: Height, kind: &str, detail: String) -> Self {
-        Self {
-            place: Place::Block(height),
-            cause: Height::MAX,
-            kind: kind.to_owned(),
-            detail,
-        }
+        Self { place: Place::Block(height), cause: Height::MAX, kind: kind.to_owned(), detail }
     }
 
     /// The finding that the header at `height` commits to a false outcome in the block at `cause`.
     pub(super) fn false_outcome(height: Height, cause: Height, detail: String) -> Self {
-        Self {
-            cause,
-            ..Self::wrong_executed(height, detail)
-        }
+        Self { cause, ..Self::wrong_executed(height, detail) }
     }
 
     /// The finding that the header at `height` commits to something that execution does not give.
@@ -64,12 +56,7 @@ impl From<AuditFinding> for Finding {
             FindingLocation::File(name) => Place::File(name),
             FindingLocation::Key(_) | FindingLocation::Copy => Place::Archive,
         };
-        Self {
-            place,
-            cause: Height::MAX,
-            kind: finding.kind.to_owned(),
-            detail: finding.detail,
-        }
+        Self { place, cause: Height::MAX, kind: finding.kind.to_owned(), detail: finding.detail }
     }
 }
 
@@ -104,8 +91,7 @@ impl Findings {
 
     pub(super) fn extend(&mut self, findings: impl IntoIterator<Item = Finding>) {
         for finding in findings {
-            self.list
-                .insert(self.list.partition_point(|other| *other < finding), finding);
+            self.list.insert(self.list.partition_point(|other| *other < finding), finding);
             self.list.truncate(self.limit);
         }
     }

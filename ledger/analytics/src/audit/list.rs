@@ -33,19 +33,13 @@ pub(super) fn run(job: &Job, output: &mut Output<'_>) -> Result<(), AuditError> 
 }
 
 fn stopped(finding: AuditFinding) -> ArchiveSummary {
-    ArchiveSummary {
-        stop: Some(finding.into()),
-        ..ArchiveSummary::default()
-    }
+    ArchiveSummary { stop: Some(finding.into()), ..ArchiveSummary::default() }
 }
 
 fn send_tasks(job: &Job, archive: &Archive, output: &mut Output<'_>) -> Result<ArchiveSummary, AuditError> {
     let listing = archive.list()?;
     // Checked first, so that a wrong genesis file does not cost a whole audit.
-    let first = match archive
-        .segment(Height::ZERO)
-        .and_then(|segment| segment.block(Height::ZERO))
-    {
+    let first = match archive.segment(Height::ZERO).and_then(|segment| segment.block(Height::ZERO)) {
         Err(ArchiveError::Damaged(finding)) => {
             let gap = listing.gaps.first().filter(|gap| gap.height() == Some(Height::ZERO));
             return Ok(stopped(gap.cloned().unwrap_or(finding)));
@@ -55,11 +49,7 @@ fn send_tasks(job: &Job, archive: &Archive, output: &mut Output<'_>) -> Result<A
     if let Some(finding) = check_genesis(job, first.block())? {
         return Ok(stopped(finding));
     }
-    let whole_values = match listing
-        .contiguous()
-        .last()
-        .map(|entry| ends_with_rules(archive, entry.name.last))
-    {
+    let whole_values = match listing.contiguous().last().map(|entry| ends_with_rules(archive, entry.name.last)) {
         Some(Ok(has_rules)) => has_rules,
         // `map` reports what is wrong with the segment.
         _ => true,
@@ -99,10 +89,7 @@ pub(super) fn check_genesis(job: &Job, block: &Block) -> Result<Option<AuditFind
     if block.encode() == job.genesis.encode() {
         return Ok(None);
     }
-    let options = VerifyOptions {
-        level: Level::Headers,
-        ..VerifyOptions::default()
-    };
+    let options = VerifyOptions { level: Level::Headers, ..VerifyOptions::default() };
     let audit = verify::audit_blocks(&mut OnlyBlock(block), &job.genesis, options, &mut |_| ());
     Ok(audit.map_err(AuditError::Genesis)?.report.findings.into_iter().next())
 }
@@ -112,9 +99,7 @@ struct OnlyBlock<'b>(&'b Block);
 
 impl BlockSource for OnlyBlock<'_> {
     fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
-        Ok(RawBlock::decode(&self.0.encode())
-            .ok()
-            .filter(|_| height == Height::ZERO))
+        Ok(RawBlock::decode(&self.0.encode()).ok().filter(|_| height == Height::ZERO))
     }
 
     fn count(&self) -> u64 {

@@ -57,10 +57,7 @@ struct Routes<'r> {
 impl<'r> Routes<'r> {
     fn new(job: &Job, partitions: u16, coordinator: &'r Spill) -> Result<Self, AuditError> {
         let partitions = (0..partitions).map(|_| Spill::new(job)).collect::<Result<_, _>>()?;
-        Ok(Self {
-            partitions,
-            coordinator,
-        })
+        Ok(Self { partitions, coordinator })
     }
 
     fn push(&self, partition: u32, packet: &[u8]) -> Result<(), AuditError> {
@@ -80,10 +77,7 @@ impl Job {
         progress: &(dyn Fn(AuditProgress) + Sync),
     ) -> Result<ChainAudit, AuditError> {
         let partitions = threads.get().saturating_mul(PARTITIONS_PER_THREAD).min(MAX_PARTITIONS);
-        self.partitions = u16::try_from(partitions)
-            .ok()
-            .and_then(NonZeroU16::new)
-            .unwrap_or(NonZeroU16::MIN);
+        self.partitions = u16::try_from(partitions).ok().and_then(NonZeroU16::new).unwrap_or(NonZeroU16::MIN);
         let pool = rayon::ThreadPoolBuilder::new().num_threads(threads.get());
         let pool = pool.thread_name(|index| format!("audit-{index}")).build()?;
         pool.install(|| self.run_stages(progress))

@@ -92,12 +92,7 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
             job,
             output,
             context: None,
-            summary: SegmentSummary {
-                first,
-                last,
-                partitions: job.partitions.get(),
-                ..SegmentSummary::default()
-            },
+            summary: SegmentSummary { first, last, partitions: job.partitions.get(), ..SegmentSummary::default() },
         };
         let ended = mapper.map_segment(whole_values);
         let mut summary = mapper.summary;
@@ -190,11 +185,8 @@ impl Mapper<'_, '_> {
         if parent.is_none_or(|parent| parent.height == executed.height) {
             return;
         }
-        self.summary.checkpoint = Some(Checkpoint {
-            executed: executed.height,
-            digest: executed.state_digest,
-            header: height,
-        });
+        self.summary.checkpoint =
+            Some(Checkpoint { executed: executed.height, digest: executed.state_digest, header: height });
         if executed.height.next() < self.summary.first {
             let committed = BlockInput::Committed(height, executed.results_chain);
             emit::input(events, executed.height, &committed);
@@ -203,12 +195,7 @@ impl Mapper<'_, '_> {
 
     fn note_valid(&mut self, block: &Block, after: ChainContext, digest: Hash) {
         let (height, hash) = (block.header().height, block.hash());
-        if let Some((_, expected)) = self
-            .job
-            .options
-            .expect
-            .filter(|expect| expect.0 == height && expect.1 != hash)
-        {
+        if let Some((_, expected)) = self.job.options.expect.filter(|expect| expect.0 == height && expect.1 != hash) {
             let detail = format!("block {expected} was expected, the copy has {hash}");
             let finding = Finding::at(height, FindingKind::UnexpectedBlock.code(), detail);
             self.summary.findings.push(finding);

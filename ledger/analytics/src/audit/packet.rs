@@ -61,11 +61,7 @@ pub(super) struct Balance(u64);
 impl Balance {
     fn of(rows: &[u8]) -> Self {
         let hash = Hash::of(Context::ArchiveChecksum, &[rows]);
-        Self(
-            hash.as_bytes()
-                .first_chunk()
-                .map_or(0, |bytes| u64::from_le_bytes(*bytes)),
-        )
+        Self(hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)))
     }
 
     pub(super) const fn add(&mut self, other: Self) {
@@ -125,12 +121,7 @@ pub(super) struct Output<'o> {
 
 impl<'o> Output<'o> {
     pub(super) fn new(partitions: NonZeroU16, sink: &'o mut PacketSink<'o>) -> Self {
-        Self {
-            sink,
-            partitions,
-            buffers: vec![Vec::new(); partitions.get().into()],
-            sent: Balance::default(),
-        }
+        Self { sink, partitions, buffers: vec![Vec::new(); partitions.get().into()], sent: Balance::default() }
     }
 
     pub(super) fn send(&mut self, partition: u32, packet: &Packet) -> Result<(), AuditError> {
@@ -148,11 +139,7 @@ impl<'o> Output<'o> {
         let buffer = self.buffers.get_mut(usize::from(partition));
         let buffer = buffer.expect("each partition has a buffer");
         sorter::encode_row(buffer, key, value);
-        if buffer.len() >= limit {
-            self.flush_partition(partition)
-        } else {
-            Ok(())
-        }
+        if buffer.len() >= limit { self.flush_partition(partition) } else { Ok(()) }
     }
 
     fn flush_partition(&mut self, partition: u16) -> Result<(), AuditError> {

@@ -58,9 +58,7 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
             _ => return Err(UNEXPECTED),
         };
         let key = [height.get().to_be_bytes().as_slice(), &[rank]].concat();
-        sorter
-            .push(&key, &codec::encode(&packet))
-            .map_err(AuditError::Scratch)?;
+        sorter.push(&key, &codec::encode(&packet)).map_err(AuditError::Scratch)?;
     }
     let archive = archives.pop().ok_or(AuditError::Packets("the listing is missing"))?;
     let stride = archive.segments.div_ceil(MAX_CHECKPOINTS).max(1);
@@ -107,11 +105,7 @@ impl Plan {
     fn join(&mut self, segment: SegmentSummary, has_room: bool) {
         let (first, last) = (segment.first, segment.last);
         let is_unreadable = segment.start.is_none() && segment.end.is_none();
-        let fits = check_neighbours(
-            self.end.map(|end| end.context),
-            SegmentName { first, last },
-            segment.start,
-        );
+        let fits = check_neighbours(self.end.map(|end| end.context), SegmentName { first, last }, segment.start);
         if let Some(finding) = fits.err().filter(|_| !is_unreadable) {
             self.stop = Some(Stop::Finding(finding.into()));
             return;

@@ -41,11 +41,7 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
     let state_changes = reducer.state_changes.iter();
     let state_changes = state_changes.map(|change| change.to_bytes().to_vec().into()).collect();
     balance.add(output.flush()?);
-    let partial = Partial {
-        balance,
-        state_changes,
-        findings: Vec::new(),
-    };
+    let partial = Partial { balance, state_changes, findings: Vec::new() };
     output.send(COORDINATOR, &Packet::Partial(partial))
 }
 
@@ -134,27 +130,13 @@ impl<'r, 'o> Reducer<'r, 'o> {
         if added < removed {
             let element = value.to_prior(self.job.genesis.header().digesting()).element(key);
             let changes = &mut self.state_changes;
-            changes
-                .get_mut(added)
-                .into_iter()
-                .for_each(|sum| sum.add_element(&element));
-            changes
-                .get_mut(removed)
-                .into_iter()
-                .for_each(|sum| sum.remove_element(&element));
+            changes.get_mut(added).into_iter().for_each(|sum| sum.add_element(&element));
+            changes.get_mut(removed).into_iter().for_each(|sum| sum.remove_element(&element));
         }
         let mut found = Vec::new();
-        for prefix in self
-            .probe_lengths
-            .iter()
-            .filter_map(|length| key.as_bytes().get(..*length))
-        {
+        for prefix in self.probe_lengths.iter().filter_map(|length| key.as_bytes().get(..*length)) {
             if let Some(heights) = self.probes.get_mut(prefix) {
-                found.extend(
-                    heights
-                        .extract_if(start.next()..=end, |_| true)
-                        .map(|height| (height, prefix)),
-                );
+                found.extend(heights.extract_if(start.next()..=end, |_| true).map(|height| (height, prefix)));
             }
         }
         let send = |(height, prefix): (Height, &[u8])| self.send(height, &BlockInput::InUse(prefix.to_vec().into()));
@@ -177,9 +159,5 @@ fn written_value(version: Version, change: KeyChange, account: &mut RunningBalan
         KeyChange::Balance(change) => (account.apply(change).into(), true),
         KeyChange::Delete => return None,
     };
-    Some(Value {
-        version,
-        bytes,
-        is_whole,
-    })
+    Some(Value { version, bytes, is_whole })
 }

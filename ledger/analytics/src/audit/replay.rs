@@ -32,24 +32,12 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
         has_failed: false,
         rule_cache: Arc::default(),
     };
-    let mut replayer = Replayer {
-        job,
-        plan: &plan,
-        findings: Findings::new(job.options.max_findings),
-    };
+    let mut replayer = Replayer { job, plan: &plan, findings: Findings::new(job.options.max_findings) };
     let is_full = Cell::new(false);
     let prepared = std::iter::from_fn(|| blocks.prepare_next(is_full.get()).transpose());
     let execute = |step: Result<_, AuditError>| step.map(Step::execute);
-    pipeline::run(prepared, execute, |step| {
-        replayer
-            .record(step?)
-            .map(|()| is_full.set(replayer.findings.is_full()))
-    })?;
-    let partial = Partial {
-        balance,
-        findings: replayer.findings.into_list(),
-        ..Partial::default()
-    };
+    pipeline::run(prepared, execute, |step| replayer.record(step?).map(|()| is_full.set(replayer.findings.is_full())))?;
+    let partial = Partial { balance, findings: replayer.findings.into_list(), ..Partial::default() };
     output.send(COORDINATOR, &Packet::Partial(partial))
 }
 
@@ -98,9 +86,7 @@ impl Step<Execution> {
     fn execute(self) -> Step<String> {
         let execute = |block: Execution| {
             let governance = block.before.as_ref().unwrap_or(&block.after).governance();
-            block
-                .state
-                .first_false_outcome(&block.recorded, block.after.tip().membership(), governance)
+            block.state.first_false_outcome(&block.recorded, block.after.tip().membership(), governance)
         };
         Step {
             height: self.height,
@@ -135,27 +121,19 @@ impl Blocks<'_> {
         while let Some(row) = self.rows.next_if(|row| !matches!(row, Ok((next, _)) if *next != key)) {
             inputs.add(packet::decode(&row.map_err(AuditError::Scratch)?.1)?);
         }
-        let facts = inputs
-            .facts
-            .ok_or(AuditError::Packets("some rows of a block are missing"))?;
+        let facts = inputs.facts.ok_or(AuditError::Packets("some rows of a block are missing"))?;
         if inputs.fetched.iter().any(|hash| *hash != facts.hash) {
             return Err(AuditError::Changed(height));
         }
         // A header beyond the valid part of the chain may be from another chain.
         let committed = inputs.committed.into_iter();
         let wrong = committed.filter(|(header, chain)| self.plan.covers(*header) && *chain != facts.results_chain);
-        let wrong_commitments = wrong
-            .map(|(header, _)| wrong_results_chain(header, height).into())
-            .collect();
+        let wrong_commitments = wrong.map(|(header, _)| wrong_results_chain(header, height).into()).collect();
         let is_skipped = skips_execution || self.has_failed || (facts.is_settled && inputs.state.seen.is_empty());
         let execution = (!is_skipped).then(|| self.read(height, &facts, inputs.state));
         let execution = execution.map(|read| read.map_err(|error| changed(error, height)));
         self.has_failed |= matches!(execution, Some(Err(_)));
-        Ok(Some(Step {
-            height,
-            wrong_commitments,
-            execution,
-        }))
+        Ok(Some(Step { height, wrong_commitments, execution }))
     }
 
     /// Reads the block again, and checks that it is the one that `map` has seen.
@@ -172,12 +150,7 @@ impl Blocks<'_> {
             }
             let after = reader.context().filter(|after| after.digest() == facts.context);
             let after = after.ok_or(AuditError::Changed(height))?.clone();
-            return Ok(Execution {
-                recorded,
-                before,
-                after,
-                state,
-            });
+            return Ok(Execution { recorded, before, after, state });
         }
     }
 }
@@ -193,11 +166,8 @@ impl Replayer<'_> {
     fn record(&mut self, step: Step<String>) -> Result<(), AuditError> {
         self.findings.extend(step.wrong_commitments);
         if let Some(detail) = step.execution.filter(|_| !self.findings.is_full()).transpose()? {
-            let header = self
-                .first_commitment(step.height)
-                .map_err(|error| changed(error, step.height))?;
-            self.findings
-                .extend([Finding::false_outcome(header, step.height, detail)]);
+            let header = self.first_commitment(step.height).map_err(|error| changed(error, step.height))?;
+            self.findings.extend([Finding::false_outcome(header, step.height, detail)]);
         }
         Ok(())
     }

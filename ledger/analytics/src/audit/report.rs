@@ -20,9 +20,7 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>) -> Result<ChainAudit, AuditE
         balance.add(partial.balance);
         findings.extend(partial.findings);
         for (sum, change) in changes.iter_mut().zip(&partial.state_changes) {
-            sum.combine(&LtHash::from_bytes(
-                change.as_slice().try_into().map_err(|_| MALFORMED)?,
-            ));
+            sum.combine(&LtHash::from_bytes(change.as_slice().try_into().map_err(|_| MALFORMED)?));
         }
     }
     if balance != Balance::default() {
@@ -71,11 +69,7 @@ fn unchecked_notes(plan: &Plan) -> Vec<String> {
     let compared = match plan.checkpoints.as_slice() {
         [] => "none was compared".to_owned(),
         [only] => format!("only the one for height {} was compared", only.executed),
-        all @ [.., last] => format!(
-            "only {} were compared, the last for height {}",
-            all.len(),
-            last.executed
-        ),
+        all @ [.., last] => format!("only {} were compared, the last for height {}", all.len(), last.executed),
     };
     vec![
         "the state roots in the headers, on which state proofs rest; `quipu verify` checks them".to_owned(),

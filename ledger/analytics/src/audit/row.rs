@@ -61,11 +61,7 @@ impl Value {
     /// A whole value is hashed only here, because many balances are replaced before anything needs their stand-in.
     pub(super) fn to_prior(&self, mode: DigestMode) -> PriorValue {
         let (version, bytes) = (self.version, self.bytes.as_slice());
-        let stand_in = if self.is_whole {
-            mode.stand_in(bytes).into_owned()
-        } else {
-            bytes.to_vec()
-        };
+        let stand_in = if self.is_whole { mode.stand_in(bytes).into_owned() } else { bytes.to_vec() };
         PriorValue { version, stand_in }
     }
 }
@@ -108,13 +104,7 @@ impl Events {
         let subject = codec::encode_sized(subject, 128);
         // The checksum selects the partition. It comes first, so that sorting rarely compares long common prefixes.
         let checksum = crc32fast::hash(&subject).to_be_bytes();
-        let key = [
-            &checksum[..],
-            &subject,
-            &height.get().to_be_bytes(),
-            &number.to_be_bytes(),
-        ]
-        .concat();
+        let key = [&checksum[..], &subject, &height.get().to_be_bytes(), &number.to_be_bytes()].concat();
         sorter::encode_row(&mut self.0, &key, &codec::encode_sized(value, 64));
     }
 
@@ -144,11 +134,7 @@ pub(super) fn send_input(
     height: Height,
     input: &[u8],
 ) -> Result<(), AuditError> {
-    output.send_row(
-        height.get().div_euclid(length.get()),
-        &height.get().to_be_bytes(),
-        input,
-    )
+    output.send_row(height.get().div_euclid(length.get()), &height.get().to_be_bytes(), input)
 }
 
 /// The height in a key of the second shuffle.

@@ -59,13 +59,7 @@ pub(super) struct Sorter {
 
 impl Sorter {
     pub(super) const fn new(scratch: PathBuf, budget: usize) -> Self {
-        Self {
-            scratch,
-            budget,
-            buffer: Vec::new(),
-            offsets: Vec::new(),
-            levels: Vec::new(),
-        }
+        Self { scratch, budget, buffer: Vec::new(), offsets: Vec::new(), levels: Vec::new() }
     }
 
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
@@ -83,14 +77,9 @@ impl Sorter {
 
     fn spill(&mut self) -> io::Result<()> {
         let buffer = &self.buffer;
-        let row = |(_, offset): (u64, usize)| {
-            buffer
-                .get(offset..)
-                .and_then(split_row)
-                .map(|(key, value, _)| (key, value))
-        };
-        self.offsets
-            .sort_unstable_by(|left, right| left.0.cmp(&right.0).then_with(|| row(*left).cmp(&row(*right))));
+        let row =
+            |(_, offset): (u64, usize)| buffer.get(offset..).and_then(split_row).map(|(key, value, _)| (key, value));
+        self.offsets.sort_unstable_by(|left, right| left.0.cmp(&right.0).then_with(|| row(*left).cmp(&row(*right))));
         let (mut run, mut encoded) = (self.new_run()?, Vec::new());
         for (key, value) in self.offsets.drain(..).filter_map(row) {
             encoded.clear();
@@ -102,10 +91,7 @@ impl Sorter {
     }
 
     fn new_run(&self) -> io::Result<BufWriter<File>> {
-        Ok(BufWriter::with_capacity(
-            256 * 1024,
-            tempfile::tempfile_in(&self.scratch)?,
-        ))
+        Ok(BufWriter::with_capacity(256 * 1024, tempfile::tempfile_in(&self.scratch)?))
     }
 
     fn add_run(&mut self, level: usize, run: BufWriter<File>) -> io::Result<()> {

@@ -61,8 +61,5 @@ pub enum TablesError {
 
 /// Adds the path to an I/O error.
 pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> TablesError {
-    move |source| TablesError::Io {
-        path: path.to_owned(),
-        source,
-    }
+    move |source| TablesError::Io { path: path.to_owned(), source }
 }

@@ -50,9 +50,7 @@ impl RowSink for RangeFiles {
 
     fn push<'a>(&mut self, table: Table, parts: &[&[Cell<'a>]], appended: &[&[Cell<'a>]]) -> Result<(), TablesError> {
         let appended = if self.format == Format::Basic { &[] } else { appended };
-        self.files
-            .get_mut(&table)
-            .map_or(Ok(()), |file| file.push(parts, appended))
+        self.files.get_mut(&table).map_or(Ok(()), |file| file.push(parts, appended))
     }
 }
 
@@ -112,10 +110,7 @@ impl Column {
         let definitions = Some(self.definitions.as_slice());
         let repetitions = Some(self.repetitions.as_slice()).filter(|levels| !levels.is_empty());
         let mut bytes = Bytes::from(self.bytes);
-        let arrays = self
-            .lengths
-            .iter()
-            .map(|length| ByteArray::from(bytes.split_to(*length)));
+        let arrays = self.lengths.iter().map(|length| ByteArray::from(bytes.split_to(*length)));
         match writer {
             ColumnWriter::BoolColumnWriter(writer) => writer.write_batch(&self.flags, definitions, None),
             ColumnWriter::Int64ColumnWriter(writer) => writer.write_batch(&self.numbers, definitions, None),
@@ -150,11 +145,7 @@ impl TableFile {
         let writer = SerializedFileWriter::new(file, Arc::new(schema), Arc::new(properties.build()));
         let writer = writer.map_err(write_error(&path))?;
         let columns = writer.schema_descr().columns().iter().map(|_| Column::default());
-        Ok(Self {
-            path,
-            columns: columns.collect(),
-            writer,
-        })
+        Ok(Self { path, columns: columns.collect(), writer })
     }
 
     /// Adds a row. The cells of `parts` and `appended`, one after another, are those of the table's columns.

@@ -77,10 +77,7 @@ impl<S: RowSink> BlockRows<'_, S> {
             BlockKind::Transactions => "transactions",
             BlockKind::Membership => "membership",
         };
-        let failed = recorded
-            .outcomes()
-            .iter()
-            .filter(|outcome| **outcome != Outcome::Applied);
+        let failed = recorded.outcomes().iter().filter(|outcome| **outcome != Outcome::Applied);
         let row = [
             height,
             time,
@@ -100,11 +97,7 @@ impl<S: RowSink> BlockRows<'_, S> {
         for member in block.membership().iter().flat_map(|membership| &membership.members) {
             let key = member.key.to_string();
             let names = [&member.name, &member.organisation, &key].map(|name| Cell::text(name));
-            self.sink.push(
-                Table::Members,
-                &[&[height, time], &names, &[List(&member.roles)]],
-                &[&[ledger]],
-            )?;
+            self.sink.push(Table::Members, &[&[height, time], &names, &[List(&member.roles)]], &[&[ledger]])?;
         }
         let Some(before) = before else { return Ok(()) };
         let mut transactions = recorded.transactions();
@@ -122,9 +115,9 @@ impl<S: RowSink> BlockRows<'_, S> {
         let (id, sender) = (transaction.id().to_string(), body.sender.to_string());
         let (height, position) = (Number(header.height.get()), Number(position.into()));
         let (time, id) = (Cell::time(header.time), Cell::text(&id));
-        let [member, organisation] = membership.member(&body.sender).map_or([Null; 2], |member| {
-            [Cell::text(&member.name), Cell::text(&member.organisation)]
-        });
+        let [member, organisation] = membership
+            .member(&body.sender)
+            .map_or([Null; 2], |member| [Cell::text(&member.name), Cell::text(&member.organisation)]);
         let details = [
             Cell::count(body.operations.len()),
             Cell::count(transaction.bytes().len()),
@@ -135,38 +128,19 @@ impl<S: RowSink> BlockRows<'_, S> {
         let start = [height, position, time, id, Cell::text(&sender), member, organisation];
         let is_applied = outcome == Outcome::Applied;
         let step = Step::of(&body.operations).filter(|_| before.governance().level() >= Level::LINKS);
-        let intent = step
-            .as_ref()
-            .and_then(Step::intent)
-            .map(|intent| intent.id().to_string());
+        let intent = step.as_ref().and_then(Step::intent).map(|intent| intent.id().to_string());
         let end = [intent.as_deref().map_or(Null, Cell::text), ledger];
         let appended = step_cells(step.as_ref(), is_applied);
-        self.sink.push(
-            Table::Transactions,
-            &[&start, &outcome_cells(outcome), &details],
-            &[&appended, &end],
-        )?;
+        self.sink.push(Table::Transactions, &[&start, &outcome_cells(outcome), &details], &[&appended, &end])?;
 
         let operations = body.operations.iter().zip(0_u64..);
         let mut last_writes = BTreeMap::new();
-        for (operation, index) in operations
-            .clone()
-            .filter(|(operation, _)| is_applied && operation.writes())
-        {
+        for (operation, index) in operations.clone().filter(|(operation, _)| is_applied && operation.writes()) {
             last_writes.insert((operation.namespace(), operation.key()), index);
         }
         for (operation, index) in operations {
             let namespace = Cell::text(operation.namespace().as_str());
-            let origin = [
-                height,
-                position,
-                Number(index),
-                time,
-                id,
-                member,
-                organisation,
-                namespace,
-            ];
+            let origin = [height, position, Number(index), time, id, member, organisation, namespace];
             let plain = plain_key_cells(operation, before, step.as_ref());
             self.add_operation(&origin, operation, is_applied, &[&plain, &end])?;
             if last_writes.get(&(operation.namespace(), operation.key())) != Some(&index) {
@@ -228,17 +202,8 @@ impl<S: RowSink> BlockRows<'_, S> {
         id: &InstructionId,
         instruction: &Instruction,
     ) -> Written<S> {
-        level_4_row(id, instruction, |table, cells| {
-            self.sink.push(table, &[origin, cells], &[end])
-        })
-        .transpose()?;
-        let mut rows = InstructionRows {
-            sink: self.sink,
-            origin,
-            end,
-            membership,
-            asset: &instruction.asset,
-        };
+        level_4_row(id, instruction, |table, cells| self.sink.push(table, &[origin, cells], &[end])).transpose()?;
+        let mut rows = InstructionRows { sink: self.sink, origin, end, membership, asset: &instruction.asset };
         match &instruction.action {
             AssetAction::Define(definition) => {
                 let cap = definition.cap.map_or(Null, |cap| Decimal(cap.units()));
@@ -257,9 +222,7 @@ impl<S: RowSink> BlockRows<'_, S> {
                 rows.add_payment(PostingKind::Post, &id.id, payment)
             }
             AssetAction::Void { hold, from, to } => rows.add_hold(PostingKind::Void, hold, [from, to], [Null; 2]),
-            action => action
-                .paid()
-                .map_or(Ok(()), |(kind, payment)| rows.add_payment(kind, &id.id, &payment)),
+            action => action.paid().map_or(Ok(()), |(kind, payment)| rows.add_payment(kind, &id.id, &payment)),
         }
     }
 }
@@ -318,10 +281,7 @@ fn owner_id(owner: &Owner) -> String {
         Owner::Member(_) => "member",
         Owner::Organisation(_) => "organisation",
     };
-    format!(
-        "{kind}:{}",
-        owner.name().as_str().replace('%', "%25").replace('/', "%2F")
-    )
+    format!("{kind}:{}", owner.name().as_str().replace('%', "%25").replace('/', "%2F"))
 }
 
 /// The columns `step` and `decision`.

@@ -85,19 +85,11 @@ pub enum ColumnType {
 
 impl ColumnType {
     const fn required(self, name: &'static str) -> Column {
-        Column {
-            name,
-            kind: self,
-            is_optional: false,
-        }
+        Column { name, kind: self, is_optional: false }
     }
 
     const fn optional(self, name: &'static str) -> Column {
-        Column {
-            name,
-            kind: self,
-            is_optional: true,
-        }
+        Column { name, kind: self, is_optional: true }
     }
 }
 
@@ -110,10 +102,7 @@ impl Column {
             Decimal => ("fixed_len_byte_array(16)", "(DECIMAL(38, 0));"),
             Binary => ("binary", ";"),
             Text => ("binary", "(STRING);"),
-            List => (
-                "group",
-                "(LIST) { repeated group list { required binary element (STRING); } }",
-            ),
+            List => ("group", "(LIST) { repeated group list { required binary element (STRING); } }"),
         };
         let repetition = if self.is_optional { "optional" } else { "required" };
         format!("{repetition} {physical} {} {rest} ", self.name)
@@ -191,11 +180,7 @@ const WRITES: &[Column] = &[
 ];
 
 /// The columns after [`ORIGIN`] of each table whose rows come from instructions.
-const ACCOUNT: &[Column] = &[
-    Text.required("asset"),
-    Text.required("account"),
-    Text.required("account_id"),
-];
+const ACCOUNT: &[Column] = &[Text.required("asset"), Text.required("account"), Text.required("account_id")];
 
 const ASSETS: &[Column] = &[Number.required("decimals"), Decimal.optional("cap")];
 
@@ -216,11 +201,7 @@ const HOLDS: &[Column] = &[
 
 /// The columns after [`ORIGIN`] of the tables for level 4. They have no short names, which depend on the membership, so
 /// that the SQL mirror can derive their rows from `writes` alone.
-const INSTRUCTION: &[Column] = &[
-    Text.required("asset"),
-    Text.required("account_id"),
-    Text.required("instruction_id"),
-];
+const INSTRUCTION: &[Column] = &[Text.required("asset"), Text.required("account_id"), Text.required("instruction_id")];
 
 const REFUND: &[Column] = &[
     Text.required("counterparty_id"),
@@ -233,12 +214,8 @@ const ISSUER: &[Column] = &[Text.required("counterparty_id")];
 
 /// The columns that [`Format::Linked`] appends.
 const STEP: &[Column] = &[Text.optional("step"), Text.optional("decision")];
-const PLAIN_KEY: &[Column] = &[
-    Binary.required("plain_key"),
-    Text.optional("plain_key_text"),
-    Number.optional("bucket"),
-    Flag.required("moved"),
-];
+const PLAIN_KEY: &[Column] =
+    &[Binary.required("plain_key"), Text.optional("plain_key_text"), Number.optional("bucket"), Flag.required("moved")];
 const INTENT: &[Column] = &[Text.optional("intent")];
 const LEDGER: &[Column] = &[Text.required("ledger")];
 

@@ -66,18 +66,11 @@ impl ExportState {
 
     fn decode(format: Format, body: &[u8]) -> Option<Self> {
         let (start, end): (Option<StoredContext>, StoredContext) = codec::decode(body, MAX_STATE_BYTES).ok()?;
-        let load = |(bytes, sum): StoredContext| {
-            ChainContext::decode(&bytes)
-                .ok()
-                .filter(|_| checksum(format, &bytes) == sum)
-        };
+        let load =
+            |(bytes, sum): StoredContext| ChainContext::decode(&bytes).ok().filter(|_| checksum(format, &bytes) == sum);
         let (range_start, end) = (start.and_then(load), load(end)?);
         let first = range_start.as_ref().map_or(Height::ZERO, |start| start.height().next());
-        (first == HeightRange::of(end.height()).first()).then_some(Self {
-            format,
-            range_start,
-            end,
-        })
+        (first == HeightRange::of(end.height()).first()).then_some(Self { format, range_start, end })
     }
 }
 

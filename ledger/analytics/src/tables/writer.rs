@@ -95,11 +95,7 @@ impl TableWriter {
         let state = directory.state()?;
         let published = state.as_ref().map_or(Format::Level4, |state| state.format);
         let is_shard = state.as_ref().is_some_and(|state| state.end.governance().is_shard());
-        let format = if upgrades(published, is_shard) {
-            Format::Level4
-        } else {
-            published
-        };
+        let format = if upgrades(published, is_shard) { Format::Level4 } else { published };
         let (start, earlier, missing) = match state {
             Some(ExportState { end, .. }) if end.tip().network() != network => {
                 let tables = end.tip().network();
@@ -108,11 +104,7 @@ impl TableWriter {
             Some(ExportState { range_start, end, .. }) => {
                 let missing = directory.missing_files(HeightRange::of(end.height()), published)?;
                 let is_enough = missing.iter().all(|(range, _)| range.last() >= end.height());
-                (
-                    range_start.filter(|_| is_enough && format == published),
-                    Some(end),
-                    missing,
-                )
+                (range_start.filter(|_| is_enough && format == published), Some(end), missing)
             }
             None => (None, None, BTreeSet::new()),
         };

@@ -39,11 +39,7 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn new(path: &Path, timeout: Option<Duration>) -> Self {
-        Self {
-            path: path.to_owned(),
-            timeout,
-            swept_at: Mutex::default(),
-        }
+        Self { path: path.to_owned(), timeout, swept_at: Mutex::default() }
     }
 
     /// Whether this write should look for abandoned files. If every write did, many would take quadratic time.
@@ -165,10 +161,7 @@ fn create_temporary(dir: &Path, prefix: &str, sweep: bool) -> io::Result<NamedTe
         }
     }
     // As for any other file, the umask decides who may read it.
-    tempfile::Builder::new()
-        .prefix(prefix)
-        .permissions(fs::Permissions::from_mode(0o666))
-        .tempfile_in(dir)
+    tempfile::Builder::new().prefix(prefix).permissions(fs::Permissions::from_mode(0o666)).tempfile_in(dir)
 }
 
 fn remove_if_abandoned(entry: &fs::DirEntry) -> io::Result<()> {
@@ -182,8 +175,7 @@ fn remove_if_abandoned(entry: &fs::DirEntry) -> io::Result<()> {
 fn read_range(mut file: File, range: Range<u64>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(range.start))?;
-    file.take(range.end.saturating_sub(range.start))
-        .read_to_end(&mut bytes)?;
+    file.take(range.end.saturating_sub(range.start)).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

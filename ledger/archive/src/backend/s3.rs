@@ -117,9 +117,7 @@ impl S3 {
     /// Runs a request. `action` names it in an error.
     fn wait<T>(&self, action: &str, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
         let runtime = self.runtime.as_ref().ok_or(ErrorKind::NotConnected)?;
-        runtime
-            .block_on(request)
-            .map_err(|error| failure::explain(action, &error))
+        runtime.block_on(request).map_err(|error| failure::explain(action, &error))
     }
 
     /// Reads a range, and returns at most `limit` bytes of it and the object's size.
@@ -182,9 +180,7 @@ impl Backend for S3 {
             }
             page_token = Some(next);
         }
-        Err(io::Error::other(
-            "cannot list the files: the server's listing does not end",
-        ))
+        Err(io::Error::other("cannot list the files: the server's listing does not end"))
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
@@ -215,10 +211,7 @@ impl Backend for S3 {
     }
 
     fn exists(&self) -> io::Result<bool> {
-        let options = PaginatedListOptions {
-            max_keys: Some(1),
-            ..PaginatedListOptions::default()
-        };
+        let options = PaginatedListOptions { max_keys: Some(1), ..PaginatedListOptions::default() };
         let page = self.page(&self.folder, options)?;
         Ok(self.folder.is_empty() || !page.contents.is_empty() || page.next_continuation_token.is_some())
     }

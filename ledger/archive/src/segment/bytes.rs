@@ -38,20 +38,13 @@ impl Segment {
             return Err(at_file(FindingKind::ChangedFile, self.name, detail).into());
         }
         let position = |offset: u64| usize::try_from(offset.checked_sub(range.start)?).ok();
-        for (height, entry) in (self.name.first.get()..=self.name.last.get())
-            .map(Height)
-            .zip(&self.index.frames)
-        {
+        for (height, entry) in (self.name.first.get()..=self.name.last.get()).map(Height).zip(&self.index.frames) {
             let frame = self.frame_range(height)?;
             if frame.start < range.start || frame.end > range.end {
                 continue;
             }
             let found = Option::zip(position(frame.start), position(frame.end));
-            if found
-                .and_then(|(start, end)| bytes.get(start..end))
-                .map(format::checksum)
-                != Some(entry.checksum)
-            {
+            if found.and_then(|(start, end)| bytes.get(start..end)).map(format::checksum) != Some(entry.checksum) {
                 let detail = format!("in {}, its bytes do not match their checksum", self.name);
                 return Err(at_block(FindingKind::DamagedBlock, height, detail).into());
             }

@@ -80,15 +80,10 @@ pub(crate) fn split_trailer(tail: &[u8]) -> Option<(&[u8], usize, Hash)> {
 }
 
 pub(crate) fn encode_frame(recorded: &RecordedBlock) -> io::Result<(Vec<u8>, FrameEntry)> {
-    let record = Record {
-        block: recorded.block().encode().into(),
-        outcomes: recorded.outcomes().to_vec(),
-    };
+    let record = Record { block: recorded.block().encode().into(), outcomes: recorded.outcomes().to_vec() };
     let frame = zstd::bulk::compress(&codec::encode(&record), COMPRESSION_LEVEL)?;
-    let entry = FrameEntry {
-        length: u32::try_from(frame.len()).map_err(io::Error::other)?,
-        checksum: checksum(&frame),
-    };
+    let entry =
+        FrameEntry { length: u32::try_from(frame.len()).map_err(io::Error::other)?, checksum: checksum(&frame) };
     Ok((frame, entry))
 }
 
@@ -99,9 +94,7 @@ pub(crate) fn decode_frame(frame: &[u8], entry: &FrameEntry) -> Result<RecordedB
     }
     let size = zstd::zstd_safe::get_frame_content_size(frame).ok().flatten();
     let size = size.and_then(|size| usize::try_from(size).ok());
-    let size = size
-        .filter(|size| *size <= MAX_RECORD_BYTES)
-        .ok_or("its frame has no valid size")?;
+    let size = size.filter(|size| *size <= MAX_RECORD_BYTES).ok_or("its frame has no valid size")?;
     let record = zstd::bulk::decompress(frame, size).map_err(|error| format!("it cannot be decompressed: {error}"))?;
     let record: Record = codec::decode(&record, MAX_RECORD_BYTES).map_err(|error| format!("its record is {error}"))?;
     let block = Block::decode(&record.block).map_err(|error| error.to_string())?;

@@ -44,12 +44,7 @@ impl DraftBlock {
 impl Draft {
     pub(super) const fn new(full: SegmentName, start: Option<ChainContext>, file: Option<File>) -> Self {
         let blocks = Vec::new();
-        Self {
-            full,
-            start,
-            file,
-            blocks,
-        }
+        Self { full, start, file, blocks }
     }
 
     pub(super) fn push(&mut self, block: DraftBlock, frame: &[u8]) -> io::Result<()> {

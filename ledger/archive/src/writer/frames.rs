@@ -34,14 +34,7 @@ impl<'w> Frames<'w> {
         stored: Option<Height>,
         blocks: &'w [DraftBlock],
     ) -> Self {
-        Self {
-            read_block,
-            archive,
-            stored,
-            blocks: blocks.iter(),
-            replaced: None,
-            current: Cursor::default(),
-        }
+        Self { read_block, archive, stored, blocks: blocks.iter(), replaced: None, current: Cursor::default() }
     }
 
     /// Compresses the caller's block again. A block that is archived already may have been pruned, or been compressed

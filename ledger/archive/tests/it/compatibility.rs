@@ -23,26 +23,12 @@ fn an_archive_of_format_1_opens_whole_and_is_continued() {
         fs::copy(frozen.join(name), dir.path().join(name)).unwrap();
     }
     let backend = directory(dir.path());
-    let mut chain = Chain {
-        blocks: read(&backend).unwrap(),
-        certificate: None,
-    };
+    let mut chain = Chain { blocks: read(&backend).unwrap(), certificate: None };
     let report = chain.verify(&backend).unwrap();
-    assert_eq!(
-        (report.findings, report.certified, report.transactions),
-        (vec![], Some(Height(10)), 10)
-    );
+    assert_eq!((report.findings, report.certified, report.transactions), (vec![], Some(Height(10)), 10));
     let context = chain.writer(&backend, 8).unwrap().context().unwrap().clone();
-    assert_eq!(
-        [report.tip.to_string(), context.digest().to_string()],
-        [TIP, CONTEXT_DIGEST]
-    );
-    let start = Archive::open(backend.clone())
-        .unwrap()
-        .segment(Height(8))
-        .unwrap()
-        .start()
-        .unwrap();
+    assert_eq!([report.tip.to_string(), context.digest().to_string()], [TIP, CONTEXT_DIGEST]);
+    let start = Archive::open(backend.clone()).unwrap().segment(Height(8)).unwrap().start().unwrap();
     assert_eq!(start.unwrap().governance().policies().count(), 3);
 
     let next = fixture::next(context.tip(), fixture::transactions_of(Vec::new()));

@@ -21,12 +21,7 @@ fn every_flipped_byte_and_every_truncation_is_found() {
                 assert!(finding.to_string().contains(&name), "byte {at} of {name}: {finding}");
             }
         }
-        for changed in [
-            vec![],
-            [&bytes[..], b"\n"].concat(),
-            [b"\n", &bytes[..]].concat(),
-            bytes.repeat(2),
-        ] {
+        for changed in [vec![], [&bytes[..], b"\n"].concat(), [b"\n", &bytes[..]].concat(), bytes.repeat(2)] {
             damage(&memory.with(&name, Some(changed)).backend());
         }
     }
@@ -63,11 +58,7 @@ fn a_doubled_or_foreign_segment_is_found() {
         (last.clone(), of(&Chain::small("y"), &last), "fork"),
     ] {
         let report = chain.verify(&memory.with(&name, Some(bytes)).backend()).unwrap();
-        assert_eq!(
-            Vec::from_iter(report.findings.iter().map(|finding| finding.kind)),
-            [kind],
-            "{name}"
-        );
+        assert_eq!(Vec::from_iter(report.findings.iter().map(|finding| finding.kind)), [kind], "{name}");
     }
 }
 
@@ -88,15 +79,9 @@ fn storage_that_fails_is_never_reported_as_damage() {
 fn an_empty_place_and_a_newer_format_are_not_damage() {
     let dir = tempfile::tempdir().unwrap();
     for path in [dir.path(), &dir.path().join("missing")] {
-        assert!(matches!(
-            Archive::open(directory(path)),
-            Err(ArchiveError::NoArchive(_))
-        ));
+        assert!(matches!(Archive::open(directory(path)), Err(ArchiveError::NoArchive(_))));
     }
     assert_eq!(dir.path().read_dir().unwrap().count(), 0);
     let newer = Memory::default().with(MANIFEST_FILE, Some(manifest(b"quipu-archive 2\nanything else\n")));
-    assert!(matches!(
-        Archive::open(newer.backend()),
-        Err(ArchiveError::NewerFormat(2))
-    ));
+    assert!(matches!(Archive::open(newer.backend()), Err(ArchiveError::NewerFormat(2))));
 }

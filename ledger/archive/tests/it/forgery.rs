@@ -75,15 +75,8 @@ fn false_outcomes_and_moved_blocks_are_found() {
 #[test]
 fn a_decompression_bomb_is_not_unpacked() {
     // A frame header, and then blocks that each repeat one byte 128 Ki times: 32 GiB in 1 MiB.
-    let bomb = |header: &[u8]| {
-        [
-            b"\x28\xb5\x2f\xfd",
-            header,
-            &b"\x02\x00\x10x".repeat(1 << 18),
-            b"\x03\x00\x10x",
-        ]
-        .concat()
-    };
+    let bomb =
+        |header: &[u8]| [b"\x28\xb5\x2f\xfd", header, &b"\x02\x00\x10x".repeat(1 << 18), b"\x03\x00\x10x"].concat();
     let with_size = |size: u64| bomb(&[b"\xc0\x38".as_slice(), &size.to_le_bytes()].concat());
     assert_found("no valid size", |parts| {
         parts.frames[0] = with_size((1 << 35) + (1 << 17));

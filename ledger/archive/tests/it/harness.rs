@@ -49,10 +49,7 @@ impl Chain {
     pub fn small(value: &str) -> Self {
         let mut chain = ExportedChain::with_policies(2);
         chain.certificate_lag = Some(1);
-        chain.send([
-            (ALICE, put("notary", "deed", "hash")),
-            (BOB, put("notary", "deed", "again")),
-        ]);
+        chain.send([(ALICE, put("notary", "deed", "hash")), (BOB, put("notary", "deed", "again"))]);
         for key in ["a", "b", "c"] {
             chain.send([(ALICE, put("default", key, value))]);
         }
@@ -154,11 +151,7 @@ pub fn directory(path: &Path) -> Arc<dyn Backend> {
 /// Settings that do not depend on the environment, with one retry so that a lasting failure shows quickly.
 pub fn settings(endpoint: &str, id: &str, secret: &str) -> S3Settings {
     let (id, secret) = (id.to_owned(), secret.to_owned());
-    let mut settings = S3Settings::new(S3Credentials::Key {
-        id,
-        secret,
-        token: None,
-    });
+    let mut settings = S3Settings::new(S3Credentials::Key { id, secret, token: None });
     (settings.endpoint, settings.region) = (Some(endpoint.to_owned()), "us-east-1".to_owned());
     settings.retries = 1;
     settings

@@ -32,10 +32,7 @@ pub struct Contents {
 
 impl Contents {
     fn read(&mut self, name: &str) -> io::Result<Vec<u8>> {
-        let bytes = self
-            .files
-            .get(name)
-            .filter(|_| self.unreadable.as_deref() != Some(name));
+        let bytes = self.files.get(name).filter(|_| self.unreadable.as_deref() != Some(name));
         let mut bytes = bytes.ok_or(ErrorKind::NotFound)?.clone();
         if self.garbles_after == Some(0) {
             bytes[40..].reverse();
@@ -84,10 +81,8 @@ impl Memory {
 
 impl Backend for Memory {
     fn list(&self, prefix: &str) -> io::Result<Vec<StoredObject>> {
-        let object = |(name, bytes): (&String, &Vec<u8>)| StoredObject {
-            name: name.clone(),
-            bytes: bytes.len() as u64,
-        };
+        let object =
+            |(name, bytes): (&String, &Vec<u8>)| StoredObject { name: name.clone(), bytes: bytes.len() as u64 };
         let contents = self.call()?;
         // No order is promised.
         Ok(contents
@@ -107,10 +102,7 @@ impl Backend for Memory {
 
     fn read_tail(&self, name: &str, length: u64) -> io::Result<(Vec<u8>, u64)> {
         let bytes = self.call()?.read(name)?;
-        Ok((
-            bytes[bytes.len().saturating_sub(length as usize)..].to_vec(),
-            bytes.len() as u64,
-        ))
+        Ok((bytes[bytes.len().saturating_sub(length as usize)..].to_vec(), bytes.len() as u64))
     }
 
     fn write(&self, name: &str, reader: &mut dyn Read) -> io::Result<()> {

@@ -42,10 +42,7 @@ impl Parts {
         let (mut frames, index) = rest.split_at(rest.len() - length);
         let index: Index = codec::decode(index, length).unwrap();
         let next = |(length, _): &(u32, Hash)| frames.split_off(..*length as usize).unwrap().to_vec();
-        Self {
-            frames: index.frames.iter().map(next).collect(),
-            index,
-        }
+        Self { frames: index.frames.iter().map(next).collect(), index }
     }
 
     pub fn join(&self) -> Vec<u8> {
@@ -54,25 +51,11 @@ impl Parts {
 
     /// Like [`Self::join`], and lets `change` edit the encoded index.
     pub fn join_with(&self, change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-        let frames = self
-            .frames
-            .iter()
-            .map(|frame| (frame.len() as u32, checksum(frame)))
-            .collect();
-        let mut index = codec::encode(&Index {
-            frames,
-            ..self.index.clone()
-        });
+        let frames = self.frames.iter().map(|frame| (frame.len() as u32, checksum(frame))).collect();
+        let mut index = codec::encode(&Index { frames, ..self.index.clone() });
         change(&mut index);
         let length = (index.len() as u32).to_le_bytes();
-        [
-            TITLE,
-            &self.frames.concat(),
-            &index,
-            &length,
-            checksum(&index).as_bytes(),
-        ]
-        .concat()
+        [TITLE, &self.frames.concat(), &index, &length, checksum(&index).as_bytes()].concat()
     }
 
     /// Edits the uncompressed bytes of a frame.

@@ -36,10 +36,7 @@ fn a_network_without_certificates_is_archived_but_not_reported_as_certified() {
     let backend = Memory::of(&chain, 4).backend();
     chain.assert_whole(&backend);
     let report = chain.verify(&backend).unwrap();
-    assert_eq!(
-        (report.findings, report.height, report.certified),
-        (vec![], Height(9), None)
-    );
+    assert_eq!((report.findings, report.height, report.certified), (vec![], Height(9), None));
 }
 
 #[test]
@@ -71,14 +68,7 @@ fn a_seal_follows_a_membership_change() {
     let chain = Chain::finish(generated);
     let memory = Memory::of(&chain, 4);
     let following = Parts::split(&memory.get(&file(0, 3))).index.following;
-    assert!(matches!(
-        following[..],
-        [
-            Following::Membership(_),
-            Following::Membership(_),
-            Following::Header(..)
-        ]
-    ));
+    assert!(matches!(following[..], [Following::Membership(_), Following::Membership(_), Following::Header(..)]));
     assert_eq!(chain.verify(&memory.backend()).unwrap().findings, []);
 }
 
@@ -109,11 +99,7 @@ fn a_segment_is_read_alone_and_a_block_by_its_height() {
     let memory = Memory::of(&chain, 4);
     let archive = Archive::open(memory.backend()).unwrap();
     for (at, expected) in chain.blocks.iter().enumerate() {
-        let block = archive
-            .segment(expected.height())
-            .unwrap()
-            .block(expected.height())
-            .unwrap();
+        let block = archive.segment(expected.height()).unwrap().block(expected.height()).unwrap();
         assert_eq!(digests(&[block]), digests(&chain.blocks[at..=at]));
         let mut reader = ArchiveReader::new(&archive, expected.height()).unwrap();
         let rest = Vec::from_iter(std::iter::from_fn(|| reader.next_block().unwrap()));
@@ -126,19 +112,8 @@ fn a_segment_is_read_alone_and_a_block_by_its_height() {
     let segment = Archive::open(alone.backend()).unwrap().segment(Height(8)).unwrap();
     assert_eq!(segment.transactions(), 2);
     let end = SegmentReader::new(segment).unwrap().finish().unwrap();
-    let policies = Vec::from_iter(
-        end.governance()
-            .policies()
-            .map(|(name, policy)| (name.as_str(), policy)),
-    );
-    assert_eq!(
-        policies,
-        [
-            ("cash", Policy::Assets),
-            ("deeds", Policy::Owned),
-            ("notary", Policy::WriteOnce)
-        ]
-    );
+    let policies = Vec::from_iter(end.governance().policies().map(|(name, policy)| (name.as_str(), policy)));
+    assert_eq!(policies, [("cash", Policy::Assets), ("deeds", Policy::Owned), ("notary", Policy::WriteOnce)]);
     let after = |context: Option<ChainContext>, block| ChainContext::after(context.as_ref(), block).ok();
     let derived: Option<Hash> = chain.blocks.iter().fold(None, after).map(|context| context.digest());
     assert_eq!(Some(end.digest()), derived);

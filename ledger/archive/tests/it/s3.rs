@@ -28,10 +28,7 @@ pub fn open(endpoint: &str, prefix: &str) -> Arc<dyn Backend> {
 fn assert_unavailable<T>(result: Result<T, ArchiveError>, kind: ErrorKind, text: &str) {
     let error = result.err().expect("an error");
     let message = error.to_string();
-    assert!(
-        matches!(&error, ArchiveError::Unavailable { error, .. } if error.kind() == kind),
-        "{error:?}"
-    );
+    assert!(matches!(&error, ArchiveError::Unavailable { error, .. } if error.kind() == kind), "{error:?}");
     assert!(message.contains(text) && message.len() < 240, "{message}");
     assert!(!format!("{error:?}").contains(S3Server::SECRET));
 }
@@ -53,18 +50,11 @@ fn round_trips_under_odd_prefixes(server: &S3Server, chain: &Chain) {
     // Each prefix is the start of the one before it, but must not see that one's files.
     for prefix in ["a/b c+d&e=f?g#h%2F*<ü>'~", "a/b", "a", ""] {
         let backend = open(&server.endpoint(), prefix);
-        assert!(
-            matches!(Archive::open(backend.clone()), Err(ArchiveError::NoArchive(_))),
-            "{prefix}"
-        );
+        assert!(matches!(Archive::open(backend.clone()), Err(ArchiveError::NoArchive(_))), "{prefix}");
         chain.run(&backend, 4, 9).unwrap();
         assert!(files(&backend).contains(&file(4, 6)));
         chain.store(&backend, 4).unwrap();
-        assert_eq!(
-            files(&backend),
-            [&file(0, 3), &file(4, 7), &file(8, 10), MANIFEST_FILE],
-            "{prefix}"
-        );
+        assert_eq!(files(&backend), [&file(0, 3), &file(4, 7), &file(8, 10), MANIFEST_FILE], "{prefix}");
         chain.assert_whole(&backend);
     }
     assert_eq!(chain.verify(&open(&server.endpoint(), "a")).unwrap().findings, []);
@@ -98,19 +88,11 @@ fn refused_requests(server: &S3Server, chain: &Chain) {
     assert_unavailable(Archive::open(wrong_id), denied, "check the access key id");
     let mut anonymous = key("", "");
     anonymous.credentials = S3Credentials::Anonymous;
-    assert_unavailable(
-        Archive::open(connect(&place("a"), anonymous)),
-        denied,
-        "403 AccessDenied",
-    );
+    assert_unavailable(Archive::open(connect(&place("a"), anonymous)), denied, "403 AccessDenied");
 
     let read_only = |prefix| connect(&place(prefix), key(S3Server::READER_KEY_ID, S3Server::SECRET));
     chain.assert_whole(&read_only("a"));
-    assert_unavailable(
-        chain.store(&read_only("new"), 4),
-        denied,
-        "cannot write quipu-archive.txt",
-    );
+    assert_unavailable(chain.store(&read_only("new"), 4), denied, "cannot write quipu-archive.txt");
     assert_eq!(read_only("a").delete(&file(0, 3)).unwrap_err().kind(), denied);
 
     let no_bucket = connect("s3://missing/a", key(S3Server::KEY_ID, S3Server::SECRET));
@@ -167,31 +149,18 @@ fn a_multipart_upload_is_all_or_nothing(server: &S3Server) {
     // The first part arrives, and the second is cut. The request to abort the upload does not arrive either.
     let relay = Relay::start(server.port(), 8 * MIB + MIB / 2).unwrap();
     let cut = chain.store(&open(&relay.endpoint(), "large"), 16);
-    assert_unavailable(
-        cut,
-        ErrorKind::ConnectionAborted,
-        &format!("cannot write {}", file(0, 15)),
-    );
+    assert_unavailable(cut, ErrorKind::ConnectionAborted, &format!("cannot write {}", file(0, 15)));
     assert!(relay.is_cut());
     assert_eq!(files(&backend), [&file(0, 2), MANIFEST_FILE]);
     assert_eq!(chain.assert_prefix(&backend), 3);
 
     // Neither does anything appear if the contents cannot be read to their end.
-    let mut failing = io::repeat(0)
-        .take(9 * MIB as u64)
-        .chain(std::fs::File::open(".").unwrap());
-    assert_eq!(
-        backend.write("other", &mut failing).unwrap_err().kind(),
-        ErrorKind::IsADirectory
-    );
+    let mut failing = io::repeat(0).take(9 * MIB as u64).chain(std::fs::File::open(".").unwrap());
+    assert_eq!(backend.write("other", &mut failing).unwrap_err().kind(), ErrorKind::IsADirectory);
 
     assert!(chain.store(&backend, 16).unwrap().totals().bytes > 9 * MIB as u64);
     assert_eq!(files(&backend), [&file(0, 15), MANIFEST_FILE]);
-    let block = Archive::open(backend.clone())
-        .unwrap()
-        .segment(Height(14))
-        .unwrap()
-        .block(Height(14));
+    let block = Archive::open(backend.clone()).unwrap().segment(Height(14)).unwrap().block(Height(14));
     assert_eq!(digests(&[block.unwrap()]), digests(&chain.blocks[14..15]));
     chain.assert_whole(&backend);
 }

@@ -24,10 +24,7 @@ fn scripted(answer: impl Fn(usize) -> (u16, String) + Send + 'static) -> Arc<dyn
 
 fn page(keys: &[&str], token: &str) -> (u16, String) {
     let rest = "<Size>1</Size><LastModified>2020-01-01T00:00:00Z</LastModified>";
-    let contents = String::from_iter(
-        keys.iter()
-            .map(|key| format!("<Contents><Key>{key}</Key>{rest}</Contents>")),
-    );
+    let contents = String::from_iter(keys.iter().map(|key| format!("<Contents><Key>{key}</Key>{rest}</Contents>")));
     (
         200,
         format!(
@@ -63,29 +60,16 @@ fn a_listing_that_never_ends_is_stopped() {
 #[test]
 fn only_the_code_of_an_error_is_quoted() {
     for (status, body, text) in [
-        (
-            403,
-            "<Error><Code>SignatureDoesNotMatch</Code><Request>hunter2</Request></Error>",
-            "secret access key",
-        ),
-        (
-            404,
-            "<html>hunter2</html>",
-            "404 Not Found; check that the endpoint is an S3 server",
-        ),
+        (403, "<Error><Code>SignatureDoesNotMatch</Code><Request>hunter2</Request></Error>", "secret access key"),
+        (404, "<html>hunter2</html>", "404 Not Found; check that the endpoint is an S3 server"),
         (400, "<Code>\u{1b}hunter2</Code>", "400 Bad Request"),
         (301, "", "check the region"),
         (500, "hunter2", "500 Internal Server Error"),
         (200, "hunter2", "unexpected answer"),
     ] {
-        let error = Archive::open(scripted(move |_| (status, body.to_owned())))
-            .err()
-            .unwrap();
+        let error = Archive::open(scripted(move |_| (status, body.to_owned()))).err().unwrap();
         assert!(matches!(error, ArchiveError::Unavailable { .. }), "{error}");
-        assert!(
-            error.to_string().contains(text) && !format!("{error:?}").contains("hunter2"),
-            "{error}"
-        );
+        assert!(error.to_string().contains(text) && !format!("{error:?}").contains("hunter2"), "{error}");
     }
 }
 
@@ -93,12 +77,7 @@ fn only_the_code_of_an_error_is_quoted() {
 fn an_answer_has_a_size_limit() {
     let error = scripted(|_| (200, " ".repeat(41 << 20))).list("").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidData, "{error}");
-    let upload = scripted(|_| {
-        (
-            200,
-            format!("<Result><UploadId>{}</UploadId></Result>", "x".repeat(70_000)),
-        )
-    });
+    let upload = scripted(|_| (200, format!("<Result><UploadId>{}</UploadId></Result>", "x".repeat(70_000))));
     let error = upload.write("large", &mut io::repeat(0).take(9 << 20)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidData, "{error}");
 }
@@ -108,10 +87,7 @@ fn no_settings_cause_a_panic() {
     // Only the path of the endpoint varies, so every request goes to this server.
     let endpoint = serve(|_| page(&[], ""));
     let text = || prop_oneof![4 => "[a-z0-9-]{1,8}", 2 => "[ -~]{0,8}", 1 => "(?s:.){0,8}"];
-    let config = ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |([path, prefix, region, id, secret, token, kms] in prop::array::uniform7(text()))| {
         let mut settings = settings(&format!("{endpoint}/{path}"), "", "");
         (settings.region, settings.credentials) = (region, S3Credentials::Key { id, secret, token: Some(token) });

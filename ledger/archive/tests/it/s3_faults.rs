@@ -47,10 +47,7 @@ fn listing(names: &[&str], size: usize, rest: &str) -> String {
 /// A bucket that lists `file` with this size, and gives `answer` to every read.
 fn with_file(size: usize, answer: String) -> Arc<dyn Backend> {
     let listed = listing(&["file"], size, "");
-    start(0, move |_, head| {
-        if head.contains("list-type") { &listed } else { &answer }.clone()
-    })
-    .1
+    start(0, move |_, head| if head.contains("list-type") { &listed } else { &answer }.clone()).1
 }
 
 fn write(backend: &Arc<dyn Backend>, bytes: u64) -> io::Result<()> {
@@ -99,21 +96,12 @@ fn a_stalled_request_is_sent_again() {
 #[test]
 fn an_error_names_the_kms_code_the_region_or_the_addressing() {
     for (answer, text) in [
-        (
-            error(400, "KMS.DisabledException"),
-            "KMS.DisabledException; check the KMS key",
-        ),
-        (
-            ScriptedServer::answer(301, "x-amz-bucket-region: eu-west-1\r\n", ""),
-            "the bucket is in eu-west-1",
-        ),
+        (error(400, "KMS.DisabledException"), "KMS.DisabledException; check the KMS key"),
+        (ScriptedServer::answer(301, "x-amz-bucket-region: eu-west-1\r\n", ""), "the bucket is in eu-west-1"),
         (error(404, "NoSuchKey"), "addressing to virtual"),
     ] {
         let error = start(0, move |_, _| answer.clone()).1.list("").unwrap_err();
-        assert!(
-            error.to_string().contains(text) && error.kind() != ErrorKind::NotFound,
-            "{error}"
-        );
+        assert!(error.to_string().contains(text) && error.kind() != ErrorKind::NotFound, "{error}");
     }
 }
 
@@ -186,12 +174,7 @@ fn a_file_is_short_or_empty_only_if_the_listing_agrees() {
         assert_eq!(with_file(0, empty.clone()).read_tail("file", 9).unwrap(), (vec![], 0));
         with_file(5, empty).read_tail("file", 9).unwrap_err();
     }
-    for wrong in [
-        ok("012"),
-        ok("Please log in"),
-        partial("0-4/5", "012"),
-        partial("0-2/5", "012"),
-    ] {
+    for wrong in [ok("012"), ok("Please log in"), partial("0-4/5", "012"), partial("0-2/5", "012")] {
         with_file(5, wrong).read_tail("file", 9).unwrap_err();
     }
 }

@@ -13,10 +13,7 @@ const UNKNOWN: (u16, &str) = (501, "<Error><Code>NotImplemented</Code></Error>")
 /// From a server that ignores the query.
 const PLAIN: (u16, &str) = (200, "<ListBucketResult/>");
 const NEVER: (u16, &str) = (200, "<VersioningConfiguration/>");
-const SUSPENDED: (u16, &str) = (
-    200,
-    "<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>",
-);
+const SUSPENDED: (u16, &str) = (200, "<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>");
 const VERSION: &str = "<Version><Key>v/a</Key><VersionId>1</VersionId></Version>";
 
 /// Turns on versioning and Object Lock, so it must be the server's last use.
@@ -60,10 +57,7 @@ pub fn an_erasure_leaves_no_version(server: &S3Server) {
 #[track_caller]
 fn assert_refused(result: io::Result<()>, text: &str) {
     let error = result.unwrap_err();
-    assert!(
-        error.kind() == ErrorKind::PermissionDenied && error.to_string().contains(text),
-        "{error}"
-    );
+    assert!(error.kind() == ErrorKind::PermissionDenied && error.to_string().contains(text), "{error}");
 }
 
 /// Erases `a` on a server with these answers about versions and versioning, whose deletions have `headers`.
@@ -86,10 +80,7 @@ fn without_a_listing_of_versions_only_a_bucket_that_never_had_them_is_erased() {
         erase(refusal, NEVER, "").unwrap();
         erase(refusal, refusal, "").unwrap();
         assert_refused(erase(refusal, SUSPENDED, ""), "s3:ListBucketVersions");
-        assert_refused(
-            erase(refusal, refusal, "x-amz-delete-marker: true\r\n"),
-            "s3:ListBucketVersions",
-        );
+        assert_refused(erase(refusal, refusal, "x-amz-delete-marker: true\r\n"), "s3:ListBucketVersions");
     }
 }
 
@@ -116,10 +107,7 @@ fn a_file_that_is_not_found_can_still_have_versions() {
 
 #[test]
 fn no_listing_of_versions_causes_a_panic() {
-    let config = ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::with_cases(16)
-    };
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(16) };
     proptest!(config, |(id in "[^<&]{0,12}", rest in "(<IsTruncated>|<Version>)?(?s:.){0,8}")| {
         let version = VERSION.replace('1', &id);
         let page = format!("<ListVersionsResult>{version}{rest}</ListVersionsResult>");

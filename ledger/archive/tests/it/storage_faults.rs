@@ -33,10 +33,7 @@ fn a_file_that_is_listed_or_accepted_but_not_supplied_is_no_damage() {
     let memory = Memory::default();
     memory.lock().unreadable = Some(file(0, 3));
     memory.lock().unlisted = vec![file(0, 3)];
-    assert!(matches!(
-        chain.store(&memory.backend(), 4),
-        Err(ArchiveError::Unavailable { .. })
-    ));
+    assert!(matches!(chain.store(&memory.backend(), 4), Err(ArchiveError::Unavailable { .. })));
 }
 
 #[test]
@@ -111,10 +108,7 @@ mod full_tier {
         }
         quipu_testkit::wait_until("the loss of the last segment is noticed", || {
             writer.update_manifest_if_due().unwrap();
-            matches!(
-                read(&memory.with(&file(4, 7), None).backend()),
-                Err(ArchiveError::Damaged(_))
-            )
+            matches!(read(&memory.with(&file(4, 7), None).backend()), Err(ArchiveError::Damaged(_)))
         });
     }
 }

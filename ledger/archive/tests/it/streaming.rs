@@ -40,10 +40,7 @@ fn a_short_segment_grows_although_its_blocks_are_pruned() {
 #[test]
 fn a_block_that_is_gone_or_has_changed_fails_the_upload() {
     let (chain, fork) = (Chain::small("x"), Chain::small("y"));
-    for (source, pruned, reason) in [
-        (&chain, 1, "block 0 again for the upload: pruned"),
-        (&fork, 0, "have changed"),
-    ] {
+    for (source, pruned, reason) in [(&chain, 1, "block 0 again for the upload: pruned"), (&fork, 0, "have changed")] {
         let place = tempfile::tempdir().unwrap();
         let mut writer = writer(place.path(), source, &Arc::new(pruned.into()));
         let error = chain.feed(&mut writer, 11).unwrap_err().to_string();

@@ -19,9 +19,7 @@ static BUSY: LazyLock<Chain> = LazyLock::new(|| Chain::busy(2, 2));
 fn identities(memory: &Memory) -> Vec<(SegmentName, Hash)> {
     let archive = Archive::open(memory.backend()).unwrap();
     let names = archive.list().unwrap().segments.into_iter().map(|entry| entry.name);
-    names
-        .map(|name| (name, archive.segment(name.first).unwrap().identity()))
-        .collect()
+    names.map(|name| (name, archive.segment(name.first).unwrap().identity())).collect()
 }
 
 #[test]
@@ -65,10 +63,7 @@ fn an_open_short_segment_stays_readable_when_it_is_replaced() {
     let short = Archive::open(backend.clone()).unwrap().segment(Height(2)).unwrap();
     chain.store(&backend, 8).unwrap();
     assert!(!files(&backend).contains(&short.name().to_string()));
-    assert_eq!(
-        digests(&[short.block(Height(2)).unwrap()]),
-        digests(&chain.blocks[2..=2])
-    );
+    assert_eq!(digests(&[short.block(Height(2)).unwrap()]), digests(&chain.blocks[2..=2]));
 }
 
 #[test]
@@ -134,10 +129,7 @@ fn a_segment_that_does_not_read_back_is_not_reported_as_stored() {
     assert_eq!(writer.stored(), Some(Height(3)));
     // The next writer does not build on it, and the segment that it was to replace is still there.
     memory.lock().corrupts = false;
-    assert!(matches!(
-        chain.writer(&memory.backend(), 8),
-        Err(ArchiveError::Damaged(_))
-    ));
+    assert!(matches!(chain.writer(&memory.backend(), 8), Err(ArchiveError::Damaged(_))));
     let memory = memory.with(&file(0, 7), None);
     assert_eq!(chain.assert_prefix(&memory.backend()), 4);
     chain.store(&memory.backend(), 8).unwrap();
@@ -176,11 +168,7 @@ fn a_writer_of_a_fork_is_refused_and_changes_nothing() {
         let early = fork.writer(&memory.backend(), length).unwrap();
         chain.run(&memory.backend(), length, 10).unwrap();
         let before = memory.lock().files.clone();
-        let mut writer = if is_opened_first {
-            early
-        } else {
-            fork.writer(&memory.backend(), length).unwrap()
-        };
+        let mut writer = if is_opened_first { early } else { fork.writer(&memory.backend(), length).unwrap() };
         let finding = refusal(fork.feed(&mut writer, 11));
         assert_eq!(finding.kind, if is_opened_first { "fork" } else { "wrong_previous" });
         assert_eq!(memory.lock().files, before);
@@ -201,10 +189,7 @@ fn another_network_or_segment_length_is_refused() {
     let (chain, other) = (Chain::small("x"), Chain::plain(12, true));
     let memory = Memory::of(&chain, 4);
     let (backend, before) = (memory.backend(), memory.lock().files.clone());
-    assert!(matches!(
-        other.writer(&backend, 4),
-        Err(ArchiveError::OtherNetwork { .. })
-    ));
+    assert!(matches!(other.writer(&backend, 4), Err(ArchiveError::OtherNetwork { .. })));
     let pushed = chain.writer(&backend, 4).unwrap().push(&other.blocks[11]);
     assert!(matches!(pushed, Err(ArchiveError::OtherNetwork { .. })));
     assert!(matches!(chain.store(&backend, 8), Err(ArchiveError::OtherLength(_))));
@@ -225,17 +210,11 @@ fn only_old_temporary_files_of_a_directory_are_removed() {
     let (chain, dir) = (Chain::plain(3, true), tempfile::tempdir().unwrap());
     for (name, hours) in [(".upload-killed", 2), (".upload-running", 0), ("notes.txt", 2)] {
         let modified = SystemTime::now() - Duration::from_secs(hours * 3600);
-        File::create(dir.path().join(name))
-            .unwrap()
-            .set_modified(modified)
-            .unwrap();
+        File::create(dir.path().join(name)).unwrap().set_modified(modified).unwrap();
     }
     let backend = directory(dir.path());
     chain.store(&backend, 4).unwrap();
-    assert_eq!(
-        files(&backend),
-        [".upload-running", &file(0, 3), "notes.txt", MANIFEST_FILE]
-    );
+    assert_eq!(files(&backend), [".upload-running", &file(0, 3), "notes.txt", MANIFEST_FILE]);
     fs::write(dir.path().join(format!("._{}", file(0, 3))), "of a file manager").unwrap();
     assert_eq!(chain.verify(&backend).unwrap().findings, []);
 }

@@ -87,11 +87,7 @@ impl Decimals {
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let digits = [whole, fraction].concat();
         let is_digits = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        let exponent = exponent
-            .parse::<i16>()
-            .ok()
-            .filter(|_| is_digits)
-            .ok_or(AmountError::Syntax)?;
+        let exponent = exponent.parse::<i16>().ok().filter(|_| is_digits).ok_or(AmountError::Syntax)?;
         let significant = digits.trim_end_matches('0');
         if significant.is_empty() {
             return Err(AmountError::Zero);
@@ -99,20 +95,12 @@ impl Decimals {
         let may_be_grouped =
             number == text && (1..=3).contains(&whole.len()) && !whole.starts_with('0') && fraction.len() == 3;
         // In the smallest unit, the amount has this many digits, including leading zeros.
-        let length = whole
-            .len()
-            .saturating_add(self.0.into())
-            .saturating_add_signed(exponent.into());
+        let length = whole.len().saturating_add(self.0.into()).saturating_add_signed(exponent.into());
         if length < significant.len() || may_be_grouped && self.0 < 3 {
             return Err(AmountError::TooPrecise(self.0));
         }
         let zeros = "0".repeat(length.saturating_sub(significant.len()));
-        Amount::new(
-            [significant, &zeros]
-                .concat()
-                .parse()
-                .map_err(|_| AmountError::TooLarge)?,
-        )
+        Amount::new([significant, &zeros].concat().parse().map_err(|_| AmountError::TooLarge)?)
     }
 
     /// Writes an amount or a balance with all its decimal places, such as `-0.05`.
@@ -173,9 +161,7 @@ mod tests {
         ] {
             assert_eq!(Decimals(2).parse(text), expected.map(Amount), "{text}");
         }
-        for text in [
-            "", ".", "-1", "1e", "e3", "1e99999", " 1", "1 000", "1.2.3", "NaN", "١٢",
-        ] {
+        for text in ["", ".", "-1", "1e", "e3", "1e99999", " 1", "1 000", "1.2.3", "NaN", "١٢"] {
             assert_eq!(Decimals(2).parse(text), Err(AmountError::Syntax), "{text}");
         }
     }

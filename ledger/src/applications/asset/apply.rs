@@ -42,10 +42,8 @@ impl Instruction {
     pub(crate) fn apply(&self, id: &InstructionId, time: TimeMs, records: &mut [Record]) -> Result<(), Detail> {
         match (&self.action, records) {
             (AssetAction::Define(definition), [asset, issuer]) => {
-                let balance = Balance {
-                    credit_limit: Some(definition.cap.unwrap_or(Amount::MAX)),
-                    ..Balance::default()
-                };
+                let balance =
+                    Balance { credit_limit: Some(definition.cap.unwrap_or(Amount::MAX)), ..Balance::default() };
                 create(asset, definition, Detail::AssetExists)?;
                 create(issuer, &balance, Detail::AccountExists)
             }
@@ -59,11 +57,7 @@ impl Instruction {
                 ensure(time < *deadline, Detail::DeadlinePassed)?;
                 check_statuses(statuses)?;
                 adjust(from, negative(payment.amount), payment.amount.units())?;
-                let open = OpenHold {
-                    asset: self.asset.clone(),
-                    payment: payment.clone(),
-                    deadline: *deadline,
-                };
+                let open = OpenHold { asset: self.asset.clone(), payment: payment.clone(), deadline: *deadline };
                 create(hold, &open, Detail::IdUsed)
             }
             (AssetAction::Post { payment, .. }, [hold, from, to, statuses @ ..]) => {
@@ -80,10 +74,7 @@ impl Instruction {
                 let open = self.take_hold(hold, from, to)?;
                 // A long hold would otherwise shield funds from an order.
                 let is_enforced = matches!(further, [asset, issuer, status] if is_frozen(status) && acting_issuer(id, asset, issuer).is_ok());
-                ensure(
-                    id.owner == to.owner || time >= open.deadline || is_enforced,
-                    Detail::NotOwner,
-                )?;
+                ensure(id.owner == to.owner || time >= open.deadline || is_enforced, Detail::NotOwner)?;
                 adjust(payer, open.payment.amount.units(), negative(open.payment.amount))
             }
             (AssetAction::Allow { grant, .. }, [allowance, account, status]) => {
@@ -98,9 +89,7 @@ impl Instruction {
             (AssetAction::Draw(payment), [from, to, allowance, statuses @ ..]) => {
                 let Allowance { left, deadline } = optional(allowance)?.ok_or(Detail::NoAllowance)?;
                 ensure(time < deadline, Detail::DeadlinePassed)?;
-                let left = left
-                    .checked_sub(payment.amount.units().unsigned_abs())
-                    .ok_or(Detail::ExceedsAllowance)?;
+                let left = left.checked_sub(payment.amount.units().unsigned_abs()).ok_or(Detail::ExceedsAllowance)?;
                 *allowance = Some(codec::encode(&Allowance { left, deadline }));
                 transfer(payment, from, to, statuses)
             }
@@ -131,9 +120,7 @@ impl Instruction {
             }
             (AssetAction::Refund { payment, .. }, [from, to, refunded, original, statuses @ ..]) => {
                 let paid = self.refundable(payment, original)?;
-                let total = optional(refunded)?
-                    .map_or(0, Amount::units)
-                    .saturating_add(payment.amount.units());
+                let total = optional(refunded)?.map_or(0, Amount::units).saturating_add(payment.amount.units());
                 ensure(total <= paid.units(), Detail::ExceedsPayment)?;
                 *refunded = Some(codec::encode(&total.cast_unsigned()));
                 transfer(payment, from, to, statuses)?;
@@ -153,15 +140,7 @@ impl Instruction {
                 statuses.iter().try_for_each(check_active)?;
                 let (available, held, credit_limit) = (issued.map_or(0, negative), 0, Some(*limit));
                 // Only the issuer has a limit, and the nominee is never the issuer, so the accounts differ.
-                ensure(
-                    optional(old)?
-                        == Some(Balance {
-                            available,
-                            held,
-                            credit_limit,
-                        }),
-                    Detail::IssuerMismatch,
-                )?;
+                ensure(optional(old)? == Some(Balance { available, held, credit_limit }), Detail::IssuerMismatch)?;
                 let before: Balance = optional(new)?.ok_or(Detail::UnknownAccount)?;
                 *old = Some(codec::encode(&Balance::default()));
                 *new = Some(codec::encode(&Balance { credit_limit, ..before }));
@@ -276,10 +255,7 @@ fn adjust(record: &mut Record, available: i128, held: i128) -> Result<(), Detail
     balance.available = balance.available.saturating_add(available);
     balance.held = balance.held.saturating_add(held);
     ensure(balance.available >= floor, below_floor)?;
-    ensure(
-        balance.available.max(balance.held) <= Amount::MAX.units(),
-        Detail::Overflow,
-    )?;
+    ensure(balance.available.max(balance.held) <= Amount::MAX.units(), Detail::Overflow)?;
     *record = Some(codec::encode(&balance));
     Ok(())
 }

@@ -109,46 +109,31 @@ impl Instruction {
         match &self.action {
             AssetAction::Define(definition) => {
                 let credit_limit = Some(definition.cap.unwrap_or(Amount::MAX));
-                vec![
-                    RecordChange::Create(codec::encode(definition)),
-                    account(Step::Open { credit_limit }),
-                ]
+                vec![RecordChange::Create(codec::encode(definition)), account(Step::Open { credit_limit })]
             }
             AssetAction::Open(_) => vec![account(Step::Open { credit_limit: None })],
             AssetAction::Transfer(payment) | AssetAction::Order(payment) => {
-                vec![
-                    account(Step::Debit(payment.amount)),
-                    account(Step::Credit(payment.amount)),
-                ]
+                vec![account(Step::Debit(payment.amount)), account(Step::Credit(payment.amount))]
             }
             AssetAction::Hold { payment, deadline } => {
-                let open = OpenHold {
-                    asset: self.asset.clone(),
-                    payment: payment.clone(),
-                    deadline: *deadline,
-                };
-                vec![
-                    RecordChange::Create(codec::encode(&open)),
-                    account(Step::Hold(id.id.clone(), payment.amount)),
-                ]
+                let open = OpenHold { asset: self.asset.clone(), payment: payment.clone(), deadline: *deadline };
+                vec![RecordChange::Create(codec::encode(&open)), account(Step::Hold(id.id.clone(), payment.amount))]
             }
-            AssetAction::Post { hold, payment } => vec![
-                RecordChange::Remove,
-                release(hold, Some(payment.amount)),
-                account(Step::Credit(payment.amount)),
-            ],
+            AssetAction::Post { hold, payment } => {
+                vec![RecordChange::Remove, release(hold, Some(payment.amount)), account(Step::Credit(payment.amount))]
+            }
             AssetAction::Void { hold, .. } => vec![RecordChange::Remove, release(hold, None)],
             AssetAction::Freeze(_, scope) => vec![set(scope.map(AccountStatus::from))],
             AssetAction::Close(_) => vec![set(Some(AccountStatus::Closed))],
-            AssetAction::Refund { payment, .. } => [Step::Debit, Step::Credit, Step::Refund]
-                .map(|step| account(step(payment.amount)))
-                .into(),
+            AssetAction::Refund { payment, .. } => {
+                [Step::Debit, Step::Credit, Step::Refund].map(|step| account(step(payment.amount))).into()
+            }
             AssetAction::Allow { grant, .. } => {
                 vec![grant.map_or(RecordChange::Remove, |grant| account(Step::Grant(grant.into())))]
             }
-            AssetAction::Draw(payment) => [Step::Debit, Step::Credit, Step::Draw]
-                .map(|step| account(step(payment.amount)))
-                .into(),
+            AssetAction::Draw(payment) => {
+                [Step::Debit, Step::Credit, Step::Draw].map(|step| account(step(payment.amount))).into()
+            }
             AssetAction::Nominate(nominee) => vec![set(nominee.as_ref())],
             AssetAction::TakeOver { to, issued, limit, .. } => {
                 let issued = issued.map_or(0, Amount::units);
@@ -164,7 +149,5 @@ impl Instruction {
 }
 
 fn set(value: Option<impl Serialize>) -> RecordChange {
-    value.map_or(RecordChange::Remove, |value| {
-        RecordChange::Create(codec::encode(&value))
-    })
+    value.map_or(RecordChange::Remove, |value| RecordChange::Create(codec::encode(&value)))
 }

@@ -105,12 +105,7 @@ impl<'a> GuardIndex<'a> {
     fn new(operations: &'a [Operation]) -> Self {
         let mut index = Self::default();
         for operation in operations {
-            let Operation::Require {
-                namespace,
-                key,
-                condition: Condition::Value(value),
-            } = operation
-            else {
+            let Operation::Require { namespace, key, condition: Condition::Value(value) } = operation else {
                 continue;
             };
             if namespace.as_str() == SYSTEM_NAMESPACE && matches!(decode(value), Ok(Policy::Assets)) {
@@ -161,12 +156,7 @@ impl FoundInstruction {
     }
 
     fn payment_text(&self, Payment { from, to, amount }: &Payment) -> String {
-        format!(
-            "{} from {} to {}",
-            self.amount_text(amount.units()),
-            from.quoted(),
-            to.quoted()
-        )
+        format!("{} from {} to {}", self.amount_text(amount.units()), from.quoted(), to.quoted())
     }
 }
 
@@ -174,13 +164,7 @@ impl fmt::Display for FoundInstruction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let asset = self.instruction.asset.quoted();
         let issuer = self.issuer();
-        let party = |owner: &Owner| {
-            Account {
-                owner: owner.clone(),
-                label: None,
-            }
-            .quoted()
-        };
+        let party = |owner: &Owner| Account { owner: owner.clone(), label: None }.quoted();
         match &self.instruction.action {
             AssetAction::Define(AssetDefinition { decimals, cap, .. }) => {
                 write!(f, "definition of {asset} with {} decimal places", decimals.places())?;
@@ -200,10 +184,7 @@ impl fmt::Display for FoundInstruction {
             }
             AssetAction::Void { hold, from, to } => {
                 let (hold, from, to) = (hold.quoted(), from.quoted(), to.quoted());
-                write!(
-                    f,
-                    "release of the hold {hold} in {asset} from {from} to {to}, without payment"
-                )?;
+                write!(f, "release of the hold {hold} in {asset} from {from} to {to}, without payment")?;
             }
             AssetAction::Freeze(account, scope) => {
                 let change = match scope {
@@ -224,23 +205,16 @@ impl fmt::Display for FoundInstruction {
             AssetAction::Nominate(Some(account)) => {
                 write!(f, "nomination of {} as the issuer of {asset}", account.quoted())?;
             }
-            AssetAction::Allow {
-                account,
-                spender,
-                grant,
-            } => {
+            AssetAction::Allow { account, spender, grant } => {
                 match grant {
                     Some(grant) => write!(f, "allowance of {}", self.amount_text(grant.limit.units()))?,
                     None => write!(f, "revocation of the allowance in {asset}")?,
                 }
                 write!(f, " for {} on the account {}", party(spender), account.quoted())?;
             }
-            AssetAction::Draw(payment) => write!(
-                f,
-                "payment of {}, drawn by {}",
-                self.payment_text(payment),
-                party(&self.id.owner)
-            )?,
+            AssetAction::Draw(payment) => {
+                write!(f, "payment of {}, drawn by {}", self.payment_text(payment), party(&self.id.owner))?
+            }
             AssetAction::Nominate(None) => write!(f, "withdrawal of the nomination of an issuer of {asset}")?,
             AssetAction::TakeOver { from, to, issued, .. } => {
                 let (from, to) = (from.quoted(), to.quoted());

@@ -25,10 +25,9 @@ impl Instruction {
             AssetAction::Transfer(Payment { from, to, .. }) | AssetAction::Order(Payment { from, to, .. }) => {
                 (vec![account(from), account(to)], None)
             }
-            AssetAction::Hold { payment, .. } => (
-                vec![RecordKey::Hold(id.clone()), account(&payment.from)],
-                Some(account(&payment.to)),
-            ),
+            AssetAction::Hold { payment, .. } => {
+                (vec![RecordKey::Hold(id.clone()), account(&payment.from)], Some(account(&payment.to)))
+            }
             AssetAction::Post { hold, payment } => {
                 let Payment { from, to, .. } = payment;
                 (vec![hold_of(from, hold), account(from), account(to)], None)
@@ -42,22 +41,16 @@ impl Instruction {
                 let refunded = RecordKey::Refunded(original.clone());
                 (vec![account(&payment.from), account(&payment.to), refunded], None)
             }
-            AssetAction::Nominate(nominee) => (
-                vec![RecordKey::Nominee(self.asset.clone())],
-                nominee.as_ref().map(account),
-            ),
+            AssetAction::Nominate(nominee) => {
+                (vec![RecordKey::Nominee(self.asset.clone())], nominee.as_ref().map(account))
+            }
             AssetAction::TakeOver { from, to, .. } => {
-                let (issuer, nominee) = (
-                    RecordKey::Issuer(self.asset.clone()),
-                    RecordKey::Nominee(self.asset.clone()),
-                );
+                let (issuer, nominee) = (RecordKey::Issuer(self.asset.clone()), RecordKey::Nominee(self.asset.clone()));
                 (vec![account(from), account(to), issuer, nominee], None)
             }
-            AssetAction::Allow {
-                account: payer,
-                spender,
-                ..
-            } => (vec![allowance(payer, spender)], Some(account(payer))),
+            AssetAction::Allow { account: payer, spender, .. } => {
+                (vec![allowance(payer, spender)], Some(account(payer)))
+            }
             AssetAction::Draw(Payment { from, to, .. }) => {
                 (vec![account(from), account(to), allowance(from, &id.owner)], None)
             }

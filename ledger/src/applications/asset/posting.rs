@@ -52,11 +52,7 @@ pub struct StatementLine {
 impl From<Posting> for StatementLine {
     fn from(posting: Posting) -> Self {
         let (memo, original) = (Vec::new(), None);
-        Self {
-            posting,
-            memo,
-            original,
-        }
+        Self { posting, memo, original }
     }
 }
 

@@ -19,19 +19,12 @@ impl Budget {
     /// A budget of `steps`, or of 2^26 if that is less.
     pub fn new(steps: u64) -> Self {
         let limit = steps.min(MAX_STEPS);
-        Self {
-            limit,
-            left: limit,
-            is_level_6: false,
-        }
+        Self { limit, left: limit, is_level_6: false }
     }
 
     /// Like [`Self::new`], with the cheaper patterns of protocol level 6.
     pub fn at_level_6(steps: u64) -> Self {
-        Self {
-            is_level_6: true,
-            ..Self::new(steps)
-        }
+        Self { is_level_6: true, ..Self::new(steps) }
     }
 
     /// The steps charged so far. Once a charge has failed, this equals the limit.

@@ -26,11 +26,7 @@ fn time_in_utc(rest: &mut &[u8]) -> Option<i64> {
     let mut time = hours_and_minutes(rest, b"T")? + field(rest, b":", 2, 0..=59)? * 1000;
     if eat(rest, b'.') {
         let fraction = take_digits(rest).filter(|digits| digits.len() <= 9)?;
-        time += fraction
-            .iter()
-            .zip([100, 10, 1])
-            .map(|(digit, unit)| i64::from(digit & 0xf) * unit)
-            .sum::<i64>();
+        time += fraction.iter().zip([100, 10, 1]).map(|(digit, unit)| i64::from(digit & 0xf) * unit).sum::<i64>();
     }
     match rest.split_off_first()? {
         b'Z' => Some(time),
@@ -46,7 +42,5 @@ fn hours_and_minutes(rest: &mut &[u8], prefix: &[u8]) -> Option<i64> {
 
 fn field(rest: &mut &[u8], prefix: &[u8], digits: usize, range: RangeInclusive<i64>) -> Option<i64> {
     *rest = rest.strip_prefix(prefix)?;
-    take_fixed(rest, digits, 10)
-        .map(i64::from)
-        .filter(|value| range.contains(value))
+    take_fixed(rest, digits, 10).map(i64::from).filter(|value| range.contains(value))
 }

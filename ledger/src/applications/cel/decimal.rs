@@ -30,26 +30,16 @@ pub struct Decimal {
 impl Decimal {
     /// Converts a whole number, unless it has more than 38 significant digits.
     pub fn from_u128(number: u128) -> Option<Self> {
-        let Self {
-            magnitude, exponent, ..
-        } = Self::normalised(false, number, 0);
+        let Self { magnitude, exponent, .. } = Self::normalised(false, number, 0);
         Self::new(false, magnitude, exponent)
     }
 
     /// The number `whole.fraction` x 10^`exponent`, from ASCII digits.
     pub(super) fn from_digits(negative: bool, whole: &[u8], fraction: &[u8], exponent: i64) -> Option<Self> {
-        let without_zeros = |digits: &[u8]| {
-            digits
-                .iter()
-                .rposition(|digit| *digit != b'0')
-                .map_or(0, |last| last.wrapping_add(1))
-        };
+        let without_zeros =
+            |digits: &[u8]| digits.iter().rposition(|digit| *digit != b'0').map_or(0, |last| last.wrapping_add(1));
         let (fraction, _) = fraction.split_at(without_zeros(fraction));
-        let (whole, zeros) = whole.split_at(if fraction.is_empty() {
-            without_zeros(whole)
-        } else {
-            whole.len()
-        });
+        let (whole, zeros) = whole.split_at(if fraction.is_empty() { without_zeros(whole) } else { whole.len() });
         let mut magnitude = 0;
         for digits in [whole, fraction] {
             // 19 digits fit 64 bits, which is faster.
@@ -69,11 +59,7 @@ impl Decimal {
 
     fn normalised(negative: bool, mut magnitude: u128, mut exponent: i64) -> Self {
         if magnitude == 0 {
-            return Self {
-                magnitude,
-                exponent: 0,
-                negative: false,
-            };
+            return Self { magnitude, exponent: 0, negative: false };
         }
         // Division is slow, so search for the number of zeros. Each of them implies a trailing zero bit.
         for zeros in [32, 16, 8, 4, 2, 1] {
@@ -88,47 +74,30 @@ impl Decimal {
                 (magnitude, exponent) = (shorter, exponent.saturating_add(zeros));
             }
         }
-        Self {
-            magnitude,
-            exponent,
-            negative,
-        }
+        Self { magnitude, exponent, negative }
     }
 
     pub(super) fn negated(self) -> Self {
-        Self {
-            negative: !self.negative && self.magnitude != 0,
-            ..self
-        }
+        Self { negative: !self.negative && self.magnitude != 0, ..self }
     }
 
     pub(super) fn checked_add(self, other: Self) -> Option<Self> {
         let exponent = self.exponent.min(other.exponent);
         let (a, b) = (self.scaled_to(exponent)?, other.scaled_to(exponent)?);
-        let magnitude = if self.negative == other.negative {
-            a.checked_add(b)?
-        } else {
-            a.abs_diff(b)
-        };
+        let magnitude = if self.negative == other.negative { a.checked_add(b)? } else { a.abs_diff(b) };
         Self::new(if a > b { self.negative } else { other.negative }, magnitude, exponent)
     }
 
     pub(super) fn checked_mul(self, other: Self) -> Option<Self> {
         let magnitude = self.magnitude.checked_mul(other.magnitude)?;
-        Self::new(
-            self.negative != other.negative,
-            magnitude,
-            self.exponent.checked_add(other.exponent)?,
-        )
+        Self::new(self.negative != other.negative, magnitude, self.exponent.checked_add(other.exponent)?)
     }
 
     /// The whole part, if it fits an int.
     pub(super) fn truncated(self) -> Option<i64> {
         let whole = match self.exponent {
             0.. => self.scaled_to(0)?,
-            _ => self
-                .magnitude
-                .checked_div(power_of_ten(self.exponent.saturating_neg()).unwrap_or(u128::MAX))?,
+            _ => self.magnitude.checked_div(power_of_ten(self.exponent.saturating_neg()).unwrap_or(u128::MAX))?,
         };
         signed(self.negative, whole.try_into().ok()?)
     }
@@ -154,10 +123,7 @@ impl Decimal {
         if self.exponent >= 0 {
             text.push_str(&"0".repeat(places));
         } else {
-            let missing = start
-                .saturating_add(places)
-                .saturating_add(1)
-                .saturating_sub(text.len());
+            let missing = start.saturating_add(places).saturating_add(1).saturating_sub(text.len());
             text.insert_str(start, &"0".repeat(missing));
             text.insert(text.len().saturating_sub(places), '.');
         }
@@ -173,9 +139,7 @@ fn scale(magnitude: u128, zeros: i64) -> Option<u128> {
     if magnitude == 0 {
         return Some(0);
     }
-    magnitude
-        .checked_mul(power_of_ten(zeros)?)
-        .filter(|scaled| *scaled < POWERS_OF_TEN[MAX_DIGITS])
+    magnitude.checked_mul(power_of_ten(zeros)?).filter(|scaled| *scaled < POWERS_OF_TEN[MAX_DIGITS])
 }
 
 impl From<i64> for Decimal {
@@ -189,10 +153,7 @@ impl Ord for Decimal {
         // At most one side is scaled. If that overflows, it has the greater magnitude.
         let exponent = self.exponent.min(other.exponent);
         let [a, b] = [self, other].map(|number| number.scaled_to(exponent).unwrap_or(u128::MAX));
-        other
-            .negative
-            .cmp(&self.negative)
-            .then(if self.negative { b.cmp(&a) } else { a.cmp(&b) })
+        other.negative.cmp(&self.negative).then(if self.negative { b.cmp(&a) } else { a.cmp(&b) })
     }
 }
 

@@ -23,18 +23,8 @@ impl CompileError {
     #[cold]
     pub(super) fn new(source: &str, offset: usize, message: impl Into<String>) -> Self {
         let (before, _) = source.split_at(source.floor_char_boundary(offset));
-        let column = before
-            .chars()
-            .rev()
-            .take_while(|&c| c != '\n')
-            .count()
-            .saturating_add(1);
-        Self {
-            offset: before.len(),
-            line: before.split('\n').count(),
-            column,
-            message: message.into(),
-        }
+        let column = before.chars().rev().take_while(|&c| c != '\n').count().saturating_add(1);
+        Self { offset: before.len(), line: before.split('\n').count(), column, message: message.into() }
     }
 }
 

@@ -74,11 +74,7 @@ impl<'a> Evaluator<'a> {
         (self.nodes, self.heap.literals) = (&program.nodes, &program.literals);
         eval(self, program.root).map_err(|Failed| {
             let (fault, id) = self.failure;
-            Error {
-                kind: fault.kind(),
-                span: id.of(self.nodes).span.range(),
-                message: fault.message(),
-            }
+            Error { kind: fault.kind(), span: id.of(self.nodes).span.range(), message: fault.message() }
         })
     }
 
@@ -88,11 +84,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn eval(&mut self, id: NodeId) -> Evaluated {
-        if self.trace.is_some() {
-            self.traced(id)
-        } else {
-            self.node(id)
-        }
+        if self.trace.is_some() { self.traced(id) } else { self.node(id) }
     }
 
     #[cold]
@@ -116,9 +108,7 @@ impl<'a> Evaluator<'a> {
             Kind::List(ref items) => functions::build_list(self.push_all(items)?, &mut self.heap, self.budget),
             Kind::Map(ref items) => {
                 let start = self.push_all(items)?;
-                self.budget
-                    .charge(self.heap.pending_weight(start))
-                    .and_then(|()| self.heap.finish_map(start))
+                self.budget.charge(self.heap.pending_weight(start)).and_then(|()| self.heap.finish_map(start))
             }
             Kind::Select(map, name) => self.field(map, name)?.and_then(|found| found.ok_or(NO_SUCH_KEY)),
             Kind::Has(map, name) => self.field(map, name)?.map(|found| Cell::bool(found.is_some())),
@@ -154,9 +144,7 @@ impl<'a> Evaluator<'a> {
         for (cell, operand) in cells.iter_mut().zip(operands) {
             *cell = self.eval(operand)?;
         }
-        let charged = self
-            .budget
-            .charge(cells.iter().map(|cell| self.heap.weight(*cell)).sum());
+        let charged = self.budget.charge(cells.iter().map(|cell| self.heap.weight(*cell)).sum());
         Ok(charged.and_then(|()| function(cells, self.inputs.host, &mut self.heap, self.budget)))
     }
 
@@ -171,10 +159,7 @@ impl<'a> Evaluator<'a> {
     /// Adds the values of `items` to the heap's pending items, and returns where they start.
     fn push_all(&mut self, items: &[NodeId]) -> Evaluated<usize> {
         let start = self.heap.pending.len();
-        items
-            .iter()
-            .try_for_each(|item| self.eval(*item).map(|cell| self.heap.pending.push(cell)))
-            .map(|()| start)
+        items.iter().try_for_each(|item| self.eval(*item).map(|cell| self.heap.pending.push(cell))).map(|()| start)
     }
 
     fn field(&mut self, map: NodeId, name: Span) -> Evaluated<Result<Option<Cell>, Fault>> {
@@ -192,9 +177,7 @@ impl<'a> Evaluator<'a> {
             return Err(text.is_not("a string"));
         };
         self.budget.charge(pattern.cost(text.len(), self.budget.is_level_6))?;
-        Ok(Cell::bool(
-            pattern.is_match(self.heap.string(text), &mut self.pattern_states),
-        ))
+        Ok(Cell::bool(pattern.is_match(self.heap.string(text), &mut self.pattern_states)))
     }
 
     /// `&&`, `||`, `all` and `exists`: tests operands until one gives `deciding`, and then ignores earlier errors.

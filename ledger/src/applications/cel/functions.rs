@@ -39,11 +39,9 @@ pub(super) fn unary(function: Unary, a: Cell, heap: &mut Heap<'_>, budget: &mut 
         (Unary::Negate, Cell::Int(number)) => Cell::Int(number.checked_neg().ok_or(OVERFLOW)?),
         (Unary::Negate, _) => heap.add_decimal(heap.number(a).ok_or(a.is_not("a number"))?.negated()),
         (Unary::Int, Cell::Decimal(index)) => Cell::Int(heap.decimal(index).truncated().ok_or(OVERFLOW)?),
-        (Unary::Int, Cell::String(text)) => Cell::Int(
-            heap.string(text)
-                .parse()
-                .map_err(|_| Fault::Invalid("the string is not an int"))?,
-        ),
+        (Unary::Int, Cell::String(text)) => {
+            Cell::Int(heap.string(text).parse().map_err(|_| Fault::Invalid("the string is not an int"))?)
+        }
         (Unary::Int, _) => return Err(a.is_not("a number or string")),
         (Unary::Bytes, Cell::String(text)) => {
             let bytes = heap.utf8(text).to_vec();
@@ -83,20 +81,14 @@ fn sha256(a: Cell, heap: &mut Heap<'_>, budget: &mut Budget) -> Computed {
 #[inline(never)]
 fn sum(items: Span, heap: &mut Heap<'_>, budget: &mut Budget) -> Computed {
     budget.charge(heap.weight(Cell::List(items)))?;
-    items.range().try_fold(Cell::Int(0), |total, index| {
-        compute(Binary::Add, total, heap.item(index), heap, budget)
-    })
+    items.range().try_fold(Cell::Int(0), |total, index| compute(Binary::Add, total, heap.item(index), heap, budget))
 }
 
 #[inline(never)]
 fn distinct(items: Span, heap: &mut Heap<'_>, budget: &mut Budget) -> Computed {
     let bits = usize::BITS.saturating_sub(items.len().leading_zeros());
     budget.charge(heap.weight(Cell::List(items)).saturating_mul(bits.into()))?;
-    if let Some(other) = heap
-        .items(items)
-        .iter()
-        .find(|item| heap.order(**item, **item).is_none())
-    {
+    if let Some(other) = heap.items(items).iter().find(|item| heap.order(**item, **item).is_none()) {
         return Err(other.is_not("a bool, number, string or bytes in the list"));
     }
     let mut kept = Vec::from_iter(heap.items(items).iter().copied().enumerate());
@@ -124,16 +116,12 @@ fn to_string(a: Cell, heap: &mut Heap<'_>, budget: &mut Budget) -> Result<Span, 
         Cell::String(text) => Ok(text),
         Cell::False => Ok(heap.pool.add_string("false")),
         Cell::True => Ok(heap.pool.add_string("true")),
-        Cell::Int(number) => Ok(heap
-            .pool
-            .write_string(|text| write!(text, "{number}").unwrap_or_default())),
+        Cell::Int(number) => Ok(heap.pool.write_string(|text| write!(text, "{number}").unwrap_or_default())),
         Cell::Decimal(index) => {
             // A decimal of weight 1 can have over 400 digits.
             let number = heap.decimal(index);
             let text = heap.pool.write_string(|text| number.write(text));
-            budget
-                .charge(u64::try_from(text.len() / 4).unwrap_or(u64::MAX))
-                .map(|()| text)
+            budget.charge(u64::try_from(text.len() / 4).unwrap_or(u64::MAX)).map(|()| text)
         }
         Cell::Bytes(bytes) => match String::from_utf8(heap.bytes(bytes).to_vec()) {
             Ok(text) => Ok(heap.pool.add_string(&text)),
@@ -184,9 +172,7 @@ fn compute(function: Binary, a: Cell, b: Cell, heap: &mut Heap<'_>, budget: &mut
         (In, _, Cell::Map(items)) => truth(heap.lookup(items, a).is_some()),
         (Index, Cell::Map(items), _) => heap.lookup(items, b).ok_or(NO_SUCH_KEY),
         (Index, Cell::List(items), Cell::Int(_) | Cell::Decimal(_)) => {
-            let item = heap
-                .exact_int(b)
-                .and_then(|index| heap.items(items).get(usize::try_from(index).ok()?));
+            let item = heap.exact_int(b).and_then(|index| heap.items(items).get(usize::try_from(index).ok()?));
             item.copied().ok_or(Fault::Invalid("the list has no such index"))
         }
         (Divide | Remainder, Cell::Int(_), Cell::Int(0)) => Err(Fault::Invalid("division by zero")),

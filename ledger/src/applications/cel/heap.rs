@@ -2,10 +2,7 @@
 //!
 //! A value is a [`Cell`] of 16 bytes that points into a few growing buffers. Nothing is allocated, counted or freed for
 //! a single value. The buffers only grow by work that was charged, so the budget bounds them.
-#![expect(
-    clippy::indexing_slicing,
-    reason = "a cell is made from what was appended to a buffer, and none shrinks"
-)]
+#![expect(clippy::indexing_slicing, reason = "a cell is made from what was appended to a buffer, and none shrinks")]
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -70,10 +67,7 @@ pub(super) struct Span(u64);
 /// Marks a string or bytes in the program's pool, as opposed to the heap's own.
 const LITERAL: u64 = 1 << 31;
 
-#[expect(
-    clippy::as_conversions,
-    reason = "the budget keeps buffers below 4 GiB, and values below 2 GiB"
-)]
+#[expect(clippy::as_conversions, reason = "the budget keeps buffers below 4 GiB, and values below 2 GiB")]
 impl Span {
     pub(super) fn new(range: Range<usize>) -> Self {
         Self(0).slice(range)
@@ -110,11 +104,7 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) const fn for_literals() -> Self {
-        Self {
-            strings: String::new(),
-            bytes: Vec::new(),
-            mark: LITERAL,
-        }
+        Self { strings: String::new(), bytes: Vec::new(), mark: LITERAL }
     }
 
     pub(super) fn string(&self, text: Span) -> &str {
@@ -153,13 +143,7 @@ pub(super) struct Heap<'a> {
 impl Heap<'_> {
     pub(super) fn new() -> Self {
         let literals = const { &Pool::for_literals() };
-        Self {
-            literals,
-            pool: Pool::default(),
-            pending: Vec::new(),
-            cells: Vec::new(),
-            decimals: Vec::new(),
-        }
+        Self { literals, pool: Pool::default(), pending: Vec::new(), cells: Vec::new(), decimals: Vec::new() }
     }
 
     fn pool_of(&self, text: Span) -> &Pool {
@@ -246,9 +230,7 @@ impl Heap<'_> {
 
     /// The weight of a list or map of the pending items from `start` on.
     pub(super) fn pending_weight(&self, start: usize) -> u64 {
-        self.pending[start..]
-            .iter()
-            .fold(1, |sum, item| sum.wrapping_add(self.weight(*item)))
+        self.pending[start..].iter().fold(1, |sum, item| sum.wrapping_add(self.weight(*item)))
     }
 
     /// Makes a list of the pending items from `start` on.
@@ -282,8 +264,7 @@ impl Heap<'_> {
         }
         self.pending.truncate(start);
         let items = Span::new(first..self.cells.len());
-        self.cells
-            .push(Cell::Int((weight << 8 | depth.wrapping_add(1)).cast_signed()));
+        self.cells.push(Cell::Int((weight << 8 | depth.wrapping_add(1)).cast_signed()));
         (depth < MAX_DEPTH).then_some(items)
     }
 
@@ -323,11 +304,7 @@ impl Heap<'_> {
         let mut runs = vec![(keyed.as_mut_slice(), 0)];
         while let Some((run, offset)) = runs.pop() {
             for (word, [key, _]) in &mut *run {
-                let name = if let Cell::String(text) = key {
-                    self.utf8(*text)
-                } else {
-                    &[]
-                };
+                let name = if let Cell::String(text) = key { self.utf8(*text) } else { &[] };
                 let rest = name.get(offset..).unwrap_or_default();
                 *word = u64::from_be_bytes(std::array::from_fn(|index| rest.get(index).copied().unwrap_or(0)));
             }
@@ -340,10 +317,7 @@ impl Heap<'_> {
                 }
             }
         }
-        entries
-            .iter_mut()
-            .zip(keyed)
-            .for_each(|(entry, (_, sorted))| *entry = sorted);
+        entries.iter_mut().zip(keyed).for_each(|(entry, (_, sorted))| *entry = sorted);
     }
 
     #[inline(always)]
@@ -356,11 +330,7 @@ impl Heap<'_> {
 
     /// The value of the map's key that equals `key`.
     pub(super) fn lookup(&self, map: Span, key: Cell) -> Option<Cell> {
-        let key = if let Cell::Decimal(_) = key {
-            Cell::Int(self.exact_int(key)?)
-        } else {
-            key
-        };
+        let key = if let Cell::Decimal(_) = key { Cell::Int(self.exact_int(key)?) } else { key };
         // The standard binary search has no branches, so the processor would wait for each comparison of strings.
         let (mut entries, _) = self.items(map).as_chunks();
         while let (before, [[middle, value], after @ ..]) = entries.split_at(entries.len() / 2) {
@@ -403,10 +373,7 @@ impl Heap<'_> {
     /// Copies in a value that is inside `enclosing` lists and maps.
     pub(super) fn import(&mut self, value: &Value, enclosing: u64) -> Result<Cell, Fault> {
         let start = self.pending.len();
-        let mut push = |item| {
-            self.import(item, enclosing.saturating_add(1))
-                .map(|cell| self.pending.push(cell))
-        };
+        let mut push = |item| self.import(item, enclosing.saturating_add(1)).map(|cell| self.pending.push(cell));
         Ok(match value {
             _ if enclosing > MAX_DEPTH => return Err(TOO_DEEP),
             Value::Null => Cell::Null,
@@ -421,9 +388,7 @@ impl Heap<'_> {
                 self.finish_list(start)?
             }
             Value::Map(entries) => {
-                entries
-                    .iter()
-                    .try_for_each(|(key, value)| push(key).and_then(|()| push(value)))?;
+                entries.iter().try_for_each(|(key, value)| push(key).and_then(|()| push(value)))?;
                 self.finish_map(start)?
             }
         })

@@ -91,10 +91,7 @@ pub(super) struct Bindings<'a>(pub(super) &'a [(&'a str, Value)]);
 
 impl Host for Bindings<'_> {
     fn variable(&mut self, index: usize) -> Result<Binding<'_>, ReadError> {
-        self.0
-            .get(index)
-            .map(|(_, value)| Binding::Value(Cow::Borrowed(value)))
-            .ok_or(ReadError::Fatal)
+        self.0.get(index).map(|(_, value)| Binding::Value(Cow::Borrowed(value))).ok_or(ReadError::Fatal)
     }
 
     fn locate(&mut self, _: &str, _: &[u8]) -> Result<Option<Stored>, ReadError> {
@@ -118,11 +115,7 @@ pub(super) struct Inputs<'a> {
 
 impl<'a> Inputs<'a> {
     pub(super) fn new(host: &'a mut dyn Host) -> Self {
-        Self {
-            host,
-            variables: Vec::new(),
-            stored: BTreeMap::new(),
-        }
+        Self { host, variables: Vec::new(), stored: BTreeMap::new() }
     }
 
     #[inline]
@@ -141,8 +134,7 @@ impl<'a> Inputs<'a> {
             Binding::Bytes(stored) => self.stored(stored, Form::Bytes, heap, budget),
             Binding::Invalid(reason) => Err(Fault::Invalid(reason)),
         };
-        self.variables
-            .resize(self.variables.len().max(index.saturating_add(1)), None);
+        self.variables.resize(self.variables.len().max(index.saturating_add(1)), None);
         self.variables.get_mut(index).map_or(input, |slot| *slot.insert(input))
     }
 
@@ -158,9 +150,7 @@ impl<'a> Inputs<'a> {
         let Cell::String(namespace) = namespace else {
             return Err(namespace.is_not("a string as the namespace"));
         };
-        let key = heap
-            .string_or_bytes(key)
-            .ok_or(key.is_not("a string or bytes as the key"))?;
+        let key = heap.string_or_bytes(key).ok_or(key.is_not("a string or bytes as the key"))?;
         let stored = self.host.locate(heap.string(namespace), key)?;
         self.stored(stored, form, heap, budget)
     }
@@ -184,9 +174,7 @@ impl<'a> Inputs<'a> {
 pub(super) fn read_json(bytes: &[u8], heap: &mut Heap<'_>, budget: &mut Budget) -> Input {
     budget.charge(json::cost(bytes))?;
     match json::read(bytes, heap).map_err(Fault::Json)? {
-        Cell::Null => Err(Fault::Invalid(
-            "the value is a JSON null, which would look like an absent key",
-        )),
+        Cell::Null => Err(Fault::Invalid("the value is a JSON null, which would look like an absent key")),
         cell => Ok(cell),
     }
 }

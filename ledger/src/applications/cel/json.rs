@@ -21,38 +21,18 @@ impl Value {
 /// The steps that reading costs: 1 for every 8 bytes, and 2 for each byte that can start an element or escape.
 pub(super) fn cost(json: &[u8]) -> u64 {
     // Sums of single bytes can be vectorised.
-    let count = |sum: u8, byte: &u8| {
-        b",:[{\\"
-            .iter()
-            .fold(sum, |sum, mark| sum.wrapping_add((mark == byte).into()))
-    };
-    let marks = json
-        .chunks(128)
-        .map(|chunk| u64::from(chunk.iter().fold(0, count)).saturating_mul(2));
+    let count = |sum: u8, byte: &u8| b",:[{\\".iter().fold(sum, |sum, mark| sum.wrapping_add((mark == byte).into()));
+    let marks = json.chunks(128).map(|chunk| u64::from(chunk.iter().fold(0, count)).saturating_mul(2));
     marks.fold(u64::try_from(json.len() / 8).unwrap_or(u64::MAX), u64::saturating_add)
 }
 
 pub(super) fn read(json: &[u8], heap: &mut Heap<'_>) -> Result<Cell, JsonError> {
     if json.len() > MAX_BYTES {
-        return Err(JsonError {
-            reason: "the text exceeds 16 MiB",
-            offset: MAX_BYTES,
-        });
+        return Err(JsonError { reason: "the text exceeds 16 MiB", offset: MAX_BYTES });
     }
-    let text = str::from_utf8(json).map_err(|e| JsonError {
-        reason: "invalid UTF-8",
-        offset: e.valid_up_to(),
-    })?;
-    let mut reader = Reader {
-        text,
-        copy: heap.pool.add_string(text),
-        rest: json,
-        heap,
-    };
-    reader.document().map_err(|reason| JsonError {
-        reason,
-        offset: reader.offset(),
-    })
+    let text = str::from_utf8(json).map_err(|e| JsonError { reason: "invalid UTF-8", offset: e.valid_up_to() })?;
+    let mut reader = Reader { text, copy: heap.pool.add_string(text), rest: json, heap };
+    reader.document().map_err(|reason| JsonError { reason, offset: reader.offset() })
 }
 
 pub(super) enum Number {
@@ -108,11 +88,7 @@ impl Reader<'_, '_> {
 
     fn document(&mut self) -> Result<Cell, &'static str> {
         self.value(MAX_DEPTH)?;
-        self.heap
-            .pending
-            .pop()
-            .filter(|_| self.peek().is_none())
-            .ok_or("text after the value")
+        self.heap.pending.pop().filter(|_| self.peek().is_none()).ok_or("text after the value")
     }
 
     /// Reads a value that is at most `depth` deep, and adds it to the heap's pending items.
@@ -154,17 +130,9 @@ impl Reader<'_, '_> {
             self.value(depth)?;
             more = self.eat(b',');
         }
-        self.eat(close)
-            .then_some(())
-            .ok_or("expected `,` or the closing bracket")?;
-        let cell = if object {
-            self.heap.finish_map(start)
-        } else {
-            self.heap.finish_list(start)
-        };
-        self.heap
-            .pending
-            .push(cell.map_err(|_| "a repeated field in the object that ends")?);
+        self.eat(close).then_some(()).ok_or("expected `,` or the closing bracket")?;
+        let cell = if object { self.heap.finish_map(start) } else { self.heap.finish_list(start) };
+        self.heap.pending.push(cell.map_err(|_| "a repeated field in the object that ends")?);
         Ok(())
     }
 
@@ -209,9 +177,7 @@ fn take_escape(rest: &mut &[u8]) -> Option<char> {
                 return Some(c);
             }
             *rest = rest.strip_prefix(b"\\u")?;
-            char::decode_utf16([first.try_into().ok()?, take_fixed(rest, 4, 16)?.try_into().ok()?])
-                .next()?
-                .ok()?
+            char::decode_utf16([first.try_into().ok()?, take_fixed(rest, 4, 16)?.try_into().ok()?]).next()?.ok()?
         }
         _ => return None,
     })

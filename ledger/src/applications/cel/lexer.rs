@@ -42,14 +42,7 @@ pub(super) struct Lexer<'a> {
 impl<'a> Lexer<'a> {
     pub(super) fn new(source: &'a str) -> Result<Self, Box<CompileError>> {
         let literals = Pool::for_literals();
-        let mut lexer = Self {
-            source,
-            rest: source.as_bytes(),
-            token: Token::End,
-            start: 0,
-            consumed: 0,
-            literals,
-        };
+        let mut lexer = Self { source, rest: source.as_bytes(), token: Token::End, start: 0, consumed: 0, literals };
         lexer.advance().map(|()| lexer)
     }
 
@@ -122,10 +115,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn int(&mut self) -> Result<u64, &'static str> {
-        let hex = self
-            .rest
-            .strip_prefix(b"0x")
-            .filter(|digits| digits.first().is_some_and(u8::is_ascii_hexdigit));
+        let hex = self.rest.strip_prefix(b"0x").filter(|digits| digits.first().is_some_and(u8::is_ascii_hexdigit));
         let radix = if hex.is_some() { 16 } else { 10 };
         self.rest = hex.unwrap_or(self.rest);
         let digits = self.take_while(|byte| char::from(byte).is_digit(radix));

@@ -47,31 +47,17 @@ pub(super) enum UnknownNames {
 
 pub(super) fn parse(source: &str, variables: &[&str], unknown: UnknownNames) -> Parsed<Program> {
     if source.len() > MAX_SOURCE_BYTES {
-        let message = format!(
-            "the expression has {} bytes, and the limit is {MAX_SOURCE_BYTES}",
-            source.len()
-        );
+        let message = format!("the expression has {} bytes, and the limit is {MAX_SOURCE_BYTES}", source.len());
         return Err(CompileError::new(source, MAX_SOURCE_BYTES, message).into());
     }
     let lexer = Lexer::new(source)?;
-    let mut parser = Parser {
-        lexer,
-        variables,
-        unknown,
-        locals: Vec::new(),
-        nodes: Vec::new(),
-        nesting: 0,
-    };
+    let mut parser = Parser { lexer, variables, unknown, locals: Vec::new(), nodes: Vec::new(), nesting: 0 };
     let root = parser.expression()?;
     if !matches!(parser.lexer.token, Token::End) {
         return Err(parser.expected("an operator or the end of the expression"));
     }
     parser.nodes.shrink_to_fit();
-    Ok(Program {
-        nodes: parser.nodes,
-        root,
-        literals: parser.lexer.literals,
-    })
+    Ok(Program { nodes: parser.nodes, root, literals: parser.lexer.literals })
 }
 
 /// The error is boxed, because an unoptimised build reserves stack space for each result at each level of recursion.
@@ -91,9 +77,7 @@ struct Parser<'a> {
 impl<'a> Parser<'a> {
     fn expected(&self, what: &str) -> Box<CompileError> {
         match self.lexer.token {
-            Token::End => self
-                .lexer
-                .error(self.lexer.consumed, format!("expected {what}, but the expression ends")),
+            Token::End => self.lexer.error(self.lexer.consumed, format!("expected {what}, but the expression ends")),
             _ => self.lexer.error(self.lexer.start, format!("expected {what}")),
         }
     }
@@ -107,19 +91,11 @@ impl<'a> Parser<'a> {
     }
 
     fn eat(&mut self, mark: u8) -> Parsed<bool> {
-        if self.at(mark) {
-            self.lexer.advance().map(|()| true)
-        } else {
-            Ok(false)
-        }
+        if self.at(mark) { self.lexer.advance().map(|()| true) } else { Ok(false) }
     }
 
     fn require(&mut self, mark: u8) -> Parsed<()> {
-        if self.eat(mark)? {
-            Ok(())
-        } else {
-            Err(self.expected(&format!("`{}`", char::from(mark))))
-        }
+        if self.eat(mark)? { Ok(()) } else { Err(self.expected(&format!("`{}`", char::from(mark)))) }
     }
 
     fn word(&mut self, what: &str) -> Parsed<&'a str> {
@@ -130,11 +106,7 @@ impl<'a> Parser<'a> {
     }
 
     fn deeper(&self, depth: u8) -> Parsed<u8> {
-        if depth < MAX_DEPTH {
-            Ok(depth.saturating_add(1))
-        } else {
-            Err(self.lexer.error(self.lexer.start, TOO_DEEP))
-        }
+        if depth < MAX_DEPTH { Ok(depth.saturating_add(1)) } else { Err(self.lexer.error(self.lexer.start, TOO_DEEP)) }
     }
 
     /// Adds the node that reaches from `start` to the last consumed token.
@@ -142,18 +114,8 @@ impl<'a> Parser<'a> {
         let mut children = children.iter().map(|child| child.of(&self.nodes));
         let depth = self.deeper(children.clone().map(|child| child.depth).max().unwrap_or(0))?;
         let constant = matches!(kind, Kind::Literal(_) | Kind::List(_) | Kind::Map(_)) && children.all(|c| c.constant);
-        let id = NodeId(
-            self.nodes
-                .len()
-                .try_into()
-                .expect("each node takes a byte of the source"),
-        );
-        self.nodes.push(Node {
-            kind,
-            span: Span::new(start..self.lexer.consumed),
-            depth,
-            constant,
-        });
+        let id = NodeId(self.nodes.len().try_into().expect("each node takes a byte of the source"));
+        self.nodes.push(Node { kind, span: Span::new(start..self.lexer.consumed), depth, constant });
         Ok(id)
     }
 
@@ -206,22 +168,14 @@ impl<'a> Parser<'a> {
 
     fn unary(&mut self) -> Parsed {
         let start = self.lexer.start;
-        let (mark, operator) = if self.at(b'!') {
-            (b'!', Unary::Not)
-        } else {
-            (b'-', Unary::Negate)
-        };
+        let (mark, operator) = if self.at(b'!') { (b'!', Unary::Not) } else { (b'-', Unary::Negate) };
         if !self.eat(mark)? {
             return self.member();
         }
         if mark == b'-' && matches!(self.lexer.token, Token::Int(_)) {
             return self.int(start, true).and_then(|literal| self.suffixes(start, literal));
         }
-        let operand = if self.at(mark) {
-            self.nested(Self::unary)
-        } else {
-            self.member()
-        }?;
+        let operand = if self.at(mark) { self.nested(Self::unary) } else { self.member() }?;
         self.add(start, Kind::Unary(operator, operand), &[operand])
     }
 
@@ -258,11 +212,7 @@ impl<'a> Parser<'a> {
             Token::Literal(cell) => self.literal(start, cell),
             Token::Word(name) => {
                 self.lexer.advance()?;
-                if self.eat(b'(')? {
-                    self.call(start, None, name, start)
-                } else {
-                    self.name(start, name)
-                }
+                if self.eat(b'(')? { self.call(start, None, name, start) } else { self.name(start, name) }
             }
             Token::Mark(b'(') => {
                 self.lexer.advance()?;
@@ -284,10 +234,7 @@ impl<'a> Parser<'a> {
         let Token::Int(magnitude) = self.lexer.token else {
             return Err(self.expected("a number"));
         };
-        let too_large = || {
-            self.lexer
-                .error(start, "the number does not fit 64 bits; write it as decimal('...')")
-        };
+        let too_large = || self.lexer.error(start, "the number does not fit 64 bits; write it as decimal('...')");
         self.literal(start, Cell::Int(signed(negative, magnitude).ok_or_else(too_large)?))
     }
 
@@ -333,9 +280,7 @@ impl<'a> Parser<'a> {
             Kind::Unbound
         } else {
             let known = [self.variables, &self.locals].concat().join(", ");
-            return Err(self
-                .lexer
-                .error(start, format!("unknown variable `{name}`; the variables are: {known}")));
+            return Err(self.lexer.error(start, format!("unknown variable `{name}`; the variables are: {known}")));
         };
         self.add(start, kind, &[])
     }
@@ -353,11 +298,7 @@ impl<'a> Parser<'a> {
         let operands = self.items(b')', Vec::from_iter(receiver))?;
         self.locals.truncate(scope);
         let kind = self.function(name, receiver.is_some(), &operands)?;
-        self.add(
-            start,
-            kind.ok_or_else(|| self.lexer.error(name_at, usage(name)))?,
-            &operands,
-        )
+        self.add(start, kind.ok_or_else(|| self.lexer.error(name_at, usage(name)))?, &operands)
     }
 
     /// The node for a call, if the function exists in this form. A receiver is the first of the operands.
@@ -397,9 +338,7 @@ impl<'a> Parser<'a> {
             Kind::Literal(Cell::String(text)) => Pattern::compile(self.lexer.literals.string(text)),
             _ => Err("the pattern must be a string literal".into()),
         };
-        pattern
-            .map(Box::new)
-            .map_err(|message| self.lexer.error(node.span.range().start, message))
+        pattern.map(Box::new).map_err(|message| self.lexer.error(node.span.range().start, message))
     }
 }
 

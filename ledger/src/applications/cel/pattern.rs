@@ -98,10 +98,7 @@ impl Class {
     }
 }
 
-#[expect(
-    clippy::indexing_slicing,
-    reason = "the compiler emits only indexes of existing states and classes"
-)]
+#[expect(clippy::indexing_slicing, reason = "the compiler emits only indexes of existing states and classes")]
 impl Pattern {
     /// The steps that a search in `bytes` bytes costs.
     pub(super) fn cost(&self, bytes: usize, is_level_6: bool) -> u64 {
@@ -121,9 +118,9 @@ impl Pattern {
         while let Some(c) = chars.next() {
             let end = if chars.as_str().is_empty() { NEXT } else { 0 };
             let matched = match u8::try_from(c) {
-                Ok(byte @ ..128) => self.sweep(states, start, end, |class| {
-                    class.ascii[usize::from(byte / 8)] & 1 << (byte % 8) != 0
-                }),
+                Ok(byte @ ..128) => {
+                    self.sweep(states, start, end, |class| class.ascii[usize::from(byte / 8)] & 1 << (byte % 8) != 0)
+                }
                 _ => self.sweep(states, start, end, |class| {
                     class.others.iter().any(|range| range.contains(&c)) != class.negated
                 }),
@@ -143,12 +140,7 @@ impl Pattern {
         let (mut entries, mut exits) = (0_u64, 0_u64);
         let (classes, mut index) = (self.classes.as_slice(), 0);
         while let Some(state) = states.get_mut(index) {
-            let State {
-                kind,
-                skip,
-                again,
-                mark,
-            } = *state;
+            let State { kind, skip, again, mark } = *state;
             match kind {
                 Kind::Class(class) => {
                     state.mark = (flow | mark & again) & u8::from(accepts(&classes[usize::from(class)]));

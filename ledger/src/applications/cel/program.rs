@@ -42,10 +42,7 @@ impl Program {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NodeId(pub(super) u16);
 
-#[expect(
-    clippy::indexing_slicing,
-    reason = "the parser makes an id only for a node that it has added"
-)]
+#[expect(clippy::indexing_slicing, reason = "the parser makes an id only for a node that it has added")]
 impl NodeId {
     pub(super) fn of(self, nodes: &[Node]) -> &Node {
         &nodes[usize::from(self.0)]

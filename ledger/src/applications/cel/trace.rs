@@ -44,14 +44,11 @@ impl Trace {
     /// `a && b && c`.
     pub(super) fn enter(&mut self, id: NodeId, nodes: &[Node]) -> Option<usize> {
         let node = id.of(nodes);
-        let noise = self
-            .path
-            .last()
-            .is_some_and(|parent| match (&parent.of(nodes).kind, &node.kind) {
-                (Kind::Select(..) | Kind::Has(..), Kind::Variable(_)) => true,
-                (Kind::Logic(outer, _), Kind::Logic(inner, _)) => outer == inner,
-                _ => node.constant,
-            });
+        let noise = self.path.last().is_some_and(|parent| match (&parent.of(nodes).kind, &node.kind) {
+            (Kind::Select(..) | Kind::Has(..), Kind::Variable(_)) => true,
+            (Kind::Logic(outer, _), Kind::Logic(inner, _)) => outer == inner,
+            _ => node.constant,
+        });
         self.path.push(id);
         (!noise).then_some(self.parts.len()).inspect(|_| {
             self.parts.push((node.span, self.depth, Ok(Cell::Null)));

@@ -17,9 +17,7 @@ pub(super) fn changes(
     heap: &mut Heap<'_>,
     budget: &mut Budget,
 ) -> Result<Cell, Fault> {
-    let prefix = heap
-        .string_or_bytes(prefix)
-        .ok_or(prefix.is_not("a string or bytes as the prefix"))?;
+    let prefix = heap.string_or_bytes(prefix).ok_or(prefix.is_not("a string or bytes as the prefix"))?;
     let (numbers, list) = (host.changes(string(namespace, heap)?, prefix)?, heap.pending.len());
     let [key_name, new_name, old_name] = ["key", "new", "old"].map(|name| Cell::String(heap.pool.add_string(name)));
     for number in numbers {
@@ -73,10 +71,6 @@ fn account<'h>(cell: Cell, heap: &'h Heap<'_>) -> Option<(&'h str, Option<&'h st
         return None;
     };
     let text = |cell| string(cell, heap).ok();
-    let label = if let Cell::Null = label {
-        None
-    } else {
-        Some(text(label)?)
-    };
+    let label = if let Cell::Null = label { None } else { Some(text(label)?) };
     ([text(first)?, text(second)?] == ["label", "owner"]).then_some((text(owner)?, label))
 }

@@ -30,11 +30,7 @@ impl Program {
     fn usage(&self, variable: usize, mut inner: NodeId) -> Usage<'_> {
         use Binary::{Equal, Greater, GreaterOrEqual, In, Index, Less, LessOrEqual, NotEqual};
         let (mut fields, mut others, mut is_whole) = (Vec::new(), Vec::new(), true);
-        let name = |id| {
-            self.literal(id)
-                .filter(|(kind, _)| *kind == Type::String)
-                .map(|(_, text)| text)
-        };
+        let name = |id| self.literal(id).filter(|(kind, _)| *kind == Type::String).map(|(_, text)| text);
         for (node, id) in self.nodes.iter().zip(0..) {
             let is_inner = move |operand: NodeId| operand.0 == inner.0;
             match node.kind {
@@ -66,12 +62,7 @@ impl Program {
                 _ => {}
             }
         }
-        Usage {
-            variable,
-            fields,
-            literals: others.into_iter().filter_map(|id| self.literal(id)).collect(),
-            is_whole,
-        }
+        Usage { variable, fields, literals: others.into_iter().filter_map(|id| self.literal(id)).collect(), is_whole }
     }
 
     fn literal(&self, id: NodeId) -> Option<(Type, &str)> {

@@ -67,10 +67,7 @@ impl fmt::Display for Value {
             Self::String(text) => write!(f, "'{}'", fmt::from_fn(|f| text.chars().try_for_each(|c| escape(c, f)))),
             Self::Bytes(bytes) => write!(f, "b'{}'", bytes.escape_ascii()),
             Self::List(items) => f.debug_list().entries(items.iter().map(shown)).finish(),
-            Self::Map(entries) => f
-                .debug_map()
-                .entries(entries.iter().map(|(k, v)| (shown(k), shown(v))))
-                .finish(),
+            Self::Map(entries) => f.debug_map().entries(entries.iter().map(|(k, v)| (shown(k), shown(v)))).finish(),
             Self::Type(value) => f.write_str(value.name()),
         }
     }
@@ -119,18 +116,8 @@ impl Type {
     }
 
     pub(super) fn named(name: &str) -> Option<Self> {
-        [
-            Self::Null,
-            Self::Bool,
-            Self::Int,
-            Self::Decimal,
-            Self::String,
-            Self::Bytes,
-            Self::List,
-            Self::Map,
-            Self::Type,
-        ]
-        .into_iter()
-        .find(|candidate| candidate.name() == name)
+        [Self::Null, Self::Bool, Self::Int, Self::Decimal, Self::String, Self::Bytes, Self::List, Self::Map, Self::Type]
+            .into_iter()
+            .find(|candidate| candidate.name() == name)
     }
 }

@@ -49,11 +49,9 @@ impl IntentRecords {
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         let id_after = |prefix: &str| str::from_utf8(key).ok()?.strip_prefix(prefix)?.parse::<IntentId>().ok();
         if let Some(id) = id_after(STATUS_PREFIX) {
-            self.statuses
-                .extend(StatusRecord::decode(value).map(|record| (id, record)));
+            self.statuses.extend(StatusRecord::decode(value).map(|record| (id, record)));
         } else if let Some(id) = id_after(DECISION_PREFIX) {
-            self.decisions
-                .extend(DecisionRecord::decode(value).map(|record| (id, record)));
+            self.decisions.extend(DecisionRecord::decode(value).map(|record| (id, record)));
         }
     }
 
@@ -68,9 +66,7 @@ impl IntentAudit {
     /// Compares the records of these ledgers.
     #[must_use]
     pub fn of(ledgers: &BTreeMap<NetworkId, &IntentRecords>) -> Self {
-        let ids = ledgers
-            .values()
-            .flat_map(|records| records.statuses.keys().chain(records.decisions.keys()));
+        let ids = ledgers.values().flat_map(|records| records.statuses.keys().chain(records.decisions.keys()));
         let mut audit = Self::default();
         for id in ids.copied().collect::<BTreeSet<IntentId>>() {
             audit.add(id, ledgers);
@@ -90,11 +86,8 @@ impl IntentAudit {
             if let Some(record) = records.decisions.get(&id) {
                 self.missing.extend(&record.ledgers);
                 outcomes.push((record.decision, *network));
-                let lacks_status = |other: &&NetworkId| {
-                    ledgers
-                        .get(other)
-                        .is_some_and(|records| !records.statuses.contains_key(&id))
-                };
+                let lacks_status =
+                    |other: &&NetworkId| ledgers.get(other).is_some_and(|records| !records.statuses.contains_key(&id));
                 let is_committed = record.decision == Decision::Commit;
                 unknown.extend(record.ledgers.iter().filter(|_| is_committed).filter(lacks_status));
             }

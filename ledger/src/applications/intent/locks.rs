@@ -48,9 +48,7 @@ impl Intent {
     #[must_use]
     pub fn locked_keys(&self, network: NetworkId, policy_of: PolicyLookup<'_>) -> BTreeSet<StateKey> {
         let operations = self.operations_on(network);
-        operations
-            .flat_map(|operation| keys_to_lock(operation, policy_of))
-            .collect()
+        operations.flat_map(|operation| keys_to_lock(operation, policy_of)).collect()
     }
 }
 
@@ -67,12 +65,7 @@ pub fn keys_to_lock(operation: &Operation, policy_of: PolicyLookup<'_>) -> Vec<S
 
 /// Whether the operation requires that an asset is defined. A definition never changes, and all payments read it.
 fn is_definition_guard(operation: &Operation, policy_of: PolicyLookup<'_>) -> bool {
-    let Operation::Require {
-        namespace,
-        key,
-        condition,
-    } = operation
-    else {
+    let Operation::Require { namespace, key, condition } = operation else {
         return false;
     };
     let holds_balances = Policy::base_of(namespace).is_some_and(|base| {
@@ -93,11 +86,7 @@ fn policy_records(operation: &Operation, policy_of: PolicyLookup<'_>) -> Option<
             let (written, read) = instruction.filter(|it| !it.action.needs_level_4())?.record_keys(&id);
             let read = read.filter(|record| !matches!(record, RecordKey::Asset(_)));
             let records = written.iter().chain(&read);
-            Some(
-                records
-                    .map(|key| StateKey::new(&companion, &codec::encode(key)))
-                    .collect(),
-            )
+            Some(records.map(|key| StateKey::new(&companion, &codec::encode(key))).collect())
         }
         _ => None,
     }

@@ -37,9 +37,7 @@ impl IntentProgress {
     pub fn tasks(&self, intent: &Intent) -> Vec<Task> {
         let ledgers = intent.ledgers();
         let with_status = |is_wanted: fn(&Option<IntentStatus>) -> bool| {
-            let found = ledgers
-                .iter()
-                .filter(|network| self.statuses.get(network).is_some_and(is_wanted));
+            let found = ledgers.iter().filter(|network| self.statuses.get(network).is_some_and(is_wanted));
             found.copied().collect::<Vec<NetworkId>>()
         };
         let prepared = with_status(|status| *status == Some(IntentStatus::Prepared));
@@ -47,10 +45,7 @@ impl IntentProgress {
         let unasked = with_status(Option::is_none);
         let is_remote = |network: &NetworkId| *network != intent.home;
         if let Some(decision) = self.decision {
-            prepared
-                .into_iter()
-                .map(|ledger| Task::Finish(ledger, decision))
-                .collect()
+            prepared.into_iter().map(|ledger| Task::Finish(ledger, decision)).collect()
         } else if !self.statuses.contains_key(&intent.home) {
             Vec::new()
         } else if self.is_expired || refused.contains(&intent.home) {
@@ -58,10 +53,7 @@ impl IntentProgress {
         } else if let Some(refusing) = refused.first() {
             vec![Task::Decide(Decision::Abort, vec![*refusing])]
         } else if prepared.len() == ledgers.len() {
-            vec![Task::Decide(
-                Decision::Commit,
-                prepared.into_iter().filter(is_remote).collect(),
-            )]
+            vec![Task::Decide(Decision::Commit, prepared.into_iter().filter(is_remote).collect())]
         } else if prepared.len().saturating_add(unasked.len()) == ledgers.len() {
             unasked.into_iter().map(Task::Prepare).collect()
         } else {

@@ -74,11 +74,7 @@ impl Owner {
     #[must_use]
     pub fn to_text(&self, membership: &Membership) -> String {
         let name = self.name().as_str();
-        if Self::parse(name, membership).as_ref() == Ok(self) {
-            name.to_owned()
-        } else {
-            self.qualified_name()
-        }
+        if Self::parse(name, membership).as_ref() == Ok(self) { name.to_owned() } else { self.qualified_name() }
     }
 
     /// `member:NAME` or `organisation:NAME`, unescaped.
@@ -145,11 +141,7 @@ impl Owner {
 
     fn set_if(&self, condition: Condition, owners: &Namespace, key: &[u8]) -> [Operation; 2] {
         let (namespace, key) = (owners.clone(), key.to_vec());
-        let require = Operation::Require {
-            namespace: namespace.clone(),
-            key: key.clone(),
-            condition,
-        };
+        let require = Operation::Require { namespace: namespace.clone(), key: key.clone(), condition };
         let value = self.encode();
         [require, Operation::Put { namespace, key, value }]
     }

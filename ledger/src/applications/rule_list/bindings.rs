@@ -94,27 +94,25 @@ impl Host for Bindings<'_> {
         let owned = |value| Binding::Value(Cow::Owned(value));
         let text = |bytes, error| str::from_utf8(bytes).map_or(Binding::Invalid(error), |text| owned(text.into()));
         let id = self.write.id;
-        Ok(
-            match (variables::NAMES.get(index).copied().unwrap_or_default(), self.subject) {
-                ("sender", _) => Binding::Value(Cow::Borrowed(
-                    self.sender.get_or_init(|| variables::sender(self.write.sender)),
-                )),
-                ("time", _) => owned(variables::time(self.setting.time)),
-                ("memo", _) => text(self.setting.memo, "the memo is not UTF-8"),
-                (_, None) => Binding::Invalid("a rule on `transaction` has no single write; use `changes`"),
-                ("op", Some((_, op))) => owned(op.into()),
-                ("key", Some((subject, _))) => text(&subject.key, "the key is not UTF-8"),
-                ("old", _) if self.write.target == Target::Owner && self.state.exists(id) => {
-                    variables::owner(self.load(id)?).map_or(Binding::Invalid("the record is not an owner"), owned)
-                }
-                ("old", _) => Binding::Json(self.stored(id)?),
-                ("old_raw", _) => Binding::Bytes(self.stored(id)?),
-                ("new", Some((Subject { decoded: Some(new), .. }, _))) => Binding::Value(Cow::Borrowed(new)),
-                ("new", _) => Binding::Json(self.stored(NEW_VALUE)?),
-                ("new_raw", _) => Binding::Bytes(self.stored(NEW_VALUE)?),
-                _ => Binding::Invalid("there is no such variable"),
-            },
-        )
+        Ok(match (variables::NAMES.get(index).copied().unwrap_or_default(), self.subject) {
+            ("sender", _) => {
+                Binding::Value(Cow::Borrowed(self.sender.get_or_init(|| variables::sender(self.write.sender))))
+            }
+            ("time", _) => owned(variables::time(self.setting.time)),
+            ("memo", _) => text(self.setting.memo, "the memo is not UTF-8"),
+            (_, None) => Binding::Invalid("a rule on `transaction` has no single write; use `changes`"),
+            ("op", Some((_, op))) => owned(op.into()),
+            ("key", Some((subject, _))) => text(&subject.key, "the key is not UTF-8"),
+            ("old", _) if self.write.target == Target::Owner && self.state.exists(id) => {
+                variables::owner(self.load(id)?).map_or(Binding::Invalid("the record is not an owner"), owned)
+            }
+            ("old", _) => Binding::Json(self.stored(id)?),
+            ("old_raw", _) => Binding::Bytes(self.stored(id)?),
+            ("new", Some((Subject { decoded: Some(new), .. }, _))) => Binding::Value(Cow::Borrowed(new)),
+            ("new", _) => Binding::Json(self.stored(NEW_VALUE)?),
+            ("new_raw", _) => Binding::Bytes(self.stored(NEW_VALUE)?),
+            _ => Binding::Invalid("there is no such variable"),
+        })
     }
 
     fn locate(&mut self, namespace: &str, key: &[u8]) -> Result<Option<Stored>, ReadError> {

@@ -51,11 +51,7 @@ impl<'a> Write<'a> {
                 let (id, instruction): (InstructionId, Instruction) =
                     (asset::decode(key).ok()?, asset::decode(new?).ok()?);
                 let is_grant = matches!(instruction.action, AssetAction::Allow { .. });
-                (
-                    Vec::from(id.id.as_str()).into(),
-                    Some(variables::instruction(&id, &instruction, level)?),
-                    is_grant,
-                )
+                (Vec::from(id.id.as_str()).into(), Some(variables::instruction(&id, &instruction, level)?), is_grant)
             }
         };
         Some(Subject { key, decoded, is_grant })
@@ -97,15 +93,10 @@ impl Violation<'_> {
 
 /// The number of steps that the rules of a transaction with these operations may take.
 pub(crate) fn budget_of(operations: &[&Operation], level: Level) -> u64 {
-    let lengths = operations
-        .iter()
-        .flat_map(|operation| [operation.key().len(), new_value(operation).map_or(0, <[u8]>::len)]);
+    let lengths =
+        operations.iter().flat_map(|operation| [operation.key().len(), new_value(operation).map_or(0, <[u8]>::len)]);
     let bytes = u64::try_from(lengths.sum::<usize>()).unwrap_or(u64::MAX);
-    let base = if level < Level::APPLICATIONS {
-        RULE_BASE_STEPS
-    } else {
-        LEVEL_6_RULE_BASE_STEPS
-    };
+    let base = if level < Level::APPLICATIONS { RULE_BASE_STEPS } else { LEVEL_6_RULE_BASE_STEPS };
     base.saturating_add(RULE_STEPS_PER_BYTE.saturating_mul(bytes))
 }
 
@@ -128,33 +119,17 @@ pub(crate) struct Checker<'a> {
 
 impl<'a> Checker<'a> {
     pub(crate) fn new(steps: u64, setting: Setting<'a>, mode: Mode) -> Self {
-        let budget = if setting.level < Level::APPLICATIONS {
-            Budget::new
-        } else {
-            Budget::at_level_6
-        };
-        Self {
-            budget: budget(steps),
-            setting,
-            mode,
-            sender: Default::default(),
-            index: TransactionIndex::default(),
-        }
+        let budget = if setting.level < Level::APPLICATIONS { Budget::new } else { Budget::at_level_6 };
+        Self { budget: budget(steps), setting, mode, sender: Default::default(), index: TransactionIndex::default() }
     }
 
     /// Evaluates the rules that apply to `write`, and returns the first that refuses it.
     pub(crate) fn violation<'r>(&mut self, write: &Write<'r>, state: &mut dyn RuleState) -> Option<Violation<'r>> {
         let subject = write.subject(self.setting.level)?;
-        let mut applying = write
-            .programs()
-            .filter(|(rule, _)| subject.key.starts_with(&rule.prefix))
-            .peekable();
+        let mut applying = write.programs().filter(|(rule, _)| subject.key.starts_with(&rule.prefix)).peekable();
         // Without a rule, a dry run need not fetch the key.
         applying.peek()?;
-        let (kind, trigger) = (
-            |it: WriteKind| (it.name(), it.bit()),
-            |it: Trigger| (it.name(), it.bit()),
-        );
+        let (kind, trigger) = (|it: WriteKind| (it.name(), it.bit()), |it: Trigger| (it.name(), it.bit()));
         let (op, bit) = match write.target {
             Target::Instruction if subject.is_grant => trigger(Trigger::Allow),
             Target::Instruction => kind(WriteKind::Create),
@@ -164,12 +139,7 @@ impl<'a> Checker<'a> {
             _ if state.exists(write.id) => kind(WriteKind::Update),
             _ => kind(WriteKind::Create),
         };
-        self.evaluate(
-            applying.filter(|(rule, _)| rule.on & bit != 0),
-            write,
-            Some((&subject, op)),
-            state,
-        )
+        self.evaluate(applying.filter(|(rule, _)| rule.on & bit != 0), write, Some((&subject, op)), state)
     }
 
     /// Evaluates the rules on `transaction` that `writes` trigger, each once for each signer. Returns the first that
@@ -187,9 +157,7 @@ impl<'a> Checker<'a> {
             let Some(subject) = write.subject(self.setting.level).filter(|it| !it.is_grant) else {
                 continue;
             };
-            let have_run = runs
-                .entry((write.namespace, &write.sender.name))
-                .or_insert([false; MAX_RULES]);
+            let have_run = runs.entry((write.namespace, &write.sender.name)).or_insert([false; MAX_RULES]);
             let triggered = write.programs().zip(have_run).filter_map(|((rule, program), has_run)| {
                 let runs = !*has_run && rule.has_trigger(Trigger::Transaction) && subject.key.starts_with(&rule.prefix);
                 *has_run |= runs;
@@ -216,14 +184,8 @@ impl<'a> Checker<'a> {
         if self.sender.0 != write.sender.name {
             self.sender = (write.sender.name.clone(), OnceCell::new());
         }
-        let mut host = Bindings {
-            setting: self.setting,
-            sender: &self.sender.1,
-            write,
-            subject,
-            index: &mut self.index,
-            state,
-        };
+        let mut host =
+            Bindings { setting: self.setting, sender: &self.sender.1, write, subject, index: &mut self.index, state };
         let mut evaluator = Evaluator::new(&mut host, &mut self.budget);
         let mut violations = rules.filter_map(|(rule, program)| {
             if subject.is_none() {
@@ -233,12 +195,7 @@ impl<'a> Checker<'a> {
                 Mode::Trace => evaluator.explain(program),
                 Mode::Verdict | Mode::AllReads => (evaluator.check(program), Vec::new()),
             };
-            (result != Ok(true)).then(|| Violation {
-                rule,
-                namespace: write.namespace,
-                error: result.err(),
-                parts,
-            })
+            (result != Ok(true)).then(|| Violation { rule, namespace: write.namespace, error: result.err(), parts })
         });
         let first = violations.next();
         if self.mode == Mode::AllReads {

@@ -36,11 +36,7 @@ impl DetailText {
 
 impl From<Detail> for DetailText {
     fn from(detail: Detail) -> Self {
-        Self {
-            detail,
-            rule: None,
-            namespace: None,
-        }
+        Self { detail, rule: None, namespace: None }
     }
 }
 

@@ -41,18 +41,12 @@ impl TransactionIndex {
         let instructions = self.instructions.get_or_insert_with(|| {
             let mut found = Vec::from_iter(operations.iter().filter_map(|put| {
                 let instruction = asset::decode(new_value(put)?).ok()?;
-                Some((
-                    put.namespace().clone(),
-                    asset::decode::<InstructionId>(put.key()).ok()?.id,
-                    instruction,
-                ))
+                Some((put.namespace().clone(), asset::decode::<InstructionId>(put.key()).ok()?.id, instruction))
             }));
             found.sort_unstable_by(|a, b| (a.0.as_str(), &a.1).cmp(&(b.0.as_str(), &b.1)));
             found
         });
-        equal_range(instructions, |(name, own, _)| {
-            (name.as_str(), own.as_str()).cmp(&(namespace, id))
-        })
+        equal_range(instructions, |(name, own, _)| (name.as_str(), own.as_str()).cmp(&(namespace, id)))
     }
 
     /// The amount of a transfer or a draw, if it has this asset and this payee.

@@ -113,18 +113,11 @@ pub struct Refusal {
 impl DryRun {
     /// The operations to append to the leg with this index, so that its rules' reads are declared.
     pub fn requires(&self, leg: usize) -> impl Iterator<Item = Operation> {
-        let missing = self
-            .reads
-            .iter()
-            .filter(move |read| read.leg == leg && !read.is_declared);
+        let missing = self.reads.iter().filter(move |read| read.leg == leg && !read.is_declared);
         missing.map(|read| Operation::Require {
             namespace: read.namespace.clone(),
             key: read.key.clone(),
-            condition: if read.is_present {
-                Condition::Present
-            } else {
-                Condition::Absent
-            },
+            condition: if read.is_present { Condition::Present } else { Condition::Absent },
         })
     }
 }
@@ -147,11 +140,7 @@ pub fn dry_run_with(
     memo: &[u8],
     state: &mut dyn FnMut(&StateKey) -> Lookup,
 ) -> DryRun {
-    let setting = Setting {
-        level,
-        time: input.time,
-        memo,
-    };
+    let setting = Setting { level, time: input.time, memo };
     let mut declaring = Vec::from_iter(input.legs.iter().flat_map(|(_, operations)| *operations));
     let mode = if input.trace { Mode::Trace } else { Mode::Verdict };
     if !input.declare_reads {
@@ -167,10 +156,7 @@ pub fn dry_run_with(
         return DryRun { budget, ..search };
     }
     let exact = Simulation::new(&declaring, 0, state).run(input, setting, budget, mode);
-    DryRun {
-        reads: search.reads,
-        ..exact
-    }
+    DryRun { reads: search.reads, ..exact }
 }
 
 /// One pass over the operations.
@@ -198,10 +184,8 @@ struct Simulation<'a> {
 
 impl<'a> Simulation<'a> {
     fn new(declaring: &'a [&'a Operation], room: usize, state: &'a mut dyn FnMut(&StateKey) -> Lookup) -> Self {
-        let keys: BTreeSet<StateKey> = declaring
-            .iter()
-            .map(|named| StateKey::new(named.namespace(), named.key()))
-            .collect();
+        let keys: BTreeSet<StateKey> =
+            declaring.iter().map(|named| StateKey::new(named.namespace(), named.key())).collect();
         Self {
             state,
             declaring,
@@ -226,14 +210,7 @@ impl<'a> Simulation<'a> {
             let id = self.id_of(StateKey::new(operation.namespace(), operation.key()));
             self.leg = leg;
             if let Some((namespace, rules, target)) = self.rules_for(input, operation.namespace()) {
-                let write = Write {
-                    operation,
-                    id,
-                    sender,
-                    target,
-                    rules,
-                    namespace,
-                };
+                let write = Write { operation, id, sender, target, rules, namespace };
                 let violation = checker.violation(&write, &mut self);
                 self.note(violation.map(|violation| (index, violation)));
                 writes.push((index, write));
@@ -243,16 +220,11 @@ impl<'a> Simulation<'a> {
                 writes.clear();
                 break;
             }
-            self.values
-                .insert((id, Moment::Now), new_value(operation).map(Cow::Borrowed));
+            self.values.insert((id, Moment::Now), new_value(operation).map(Cow::Borrowed));
         }
         let violation = checker.final_violation(writes, &mut self);
         self.note(violation);
-        DryRun {
-            steps: checker.budget.used(),
-            budget,
-            ..self.result
-        }
+        DryRun { steps: checker.budget.used(), budget, ..self.result }
     }
 
     /// The rules that check a write in `written`, with their namespace.
@@ -356,22 +328,12 @@ impl<'a> Simulation<'a> {
         let state_key = StateKey::new(&namespace, &key);
         let is_declared = self.ids.contains_key(&state_key);
         if !is_declared {
-            self.room = self
-                .room
-                .checked_sub(1)
-                .ok_or("no operation of the transaction names that key")?;
+            self.room = self.room.checked_sub(1).ok_or("no operation of the transaction names that key")?;
         }
         let id = self.id_of(state_key);
         if self.reported.insert(id) {
             let (leg, is_present) = (self.leg, self.load(id, Moment::Now).is_some());
-            self.result.reads.push(Read {
-                leg,
-                namespace,
-                key,
-                is_sharded,
-                is_present,
-                is_declared,
-            });
+            self.result.reads.push(Read { leg, namespace, key, is_sharded, is_present, is_declared });
         }
         Ok(id)
     }
@@ -382,10 +344,7 @@ impl RuleState for Simulation<'_> {
         let declared = self.declare(namespace, key);
         if let Err(cause) = declared {
             let shown = |bytes: &[u8], limit| escape_inline(bytes.get(..limit).unwrap_or(bytes));
-            let (namespace, key) = (
-                shown(namespace.as_bytes(), MAX_NAMESPACE_BYTES),
-                shown(key, MAX_KEY_BYTES),
-            );
+            let (namespace, key) = (shown(namespace.as_bytes(), MAX_NAMESPACE_BYTES), shown(key, MAX_KEY_BYTES));
             self.undeclared = format!("the rule reads the key '{key}' of namespace {namespace}, but {cause}");
         }
         declared.ok()
@@ -415,16 +374,8 @@ impl RuleState for Simulation<'_> {
         let writes = self.declaring.iter().filter(|operation| operation.writes());
         Vec::from_iter(writes.map(|write| {
             let (namespace, key) = (write.namespace(), write.key());
-            let plain = if self.is_sharded(namespace) {
-                plain_key(key)
-            } else {
-                key
-            };
-            (
-                namespace.clone(),
-                plain.to_vec(),
-                self.id_of(StateKey::new(namespace, key)),
-            )
+            let plain = if self.is_sharded(namespace) { plain_key(key) } else { key };
+            (namespace.clone(), plain.to_vec(), self.id_of(StateKey::new(namespace, key)))
         }))
     }
 

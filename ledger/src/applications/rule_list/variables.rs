@@ -8,9 +8,7 @@ use crate::applications::policy::Owner;
 use crate::chain::level::Level;
 use crate::chain::membership::Member;
 
-pub(super) const NAMES: [&str; 9] = [
-    "op", "key", "old", "old_raw", "new", "new_raw", "sender", "time", "memo",
-];
+pub(super) const NAMES: [&str; 9] = ["op", "key", "old", "old_raw", "new", "new_raw", "sender", "time", "memo"];
 
 pub(super) fn sender(member: &Member) -> Value {
     let mut roles: Vec<&str> = member.roles.iter().map(String::as_str).collect();
@@ -44,11 +42,7 @@ pub(super) fn instruction(id: &InstructionId, instruction: &Instruction, level: 
         AssetAction::Refund { payment, .. } => ("refund", payment_fields(payment)),
         AssetAction::Nominate(nominee) => ("nominate", nominee.as_ref().map(about).unwrap_or_default()),
         AssetAction::TakeOver { to, .. } => ("takeover", about(to)),
-        AssetAction::Allow {
-            account: payer,
-            spender,
-            grant,
-        } => {
+        AssetAction::Allow { account: payer, spender, grant } => {
             let Grant { limit, deadline } = (*grant)?;
             let spender = spender.qualified_name().into();
             (
@@ -76,10 +70,7 @@ pub(super) fn instruction(id: &InstructionId, instruction: &Instruction, level: 
 
 /// The value of `old` or `new` for an owner record.
 pub(super) fn owner(record: &[u8]) -> Option<Value> {
-    Some(Value::record([(
-        "owner",
-        Owner::decode(record).ok()?.qualified_name().into(),
-    )]))
+    Some(Value::record([("owner", Owner::decode(record).ok()?.qualified_name().into())]))
 }
 
 fn units(amount: Amount) -> Value {

@@ -21,17 +21,11 @@ enum Shape<'a> {
     OrNull(&'a Shape<'a>),
 }
 
-const SENDER: Shape<'_> = Shape::Map(&[
-    ("member", Shape::Name),
-    ("organisation", Shape::Name),
-    ("roles", Shape::List),
-]);
+const SENDER: Shape<'_> = Shape::Map(&[("member", Shape::Name), ("organisation", Shape::Name), ("roles", Shape::List)]);
 const OWNER_RECORD: Shape<'_> = Shape::Map(&[("owner", Shape::Owner)]);
 const ACCOUNT: Shape<'_> = Shape::Map(&[("owner", Shape::Owner), ("label", Shape::OrNull(&Shape::Text))]);
 /// The actions whose `op` is `create`.
-const ACTIONS: &[&str] = &[
-    "transfer", "hold", "post", "refund", "define", "open", "close", "nominate", "takeover",
-];
+const ACTIONS: &[&str] = &["transfer", "hold", "post", "refund", "define", "open", "close", "nominate", "takeover"];
 
 impl Shape<'_> {
     fn admits(self, (kind, text): (Type, &str)) -> bool {
@@ -62,10 +56,9 @@ impl Shape<'_> {
 
     fn describe(self) -> String {
         match self {
-            Self::Map(fields) => format!(
-                "a map of {}",
-                Vec::from_iter(fields.iter().map(|(name, _)| *name)).join(", ")
-            ),
+            Self::Map(fields) => {
+                format!("a map of {}", Vec::from_iter(fields.iter().map(|(name, _)| *name)).join(", "))
+            }
             Self::OneOf(values) => format!("'{}'", values.join("' or '")),
             Self::Number => "a number".into(),
             Self::Text => "a string".into(),
@@ -94,10 +87,7 @@ impl Shape<'_> {
             (Type::Null, _) => "null".to_owned(),
             (kind, _) => format!("a value of type {}", kind.name()),
         };
-        Some(format!(
-            "compares `{path}` with {literal}, which it can never be: it is {}",
-            self.describe()
-        ))
+        Some(format!("compares `{path}` with {literal}, which it can never be: it is {}", self.describe()))
     }
 }
 
@@ -122,15 +112,15 @@ fn mistake(rule: &NamedRule, ops: &[&str], usage: &Usage<'_>, has_assets: bool, 
         ("sender", _) => SENDER.mistake(usage),
         ("time", _) => Shape::Number.mistake(usage),
         ("memo", _) => Shape::Text.mistake(usage),
-        (name, _) if rule.has_trigger(Trigger::Transaction) => Some(format!(
-            "uses `{name}`, which is an error in a rule on `transaction`; use `changes`"
-        )),
+        (name, _) if rule.has_trigger(Trigger::Transaction) => {
+            Some(format!("uses `{name}`, which is an error in a rule on `transaction`; use `changes`"))
+        }
         _ if ops.is_empty() => None,
         ("op", _) => Shape::OneOf(ops).mistake(usage),
         ("old" | "new", _) if is_on_owners => Shape::OrNull(&OWNER_RECORD).mistake(usage),
-        ("new", Some(field @ &("hold" | "original"))) if has_assets && level < Level::APPLICATIONS => Some(format!(
-            "uses `new.{field}`, which is missing until the chain is upgraded to protocol level 6"
-        )),
+        ("new", Some(field @ &("hold" | "original"))) if has_assets && level < Level::APPLICATIONS => {
+            Some(format!("uses `new.{field}`, which is missing until the chain is upgraded to protocol level 6"))
+        }
         ("new", _) if has_assets => {
             let mut actions = Vec::new();
             let mut fields = vec![
@@ -180,10 +170,7 @@ impl CompiledRules {
         }
         if policy == Some(Policy::Owned) && level >= Level::APPLICATIONS && !self.list.0.is_empty() {
             let gaps = [
-                (
-                    Trigger::Claim,
-                    "any writer can claim a free key, and lock the others out of it",
-                ),
+                (Trigger::Claim, "any writer can claim a free key, and lock the others out of it"),
                 (Trigger::HandOver, "an owner can give a key to anyone"),
             ];
             let open = gaps.into_iter().filter(|(trigger, _)| !self.has_trigger(*trigger));
@@ -196,10 +183,7 @@ impl CompiledRules {
     #[must_use]
     pub fn upgrade_warnings(&self) -> Vec<String> {
         let is_all_of_new = |usage: &Usage<'_>| name_of(usage) == "new" && usage.fields.is_empty() && usage.is_whole;
-        let (is_old, rules) = (
-            self.level() < Level::APPLICATIONS,
-            self.list.0.iter().zip(&self.programs),
-        );
+        let (is_old, rules) = (self.level() < Level::APPLICATIONS, self.list.0.iter().zip(&self.programs));
         let affected = rules.filter(|(_, program)| is_old && program.usages().iter().any(is_all_of_new));
         Vec::from_iter(affected.map(|(NamedRule { name, .. }, _)| {
             format!(

@@ -89,9 +89,7 @@ impl Bucket {
     /// Whether the bucket is in the set with which `encoded` begins. This spares decoding for every operation.
     pub(crate) fn is_in_encoded(self, encoded: &[u8]) -> bool {
         let ((index, bit), length_bytes) = (self.bit(), 2);
-        encoded
-            .get(index.saturating_add(length_bytes))
-            .is_some_and(|byte| byte & bit != 0)
+        encoded.get(index.saturating_add(length_bytes)).is_some_and(|byte| byte & bit != 0)
     }
 }
 
@@ -128,10 +126,7 @@ impl BucketSet {
 
     pub(super) fn without(&self, other: &Self) -> Self {
         let mut rest = self.clone();
-        rest.0
-            .iter_mut()
-            .zip(other.0.iter())
-            .for_each(|(own, other)| *own &= !other);
+        rest.0.iter_mut().zip(other.0.iter()).for_each(|(own, other)| *own &= !other);
         rest
     }
 

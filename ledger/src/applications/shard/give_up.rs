@@ -46,10 +46,7 @@ impl GiveUp {
             && self.buckets.without(&before.serving) == frozen.copied().collect()
             && self.sent >= before.sent
             && self.received.is_sorted_by(|(left, _), (right, _)| left < right)
-            && before
-                .received
-                .iter()
-                .all(|(source, number)| after.received_from(*source) >= *number)
+            && before.received.iter().all(|(source, number)| after.received_from(*source) >= *number)
     }
 
     pub(crate) fn effects(&self) -> Vec<Operation> {
@@ -83,11 +80,7 @@ impl DiscardStep {
 
     pub(crate) fn effect(&self) -> Operation {
         let key = Self::key(&self.namespace);
-        if self.rest.is_empty() {
-            delete(key)
-        } else {
-            put(key, codec::encode(&self.rest))
-        }
+        if self.rest.is_empty() { delete(key) } else { put(key, codec::encode(&self.rest)) }
     }
 
     /// Whether `done` is sorted, and `deletes` may follow the step's operations.
@@ -103,9 +96,6 @@ impl DiscardStep {
     pub(crate) fn before(&self) -> Option<Vec<u8>> {
         let mut buckets = self.rest.clone();
         self.done.iter().for_each(|bucket| buckets.set(*bucket, true));
-        self.done
-            .iter()
-            .all(|bucket| !self.rest.contains(*bucket))
-            .then(|| codec::encode(&buckets))
+        self.done.iter().all(|bucket| !self.rest.contains(*bucket)).then(|| codec::encode(&buckets))
     }
 }

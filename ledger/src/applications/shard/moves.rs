@@ -89,10 +89,7 @@ impl MoveStep {
     /// The operations that carry `batch`. They follow those of [`Step::operations`](crate::step::Step::operations).
     #[must_use]
     pub fn batch_operations(&self, batch: &Batch) -> Vec<Operation> {
-        let entries = batch
-            .0
-            .iter()
-            .map(|(key, value)| (self.namespace.clone(), key.to_vec(), value));
+        let entries = batch.0.iter().map(|(key, value)| (self.namespace.clone(), key.to_vec(), value));
         match self.kind {
             MoveKind::Freeze | MoveKind::Close => Vec::new(),
             MoveKind::Ship if batch.0.is_empty() => vec![delete(Batch::key(&self.namespace))],

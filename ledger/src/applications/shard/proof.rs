@@ -53,12 +53,8 @@ impl ShardProof {
     /// # Errors
     /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let proof: Self = codec::decode_version(
-            bytes,
-            2 * MAX_PROOF_BYTES,
-            SHARD_PROOF_VERSION,
-            "not the proof of a sharded key",
-        )?;
+        let proof: Self =
+            codec::decode_version(bytes, 2 * MAX_PROOF_BYTES, SHARD_PROOF_VERSION, "not the proof of a sharded key")?;
         if [proof.ownership.version, proof.keys.version] != [PROOF_VERSION; 2] {
             return Err(DecodeError::Version("unsupported state proof version"));
         }
@@ -73,14 +69,9 @@ impl ShardProof {
         let mut state = self.keys.verify(genesis, policy)?;
         // The age of the keys' proof has been checked, and this one must be of the same height.
         let not_before = None;
-        let ownership = self
-            .ownership
-            .verify(genesis, &VerifyPolicy { not_before, ..*policy })?;
+        let ownership = self.ownership.verify(genesis, &VerifyPolicy { not_before, ..*policy })?;
         let (namespace, bucket, question) = without_bucket(&state.question).ok_or(ShardProofError::NotServed)?;
-        let record = ownership
-            .entries
-            .first()
-            .and_then(|entry| ShardRecord::decode(&entry.value).ok());
+        let record = ownership.entries.first().and_then(|entry| ShardRecord::decode(&entry.value).ok());
         if ownership.question != StateQuery::Key(system_key(&ShardRecord::key(&namespace)))
             || ownership.height != state.height
             || !record.is_some_and(|record| record.serving.contains(bucket))
@@ -88,8 +79,7 @@ impl ShardProof {
             return Err(ShardProofError::NotServed);
         }
         let keys = state.entries.iter_mut().map(|entry| &mut entry.key);
-        keys.chain(&mut state.next)
-            .for_each(|key| *key = plain_key(key).to_vec());
+        keys.chain(&mut state.next).for_each(|key| *key = plain_key(key).to_vec());
         state.question = question;
         Ok(state)
     }
@@ -103,15 +93,9 @@ fn without_bucket(query: &StateQuery) -> Option<(Namespace, Bucket, StateQuery)>
             let plain = StateQuery::Key(StateKey::new(&namespace, plain_key(key.key())));
             Some((namespace, Bucket::of_stored(key.key())?, plain))
         }
-        StateQuery::Prefix {
-            namespace,
-            prefix,
-            after,
-        } => {
+        StateQuery::Prefix { namespace, prefix, after } => {
             let bucket = Bucket::of_prefix(plain_key(prefix))?;
-            let mut stored = [prefix.as_slice()]
-                .into_iter()
-                .chain(after.as_ref().map(|after| after.as_slice()));
+            let mut stored = [prefix.as_slice()].into_iter().chain(after.as_ref().map(|after| after.as_slice()));
             let plain = StateQuery::Prefix {
                 namespace: namespace.clone(),
                 prefix: plain_key(prefix).to_vec(),

@@ -63,12 +63,7 @@ impl ShardRecord {
     /// The record of a ledger that starts with these buckets.
     #[must_use]
     pub const fn new(serving: BucketSet) -> Self {
-        Self {
-            serving,
-            sent: 0,
-            outgoing: None,
-            received: Vec::new(),
-        }
+        Self { serving, sent: 0, outgoing: None, received: Vec::new() }
     }
 
     /// The key of the record for `namespace`.
@@ -116,15 +111,8 @@ impl ShardRecord {
     /// unless the batch is from the buckets of a move that is under way.
     #[must_use]
     pub fn after_ship(&self, batch: &Batch) -> Option<Self> {
-        let mut outgoing = self
-            .outgoing
-            .clone()
-            .filter(|outgoing| outgoing.stage != Stage::Emptied)?;
-        outgoing.stage = if batch.0.is_empty() {
-            Stage::Emptied
-        } else {
-            Stage::Shipped(batch.hash())
-        };
+        let mut outgoing = self.outgoing.clone().filter(|outgoing| outgoing.stage != Stage::Emptied)?;
+        outgoing.stage = if batch.0.is_empty() { Stage::Emptied } else { Stage::Shipped(batch.hash()) };
         batch.is_within(&outgoing.buckets).then(|| self.sending(outgoing))?
     }
 
@@ -132,9 +120,7 @@ impl ShardRecord {
     #[must_use]
     pub fn after_close(&self) -> Option<Self> {
         let mut next = self.clone();
-        next.outgoing
-            .take_if(|outgoing| outgoing.stage == Stage::Emptied)
-            .map(|_| next)
+        next.outgoing.take_if(|outgoing| outgoing.stage == Stage::Emptied).map(|_| next)
     }
 
     /// The record of the ledger `target` once it has received the last message of `source`, whose record is `sent`.
@@ -160,10 +146,6 @@ impl ShardRecord {
     }
 
     fn sending(&self, outgoing: Outgoing) -> Option<Self> {
-        Some(Self {
-            sent: self.sent.checked_add(1)?,
-            outgoing: Some(outgoing),
-            ..self.clone()
-        })
+        Some(Self { sent: self.sent.checked_add(1)?, outgoing: Some(outgoing), ..self.clone() })
     }
 }

@@ -34,11 +34,7 @@ impl Ring {
         ledgers.sort_unstable();
         ledgers.dedup();
         let former = Vec::new();
-        Self {
-            epoch: 1,
-            ledgers,
-            former,
-        }
+        Self { epoch: 1, ledgers, former }
     }
 
     /// The key of the ring of `namespace`.
@@ -102,10 +98,7 @@ impl Ring {
             let start = hash.as_bytes().first_chunk().copied().unwrap_or_default();
             (u64::from_be_bytes(start), ledger)
         };
-        let points = self
-            .ledgers
-            .iter()
-            .flat_map(|ledger| (0..=u8::MAX).map(|index| point(*ledger, index)));
+        let points = self.ledgers.iter().flat_map(|ledger| (0..=u8::MAX).map(|index| point(*ledger, index)));
         let mut points: Vec<(u64, NetworkId)> = points.collect();
         points.sort_unstable();
         let owner = |bucket: Bucket| {

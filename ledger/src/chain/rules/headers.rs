@@ -35,16 +35,10 @@ impl ProposerSignatures {
         let signature = signature.ok_or(BlockValidationError::NotSigned)?;
         let voters = membership.voters().chain(&membership.outgoing);
         let mut keys = voters.filter(|node| node.slot == header.proposer).map(|node| node.key);
-        let first = keys
-            .next()
-            .ok_or(BlockValidationError::UnknownProposer(header.proposer))?;
+        let first = keys.next().ok_or(BlockValidationError::UnknownProposer(header.proposer))?;
         // During joint consensus a slot may have two keys. Use the second if it verifies the signature.
         let other = keys.find(|key| *key != first && signature::verify(key, &hash, &signature));
-        self.signed_hashes.push(SignedHash {
-            key: other.unwrap_or(first),
-            hash,
-            signature,
-        });
+        self.signed_hashes.push(SignedHash { key: other.unwrap_or(first), hash, signature });
         self.origins.push((header.height, header.proposer));
         Ok(())
     }

@@ -140,12 +140,7 @@ pub fn check_membership(membership: &Membership) -> Result<(), MembershipError> 
     check_members(membership)?;
     let namespaces = &membership.namespaces;
     check_count("namespaces", namespaces.len(), MAX_MEMBERS)?;
-    check_sorted(
-        "namespaces",
-        namespaces,
-        |rights| &rights.name,
-        |rights| rights.name.to_string(),
-    )?;
+    check_sorted("namespaces", namespaces, |rights| &rights.name, |rights| rights.name.to_string())?;
     for rights in namespaces {
         check_sorted("writers", &rights.writers, |grant| grant, |_| rights.name.to_string())?;
     }
@@ -200,22 +195,14 @@ fn check_organisations(membership: &Membership) -> Result<(), MembershipError> {
         |organisation| organisation.key,
         |organisation| organisation.name.clone(),
     )?;
-    organisations
-        .iter()
-        .try_for_each(|organisation| check_key(&organisation.name, &organisation.key))
+    organisations.iter().try_for_each(|organisation| check_key(&organisation.name, &organisation.key))
 }
 
 fn check_members(membership: &Membership) -> Result<(), MembershipError> {
     let members = &membership.members;
     check_count("members", members.len(), MAX_MEMBERS)?;
     check_sorted("members", members, |member| &member.key, |member| member.name.clone())?;
-    check_unique(
-        "members",
-        "name",
-        members,
-        |member| member.name.clone(),
-        |member| member.name.clone(),
-    )?;
+    check_unique("members", "name", members, |member| member.name.clone(), |member| member.name.clone())?;
     for member in members {
         check_key(&member.name, &member.key)?;
         check_organisation_exists(&member.name, &member.organisation, membership)?;
@@ -225,11 +212,7 @@ fn check_members(membership: &Membership) -> Result<(), MembershipError> {
 }
 
 fn check_count(list: &'static str, count: usize, cap: usize) -> Result<(), MembershipError> {
-    if count > cap {
-        Err(MembershipError::TooMany(list))
-    } else {
-        Ok(())
-    }
+    if count > cap { Err(MembershipError::TooMany(list)) } else { Ok(()) }
 }
 
 fn check_sorted<'a, T, K: Ord + ?Sized + 'a>(
@@ -254,32 +237,21 @@ fn check_unique<T, K: Ord>(
 ) -> Result<(), MembershipError> {
     let mut seen = std::collections::BTreeSet::new();
     match entries.iter().find(|entry| !seen.insert(key(entry))) {
-        Some(entry) => Err(MembershipError::Shared {
-            list,
-            what: field,
-            at: name(entry),
-        }),
+        Some(entry) => Err(MembershipError::Shared { list, what: field, at: name(entry) }),
         None => Ok(()),
     }
 }
 
 fn check_key(name: &str, key: &quipu_crypto::key::PublicKey) -> Result<(), MembershipError> {
-    key.check_enrolment()
-        .map_err(|_| MembershipError::UnsoundKey(name.to_owned()))
+    key.check_enrolment().map_err(|_| MembershipError::UnsoundKey(name.to_owned()))
 }
 
 fn check_organisation_exists(name: &str, organisation: &str, membership: &Membership) -> Result<(), MembershipError> {
-    let found = membership
-        .organisations
-        .iter()
-        .any(|listed| listed.name == organisation);
+    let found = membership.organisations.iter().any(|listed| listed.name == organisation);
     if found {
         Ok(())
     } else {
-        Err(MembershipError::UnknownOrganisation {
-            name: name.to_owned(),
-            organisation: organisation.to_owned(),
-        })
+        Err(MembershipError::UnknownOrganisation { name: name.to_owned(), organisation: organisation.to_owned() })
     }
 }
 
@@ -329,12 +301,9 @@ impl ChainTip {
                 self.check_joint(block.header().time, membership, request)?;
                 check_membership_of(block.header(), &request.request.membership)
             }
-            MembershipRecord::Final {
-                membership,
-                joint,
-                request,
-                certificate,
-            } => self.check_final(membership, *joint, *request, certificate, ancestors),
+            MembershipRecord::Final { membership, joint, request, certificate } => {
+                self.check_final(membership, *joint, *request, certificate, ancestors)
+            }
             MembershipRecord::Recovery { membership, request } => self.check_recovery(block, membership, request),
         }
     }
@@ -381,10 +350,7 @@ impl ChainTip {
         ancestors: Option<&dyn Ancestors>,
     ) -> Result<(), BlockValidationError> {
         let current = &self.in_force;
-        let change = current
-            .pending_change
-            .as_ref()
-            .filter(|change| change.request == request);
+        let change = current.pending_change.as_ref().filter(|change| change.request == request);
         let Some(change) = change.filter(|_| current.height == joint) else {
             return Err(MembershipChangeError::NoJoint(joint).into());
         };
@@ -438,10 +404,7 @@ pub(crate) fn check_approvals(
     }
     let need = membership.parameters.approvals;
     if u32::try_from(approvals.len()).is_ok_and(|have| have < need) {
-        return Err(MembershipChangeError::TooFewApprovals {
-            have: approvals.len(),
-            need,
-        });
+        return Err(MembershipChangeError::TooFewApprovals { have: approvals.len(), need });
     }
     Ok(())
 }

@@ -48,10 +48,7 @@ impl ChainTip {
     #[must_use]
     pub fn recover(&self, request: SignedRecovery) -> Option<MembershipRecord> {
         let recovery = &request.request;
-        let membership = self
-            .in_force
-            .membership
-            .recovered(recovery.survivor, &recovery.learners)?;
+        let membership = self.in_force.membership.recovered(recovery.survivor, &recovery.learners)?;
         Some(MembershipRecord::Recovery { membership, request })
     }
 
@@ -65,24 +62,15 @@ impl ChainTip {
         let certificate = block.body().certificate.as_ref();
         let certified = certificate.map_or(Height::ZERO, |certificate| certificate.height);
         let checks = [
-            (
-                header.term < self.header.term.plus(RECOVERY_TERM_JUMP),
-                RecoveryBlockError::TermTooNear,
-            ),
+            (header.term < self.header.term.plus(RECOVERY_TERM_JUMP), RecoveryBlockError::TermTooNear),
             (request.network != self.header.network, RecoveryBlockError::Network),
-            (
-                header.time >= request.expires_at,
-                RecoveryBlockError::Expired(request.expires_at),
-            ),
+            (header.time >= request.expires_at, RecoveryBlockError::Expired(request.expires_at)),
             (request.tip != self.id(), RecoveryBlockError::Tip(request.tip)),
             (
                 (request.expected_height, request.expected_hash) != (current.height, current.hash),
                 RecoveryBlockError::Expected(request.expected_height),
             ),
-            (
-                request.certified != certified,
-                RecoveryBlockError::Certified(request.certified),
-            ),
+            (request.certified != certified, RecoveryBlockError::Certified(request.certified)),
         ];
         if let Some((_, error)) = checks.into_iter().find(|(failed, _)| *failed) {
             return Err(error.into());

@@ -74,11 +74,7 @@ pub fn check_unverified(
     for block in blocks {
         let header = block.header();
         for (position, transaction) in (0_u32..).zip(block.transactions()) {
-            let location = TransactionLocation {
-                height: header.height,
-                position,
-                id: transaction.id(),
-            };
+            let location = TransactionLocation { height: header.height, position, id: transaction.id() };
             if transaction.body().network != header.network {
                 // Verify the pending batch first, so that the earliest error is reported.
                 verify_pending(&mut batch)?;
@@ -128,12 +124,7 @@ struct TransactionLocation {
 
 impl TransactionLocation {
     const fn with_error(self, error: TransactionValidationError) -> BadTransaction {
-        BadTransaction {
-            height: self.height,
-            position: self.position,
-            id: self.id,
-            fault: error,
-        }
+        BadTransaction { height: self.height, position: self.position, id: self.id, fault: error }
     }
 }
 

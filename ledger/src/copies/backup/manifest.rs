@@ -86,13 +86,7 @@ impl BackupManifest {
     /// Encodes the manifest as text.
     #[must_use]
     pub fn encode(&self) -> String {
-        let StoreSummary {
-            network,
-            incarnation,
-            tip,
-            executed,
-            certified,
-        } = self.standing;
+        let StoreSummary { network, incarnation, tip, executed, certified } = self.standing;
         let mut text = format!(
             "{TITLE}\nnetwork {network}\nnode {}\nincarnation {incarnation}\ntip {} {} {}\nexecuted {executed}\n\
              certified {certified}\n",
@@ -120,28 +114,17 @@ impl BackupManifest {
             return Err(ManifestError::Title);
         }
         let body = text.rfind("end ").and_then(|end| text.split_at_checked(end));
-        let (body, _) = body
-            .filter(|(body, end)| checksum_line(body) == *end)
-            .ok_or(ManifestError::Hash)?;
+        let (body, _) = body.filter(|(body, end)| checksum_line(body) == *end).ok_or(ManifestError::Hash)?;
         let manifest = Self::parse_lines(body)?;
-        (manifest.encode() == text)
-            .then_some(manifest)
-            .ok_or(ManifestError::Form)
+        (manifest.encode() == text).then_some(manifest).ok_or(ManifestError::Form)
     }
 
     fn parse_lines(text: &str) -> Result<Self, ManifestError> {
         let mut lines = text.lines().skip(1);
-        let mut next = |name| {
-            lines
-                .next()
-                .and_then(|line| line_value(line, name))
-                .ok_or(ManifestError::Line(name))
-        };
+        let mut next = |name| lines.next().and_then(|line| line_value(line, name)).ok_or(ManifestError::Line(name));
         let network = NetworkId(parse_value(next("network")?, "network")?);
         let node = next("node")?;
-        let node = is_valid_name(node)
-            .then(|| node.to_owned())
-            .ok_or(ManifestError::Line("node"))?;
+        let node = is_valid_name(node).then(|| node.to_owned()).ok_or(ManifestError::Line("node"))?;
         let summary = StoreSummary {
             network,
             incarnation: parse_value(next("incarnation")?, "incarnation")?,
@@ -149,17 +132,10 @@ impl BackupManifest {
             executed: parse_value(next("executed")?, "executed")?,
             certified: parse_value(next("certified")?, "certified")?,
         };
-        let files = lines.map(|line| {
-            line_value(line, "file")
-                .and_then(parse_file_record)
-                .ok_or(ManifestError::Line("file"))
-        });
+        let files =
+            lines.map(|line| line_value(line, "file").and_then(parse_file_record).ok_or(ManifestError::Line("file")));
         let files = files.collect::<Result<_, _>>()?;
-        Ok(Self {
-            node,
-            standing: summary,
-            files,
-        })
+        Ok(Self { node, standing: summary, files })
     }
 }
 
@@ -188,10 +164,7 @@ fn parse_block_id(text: &str) -> Option<BlockId> {
 fn parse_file_record(text: &str) -> Option<(String, FileRecord)> {
     let (length, rest) = text.split_once(' ')?;
     let (hash, name) = rest.split_once(' ')?;
-    let record = FileRecord {
-        length: length.parse().ok()?,
-        hash: hash.parse().ok()?,
-    };
+    let record = FileRecord { length: length.parse().ok()?, hash: hash.parse().ok()? };
     // A leading dot is rejected to exclude `.` and `..`.
     (is_valid_name(name) && !name.starts_with('.')).then(|| (name.to_owned(), record))
 }

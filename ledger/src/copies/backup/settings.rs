@@ -22,10 +22,7 @@ const MAX_SETTINGS_BYTES: u64 = 1024 * 1024;
 pub fn write_settings(dir: &Path, text: &str) -> Result<(), BackupError> {
     let (path, content) = (dir.join(SETTINGS_FILE), format!("{}\n{text}", checksum_line(text)));
     // The directory is synced with the manifest, if its file system allows that.
-    let options = WriteOptions {
-        durability: SyncMode::Contents,
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { durability: SyncMode::Contents, ..WriteOptions::default() };
     atomic_file::write(&path, content.as_bytes(), options).map_err(io_error_at(&path))
 }
 
@@ -41,10 +38,7 @@ pub fn read_settings(dir: &Path) -> Result<Option<String>, BackupError> {
     };
     match str::from_utf8(&bytes).ok().and_then(|content| content.split_once('\n')) {
         Some((checksum, text)) if checksum == checksum_line(text) => Ok(Some(text.to_owned())),
-        _ => Err(BackupError::WrongFile {
-            path,
-            fault: FileMismatch::Content,
-        }),
+        _ => Err(BackupError::WrongFile { path, fault: FileMismatch::Content }),
     }
 }
 

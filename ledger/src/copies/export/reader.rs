@@ -187,13 +187,7 @@ impl<R: Read> ExportReader<R> {
             return Err(ExportRecordError::Order { found, expected });
         }
         let hash = Hash::of(Context::Header, &[&header]);
-        Ok(ExportedBlock {
-            id: BlockId { height, term, hash },
-            header,
-            signature,
-            body,
-            certificate: None,
-        })
+        Ok(ExportedBlock { id: BlockId { height, term, hash }, header, signature, body, certificate: None })
     }
 
     /// Checks that the end marker identifies the last block and that nothing follows it.
@@ -252,11 +246,7 @@ impl<R: Read> ExportReader<R> {
     }
 
     const fn record_error(&self, error: ExportRecordError) -> ExportError {
-        ExportError::Fault {
-            begins: self.record_offset,
-            last: self.last,
-            fault: error,
-        }
+        ExportError::Fault { begins: self.record_offset, last: self.last, fault: error }
     }
 }
 

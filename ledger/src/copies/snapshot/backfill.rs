@@ -44,13 +44,8 @@ impl Store {
             let (Some(block), Some(results)) = (block, results) else {
                 break;
             };
-            bytes = bytes
-                .saturating_add(block.size())
-                .saturating_add(results.outcomes.len());
-            blocks.push(BackfillBlock {
-                block: block.encode(),
-                outcomes: results.outcomes,
-            });
+            bytes = bytes.saturating_add(block.size()).saturating_add(results.outcomes.len());
+            blocks.push(BackfillBlock { block: block.encode(), outcomes: results.outcomes });
             let Some(below) = height.previous() else { break };
             height = below;
         }
@@ -136,17 +131,10 @@ impl Backfill {
         for (block, outcomes) in blocks {
             let height = block.header().height;
             let ids = block.transactions().iter().map(SignedTransaction::id);
-            let results = ids
-                .zip(&outcomes)
-                .map(|(id, outcome)| TransactionResult { id, outcome: *outcome });
+            let results = ids.zip(&outcomes).map(|(id, outcome)| TransactionResult { id, outcome: *outcome });
             chain = result::results_chain(&chain, &results.collect::<Vec<_>>());
             let (state_digest, state_root) = states.get(&height).copied().unwrap_or_default();
-            let executed = ExecutionCommitment {
-                height,
-                state_digest,
-                results_chain: chain,
-                state_root,
-            };
+            let executed = ExecutionCommitment { height, state_digest, results_chain: chain, state_root };
             let results = ResultsRecord { executed, outcomes };
             records.push(BackfillRecord { block, results });
         }
@@ -170,10 +158,7 @@ pub(super) fn expect_block(store: &Store, height: Height, bytes: &[u8]) -> Resul
 
 pub(super) fn header(store: &Store, height: Height) -> Result<Header, StoreError> {
     let corruption = crate::storage::store::BlockCorruption::NoHeader;
-    store.header(height)?.ok_or(StoreError::DamagedBlock {
-        height,
-        damage: corruption,
-    })
+    store.header(height)?.ok_or(StoreError::DamagedBlock { height, damage: corruption })
 }
 
 /// The state digest and state root at heights in `below.height + 1..=last.height`, as far as they are known: from a

@@ -31,11 +31,7 @@ impl CertifiedTip {
     /// If the store fails.
     pub fn new(store: &Store) -> Result<Self, StateSyncError> {
         let from = committed_height(store)?.max(store.view()?.height());
-        Ok(Self {
-            store: store.clone(),
-            tip: chain_tip(store, from)?,
-            verified: VerifiedHeaders::default(),
-        })
+        Ok(Self { store: store.clone(), tip: chain_tip(store, from)?, verified: VerifiedHeaders::default() })
     }
 
     /// The height up to which the chain is known to be final.

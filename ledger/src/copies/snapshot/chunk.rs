@@ -32,10 +32,7 @@ impl Chunk {
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
         let record_bytes = key.len().saturating_add(value.len());
         self.records.push((key.to_vec().into(), value.to_vec().into()));
-        self.bytes = self
-            .bytes
-            .saturating_add(record_bytes)
-            .saturating_add(LENGTH_PREFIX_BYTES);
+        self.bytes = self.bytes.saturating_add(record_bytes).saturating_add(LENGTH_PREFIX_BYTES);
         self.bytes >= FULL_CHUNK_BYTES || is_chunk_boundary(key, record_bytes)
     }
 
@@ -70,9 +67,7 @@ impl Chunk {
     pub fn decode_entries(bytes: &[u8]) -> Result<Vec<(u64, JournalEntry)>, DecodeError> {
         let chunk: Self = codec::decode(bytes, MAX_CHUNK_BYTES)?;
         let entries = chunk.records.into_iter();
-        entries
-            .map(|(key, value)| Ok((decode_index(&key)?, JournalEntry::decode(&value)?)))
-            .collect()
+        entries.map(|(key, value)| Ok((decode_index(&key)?, JournalEntry::decode(&value)?))).collect()
     }
 
     /// Decodes a chunk of the state into its records.
@@ -97,10 +92,7 @@ impl Chunk {
 /// proportional to the record's size, so chunks average about [`CHUNK_BYTES`] whatever the size of the values.
 fn is_chunk_boundary(key: &[u8], record_bytes: usize) -> bool {
     let hash = Hash::of(Context::SnapshotCut, &[key]);
-    let sample = hash
-        .as_bytes()
-        .first_chunk()
-        .map_or(0, |first| u32::from_le_bytes(*first));
+    let sample = hash.as_bytes().first_chunk().map_or(0, |first| u32::from_le_bytes(*first));
     let [target_bytes, record_bytes] =
         [CHUNK_BYTES, record_bytes].map(|bytes| u64::try_from(bytes).unwrap_or(u64::MAX));
     u64::from(sample).saturating_mul(target_bytes) < record_bytes.saturating_mul(1 << 32)

@@ -172,8 +172,7 @@ impl SnapshotDownload {
         self.backfill.forget();
         let last = self.tip.header().executed;
         let first = self.base.next();
-        self.store
-            .set_gap((last.height >= first).then_some(Gap { first, last }))?;
+        self.store.set_gap((last.height >= first).then_some(Gap { first, last }))?;
         Ok(())
     }
 
@@ -251,9 +250,7 @@ impl SnapshotDownload {
         self.store.copy_raft_state(&current)?;
         self.store.flush()?;
         self.store.save_index();
-        let Self {
-            dir, store, backfill, ..
-        } = self;
+        let Self { dir, store, backfill, .. } = self;
         drop((store, backfill, current));
         install::replace(&dir.join(STAGING_STORE_DIR), data).map_err(file_error(data))?;
         fs::remove_dir_all(&dir).map_err(file_error(&dir))
@@ -305,13 +302,7 @@ impl SnapshotDownload {
 
     /// Deletes the staging store and recreates it from the node's own store.
     pub(super) fn reset_staging_store(self, current: &Store, options: &StoreOptions) -> Result<Self, StateSyncError> {
-        let Self {
-            dir,
-            store,
-            backfill,
-            min_free,
-            ..
-        } = self;
+        let Self { dir, store, backfill, min_free, .. } = self;
         drop((store, backfill));
         let store_dir = dir.join(STAGING_STORE_DIR);
         fs::remove_dir_all(&store_dir).map_err(file_error(&store_dir))?;
@@ -418,9 +409,6 @@ pub(super) fn block(store: &Store, height: Height) -> Result<Block, StoreError> 
 
 /// Saves a downloaded file. The directory is not fsynced: a file that a power cut removes is downloaded again.
 fn save(path: &Path, bytes: &[u8]) -> Result<(), StateSyncError> {
-    let options = WriteOptions {
-        durability: SyncMode::Contents,
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { durability: SyncMode::Contents, ..WriteOptions::default() };
     atomic_file::write(path, bytes, options).map_err(file_error(path))
 }

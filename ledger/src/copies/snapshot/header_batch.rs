@@ -130,11 +130,7 @@ impl Store {
             BlockKind::Membership => self.block(height)?.map(|block| block.body_bytes().to_vec().into()),
             BlockKind::Opening | BlockKind::Transactions => None,
         };
-        Ok(HeaderLink {
-            header: record.header,
-            signature: record.signature,
-            body,
-        })
+        Ok(HeaderLink { header: record.header, signature: record.signature, body })
     }
 }
 
@@ -167,10 +163,7 @@ impl HeaderBatch {
         for link in self.links {
             let height = tip.id().height.next();
             let form_error = |error| HeaderBatchError::Form { height, error };
-            let rule_error = |fault: BlockValidationError| HeaderBatchError::Rule {
-                height,
-                fault: Box::new(fault),
-            };
+            let rule_error = |fault: BlockValidationError| HeaderBatchError::Rule { height, fault: Box::new(fault) };
             tip = if let Some(body) = &link.body {
                 let block =
                     Block::from_parts(link.header.clone(), link.signature, body.to_vec()).map_err(form_error)?;
@@ -183,30 +176,17 @@ impl HeaderBatch {
                 let header: Header = codec::decode(&link.header, MAX_HEADER_BYTES).map_err(error)?;
                 let hash = Hash::of(Context::Header, &[&link.header]);
                 let next = tip.check_header(&header, hash).map_err(rule_error)?;
-                signatures
-                    .push(tip.membership(), &header, hash, link.signature)
-                    .map_err(rule_error)?;
+                signatures.push(tip.membership(), &header, hash, link.signature).map_err(rule_error)?;
                 next
             };
             ancestors.extend(&tip);
             links.push((height, tip.id().hash, link));
         }
-        let height = links
-            .last()
-            .map(|(height, ..)| *height)
-            .ok_or(HeaderBatchError::Empty)?;
-        signatures.check().map_err(|(height, fault)| HeaderBatchError::Rule {
-            height,
-            fault: Box::new(fault),
-        })?;
+        let height = links.last().map(|(height, ..)| *height).ok_or(HeaderBatchError::Empty)?;
+        signatures.check().map_err(|(height, fault)| HeaderBatchError::Rule { height, fault: Box::new(fault) })?;
         certificate::verify(&self.certificate, tip.header(), tip.membership())
             .map_err(|fault| HeaderBatchError::Certificate { height, fault })?;
-        Ok(VerifiedHeaderBatch {
-            tip,
-            links,
-            certificate: self.certificate,
-            decoded: ancestors.verified,
-        })
+        Ok(VerifiedHeaderBatch { tip, links, certificate: self.certificate, decoded: ancestors.verified })
     }
 }
 

@@ -232,10 +232,7 @@ impl SnapshotDownload {
         let bytes = fs::read(&path).map_err(file_error(&path))?;
         if Chunk::hash(&bytes) != hash {
             fs::remove_file(&path).map_err(file_error(&path))?;
-            return Err(file_error(&path)(io::Error::new(
-                ErrorKind::InvalidData,
-                "the downloaded chunk is damaged",
-            )));
+            return Err(file_error(&path)(io::Error::new(ErrorKind::InvalidData, "the downloaded chunk is damaged")));
         }
         Ok(bytes)
     }
@@ -247,10 +244,7 @@ impl SnapshotDownload {
             let Ok(entries) = Chunk::decode_entries(&self.read_chunk(*hash)?) else {
                 return Ok(None);
             };
-            let is_consecutive = entries
-                .iter()
-                .map(|(index, _)| *index)
-                .eq((journal.size()..).take(entries.len()));
+            let is_consecutive = entries.iter().map(|(index, _)| *index).eq((journal.size()..).take(entries.len()));
             if !is_consecutive {
                 return Ok(None);
             }

@@ -61,12 +61,7 @@ impl<'s> StateSnapshot<'s> {
                 next = after;
             }
         }
-        Ok(Some(Self {
-            view,
-            manifest,
-            chunk_starts,
-            _pin: pin,
-        }))
+        Ok(Some(Self { view, manifest, chunk_starts, _pin: pin }))
     }
 
     /// The manifest, which lists the snapshot's chunks.

@@ -136,22 +136,13 @@ impl ExportSource {
         let certified = certificate.as_ref().map_or(Height::ZERO, |newest| newest.height);
         let committed = certified.max(store.commit_hint()?).max(store.view()?.height());
         let tip = store.tip().height;
-        let last = store
-            .block_id(committed)?
-            .ok_or(ExportSourceError::Truncated { tip, known: committed })?;
+        let last = store.block_id(committed)?.ok_or(ExportSourceError::Truncated { tip, known: committed })?;
         if let Some(newest) = &certificate
             && store.block_id(certified)?.is_none_or(|id| id.hash != newest.hash)
         {
             return Err(ExportSourceError::OtherBlock { height: certified });
         }
-        Ok(Self {
-            store,
-            last,
-            committed,
-            certificate,
-            _scratch: scratch,
-            temporary: None,
-        })
+        Ok(Self { store, last, committed, certificate, _scratch: scratch, temporary: None })
     }
 
     /// The network that the store belongs to.
@@ -182,11 +173,7 @@ impl ExportSource {
     /// Like [`Self::blocks`], but starts at the height `first`.
     #[must_use]
     pub fn blocks_from(&self, first: Height) -> ExportBlocks<'_> {
-        ExportBlocks {
-            source: self,
-            buffered: VecDeque::new(),
-            next: (first <= self.last.height).then_some(first),
-        }
+        ExportBlocks { source: self, buffered: VecDeque::new(), next: (first <= self.last.height).then_some(first) }
     }
 
     /// The outcomes of a block's transactions, or `None` if the store has not executed the block.
@@ -214,10 +201,7 @@ impl ExportBlocks<'_> {
         let last = self.source.last.height;
         let (_, blocks) = self.source.store.blocks(first, last, BLOCK_BATCH_BYTES)?;
         let read = blocks.last().map(|block| block.header().height);
-        let read = read.ok_or(StoreError::DamagedBlock {
-            height: first,
-            damage: BlockCorruption::NoHeader,
-        })?;
+        let read = read.ok_or(StoreError::DamagedBlock { height: first, damage: BlockCorruption::NoHeader })?;
         self.next = (read < last).then_some(read.next());
         self.buffered = blocks.into();
         Ok(())

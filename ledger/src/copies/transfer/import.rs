@@ -43,9 +43,7 @@ pub fn audit_export(
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<ChainAudit, VerifyError> {
     let level = options.level;
-    match read((input, length), genesis, |blocks| {
-        verify::audit_blocks(blocks, genesis, options, progress)
-    })? {
+    match read((input, length), genesis, |blocks| verify::audit_blocks(blocks, genesis, options, progress))? {
         Ok(audit) => audit,
         Err(finding) => Ok(VerifyReport::refused(level, vec![finding]).into()),
     }
@@ -161,10 +159,7 @@ fn write_backup(staging: &Path, dir: &Path, progress: &mut dyn FnMut(VerifyProgr
     let store = Store::open(staging)?;
     store.checkpoint(&dir.join(STORE_DIR)).map_err(OpenError::from)?;
     drop(store);
-    fs::remove_dir_all(staging).map_err(|source| BackupError::System {
-        path: staging.to_owned(),
-        source,
-    })?;
+    fs::remove_dir_all(staging).map_err(|source| BackupError::System { path: staging.to_owned(), source })?;
     let step = VerifyPhase::Files;
     backup::seal(dir, "import", &mut |done, total| {
         progress(VerifyProgress { step, done, total });
@@ -192,22 +187,13 @@ impl<R: Read> ExportBlockSource<R> {
 
     fn open(input: R, length: u64) -> Result<Self, VerifyError> {
         let mut reader = ExportReader::begin(input).map_err(VerifyError::Export)?;
-        Ok(Self {
-            first: reader.next(),
-            reader,
-            length,
-            count: 0,
-            input_error: None,
-        })
+        Ok(Self { first: reader.next(), reader, length, count: 0, input_error: None })
     }
 
     /// The block 0 to verify against: `given` unless the export belongs to another network, or else the export's own.
     fn genesis(&mut self, given: Option<&Block>) -> Result<Block, AuditFinding> {
         let damaged = |detail: String| FindingKind::DamagedBlock.at_height(Height::ZERO, detail);
-        match (
-            self.first.as_ref().and_then(|first| first.as_ref().ok()).cloned(),
-            given,
-        ) {
+        match (self.first.as_ref().and_then(|first| first.as_ref().ok()).cloned(), given) {
             (first, Some(given)) => first
                 .and_then(|first| verify::check_genesis_network(first.into(), given))
                 .map_or_else(|| Ok(given.clone()), Err),
@@ -223,8 +209,7 @@ impl<R: Read> ExportBlockSource<R> {
 
     /// Returns `output`, unless the input failed with an I/O error.
     fn finish<T>(self, output: T) -> Result<T, VerifyError> {
-        self.input_error
-            .map_or(Ok(output), |error| Err(VerifyError::Export(error)))
+        self.input_error.map_or(Ok(output), |error| Err(VerifyError::Export(error)))
     }
 }
 
@@ -242,11 +227,8 @@ impl<R: Read> BlockSource for ExportBlockSource<R> {
             ExportError::Cut { .. } => FindingKind::Truncated,
             _ => FindingKind::DamagedBlock,
         };
-        let finding = AuditFinding {
-            place: FindingLocation::Height(height),
-            kind: kind.code(),
-            detail: error.to_string(),
-        };
+        let finding =
+            AuditFinding { place: FindingLocation::Height(height), kind: kind.code(), detail: error.to_string() };
         if matches!(error, ExportError::Input(_)) {
             self.input_error = Some(error);
         }

@@ -80,10 +80,7 @@ impl VerifiedAncestors {
             return Ok(());
         }
         let mut slots = vec![0; keep.saturating_mul(usize::from(HEADER_SLOT_BYTES))];
-        for (slot, (_, header)) in slots
-            .chunks_mut(usize::from(HEADER_SLOT_BYTES))
-            .zip(self.recent.drain(..keep))
-        {
+        for (slot, (_, header)) in slots.chunks_mut(usize::from(HEADER_SLOT_BYTES)).zip(self.recent.drain(..keep)) {
             postcard::to_slice(&header, slot).map_err(io::Error::other)?;
         }
         self.file.write_all_at(&slots, header_offset(self.first))?;
@@ -107,9 +104,7 @@ impl MembershipFile {
         let bytes = codec::encode(membership.as_ref());
         self.file.write_all_at(&bytes, self.end)?;
         self.offsets.insert(height, (self.end, bytes.len()));
-        self.end = self
-            .end
-            .saturating_add(u64::try_from(bytes.len()).map_err(io::Error::other)?);
+        self.end = self.end.saturating_add(u64::try_from(bytes.len()).map_err(io::Error::other)?);
         self.last.replace((height, Arc::clone(membership)));
         Ok(())
     }
@@ -167,12 +162,7 @@ mod tests {
             organisations: Vec::new(),
             members: Vec::new(),
             namespaces: Vec::new(),
-            parameters: Parameters {
-                max_lifetime_ms: 1,
-                certificates: true,
-                approvals: 1,
-                state_proofs: true,
-            },
+            parameters: Parameters { max_lifetime_ms: 1, certificates: true, approvals: 1, state_proofs: true },
         })
     }
 

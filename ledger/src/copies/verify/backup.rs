@@ -46,11 +46,7 @@ pub fn audit_backup(
         Err(error) => return Err(VerifyError::Backup(error)),
     };
     let mismatches = manifest.compare(dir, &mut |done, total| {
-        progress(VerifyProgress {
-            step: VerifyPhase::Files,
-            done,
-            total,
-        });
+        progress(VerifyProgress { step: VerifyPhase::Files, done, total });
     });
     let mismatches = mismatches.map_err(VerifyError::Backup)?;
     if !mismatches.is_empty() {
@@ -65,18 +61,13 @@ pub fn audit_backup(
         Err(BackupError::WrongFile { .. }) => {
             let detail = "its content does not match the hash in its first line".to_owned();
             let location = FindingLocation::File(SETTINGS_FILE.to_owned());
-            audit
-                .report
-                .findings
-                .push(FindingKind::ChangedFile.at(location, detail));
+            audit.report.findings.push(FindingKind::ChangedFile.at(location, detail));
         }
         Err(error) => return Err(VerifyError::Backup(error)),
     }
     match backup::read_store_summary(&data) {
         Ok(summary) => {
-            let differs = differences(&manifest.standing, &summary)
-                .into_iter()
-                .map(manifest_finding);
+            let differs = differences(&manifest.standing, &summary).into_iter().map(manifest_finding);
             audit.report.findings.extend(differs);
         }
         // `audit_store` has already reported a store that does not open.
@@ -103,11 +94,7 @@ fn file_finding(name: String, mismatch: FileMismatch) -> AuditFinding {
 fn differences(claimed: &StoreSummary, actual: &StoreSummary) -> Vec<String> {
     let lines = [
         ("network", claimed.network.to_string(), actual.network.to_string()),
-        (
-            "incarnation",
-            claimed.incarnation.to_string(),
-            actual.incarnation.to_string(),
-        ),
+        ("incarnation", claimed.incarnation.to_string(), actual.incarnation.to_string()),
         ("tip", claimed.tip.to_string(), actual.tip.to_string()),
         ("executed", claimed.executed.to_string(), actual.executed.to_string()),
         ("certified", claimed.certified.to_string(), actual.certified.to_string()),

@@ -91,11 +91,7 @@ impl BlockSource for StoredBlocks<'_> {
         if needs_body && body.is_none() && !self.absent.covers(height) {
             return missing("its body is missing, but its header is there");
         }
-        Ok(Some(PackedBlock::Record {
-            header,
-            body,
-            certificate,
-        }))
+        Ok(Some(PackedBlock::Record { header, body, certificate }))
     }
 
     fn count(&self) -> u64 {

@@ -69,10 +69,7 @@ pub(super) fn replay_storing_all(
     let none_absent = AbsentBodies::default();
     let mut blocks =
         StoredBlocks::new(copy, Level::Replay, none_absent).map_err(|error| VerifyError::Changed(error.to_string()))?;
-    let mut next = |height| match blocks
-        .read(height)
-        .and_then(|raw| raw.map(|raw| raw.decode_at(height)).transpose())
-    {
+    let mut next = |height| match blocks.read(height).and_then(|raw| raw.map(|raw| raw.decode_at(height)).transpose()) {
         Ok(Some(DecodedBlock::Whole(block))) => Ok(block),
         Ok(_) => Err(VerifyError::Changed(format!("block {height} is missing"))),
         Err(finding) => Err(VerifyError::Changed(finding.to_string())),
@@ -80,11 +77,7 @@ pub(super) fn replay_storing_all(
     let mut replay = Replay::storing_all(dir, &next(Height::ZERO)?, computed_from(copy))?;
     for height in (1..=last.get()).map(Height) {
         replay.execute(&[next(height)?], &[], None)?;
-        progress(VerifyProgress {
-            step: VerifyPhase::Blocks,
-            done: height.next().get(),
-            total: last.next().get(),
-        });
+        progress(VerifyProgress { step: VerifyPhase::Blocks, done: height.next().get(), total: last.next().get() });
     }
     Ok(replay)
 }

@@ -134,10 +134,7 @@ impl OpenedCopy {
     pub fn open(dir: &Path) -> Result<Result<Self, AuditFinding>, VerifyError> {
         let scratch = ScratchDir::open(None).map_err(scratch_io_error)?;
         match RawStore::open(dir, scratch.path()) {
-            Ok(copy) => Ok(Ok(Self {
-                copy,
-                _scratch: scratch,
-            })),
+            Ok(copy) => Ok(Ok(Self { copy, _scratch: scratch })),
             Err(RawOpenError::Error(error)) => Err(error),
             Err(RawOpenError::Corrupt(finding)) => Ok(Err(finding)),
         }
@@ -210,11 +207,7 @@ impl BlockSource for ComparingSource<'_> {
 
 impl ComparingSource<'_> {
     fn compare_at(&mut self, height: Height, theirs: Option<&RawBlock>) {
-        let ours = if self.ended {
-            None
-        } else {
-            self.ours.read(height).ok().flatten()
-        };
+        let ours = if self.ended { None } else { self.ours.read(height).ok().flatten() };
         self.ended = ours.is_none();
         match (&ours, theirs) {
             (None, None) => {}
@@ -228,10 +221,7 @@ impl ComparingSource<'_> {
     fn record_divergence(&mut self, height: Height, blocks: [Option<&RawBlock>; 2]) {
         let below = self.common.as_ref().and_then(|(height, header)| {
             let header = header.clone();
-            let block = RawBlock {
-                header,
-                ..RawBlock::default()
-            };
+            let block = RawBlock { header, ..RawBlock::default() };
             Some(id(block.decode_at(*height).ok()?.header()))
         });
         let sides = self.branches.get_or_insert_with(|| [below; 2].map(ForkBranch::above));
@@ -245,8 +235,7 @@ impl ComparingSource<'_> {
         if let (Some(ours), Some(theirs)) = (ours, theirs)
             && self.equivocations.len() < MAX_SUSPECTED_EQUIVOCATIONS
         {
-            self.equivocations
-                .extend(Misbehaviour::in_certificates(self.network, ours, theirs));
+            self.equivocations.extend(Misbehaviour::in_certificates(self.network, ours, theirs));
         }
     }
 
@@ -254,10 +243,7 @@ impl ComparingSource<'_> {
         let [ours, theirs] = self.branches.unwrap_or_default();
         let signed = |side: &ForkBranch| {
             let (header, signature) = side.first.clone()?;
-            Some(SignedHeader {
-                header,
-                signature: signature?,
-            })
+            Some(SignedHeader { header, signature: signature? })
         };
         let first = signed(&ours).zip(signed(&theirs));
         let mut equivocations = self.equivocations;
@@ -284,24 +270,12 @@ impl ComparingSource<'_> {
 impl ForkBranch {
     fn above(parent: Option<BlockId>) -> Self {
         let last = parent.unwrap_or_default();
-        Self {
-            last,
-            ..Self::default()
-        }
+        Self { last, ..Self::default() }
     }
 
     fn add_block(&mut self, height: Height, raw: &RawBlock) {
-        let body = if raw.is_of_transactions() {
-            None
-        } else {
-            raw.body.clone()
-        };
-        let raw = RawBlock {
-            header: raw.header.clone(),
-            signature: raw.signature,
-            body,
-            ..RawBlock::default()
-        };
+        let body = if raw.is_of_transactions() { None } else { raw.body.clone() };
+        let raw = RawBlock { header: raw.header.clone(), signature: raw.signature, body, ..RawBlock::default() };
         let signature = raw.signature;
         // Verification of the chain reports an undecodable block.
         let Ok(decoded) = raw.decode_at(height) else { return };
@@ -319,18 +293,10 @@ impl ForkBranch {
 
 impl DivergentBlock {
     fn of(header: &Header) -> Self {
-        Self {
-            id: id(header),
-            proposer: header.proposer,
-            time: header.time,
-        }
+        Self { id: id(header), proposer: header.proposer, time: header.time }
     }
 }
 
 fn id(header: &Header) -> BlockId {
-    BlockId {
-        height: header.height,
-        term: header.term,
-        hash: header.hash(),
-    }
+    BlockId { height: header.height, term: header.term, hash: header.hash() }
 }

@@ -20,9 +20,7 @@ pub(super) fn compute(
     places: Option<RawRecords<'_>>,
 ) -> Result<Result<Hash, AuditFinding>, StoreError> {
     let changed = |family: Family, key: &[u8], what: &str| {
-        Ok(Err(
-            FindingKind::ChangedRecord.at_key(format!("{}/{}", family.name(), key.escape_ascii()), what)
-        ))
+        Ok(Err(FindingKind::ChangedRecord.at_key(format!("{}/{}", family.name(), key.escape_ascii()), what)))
     };
     let has_journal = places.is_some();
     let is_not_sentinel = |place: &Result<RawRecord, StoreError>| !place.as_ref().is_ok_and(|(key, _)| key.is_empty());

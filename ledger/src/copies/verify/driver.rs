@@ -315,11 +315,7 @@ impl<'a> Audit<'a> {
             DecodedBlock::Header { .. } if self.replay.is_some() => {
                 return Err(FindingKind::Truncated.at_height(height, "its body is missing, but its header is there"));
             }
-            DecodedBlock::Header {
-                header,
-                hash,
-                signature,
-            } => {
+            DecodedBlock::Header { header, hash, signature } => {
                 let tip = self.tip.check_header(&header, hash).map_err(to_finding)?;
                 let is_opening = header.kind == BlockKind::Opening;
                 if is_opening || self.options.level != Level::Headers {
@@ -328,9 +324,7 @@ impl<'a> Audit<'a> {
                 let is_checked = self.options.level == Level::Headers && height <= self.saved_progress.height;
                 if !is_signature_checked && !is_checked {
                     let deferred = &mut self.deferred_signatures;
-                    deferred
-                        .push(tip.membership(), &header, hash, signature)
-                        .map_err(to_finding)?;
+                    deferred.push(tip.membership(), &header, hash, signature).map_err(to_finding)?;
                 }
                 tip
             }
@@ -342,9 +336,7 @@ impl<'a> Audit<'a> {
     fn on_certificate(&mut self, certificate: Certificate) {
         let (header, membership) = (self.tip.header(), self.tip.membership());
         if self.options.level == Level::Headers {
-            return self
-                .deferred_signatures
-                .set_certificate(certificate, header, membership);
+            return self.deferred_signatures.set_certificate(certificate, header, membership);
         }
         match certificate::verify(&certificate, header, membership) {
             Ok(()) => {
@@ -353,8 +345,7 @@ impl<'a> Audit<'a> {
             }
             Err(error) => {
                 let detail = format!("its certificate: {error}");
-                self.record_findings
-                    .push(FindingKind::WrongCertificate.at_height(header.height, detail));
+                self.record_findings.push(FindingKind::WrongCertificate.at_height(header.height, detail));
             }
         }
     }
@@ -368,24 +359,15 @@ impl<'a> Audit<'a> {
                 let upgraded_copy = copy.filter(|_| self.upgrades.is_involved());
                 replay.execute(&blocks, &certificates, upgraded_copy)?
             }
-            (None, Some(copy)) => blocks
-                .iter()
-                .filter_map(|block| partial::check_results(copy, block))
-                .collect(),
+            (None, Some(copy)) => blocks.iter().filter_map(|block| partial::check_results(copy, block)).collect(),
             (None, None) => Vec::new(),
         };
-        findings
-            .into_iter()
-            .for_each(|finding| self.chain_findings.push(finding));
+        findings.into_iter().for_each(|finding| self.chain_findings.push(finding));
         self.observe(&blocks, partial)?;
         self.report.add_blocks(&blocks);
         (self.report.height, self.report.tip) = (self.tip.id().height, self.tip.id().hash);
         let done = self.report.height.next().get();
-        (self.progress)(VerifyProgress {
-            step: VerifyPhase::Blocks,
-            done,
-            total: self.source.count().max(done),
-        });
+        (self.progress)(VerifyProgress { step: VerifyPhase::Blocks, done, total: self.source.count().max(done) });
         Ok(())
     }
 
@@ -416,9 +398,7 @@ impl<'a> Audit<'a> {
         self.report.certified = self.report.certified.max(certified);
         let mut all_valid = true;
         for finding in findings {
-            let invalid_height = finding
-                .height()
-                .filter(|_| finding.kind != FindingKind::WrongCertificate.code());
+            let invalid_height = finding.height().filter(|_| finding.kind != FindingKind::WrongCertificate.code());
             if let Some(last) = invalid_height.and_then(Height::previous) {
                 all_valid = false;
                 let hash = self.ancestors.header(last).map(|(hash, _)| hash);
@@ -434,8 +414,7 @@ impl<'a> Audit<'a> {
         let expected = self.options.expect.filter(|expect| expect.0 == tip.height);
         if let Some((height, expected)) = expected.filter(|expect| expect.1 != tip.hash) {
             let detail = format!("block {expected} was expected, the copy has {}", tip.hash);
-            self.chain_findings
-                .push(FindingKind::UnexpectedBlock.at_height(height, detail));
+            self.chain_findings.push(FindingKind::UnexpectedBlock.at_height(height, detail));
         }
     }
 
@@ -458,13 +437,10 @@ impl<'a> Audit<'a> {
         let corruption = self.copy.and_then(|copy| copy.open_error.as_ref());
         if let Some(text) = corruption.filter(|_| no_findings) {
             let detail = format!("the database is damaged: {text}");
-            self.chain_findings
-                .push(FindingKind::DamagedDatabase.at(FindingLocation::Copy, detail));
+            self.chain_findings.push(FindingKind::DamagedDatabase.at(FindingLocation::Copy, detail));
         }
         self.chain_findings.append(self.record_findings);
-        self.report
-            .unchecked
-            .extend(self.options.level.unchecked_note().map(str::to_owned));
+        self.report.unchecked.extend(self.options.level.unchecked_note().map(str::to_owned));
         self.report.findings = self.chain_findings.into_list();
         // Without transactions, only a copy's own records lead to its upgrades.
         let is_known = self.copy.is_some() || self.options.level != Level::Headers;

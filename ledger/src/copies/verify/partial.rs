@@ -37,18 +37,11 @@ impl AbsentBodies {
             gap: gap.and_then(|bytes| codec::decode(&bytes, 128).ok()),
             pruned: height_in_meta(copy, meta::PRUNED).unwrap_or_default(),
         };
-        let end = declared
-            .gap
-            .map_or(Height::ZERO, |gap| gap.last.height.next())
-            .max(declared.pruned);
+        let end = declared.gap.map_or(Height::ZERO, |gap| gap.last.height.next()).max(declared.pruned);
         let end = end.min(last_height(copy, Family::Headers).next());
         let has_body = |height| matches!(copy.get(Family::Bodies, &height_key(height)), Ok(Some(_)));
         let mut heights = (0..end.get()).map(Height);
-        if heights.any(|height| declared.covers(height) && !has_body(height)) {
-            declared
-        } else {
-            Self::default()
-        }
+        if heights.any(|height| declared.covers(height) && !has_body(height)) { declared } else { Self::default() }
     }
 
     /// Whether no bodies are absent.
@@ -100,9 +93,7 @@ pub(super) fn check_results(copy: &RawStore, block: &Block) -> Option<AuditFindi
         return changed("has a different number of results than the block has transactions");
     }
     let ids = block.transactions().iter().map(SignedTransaction::id);
-    let results = ids
-        .zip(found.outcomes)
-        .map(|(id, outcome)| TransactionResult { id, outcome });
+    let results = ids.zip(found.outcomes).map(|(id, outcome)| TransactionResult { id, outcome });
     let chain = result::results_chain(&parent.executed.results_chain, &results.collect::<Vec<_>>());
     if chain == found.executed.results_chain {
         None
@@ -120,10 +111,8 @@ pub(super) fn checked_results(copy: &RawStore, height: Height) -> Option<Results
 pub(super) fn check_commitment(copy: &RawStore, header: &Header) -> Option<AuditFinding> {
     let found = stored_results(copy, header.executed.height)?;
     (found.executed != header.executed).then(|| {
-        let detail = format!(
-            "its execution commitment for height {} does not match the stored results",
-            header.executed.height
-        );
+        let detail =
+            format!("its execution commitment for height {} does not match the stored results", header.executed.height);
         FindingKind::WrongExecuted.at_height(header.height, detail)
     })
 }

@@ -155,12 +155,7 @@ impl DecodeJob {
                 (raw.certificate.take(), raw.decode_at(height)?)
             }
         };
-        Ok(PreparedBlock {
-            decoded,
-            certificate,
-            signed_under: None,
-            invalid_transaction: None,
-        })
+        Ok(PreparedBlock { decoded, certificate, signed_under: None, invalid_transaction: None })
     }
 
     /// Checks the proposer signatures made under the job's membership. The keys of later memberships are not known yet.
@@ -172,11 +167,7 @@ impl DecodeJob {
                 DecodedBlock::Whole(block) => (block.header(), block.hash(), block.signature().copied()),
                 // A later certificate may make this check unnecessary.
                 DecodedBlock::Header { .. } if self.level == Level::Headers => continue,
-                DecodedBlock::Header {
-                    header,
-                    hash,
-                    signature,
-                } => (header.as_ref(), *hash, *signature),
+                DecodedBlock::Header { header, hash, signature } => (header.as_ref(), *hash, *signature),
             };
             let has_keys = header.kind != BlockKind::Membership && header.membership == self.membership_height;
             // Check this even in a resumed range: a block's hash covers its transactions, but not the proposer's
@@ -194,14 +185,10 @@ impl DecodeJob {
     }
 
     fn check_transactions(&mut self) {
-        let unchecked = self
-            .prepared
-            .iter()
-            .flatten()
-            .filter_map(|prepared| match &prepared.decoded {
-                DecodedBlock::Whole(block) => Some(block).filter(|block| block.header().height > self.checked),
-                DecodedBlock::Header { .. } => None,
-            });
+        let unchecked = self.prepared.iter().flatten().filter_map(|prepared| match &prepared.decoded {
+            DecodedBlock::Whole(block) => Some(block).filter(|block| block.header().height > self.checked),
+            DecodedBlock::Header { .. } => None,
+        });
         let Err(invalid) = signatures::check(&unchecked.collect::<Vec<&Block>>()) else {
             return;
         };

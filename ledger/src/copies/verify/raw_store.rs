@@ -48,10 +48,9 @@ fn unreadable_format(reason: &str) -> RawOpenError {
 }
 
 fn unreadable(reason: &str) -> RawOpenError {
-    RawOpenError::Corrupt(FindingKind::DamagedDatabase.at(
-        FindingLocation::Copy,
-        format!("the database cannot be opened: {reason}"),
-    ))
+    RawOpenError::Corrupt(
+        FindingKind::DamagedDatabase.at(FindingLocation::Copy, format!("the database cannot be opened: {reason}")),
+    )
 }
 
 /// Classifies an error of opening the database in `dir`.
@@ -100,17 +99,10 @@ impl RawStore {
         let format = copy.get(Family::Meta, meta::FORMAT);
         copy.check_environment()?;
         let format = format.map_err(|error| unreadable_format(&format!("cannot be read: {error}")))?;
-        let found = format
-            .as_deref()
-            .and_then(|bytes| bytes.try_into().ok())
-            .map(u32::from_be_bytes);
+        let found = format.as_deref().and_then(|bytes| bytes.try_into().ok()).map(u32::from_be_bytes);
         match found {
             Some(found) if is_known_format(found) => Ok(Self { format: found, ..copy }),
-            Some(found) => Err(RawOpenError::Error(VerifyError::Format {
-                dir,
-                found,
-                known: RUNS_FORMAT_VERSION,
-            })),
+            Some(found) => Err(RawOpenError::Error(VerifyError::Format { dir, found, known: RUNS_FORMAT_VERSION })),
             None => Err(unreadable_format("is missing or damaged")),
         }
     }
@@ -151,22 +143,13 @@ impl RawStore {
     }
 
     fn new(db: DB, scratch: &Path, open_error: Option<String>) -> Self {
-        Self {
-            db,
-            format: 0,
-            scratch: scratch.to_owned(),
-            open_error,
-            environment_error: OnceLock::new(),
-        }
+        Self { db, format: 0, scratch: scratch.to_owned(), open_error, environment_error: OnceLock::new() }
     }
 
     /// Fails if a read has failed for a reason outside the copy. Findings about the copy are then meaningless.
     pub(super) fn check_environment(&self) -> Result<(), VerifyError> {
         self.environment_error.get().map_or(Ok(()), |reason| {
-            Err(VerifyError::Forbidden {
-                path: self.db.path().to_owned(),
-                reason: reason.clone(),
-            })
+            Err(VerifyError::Forbidden { path: self.db.path().to_owned(), reason: reason.clone() })
         })
     }
 
@@ -181,10 +164,8 @@ impl RawStore {
 
     /// A note for the report on what stays unchecked, if any column family has to be read by point lookups.
     pub(super) fn unchecked(&self) -> Option<String> {
-        let needs_lookups = |family| {
-            self.source(family)
-                .is_ok_and(|source| source.needs_lookups(max_iterated_tables()))
-        };
+        let needs_lookups =
+            |family| self.source(family).is_ok_and(|source| source.needs_lookups(max_iterated_tables()));
         Family::ALL.into_iter().any(needs_lookups).then(|| {
             "stray keys between the records of blocks and of the state journal: listing them needs more open files \
              than `ulimit -n` allows, until a node has compacted this store. Every record of the chain was read"
@@ -193,12 +174,7 @@ impl RawStore {
     }
 
     fn source(&self, family: Family) -> Result<ScanSource<'_>, RecordReadError> {
-        Ok(ScanSource {
-            db: &self.db,
-            family,
-            handle: self.family(family)?,
-            snapshot: None,
-        })
+        Ok(ScanSource { db: &self.db, family, handle: self.family(family)?, snapshot: None })
     }
 
     /// The error from opening, if it may hide the end of the chain. Table corruption is excluded: it shows when the
@@ -222,11 +198,7 @@ impl RawStore {
     pub(super) fn cursor(&self, family: Family) -> Result<RawCursor<'_>, RecordReadError> {
         let mut iterator = self.source(family)?.scan(max_iterated_tables(), checksummed_read());
         iterator.seek([]);
-        Ok(RawCursor {
-            copy: self,
-            family,
-            iterator,
-        })
+        Ok(RawCursor { copy: self, family, iterator })
     }
 
     /// Whether a record of `family` can hold several journal entries.
@@ -245,10 +217,7 @@ impl RawStore {
 
     /// The last key of a column family, if it can be read.
     pub(super) fn last_key(&self, family: Family) -> Option<Vec<u8>> {
-        let mut iterator = self
-            .source(family)
-            .ok()?
-            .scan(max_iterated_tables(), checksummed_read());
+        let mut iterator = self.source(family).ok()?.scan(max_iterated_tables(), checksummed_read());
         iterator.seek_to_last();
         iterator.status().map_err(|error| self.on_read_error(error)).ok()?;
         iterator.key().map(<[u8]>::to_vec)
@@ -322,14 +291,7 @@ impl RawCursor<'_> {
 
 /// Whether an error from opening concerns the contents of a table or WAL file, and not the metadata that lists them.
 fn is_about_contents(error: &str) -> bool {
-    let metadata_markers = [
-        "MANIFEST",
-        "CURRENT",
-        "VersionEdit",
-        "Missing WAL",
-        "Size mismatch: WAL",
-        "WAL number",
-    ];
+    let metadata_markers = ["MANIFEST", "CURRENT", "VersionEdit", "Missing WAL", "Size mismatch: WAL", "WAL number"];
     !metadata_markers.iter().any(|word| error.contains(word))
 }
 
@@ -455,10 +417,7 @@ fn is_store_file(name: &str) -> bool {
 }
 
 fn environment_error(path: PathBuf, error: impl fmt::Display) -> RawOpenError {
-    RawOpenError::Error(VerifyError::Forbidden {
-        path,
-        reason: error.to_string(),
-    })
+    RawOpenError::Error(VerifyError::Forbidden { path, reason: error.to_string() })
 }
 
 /// Fails if a running node holds the lock on `LOCK`. Trying a shared lock detects that without writing anything.

@@ -81,10 +81,7 @@ pub(super) fn compare<'r>(
     let mut next = advance(&mut expected)?;
     let computed_from = computed_from(copy);
     let is_ignored = |(key, value): &RawRecord| schema::is_computed_below(computed_from, family, key, value);
-    let mut stored = copy
-        .records(family)
-        .filter(|record| !record.as_ref().is_ok_and(is_ignored))
-        .peekable();
+    let mut stored = copy.records(family).filter(|record| !record.as_ref().is_ok_and(is_ignored)).peekable();
     while !findings.is_full() {
         let (order, key, is_changed) = match (stored.peek(), &next) {
             (None, None) => break,
@@ -155,12 +152,7 @@ fn first_unreadable(
 
 fn unreadable_finding(family: Family, at: Option<&RawRecord>, error: &RecordReadError) -> AuditFinding {
     match at {
-        Some((key, _)) => finding(
-            FindingKind::DamagedDatabase,
-            family,
-            key,
-            &format!("cannot be read: {error}"),
-        ),
+        Some((key, _)) => finding(FindingKind::DamagedDatabase, family, key, &format!("cannot be read: {error}")),
         None => {
             let detail = format!("the column family {} cannot be read to its end: {error}", family.name());
             FindingKind::DamagedDatabase.at(FindingLocation::Copy, detail)
@@ -182,17 +174,13 @@ fn finding(kind: FindingKind, family: Family, key: &[u8], what: &str) -> AuditFi
             (location, "its value in the state".to_owned())
         }
         Family::History => match schema::decode_history_key(key) {
-            Ok((key, version)) => (
-                FindingLocation::Key(key.to_string()),
-                format!("its history entry of {version}"),
-            ),
+            Ok((key, version)) => (FindingLocation::Key(key.to_string()), format!("its history entry of {version}")),
             Err(_) => (unknown(), "the history entry".to_owned()),
         },
         Family::Transactions => match schema::decode_version(key) {
-            Ok(version) => (
-                FindingLocation::Height(version.height),
-                format!("the detail of its transaction {}", version.position),
-            ),
+            Ok(version) => {
+                (FindingLocation::Height(version.height), format!("the detail of its transaction {}", version.position))
+            }
             Err(_) => {
                 let location =
                     schema::decode_id(key).map_or_else(|_| unknown(), |id| FindingLocation::Key(id.to_string()));
@@ -227,9 +215,7 @@ pub(super) fn has_no_derived_records(copy: &RawStore) -> bool {
 
 /// Compares the derived records in `meta` with the replay.
 pub(super) fn compare_meta(copy: &RawStore, replay: &Store, findings: &mut Findings) -> Result<(), VerifyError> {
-    let mut expected = replay
-        .records(Family::Meta)
-        .map_err(|error| scratch_store_error(&error))?;
+    let mut expected = replay.records(Family::Meta).map_err(|error| scratch_store_error(&error))?;
     while let Some((key, value)) = advance(&mut expected)? {
         if !DERIVED_META.contains(&key.as_ref()) {
             continue;

@@ -78,14 +78,7 @@ impl Replay {
     /// Creates a temporary replay in `dir` that stores every record, except the computed ones below `computed_from`.
     pub(super) fn storing_all(dir: &Path, genesis: &Block, computed_from: Height) -> Result<Self, VerifyError> {
         remove(dir)?;
-        Self::new(
-            dir,
-            genesis,
-            Incarnation::default(),
-            &replay_store_options(),
-            WriteOnlyPolicy::Stored,
-            computed_from,
-        )
+        Self::new(dir, genesis, Incarnation::default(), &replay_store_options(), WriteOnlyPolicy::Stored, computed_from)
     }
 
     /// Reopens an earlier replay in `dir`, if it is usable. Its state is hashed again and must match its stored digest.
@@ -101,11 +94,7 @@ impl Replay {
             return None;
         }
         let genesis = store.header(Height::ZERO).ok()??;
-        let places = executor
-            .membership()
-            .parameters
-            .state_proofs
-            .then(|| store.records(Family::Places));
+        let places = executor.membership().parameters.state_proofs.then(|| store.records(Family::Places));
         let digest = digest::compute(&genesis, store.records(Family::State).ok()?, places.transpose().ok()?);
         if digest.ok()?.ok()? != executor.executed().state_digest {
             return None;
@@ -121,27 +110,15 @@ impl Replay {
             unconfirmed: UnconfirmedResults::default(),
             batch_details: BTreeMap::new(),
             keeps_bodies: false,
-            saved_progress: SavedProgress {
-                height: checked.height,
-                hash: checked.hash,
-            },
+            saved_progress: SavedProgress { height: checked.height, hash: checked.hash },
         })
     }
 
     /// Creates a replay whose store becomes a node's data.
     pub(super) fn for_import(dir: &Path, genesis: &Block, incarnation: Incarnation) -> Result<Self, VerifyError> {
-        let replay = Self::new(
-            dir,
-            genesis,
-            incarnation,
-            &StoreOptions::default(),
-            WriteOnlyPolicy::Stored,
-            Height::ZERO,
-        )?;
-        Ok(Self {
-            keeps_bodies: true,
-            ..replay
-        })
+        let replay =
+            Self::new(dir, genesis, incarnation, &StoreOptions::default(), WriteOnlyPolicy::Stored, Height::ZERO)?;
+        Ok(Self { keeps_bodies: true, ..replay })
     }
 
     fn new(
@@ -155,9 +132,7 @@ impl Replay {
         let network = genesis.header().network;
         let store = Store::create_with(dir, network, genesis, incarnation, options)
             .map_err(|error| VerifyError::Scratch(error.to_string()))?;
-        store
-            .set_computed_from(computed_from)
-            .map_err(|error| store_error(&error))?;
+        store.set_computed_from(computed_from).map_err(|error| store_error(&error))?;
         let pool = ExecutionPool::new(0).map_err(|error| store_error(&error))?;
         let executor = Executor::open_with_policy(&store, pool, policy).map_err(|error| store_error(&error))?;
         let commitments = VecDeque::from([executor.executed()]);
@@ -169,10 +144,7 @@ impl Replay {
             unconfirmed: UnconfirmedResults::default(),
             batch_details: BTreeMap::new(),
             keeps_bodies: false,
-            saved_progress: SavedProgress {
-                height: Height::ZERO,
-                hash: genesis.hash(),
-            },
+            saved_progress: SavedProgress { height: Height::ZERO, hash: genesis.hash() },
         })
     }
 
@@ -228,12 +200,8 @@ impl Replay {
             let executed = if height > self.saved_progress.height {
                 let before = self.executor.executed().results_chain;
                 let done = self.executor.execute(block).map_err(|error| store_error(&error))?;
-                let replayed = ReplayedBlock {
-                    height,
-                    before,
-                    results: done.results,
-                    details: self.executor.details().to_vec(),
-                };
+                let replayed =
+                    ReplayedBlock { height, before, results: done.results, details: self.executor.details().to_vec() };
                 let stored = copy.and_then(|copy| partial::stored_results(copy, height));
                 let difference = stored.and_then(|stored| replayed.compare(&stored.outcomes));
                 findings.extend(difference.map(|text| FindingKind::ChangedRecord.at_height(height, text)));
@@ -271,10 +239,7 @@ impl Replay {
         if computed.height != height || computed.results_chain == recorded {
             return None;
         }
-        let claimed = ExecutionCommitment {
-            results_chain: recorded,
-            ..computed
-        };
+        let claimed = ExecutionCommitment { results_chain: recorded, ..computed };
         let mut detail = "the outcomes recorded up to it differ from the result of replaying the chain".to_owned();
         if let Some(explanation) = self.unconfirmed.confirm(&claimed, &computed.results_chain) {
             detail = format!("{detail}. {explanation}");
@@ -290,11 +255,7 @@ impl Replay {
             return None;
         }
         self.last_claimed = claimed.height;
-        while self
-            .commitments
-            .front()
-            .is_some_and(|computed| computed.height < claimed.height)
-        {
+        while self.commitments.front().is_some_and(|computed| computed.height < claimed.height) {
             self.commitments.pop_front();
         }
         let computed = self.commitments.front()?;
@@ -308,10 +269,8 @@ impl Replay {
         } else {
             "state root"
         };
-        let mut detail = format!(
-            "its {what} for height {} differs from the result of replaying the chain",
-            claimed.height
-        );
+        let mut detail =
+            format!("its {what} for height {} differs from the result of replaying the chain", claimed.height);
         if let Some(explanation) = explanation {
             detail = format!("{detail}. {explanation}");
         }

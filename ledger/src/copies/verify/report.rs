@@ -67,12 +67,7 @@ pub struct VerifyOptions {
 
 impl Default for VerifyOptions {
     fn default() -> Self {
-        Self {
-            level: Level::Replay,
-            scratch: None,
-            expect: None,
-            max_findings: 100,
-        }
+        Self { level: Level::Replay, scratch: None, expect: None, max_findings: 100 }
     }
 }
 
@@ -186,10 +181,7 @@ impl VerifyReport {
     /// The report for a copy that was rejected before any block was verified.
     #[must_use]
     pub fn refused(level: Level, findings: Vec<AuditFinding>) -> Self {
-        Self {
-            findings,
-            ..Self::empty(level)
-        }
+        Self { findings, ..Self::empty(level) }
     }
 
     /// Adds validated blocks to the transaction count, the certified height and the list of recoveries.
@@ -246,11 +238,7 @@ fn certified_by(block: &Block) -> Option<Height> {
 impl AuditFinding {
     /// The finding for a block that breaks a chain rule.
     pub(super) fn from_rule_violation(height: Height, error: &BlockValidationError) -> Self {
-        Self {
-            place: FindingLocation::Height(height),
-            kind: error.code(),
-            detail: error.to_string(),
-        }
+        Self { place: FindingLocation::Height(height), kind: error.code(), detail: error.to_string() }
     }
 }
 
@@ -264,11 +252,7 @@ impl FindingKind {
     }
 
     pub(crate) fn at(self, location: FindingLocation, detail: impl Into<String>) -> AuditFinding {
-        AuditFinding {
-            place: location,
-            kind: self.code(),
-            detail: detail.into(),
-        }
+        AuditFinding { place: location, kind: self.code(), detail: detail.into() }
     }
 }
 

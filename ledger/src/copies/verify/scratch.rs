@@ -66,9 +66,7 @@ impl ScratchDir {
         // A new volume has `lost+found`, and a process that was killed before writing the lock file's contents leaves
         // it empty.
         let is_harmless = |entry: std::fs::DirEntry| {
-            let is_empty = entry
-                .metadata()
-                .is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0);
+            let is_empty = entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0);
             entry.file_name() == "lost+found" || (entry.file_name() == LOCK && is_empty)
         };
         if !is_ours && !std::fs::read_dir(dir)?.all(|entry| entry.is_ok_and(is_harmless)) {
@@ -83,10 +81,7 @@ impl ScratchDir {
         if !is_ours {
             std::fs::write(&path, LOCK_CONTENTS)?;
         }
-        Ok(Self {
-            location: ScratchLocation::Kept(dir.to_owned()),
-            _lock: lock,
-        })
+        Ok(Self { location: ScratchLocation::Kept(dir.to_owned()), _lock: lock })
     }
 
     /// Creates a temporary directory in `parent`, after removing abandoned ones there.
@@ -94,19 +89,13 @@ impl ScratchDir {
         use std::os::unix::fs::PermissionsExt;
         remove_abandoned(parent);
         let owner_only = std::fs::Permissions::from_mode(0o700);
-        let dir = tempfile::Builder::new()
-            .prefix(PREFIX)
-            .permissions(owner_only)
-            .tempdir_in(parent)?;
+        let dir = tempfile::Builder::new().prefix(PREFIX).permissions(owner_only).tempdir_in(parent)?;
         // Lock the file before giving it its name, or another process could take the directory for abandoned.
         let unlocked = dir.path().join("unlocked");
         let lock = File::create(&unlocked)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
         std::fs::rename(&unlocked, dir.path().join(LOCK))?;
-        Ok(Self {
-            location: ScratchLocation::Temporary(dir),
-            _lock: lock,
-        })
+        Ok(Self { location: ScratchLocation::Temporary(dir), _lock: lock })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -131,23 +120,15 @@ impl SavedProgress {
         let text = std::fs::read_to_string(scratch.join(PROGRESS_FILE)).ok()?;
         let mut words = text.strip_prefix(PROGRESS_HEADER)?.strip_suffix('\n')?.split(' ');
         let level_name = words.next()?;
-        let saved_level = [Level::Bodies, Level::Headers]
-            .into_iter()
-            .find(|level| level.name() == level_name);
-        let checked = Self {
-            height: Height(words.next()?.parse().ok()?),
-            hash: words.next()?.parse().ok()?,
-        };
+        let saved_level = [Level::Bodies, Level::Headers].into_iter().find(|level| level.name() == level_name);
+        let checked = Self { height: Height(words.next()?.parse().ok()?), hash: words.next()?.parse().ok()? };
         (words.next().is_none() && saved_level? >= level).then_some(checked)
     }
 
     /// Saves the progress, replacing the previous file atomically.
     pub(super) fn write(self, scratch: &Path, level: Level) -> io::Result<()> {
         let text = format!("{PROGRESS_HEADER}{} {} {}\n", level.name(), self.height, self.hash);
-        let options = WriteOptions {
-            durability: SyncMode::None,
-            ..WriteOptions::default()
-        };
+        let options = WriteOptions { durability: SyncMode::None, ..WriteOptions::default() };
         atomic_file::write(&scratch.join(PROGRESS_FILE), text.as_bytes(), options)
     }
 }
@@ -225,9 +206,6 @@ mod tests {
         std::fs::remove_file(&theirs).unwrap();
         drop(ScratchDir::open(Some(dir.path())).unwrap());
         std::fs::write(&theirs, "ours").unwrap();
-        assert!(
-            ScratchDir::open(Some(dir.path())).is_ok(),
-            "it goes on from what it left"
-        );
+        assert!(ScratchDir::open(Some(dir.path())).is_ok(), "it goes on from what it left");
     }
 }

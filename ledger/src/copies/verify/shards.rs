@@ -47,11 +47,9 @@ impl ShardRecords {
         if let Some(namespace) = Ring::namespace_of(key) {
             self.rings.extend(Ring::decode(value).map(|ring| (namespace, ring)));
         } else if let Some(namespace) = ShardRecord::namespace_of(key) {
-            self.records
-                .extend(ShardRecord::decode(value).map(|record| (namespace, record)));
+            self.records.extend(ShardRecord::decode(value).map(|record| (namespace, record)));
         } else if key.starts_with(CONTACT_PREFIX.as_bytes()) {
-            self.names
-                .extend(Contact::decode(value).map(|contact| (key.to_vec(), contact.name)));
+            self.names.extend(Contact::decode(value).map(|contact| (key.to_vec(), contact.name)));
         }
     }
 
@@ -75,17 +73,11 @@ impl ShardAudit {
         for (namespace, ring) in ledgers.values().flat_map(|ledger| &ledger.rings) {
             let listed = BTreeSet::from_iter(ring.all_ledgers());
             let related = groups.extract_if(.., |(name, shards)| *name == namespace && !shards.is_disjoint(&listed));
-            let shards = related
-                .flat_map(|(_, shards)| shards)
-                .chain(ring.all_ledgers())
-                .collect();
+            let shards = related.flat_map(|(_, shards)| shards).chain(ring.all_ledgers()).collect();
             groups.push((namespace, shards));
         }
         groups.sort();
-        groups
-            .into_iter()
-            .map(|(namespace, shards)| Self::of_namespace(namespace, shards, ledgers))
-            .collect()
+        groups.into_iter().map(|(namespace, shards)| Self::of_namespace(namespace, shards, ledgers)).collect()
     }
 
     fn of_namespace(namespace: &Namespace, shards: BTreeSet<NetworkId>, ledgers: &Copies<'_>) -> Self {
@@ -93,10 +85,7 @@ impl ShardAudit {
         let records = BTreeMap::from_iter(shards.iter().filter_map(record_of));
         let missing = BTreeSet::from_iter(shards.into_iter().filter(|shard| !ledgers.contains_key(shard)));
         let served = BucketSet::from_iter(records.values().flat_map(|record| record.serving.iter()));
-        let frozen = records
-            .values()
-            .flat_map(|record| &record.outgoing)
-            .flat_map(|outgoing| &outgoing.buckets);
+        let frozen = records.values().flat_map(|record| &record.outgoing).flat_map(|outgoing| &outgoing.buckets);
         let moving = BucketSet::from_iter(frozen.copied().filter(|bucket| !served.contains(*bucket)));
         let is_unowned = |bucket: &Bucket| missing.is_empty() && !served.contains(*bucket) && !moving.contains(*bucket);
         let (mut conflicts, mut behind) = (Vec::new(), BTreeSet::new());
@@ -137,11 +126,7 @@ mod tests {
     fn copy(ring: &[u8], record: &ShardRecord) -> ShardRecords {
         let namespace = Namespace::new("default").unwrap();
         ShardRecords {
-            rings: [(
-                namespace.clone(),
-                Ring::new(ring.iter().copied().map(network).collect()),
-            )]
-            .into(),
+            rings: [(namespace.clone(), Ring::new(ring.iter().copied().map(network).collect()))].into(),
             records: [(namespace, record.clone())].into(),
             names: BTreeMap::new(),
         }
@@ -169,10 +154,7 @@ mod tests {
         ] {
             let audit = ShardAudit::of(&[(from, &copy(&[1], source)), (to, &copy(&[1, 2], target))].into()).remove(0);
             let doubled = audit.conflicts.iter().map(|(.., buckets)| buckets.len()).sum();
-            assert_eq!(
-                [audit.moving.len(), audit.unowned.len(), doubled, audit.behind.len()],
-                expected
-            );
+            assert_eq!([audit.moving.len(), audit.unowned.len(), doubled, audit.behind.len()], expected);
         }
     }
 

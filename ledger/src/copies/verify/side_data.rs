@@ -20,10 +20,7 @@ use crate::storage::store::schema::{Family, decode_height_key, height_key, meta}
 /// The executed height that the copy claims, or `None` if it has no derived records.
 pub(super) fn executed_height(copy: &RawStore) -> Option<Height> {
     let stored = copy.get(Family::Meta, meta::EXECUTED).ok().flatten();
-    if let Some(executed) = stored
-        .as_ref()
-        .and_then(|bytes| codec::decode::<ExecutionCommitment>(bytes, 256).ok())
-    {
+    if let Some(executed) = stored.as_ref().and_then(|bytes| codec::decode::<ExecutionCommitment>(bytes, 256).ok()) {
         return Some(executed.height);
     }
     if stored.is_none() && records::has_no_derived_records(copy) {
@@ -74,19 +71,13 @@ impl Audit<'_> {
             }
             let full_replay = match &mut full_replay {
                 Some(full_replay) => full_replay,
-                None => full_replay.insert(checksums::replay_storing_all(
-                    copy,
-                    &dir,
-                    self.tip.id().height,
-                    self.progress,
-                )?),
+                None => {
+                    full_replay.insert(checksums::replay_storing_all(copy, &dir, self.tip.id().height, self.progress)?)
+                }
             };
             let findings = compare_exactly(&full_replay.store, family)?;
             if findings.is_empty() && max > 0 {
-                let what = format!(
-                    "{} did not match the chain at first, but matches on a second read",
-                    family.name()
-                );
+                let what = format!("{} did not match the chain at first, but matches on a second read", family.name());
                 return Err(VerifyError::Changed(what));
             }
             self.record_findings.append(findings);
@@ -130,9 +121,8 @@ impl Audit<'_> {
             };
             self.report.on_trust = u64::try_from(above.filter(has_transactions).count()).unwrap_or(u64::MAX);
         }
-        if let Some(last_without_body) = self
-            .last_without_body
-            .filter(|last_without_body| self.report.certified < Some(*last_without_body))
+        if let Some(last_without_body) =
+            self.last_without_body.filter(|last_without_body| self.report.certified < Some(*last_without_body))
         {
             let note =
                 partial::report_not_certified(last_without_body, self.tip.membership(), &mut self.record_findings);

@@ -30,11 +30,7 @@ pub(super) struct SnapshotCheck {
 
 impl SnapshotCheck {
     pub(super) const fn new(signed: SignedManifest) -> Self {
-        Self {
-            signed,
-            signer: None,
-            matches_replay: None,
-        }
+        Self { signed, signer: None, matches_replay: None }
     }
 
     fn identify_signer(&mut self, membership: &Membership) {

@@ -100,11 +100,7 @@ impl PackedBlock {
                     certificate,
                 });
             }
-            Self::Record {
-                header,
-                body,
-                certificate,
-            } => (header, body, certificate),
+            Self::Record { header, body, certificate } => (header, body, certificate),
         };
         let record = decode_header_record(&header).map_err(|error| {
             let detail = format!("the header's record is {error}");
@@ -133,10 +129,7 @@ impl PackedBlock {
 pub(super) fn is_transaction_record(record: &[u8]) -> bool {
     // Skip the hash, the optional signature and the header's length prefix.
     let from = if record.get(32) == Some(&0) { 33 } else { 97 };
-    record
-        .get(from..)
-        .and_then(skip_varint)
-        .is_some_and(is_transaction_header)
+    record.get(from..).and_then(skip_varint).is_some_and(is_transaction_header)
 }
 
 /// Whether an encoded header belongs to a transaction block. Reads only the kind byte, because full decoding would
@@ -158,11 +151,7 @@ pub(super) enum DecodedBlock {
     /// The header and the body.
     Whole(Block),
     /// Only the header.
-    Header {
-        header: Box<Header>,
-        hash: Hash,
-        signature: Option<Signature>,
-    },
+    Header { header: Box<Header>, hash: Hash, signature: Option<Signature> },
 }
 
 impl RawBlock {
@@ -172,12 +161,7 @@ impl RawBlock {
     /// If the framing is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, BlockError> {
         let (header, signature, body) = Block::split(bytes)?;
-        Ok(Self {
-            header,
-            signature,
-            body: Some(body),
-            ..Self::default()
-        })
+        Ok(Self { header, signature, body: Some(body), ..Self::default() })
     }
 
     /// Whether the header marks this as a transaction block. Returns `false` if the header is too short to tell.
@@ -191,9 +175,7 @@ impl RawBlock {
         let damaged = |detail: String| FindingKind::DamagedBlock.at_height(height, detail);
         let hash = Hash::of(Context::Header, &[&self.header]);
         if self.hash.is_some_and(|stored| stored != hash) {
-            return Err(damaged(
-                "the header does not have the hash that is stored with it".to_owned(),
-            ));
+            return Err(damaged("the header does not have the hash that is stored with it".to_owned()));
         }
         let decoded = if let Some(body) = self.body {
             let block = Block::from_parts(self.header, self.signature, body);

@@ -1,11 +1,7 @@
 //! The thread pool of a verification.
 //!
 //! Callers collect results in submission order, so the report does not depend on scheduling.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "the verifier consumes results in order"
-)]
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the verifier consumes results in order")]
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};

@@ -91,27 +91,19 @@ impl UpgradeTracker {
     /// One from the state that this program does not implement is set aside for [`Self::check_unconfirmed`].
     fn confirm_claims(&mut self, tip: &ChainTip, copy: &RawStore) -> Vec<RequiredLevel> {
         let (header, membership) = (tip.header(), tip.membership());
-        let mut claims = self
-            .claimed
-            .iter()
-            .filter(|claim| claim.height == header.height)
-            .peekable();
+        let mut claims = self.claimed.iter().filter(|claim| claim.height == header.height).peekable();
         if let Some(block) = claims.peek().and_then(|claim| read_block(copy, claim.height)) {
             return upgrades_in(&block, membership, &self.governance);
         }
         let is_valid = |claim: &&RequiredLevel| {
             level_record(copy, claim.level).is_some_and(|record| {
                 let key = level_key(claim.level);
-                let checked = self
-                    .governance
-                    .check_upgrade_put(&key, &record.value, header, membership);
+                let checked = self.governance.check_upgrade_put(&key, &record.value, header, membership);
                 record.version.height == claim.height && checked.is_ok()
             })
         };
-        let (implemented, others): (Vec<_>, Vec<_>) = claims
-            .filter(is_valid)
-            .copied()
-            .partition(|claim| claim.level <= Level::HIGHEST);
+        let (implemented, others): (Vec<_>, Vec<_>) =
+            claims.filter(is_valid).copied().partition(|claim| claim.level <= Level::HIGHEST);
         self.unconfirmed = self.unconfirmed.or(others.first().copied());
         implemented
     }
@@ -128,11 +120,9 @@ impl UpgradeTracker {
         let Some(upgrade @ RequiredLevel { level, height }) = self.unconfirmed else {
             return Ok(None);
         };
-        if let Ok(Ok(digest)) = digest::compute(
-            tip.header(),
-            copy.records(Family::State).map(|record| Ok(record?)),
-            None,
-        ) {
+        if let Ok(Ok(digest)) =
+            digest::compute(tip.header(), copy.records(Family::State).map(|record| Ok(record?)), None)
+        {
             let heights = (height.get()..=certified.unwrap_or_default().get()).rev();
             let mut headers = heights.filter_map(|at| chain.header(Height(at)));
             if headers.any(|(_, header)| header.executed.state_digest == digest) {
@@ -165,11 +155,7 @@ impl UpgradeTracker {
             None | Some(_) => {}
         }
         if is_upgraded && !schema::is_upgraded(copy.format) {
-            report(
-                FindingKind::ChangedRecord,
-                meta::FORMAT,
-                "is not that of an upgraded chain",
-            );
+            report(FindingKind::ChangedRecord, meta::FORMAT, "is not that of an upgraded chain");
         }
         let from = height_in_meta(copy, meta::COMPUTED_FROM)?;
         let executed = executed_height(copy).unwrap_or_default();

@@ -71,9 +71,7 @@ impl<'b> BlockAccesses<'b> {
             accesses.reads.push(system_key(&RuleList::key(namespace)));
         }
         for declaring in rules.all_declaring(recorded.block()) {
-            accesses
-                .reads
-                .push(StateKey::new(declaring.namespace(), declaring.key()));
+            accesses.reads.push(StateKey::new(declaring.namespace(), declaring.key()));
         }
         let mut rules = rules.operations.iter().peekable();
         for (index, (position, transaction, outcome)) in recorded.transactions().enumerate() {

@@ -44,10 +44,7 @@ impl<'b> KeyCell<'b> {
     /// The value after the last write. Meaningless while `written` is empty.
     fn last_written(&self) -> Option<StoredRef<'_>> {
         match self.computed.last() {
-            Some((version, value)) => value.as_deref().map(|value| StoredRef {
-                version: *version,
-                value,
-            }),
+            Some((version, value)) => value.as_deref().map(|value| StoredRef { version: *version, value }),
             None => self.after,
         }
     }
@@ -188,11 +185,7 @@ impl<'b> WriteBuffer<'b> {
     ) -> R {
         let version = self.version;
         match self.position(cell).and_then(|at| self.writes.get(at)) {
-            Some((_, _, value)) => read(
-                value
-                    .bytes()
-                    .map(|value| CurrentValue::Written(StoredRef { version, value })),
-            ),
+            Some((_, _, value)) => read(value.bytes().map(|value| CurrentValue::Written(StoredRef { version, value }))),
             None => cells.visit(cell, |cell| read(cell.current())).unwrap_or_default(),
         }
     }
@@ -222,9 +215,7 @@ impl<'b> WriteBuffer<'b> {
         if self.position(cell).is_some() {
             return self.read(cells, cell, |current| is_satisfied(condition, current, digest_mode));
         }
-        cells
-            .visit(cell, |cell| cell.satisfies(condition, digest_mode))
-            .unwrap_or_default()
+        cells.visit(cell, |cell| cell.satisfies(condition, digest_mode)).unwrap_or_default()
     }
 
     pub(super) fn write(&mut self, cell: usize, operation: u32, value: NewValue<'b>) {
@@ -243,11 +234,7 @@ impl<'b> WriteBuffer<'b> {
         let version = self.version;
         for (cell, operation, value) in self.writes.drain(..) {
             cells.visit(cell, |cell| {
-                cell.written.push(KeyWrite {
-                    position: version.position,
-                    operation,
-                    deleted: value.bytes().is_none(),
-                });
+                cell.written.push(KeyWrite { position: version.position, operation, deleted: value.bytes().is_none() });
                 match value {
                     NewValue::Given(value) => cell.after = value.map(|value| StoredRef { version, value }),
                     NewValue::Computed(value) => cell.computed.push((version, value)),

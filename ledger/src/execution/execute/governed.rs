@@ -93,12 +93,10 @@ impl GovernedEffects<'_> {
         let computed = self.computed.iter().map(|change| KeyChange {
             key: change.key.clone(),
             before: change.before.clone(),
-            after: change.values.last().and_then(|(version, value)| {
-                value.as_deref().map(|value| StoredRef {
-                    version: *version,
-                    value,
-                })
-            }),
+            after: change
+                .values
+                .last()
+                .and_then(|(version, value)| value.as_deref().map(|value| StoredRef { version: *version, value })),
             written: change.written.clone(),
         });
         let mut changes: Vec<KeyChange<'_>> = self.effects.changes.iter().cloned().chain(computed).collect();
@@ -140,8 +138,7 @@ where
             && let Some(output) = output.outputs.get(index)
             && output.result.outcome == Outcome::Applied
         {
-            next.get_or_insert_with(|| governance.clone())
-                .on_applied(&transaction.body().operations);
+            next.get_or_insert_with(|| governance.clone()).on_applied(&transaction.body().operations);
         }
     }
 
@@ -186,10 +183,7 @@ where
     let (mut rules, _) = plan_rules(view, block, membership, governance)?;
     rules.outcomes_only = true;
     let outputs = run_governed(&Sequential, view, block, membership, rules)?.outputs;
-    Ok(outputs
-        .iter()
-        .map(|output| (output.result.outcome, output.detail))
-        .collect())
+    Ok(outputs.iter().map(|output| (output.result.outcome, output.detail)).collect())
 }
 
 /// Runs a planned block, with the whole values that its policies and application rules read from `view`.
@@ -217,22 +211,9 @@ where
         loaded.map_err(|error| *failed_read.lock() = Some(error)).ok()
     };
     let governance = rules.governance.filter(|_| !lists.is_empty());
-    let checks = governance.map(|governance| BlockChecks {
-        lists,
-        governance,
-        cache,
-        load,
-        digest_mode,
-    });
+    let checks = governance.map(|governance| BlockChecks { lists, governance, cache, load, digest_mode });
     let load_records = |cells: &mut [KeyCell<'b>], read: &[usize]| load_whole_values(view, digest_mode, cells, read);
-    let output = run(
-        pool,
-        view,
-        block,
-        membership,
-        &BlockRules { checks, ..rules },
-        load_records,
-    )?;
+    let output = run(pool, view, block, membership, &BlockRules { checks, ..rules }, load_records)?;
     failed_read.into_inner().map_or(Ok(output), Err)
 }
 
@@ -244,26 +225,14 @@ pub(super) fn plan_rules<'g, V: GovernedView>(
     governance: &'g Governance,
 ) -> Result<(BlockRules<'g>, Level), ExecuteError<V::Error>> {
     let header = block.header();
-    let context = RuleContext {
-        header,
-        transactions: block.transactions(),
-        membership,
-        governance,
-    };
-    let mut rules = BlockRules {
-        governance: Some(governance),
-        ..BlockRules::default()
-    };
+    let context = RuleContext { header, transactions: block.transactions(), membership, governance };
+    let mut rules = BlockRules { governance: Some(governance), ..BlockRules::default() };
     let mut level = governance.level();
     let bodies = block.transactions().iter().map(SignedTransaction::body);
     let verdicts = governance.judge_upgrades(bodies.clone(), header, membership);
     for (transaction, (body, verdict)) in bodies.zip(verdicts).enumerate() {
         let mut add = |operation, rule| {
-            rules.operations.push(RuledOperation {
-                transaction,
-                operation,
-                rule,
-            });
+            rules.operations.push(RuledOperation { transaction, operation, rule });
         };
         match verdict {
             Some(UpgradeVerdict::Raises(requested)) if requested > Level::HIGHEST => {

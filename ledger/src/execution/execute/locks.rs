@@ -112,9 +112,7 @@ impl Locks {
 
     /// Claims one of the transactions that were runnable from the start.
     fn claim_runnable(&self) -> Option<usize> {
-        self.initially_runnable
-            .get(self.taken.fetch_add(1, Ordering::Relaxed))
-            .copied()
+        self.initially_runnable.get(self.taken.fetch_add(1, Ordering::Relaxed)).copied()
     }
 
     /// Releases the locks of a finished transaction. Transactions that become runnable are pushed to `ready`, and the

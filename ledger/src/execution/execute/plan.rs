@@ -98,13 +98,7 @@ impl BlockKeys {
         let split = |ruled: &RuledOperation| operands.split_off(operands.len().saturating_sub(ruled.rule.keys.len()));
         let mut rule_operands: Vec<Vec<usize>> = rules.operations.iter().rev().map(split).collect();
         rule_operands.reverse();
-        (
-            keys,
-            Self {
-                operands,
-                rule_operands,
-            },
-        )
+        (keys, Self { operands, rule_operands })
     }
 
     pub(super) const fn operation_count(&self) -> usize {
@@ -204,13 +198,8 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             let index = plan.transactions.len();
             let first_rule = rules.operations.partition_point(|ruled| ruled.transaction < index);
             let end_of_rules = rules.operations.partition_point(|ruled| ruled.transaction <= index);
-            let upgrade = rules
-                .upgrades
-                .binary_search_by_key(&index, |(transaction, _)| *transaction);
-            let upgrade = upgrade
-                .ok()
-                .and_then(|at| rules.upgrades.get(at))
-                .map(|(_, upgrade)| *upgrade);
+            let upgrade = rules.upgrades.binary_search_by_key(&index, |(transaction, _)| *transaction);
+            let upgrade = upgrade.ok().and_then(|at| rules.upgrades.get(at)).map(|(_, upgrade)| *upgrade);
             plan.transactions.push(PlannedTransaction {
                 transaction,
                 position,
@@ -248,17 +237,10 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
     /// once, exclusively if it writes the key.
     pub(super) fn lock_requests(&self) -> Vec<LockRequest> {
         let mut requests: Vec<LockRequest> = Vec::with_capacity(self.keys.operands.len());
-        let running = self
-            .transactions
-            .iter()
-            .enumerate()
-            .filter(|(_, planned)| planned.early_failure.is_none());
+        let running = self.transactions.iter().enumerate().filter(|(_, planned)| planned.early_failure.is_none());
         for (transaction, planned) in running {
             let from = requests.len();
-            let given = planned
-                .operations()
-                .map(Operation::writes)
-                .zip(self.operands_of(planned));
+            let given = planned.operations().map(Operation::writes).zip(self.operands_of(planned));
             let derived = self.rules_of(planned).flat_map(|(ruled, cells)| {
                 let writes = (0..).map(|index| index < ruled.rule.written);
                 writes.zip(cells)
@@ -295,11 +277,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         cells: &mut impl KeyCells<'b>,
         buffer: &mut WriteBuffer<'b>,
     ) -> TransactionOutput {
-        let mut checks = self
-            .rules
-            .checks
-            .as_ref()
-            .and_then(|block| self.checks_of(planned, block));
+        let mut checks = self.rules.checks.as_ref().and_then(|block| self.checks_of(planned, block));
         let failure = match planned.early_failure {
             Some(reason) => Some(reason.into()),
             None => self.check_and_apply(planned, checks.as_mut(), cells, buffer).err(),
@@ -310,14 +288,8 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         };
         let detail = failure.and_then(|failure| failure.detail);
         // A step that gives another cause for refusing an intent fails for that mistake, and not by the rule.
-        let refusal = checks
-            .and_then(|checks| checks.refusal)
-            .filter(|_| detail != Some(Detail::NotRefused));
-        TransactionOutput {
-            result,
-            detail,
-            rule_detail: refusal.map(Box::new),
-        }
+        let refusal = checks.and_then(|checks| checks.refusal).filter(|_| detail != Some(Detail::NotRefused));
+        TransactionOutput { result, detail, rule_detail: refusal.map(Box::new) }
     }
 
     /// The transaction's application rules, if it has any.
@@ -326,23 +298,13 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         planned: &PlannedTransaction<'b>,
         block: &'a BlockChecks<'a>,
     ) -> Option<TransactionChecks<'a>> {
-        let declaring = self
-            .rules
-            .declaring(self.block, usize::try_from(planned.position).ok()?)?;
-        let step = self
-            .rules_of(planned)
-            .next()
-            .filter(|(ruled, _)| ruled.rule.as_system().is_some());
+        let declaring = self.rules.declaring(self.block, usize::try_from(planned.position).ok()?)?;
+        let step = self.rules_of(planned).next().filter(|(ruled, _)| ruled.rule.as_system().is_some());
         let operands = match step {
             Some((ruled, cells)) => {
                 let cell =
                     |named: &Operation| cell_of(&ruled.rule, cells, &StateKey::new(named.namespace(), named.key()));
-                declaring
-                    .iter()
-                    .copied()
-                    .map(cell)
-                    .collect::<Option<_>>()
-                    .expect("a step lists the keys of its legs")
+                declaring.iter().copied().map(cell).collect::<Option<_>>().expect("a step lists the keys of its legs")
             }
             None => self.operands_of(planned).to_vec(),
         };
@@ -377,10 +339,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             Some(UpgradeOutcome::Applied) => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
             Some(UpgradeOutcome::Refused(detail)) => return Err(Failure::by_policy(detail, 0)),
         };
-        let version = Version {
-            height: self.block.header().height,
-            position: planned.position,
-        };
+        let version = Version { height: self.block.header().height, position: planned.position };
         if let Some(rule) = system {
             buffer.reset(version);
             // Application rules check the trial run of the legs, and not the step's own operations.
@@ -393,9 +352,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
                 Some(rule) => Some((rule, self.apply_rule(rule, sender, *cell, cells, buffer)?)),
                 None => None,
             };
-            if computed
-                .as_ref()
-                .is_some_and(|((ruled, _), _)| ruled.rule.needs_allowances())
+            if computed.as_ref().is_some_and(|((ruled, _), _)| ruled.rule.needs_allowances())
                 && !(self.rules.checks.as_ref()).is_some_and(|block| block.has_allowances(operation.namespace()))
             {
                 return Err(Failure::by_policy(Detail::AllowancesOff, index));
@@ -437,25 +394,14 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         cells: &mut impl KeyCells<'b>,
         buffer: &mut WriteBuffer<'b>,
     ) -> Result<(), Detail> {
-        let (rule, governance) = ruled
-            .rule
-            .as_system()
-            .zip(self.rules.governance)
-            .ok_or(Detail::Malformed)?;
+        let (rule, governance) = ruled.rule.as_system().zip(self.rules.governance).ok_or(Detail::Malformed)?;
         let context = RuleContext {
             header: self.block.header(),
             transactions: self.block.transactions(),
             membership: self.membership,
             governance,
         };
-        let mut state = Trial {
-            rule: &ruled.rule,
-            rule_cells,
-            cells,
-            buffer,
-            digest_mode: self.digest_mode,
-            checks,
-        };
+        let mut state = Trial { rule: &ruled.rule, rule_cells, cells, buffer, digest_mode: self.digest_mode, checks };
         rule.check(context, &mut state)
     }
 
@@ -476,22 +422,14 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         let key_exists = exists(&own_cell);
         let read = |cell: &usize| buffer.read(cells, *cell, |current| current?.to_bytes());
         let mut records: Vec<Option<Vec<u8>>> = rule_cells.iter().map(read).collect();
-        let applied = ruled
-            .rule
-            .apply((sender, self.membership), self.time, key_exists, &mut records);
+        let applied = ruled.rule.apply((sender, self.membership), self.time, key_exists, &mut records);
         applied.map_err(|detail| Failure::by_policy(detail, ruled.operation))?;
         Ok(records)
     }
 
     /// Joins the plan with what running it produced.
     pub(super) fn into_output(self, (outputs, cells, difference): RunOutput<'b>) -> BlockOutput<'b> {
-        BlockOutput {
-            outputs,
-            cells,
-            difference,
-            first: self.first,
-            expired: self.expired,
-        }
+        BlockOutput { outputs, cells, difference, first: self.first, expired: self.expired }
     }
 }
 

@@ -89,12 +89,7 @@ impl Rule {
     }
 
     const fn reading(check: Check, keys: Vec<StateKey>) -> Self {
-        Self {
-            check,
-            keys,
-            written: 0,
-            probed: 0,
-        }
+        Self { check, keys, written: 0, probed: 0 }
     }
 
     pub(super) fn system(rule: SystemRule, KeySet { records, probes }: KeySet) -> Self {
@@ -139,11 +134,8 @@ impl Rule {
         };
         // The requests of later levels are system transactions. Below their level, they are not a valid encoding.
         let sets_policy = |found: Approved<GovernanceRequest>| found.request.action.level() == Level::POLICIES;
-        let request = ensure(
-            is_alone && Approved::decode(value).is_ok_and(sets_policy),
-            Detail::Malformed,
-        )
-        .and_then(|()| GovernanceRequest::from_put(key, value, context.header, context.membership));
+        let request = ensure(is_alone && Approved::decode(value).is_ok_and(sets_policy), Detail::Malformed)
+            .and_then(|()| GovernanceRequest::from_put(key, value, context.header, context.membership));
         Ok(Some(match request {
             Ok(request) => Self::of_request(request, context, view)?,
             Err(detail) => Self::refuse(detail),
@@ -157,9 +149,7 @@ impl Rule {
             Check::Instruction(_, instruction) => instruction.blocking_records(),
             _ => &[],
         };
-        let written = [&own]
-            .into_iter()
-            .chain(blocking.iter().filter_map(|index| self.keys.get(*index)));
+        let written = [&own].into_iter().chain(blocking.iter().filter_map(|index| self.keys.get(*index)));
         let locks: Vec<StateKey> = written.map(|key| system_key(&lock_key(key))).collect();
         self.probed = locks.len();
         self.keys.extend(locks);
@@ -218,18 +208,12 @@ impl Rule {
         let id: InstructionId = asset::decode(key).map_err(|_| Detail::Malformed)?;
         let instruction: Instruction = asset::decode(value).map_err(|_| Detail::Malformed)?;
         ensure(instruction.action.level() <= level, Detail::Malformed)?;
-        let further = if level >= Level::PAYMENTS {
-            instruction.level_4_reads(namespace, balances)
-        } else {
-            Vec::new()
-        };
+        let further =
+            if level >= Level::PAYMENTS { instruction.level_4_reads(namespace, balances) } else { Vec::new() };
         let (written, read) = instruction.record_keys(&id);
         let keys = written.iter().chain(&read);
         Ok(Self {
-            keys: keys
-                .map(|key| StateKey::new(balances, &codec::encode(key)))
-                .chain(further)
-                .collect(),
+            keys: keys.map(|key| StateKey::new(balances, &codec::encode(key))).chain(further).collect(),
             written: written.len(),
             probed: 0,
             check: Check::Instruction(id, Box::new(instruction)),
@@ -250,10 +234,7 @@ impl Rule {
         // Without writers, no transaction of this block can add a key, so the state before the block decides.
         let mut is_in_use = false;
         for name in [&namespace].into_iter().chain(&policy.companion(&namespace)) {
-            let has_writers = context
-                .membership
-                .rights(name)
-                .is_some_and(|rights| !rights.writers.is_empty());
+            let has_writers = context.membership.rights(name).is_some_and(|rights| !rights.writers.is_empty());
             // Planning asks for every prefix, so that the audit knows them all. A prepared intent may still add keys.
             let has_keys = view.has_prefix(&StateKey::new(name, &[]))?;
             let has_locks = context.governance.is_linked() && view.has_prefix(&system_key(&lock_prefix(name)))?;
@@ -285,10 +266,7 @@ impl Rule {
         let Check::Instruction(_, instruction) = &self.check else {
             return false;
         };
-        matches!(
-            instruction.action,
-            AssetAction::Allow { grant: Some(_), .. } | AssetAction::Draw(_)
-        )
+        matches!(instruction.action, AssetAction::Allow { grant: Some(_), .. } | AssetAction::Draw(_))
     }
 
     /// The rule of the whole transaction, if that is a system transaction.

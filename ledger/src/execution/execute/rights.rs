@@ -17,10 +17,7 @@ pub(super) struct Failure {
 
 impl Failure {
     pub(super) const fn by_policy(detail: Detail, operation: u32) -> Self {
-        Self {
-            reason: detail.reason(operation),
-            detail: Some(detail),
-        }
+        Self { reason: detail.reason(operation), detail: Some(detail) }
     }
 }
 
@@ -75,11 +72,7 @@ pub fn check_admissible(body: &TransactionBody, membership: &Membership, is_upgr
 
 /// Whether the grants of `namespace` allow `member` to perform `operation`.
 fn is_granted(operation: &Operation, namespace: &Namespace, member: &Member, membership: &Membership) -> bool {
-    if operation.writes() {
-        membership.may_write(member, namespace)
-    } else {
-        membership.rights(namespace).is_some()
-    }
+    if operation.writes() { membership.may_write(member, namespace) } else { membership.rights(namespace).is_some() }
 }
 
 /// Returns the sender if it is permitted to perform every operation.

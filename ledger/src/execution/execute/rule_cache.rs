@@ -48,10 +48,7 @@ impl RuleCache {
 
     /// The length of the value with this hash, if it is remembered.
     pub(super) fn length(&self, hash: &[u8]) -> Option<usize> {
-        self.lengths
-            .lock()
-            .iter()
-            .find_map(|generation| generation.get(hash).copied())
+        self.lengths.lock().iter().find_map(|generation| generation.get(hash).copied())
     }
 
     /// Remembers the length of the value with this hash, if the value is large.

@@ -63,21 +63,12 @@ impl BlockChecks<'_> {
             _ if self.governance.is_sharded(namespace) => Target::Sharded,
             _ => Target::Plain,
         };
-        Some(Write {
-            operation,
-            id,
-            sender,
-            target,
-            rules: self.lists.get(namespace)?,
-            namespace,
-        })
+        Some(Write { operation, id, sender, target, rules: self.lists.get(namespace)?, namespace })
     }
 
     /// Whether the administrators have turned allowances on in `namespace`.
     pub(super) fn has_allowances(&self, namespace: &Namespace) -> bool {
-        self.lists
-            .get(namespace)
-            .is_some_and(|rules| rules.has_trigger(Trigger::Allow))
+        self.lists.get(namespace).is_some_and(|rules| rules.has_trigger(Trigger::Allow))
     }
 }
 
@@ -87,12 +78,8 @@ impl BlockRules<'_> {
     pub(super) fn declaring<'a>(&'a self, block: &'a Block, index: usize) -> Option<Vec<&'a Operation>> {
         let governance = self.governance.filter(|governance| !governance.with_rules.is_empty())?;
         let is_checked = |operation| checking_namespace(operation, governance).is_some();
-        let first = self
-            .operations
-            .get(self.operations.partition_point(|ruled| ruled.transaction < index));
-        if let Some(system) = first
-            .filter(|ruled| ruled.transaction == index)
-            .and_then(|ruled| ruled.rule.as_system())
+        let first = self.operations.get(self.operations.partition_point(|ruled| ruled.transaction < index));
+        if let Some(system) = first.filter(|ruled| ruled.transaction == index).and_then(|ruled| ruled.rule.as_system())
         {
             let legs = Vec::from_iter(system.tried_intent()?.operations_on(block.header().network));
             return legs.iter().copied().any(is_checked).then_some(legs);
@@ -103,16 +90,12 @@ impl BlockRules<'_> {
 
     /// [`Self::declaring`] for all transactions of the block.
     pub(super) fn all_declaring<'a>(&'a self, block: &'a Block) -> impl Iterator<Item = &'a Operation> {
-        (0..block.transactions().len())
-            .filter_map(|index| self.declaring(block, index))
-            .flatten()
+        (0..block.transactions().len()).filter_map(|index| self.declaring(block, index)).flatten()
     }
 
     /// The namespaces whose rules the block needs.
     pub(super) fn checked_namespaces<'a>(&'a self, block: &'a Block) -> BTreeSet<&'a Namespace> {
-        self.all_declaring(block)
-            .filter_map(|operation| checking_namespace(operation, self.governance?))
-            .collect()
+        self.all_declaring(block).filter_map(|operation| checking_namespace(operation, self.governance?)).collect()
     }
 }
 
@@ -125,16 +108,10 @@ pub(super) fn load_list<V: GovernedView>(
 ) -> Result<Arc<CompiledRules>, ExecuteError<V::Error>> {
     let key = system_key(&RuleList::key(namespace));
     let corrupt = || ExecuteError::CorruptValue(key.clone());
-    let prior = view
-        .values(std::slice::from_ref(&key), mode)?
-        .pop()
-        .flatten()
-        .ok_or_else(corrupt)?;
+    let prior = view.values(std::slice::from_ref(&key), mode)?.pop().flatten().ok_or_else(corrupt)?;
     match cache.list(namespace, &prior.stand_in) {
         Some(rules) => Ok(rules),
-        None => cache
-            .compile(namespace, &load_value(view, mode, &key, &prior)?, mode)
-            .ok_or_else(corrupt),
+        None => cache.compile(namespace, &load_value(view, mode, &key, &prior)?, mode).ok_or_else(corrupt),
     }
 }
 
@@ -190,19 +167,8 @@ impl<'a> TransactionChecks<'a> {
         // The memo of a step is the relayer's, which no signer of the intent has seen.
         let (level, memo) = (block.governance.level(), if is_step { &[] } else { memo });
         Self {
-            checker: Checker::new(
-                budget_of(&operations, level),
-                Setting { level, time, memo },
-                Mode::Verdict,
-            ),
-            reads: Reads {
-                block,
-                operations,
-                operands,
-                names: Vec::new(),
-                loaded: BTreeMap::new(),
-                copy: Vec::new(),
-            },
+            checker: Checker::new(budget_of(&operations, level), Setting { level, time, memo }, Mode::Verdict),
+            reads: Reads { block, operations, operands, names: Vec::new(), loaded: BTreeMap::new(), copy: Vec::new() },
             is_step,
             has_final_rules: false,
             refusal: None,
@@ -223,9 +189,7 @@ impl<'a> TransactionChecks<'a> {
         self.has_final_rules |= write.rules.has_trigger(Trigger::Transaction);
         let reads = &mut self.reads;
         let violation = self.checker.violation(&write, &mut CellState { reads, cells, buffer });
-        violation.map_or(Ok(()), |violation| {
-            Err(self.refuse(&violation, write.target == Target::Owner))
-        })
+        violation.map_or(Ok(()), |violation| Err(self.refuse(&violation, write.target == Target::Owner)))
     }
 
     /// Evaluates the rules on `transaction`, once `buffer` has all effects. `senders` has the sender of each operation.
@@ -243,12 +207,8 @@ impl<'a> TransactionChecks<'a> {
         let all = reads.operations.iter().zip(&reads.operands).zip(senders.zip(0..));
         let writes = all
             .filter_map(|((&operation, &cell), (sender, index))| Some((index, block.write(operation, cell, sender)?)));
-        let violation = self
-            .checker
-            .final_violation(Vec::from_iter(writes), &mut CellState { reads, cells, buffer });
-        violation.map_or(Ok(()), |(index, violation)| {
-            Err((self.refuse(&violation, false), index))
-        })
+        let violation = self.checker.final_violation(Vec::from_iter(writes), &mut CellState { reads, cells, buffer });
+        violation.map_or(Ok(()), |(index, violation)| Err((self.refuse(&violation, false), index)))
     }
 
     fn refuse(&mut self, violation: &Violation<'_>, is_in_companion: bool) -> Detail {
@@ -274,9 +234,7 @@ impl<'b, C: KeyCells<'b>> CellState<'_, '_, 'b, C> {
         Ok(match loaded.entry(cell) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let found = self
-                    .cells
-                    .visit(cell, |cell| Some((cell.key.clone(), cell.before.clone()?)));
+                let found = self.cells.visit(cell, |cell| Some((cell.key.clone(), cell.before.clone()?)));
                 let (key, prior) = found.flatten().ok_or(ReadError::Fatal)?;
                 let value = (block.load)(&key, &prior).ok_or(ReadError::Fatal)?;
                 block.cache.note_length(&prior.stand_in, value.len());
@@ -288,13 +246,7 @@ impl<'b, C: KeyCells<'b>> CellState<'_, '_, 'b, C> {
 
 impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
     fn find(&mut self, namespace: &str, key: &[u8]) -> Option<usize> {
-        let Reads {
-            block,
-            operations,
-            operands,
-            names,
-            ..
-        } = &mut *self.reads;
+        let Reads { block, operations, operands, names, .. } = &mut *self.reads;
         if names.is_empty() {
             names.extend(operations.iter().zip(&*operands).filter_map(|(&operation, &cell)| {
                 let (namespace, mut key) = (operation.namespace(), operation.key());
@@ -305,9 +257,7 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
             }));
             names.sort_unstable();
         }
-        let index = names
-            .binary_search_by(|name| (name.0, name.1).cmp(&(key, namespace)))
-            .ok()?;
+        let index = names.binary_search_by(|name| (name.0, name.1).cmp(&(key, namespace))).ok()?;
         names.get(index).map(|(.., cell)| *cell)
     }
 
@@ -321,24 +271,16 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
             CurrentValue::Written(stored) => Some(stored.value.len()),
             CurrentValue::Before(_, Some(bytes)) => Some(bytes.len()),
             CurrentValue::Before(prior, None) if block.digest_mode == DigestMode::Values => Some(prior.stand_in.len()),
-            CurrentValue::Before(prior, None) => loaded
-                .get(&cell)
-                .map(Vec::len)
-                .or_else(|| block.cache.length(&prior.stand_in)),
+            CurrentValue::Before(prior, None) => {
+                loaded.get(&cell).map(Vec::len).or_else(|| block.cache.length(&prior.stand_in))
+            }
         };
-        let present = self
-            .buffer
-            .read_at(self.cells, cell, moment, |current| current.map(without_loading));
-        present
-            .map(|known| known.map_or_else(|| self.prior_value(cell).map(<[u8]>::len), Ok))
-            .transpose()
+        let present = self.buffer.read_at(self.cells, cell, moment, |current| current.map(without_loading));
+        present.map(|known| known.map_or_else(|| self.prior_value(cell).map(<[u8]>::len), Ok)).transpose()
     }
 
     fn value(&mut self, cell: usize, moment: Moment) -> Result<&[u8], ReadError> {
-        let Some(copy) = self
-            .buffer
-            .read_at(self.cells, cell, moment, |current| current?.to_bytes())
-        else {
+        let Some(copy) = self.buffer.read_at(self.cells, cell, moment, |current| current?.to_bytes()) else {
             return self.prior_value(cell);
         };
         self.reads.copy = copy;
@@ -354,11 +296,7 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
         Vec::from_iter(all.filter(|(operation, _)| operation.writes()).map(|(write, &cell)| {
             let (namespace, key) = (write.namespace(), write.key());
             let is_sharded = self.reads.block.governance.is_sharded(namespace);
-            (
-                namespace.clone(),
-                if is_sharded { plain_key(key) } else { key }.to_vec(),
-                cell,
-            )
+            (namespace.clone(), if is_sharded { plain_key(key) } else { key }.to_vec(), cell)
         }))
     }
 

@@ -149,9 +149,7 @@ impl SystemRule {
             Self::Refuse(detail) => Err(*detail),
             Self::Request(rule) => rule.check(state),
             Self::Advance(link, header) => {
-                let advanced = state
-                    .link(link.network)?
-                    .advanced_at(context.governance.level(), header);
+                let advanced = state.link(link.network)?.advanced_at(context.governance.level(), header);
                 ensure(advanced.as_ref() == Some(link), Detail::NotProven)
             }
             Self::Intent(rule) => rule.check(context, state),
@@ -165,9 +163,7 @@ impl SystemRule {
 /// level has it, and the transaction has exactly its operations.
 fn read_step(operations: &[Operation], context: RuleContext<'_>) -> Option<(Step, Batch)> {
     let step = Step::of(operations).filter(|step| step.intent().is_none_or(|intent| intent.check().is_ok()))?;
-    let expected = step.operations(context.header.network, &|namespace| {
-        context.governance.policy(namespace)
-    });
+    let expected = step.operations(context.header.network, &|namespace| context.governance.policy(namespace));
     let rest = operations.strip_prefix(expected.as_slice())?;
     let batch = match &step {
         Step::Move(step) if context.governance.level() >= Level::SHARDS => step.batch_in(rest)?,

@@ -26,10 +26,7 @@ pub(super) fn cell_of(rule: &Rule, rule_cells: &[usize], key: &StateKey) -> Opti
     let (records, probes) = rule.keys.split_at_checked(rule.record_count())?;
     let among_probes = || probes.binary_search(key).ok()?.checked_add(records.len());
     let index = records.binary_search(key).ok().or_else(among_probes);
-    debug_assert!(
-        index.is_some(),
-        "a rule uses only the keys that it has listed, not {key}"
-    );
+    debug_assert!(index.is_some(), "a rule uses only the keys that it has listed, not {key}");
     rule_cells.get(index?).copied()
 }
 
@@ -48,9 +45,7 @@ impl<'b, C: KeyCells<'b>> TrialState for Trial<'_, '_, 'b, C> {
     fn satisfies(&mut self, key: &StateKey, condition: &Condition) -> bool {
         let Some(cell) = self.cell(key) else { return false };
         let digest_mode = self.digest_mode;
-        self.buffer.read(self.cells, cell, |current| {
-            is_satisfied(condition, current, digest_mode)
-        })
+        self.buffer.read(self.cells, cell, |current| is_satisfied(condition, current, digest_mode))
     }
 
     fn check_rules(&mut self, key: &StateKey, operation: &Operation, signer: &Member) -> Result<(), Detail> {
@@ -62,9 +57,7 @@ impl<'b, C: KeyCells<'b>> TrialState for Trial<'_, '_, 'b, C> {
     fn check_final_rules(&mut self, operations: &[(&Member, &Operation)]) -> Result<(), Detail> {
         let Some(checks) = &mut self.checks else { return Ok(()) };
         let signers = operations.iter().map(|(signer, _)| *signer);
-        checks
-            .finish(signers, self.cells, self.buffer)
-            .map_err(|(detail, _)| detail)
+        checks.finish(signers, self.cells, self.buffer).map_err(|(detail, _)| detail)
     }
 
     fn write(&mut self, key: &StateKey, value: Option<Vec<u8>>) {

@@ -101,10 +101,7 @@ impl GovernanceAction {
             Self::Unlink(network) => vec![delete(Link::key(*network)), delete(Contact::key(*network))],
             Self::Shard(namespace, ring, serving) => vec![
                 put(Ring::key(namespace), codec::encode(ring)),
-                put(
-                    ShardRecord::key(namespace),
-                    codec::encode(&ShardRecord::new(serving.clone())),
-                ),
+                put(ShardRecord::key(namespace), codec::encode(&ShardRecord::new(serving.clone()))),
             ],
             Self::SetRing(namespace, ring) => vec![put(Ring::key(namespace), codec::encode(ring))],
             Self::AllowControls(namespace) => vec![put(controls_key(namespace).key().to_vec(), Vec::new())],
@@ -197,11 +194,7 @@ impl GovernanceRequest {
         let approved = Approved::<Self>::decode(value).map_err(|_| Detail::Malformed)?;
         let request = &approved.request;
         ensure(key == Self::key(request.sequence), Detail::Malformed)?;
-        let scope = RequestScope {
-            network: request.network,
-            expires_at: request.expires_at,
-            hash: request.hash(),
-        };
+        let scope = RequestScope { network: request.network, expires_at: request.expires_at, hash: request.hash() };
         approved.check(&scope, header, membership)?;
         Ok(approved.request)
     }
@@ -250,15 +243,8 @@ impl Governance {
     ) -> Result<Level, Detail> {
         let approved = Approved::<Upgrade>::decode(value).map_err(|_| Detail::Malformed)?;
         let upgrade = &approved.request;
-        ensure(
-            key == upgrade.key() && upgrade.level > Level::INITIAL,
-            Detail::Malformed,
-        )?;
-        let scope = RequestScope {
-            network: upgrade.network,
-            expires_at: upgrade.expires_at,
-            hash: upgrade.hash(),
-        };
+        ensure(key == upgrade.key() && upgrade.level > Level::INITIAL, Detail::Malformed)?;
+        let scope = RequestScope { network: upgrade.network, expires_at: upgrade.expires_at, hash: upgrade.hash() };
         approved.check(&scope, header, membership)?;
         ensure(self.is_upgradable, Detail::NotUpgradable)?;
         ensure(upgrade.level > self.level, Detail::AlreadyUpgraded)?;

@@ -104,9 +104,7 @@ impl HaltProof {
         let mut guilty = Vec::new();
         let claim = match &self.held {
             LocalClaim::Block { hash, .. } if *hash == certified.naming.hash => {
-                return Err(EvidenceError::NoLie(
-                    "the certified block is the same as the node's block",
-                ));
+                return Err(EvidenceError::NoLie("the certified block is the same as the node's block"));
             }
             LocalClaim::Block { hash, certified: local } => {
                 let local = local.as_deref().map(|local| {
@@ -115,11 +113,7 @@ impl HaltProof {
                     let is_stated_block =
                         (verified.naming.height, verified.naming.hash) == (certified.naming.height, *hash);
                     let error = EvidenceError::NoLie("the two histories do not diverge at the stated block");
-                    if is_stated_block {
-                        Ok(Box::new(verified))
-                    } else {
-                        Err(error)
-                    }
+                    if is_stated_block { Ok(Box::new(verified)) } else { Err(error) }
                 });
                 VerifiedLocalClaim::Block(*hash, local.transpose()?)
             }
@@ -128,11 +122,7 @@ impl HaltProof {
                 VerifiedLocalClaim::Result(*found)
             }
         };
-        Ok(VerifiedHaltProof {
-            certified,
-            held: claim,
-            guilty,
-        })
+        Ok(VerifiedHaltProof { certified, held: claim, guilty })
     }
 
     /// Checks that the certified result differs from `computed` and is for the same blocks.
@@ -145,15 +135,11 @@ impl HaltProof {
     ) -> Result<(), EvidenceError> {
         let block = Block::decode(block).map_err(ReceiptError::Block)?;
         if block.signature().is_some() {
-            return Err(EvidenceError::NoLie(
-                "the included block has a signature, which no hash covers",
-            ));
+            return Err(EvidenceError::NoLie("the included block has a signature, which no hash covers"));
         }
         let heights = [computed.height, certified.executed.height];
         if heights != [block.header().height; 2] || *computed == certified.executed {
-            return Err(EvidenceError::NoLie(
-                "the certified result is the same, or is for another height",
-            ));
+            return Err(EvidenceError::NoLie("the certified result is the same, or is for another height"));
         }
         let naming = self.certified.naming.as_ref().map(|naming| &naming.header);
         let naming = DecodedHeader::decode(naming.unwrap_or(&self.certified.certified.footing.header))?;
@@ -167,9 +153,7 @@ impl HaltProof {
         let proven = |misbehaviour| {
             let mut evidence = Evidence::of_founder(misbehaviour);
             evidence.steps.clone_from(&self.certified.steps);
-            evidence
-                .steps
-                .push(VoterSetTransition::Signed(Box::new(self.certified.certified.clone())));
+            evidence.steps.push(VoterSetTransition::Signed(Box::new(self.certified.certified.clone())));
             evidence.verify(genesis).ok()
         };
         equivocations.filter_map(proven).collect()

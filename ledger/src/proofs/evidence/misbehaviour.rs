@@ -55,10 +55,7 @@ pub enum Offence {
     /// The node proposed two blocks for the same height and term, or opened a term twice.
     Blocks { first: BlockId, second: BlockId },
     /// The node voted for two candidates in the same term.
-    Votes {
-        first: VoteStatement,
-        second: VoteStatement,
-    },
+    Votes { first: VoteStatement, second: VoteStatement },
     /// The node signed commit statements for two blocks with the same height and term.
     Stored { first: BlockId, second: BlockId },
     /// The node proposed `block` with an execution result for height `executed` that differs from the certified one.
@@ -213,10 +210,7 @@ impl SignedHeader {
     /// Extracts the header and signature of `block`. Returns `None` for an unsigned block, such as the genesis block.
     #[must_use]
     pub fn of(block: &Block) -> Option<Self> {
-        Some(Self {
-            header: block.header().clone(),
-            signature: *block.signature()?,
-        })
+        Some(Self { header: block.header().clone(), signature: *block.signature()? })
     }
 }
 
@@ -242,19 +236,11 @@ pub fn votes_in(opening: &Block, parent: BlockId) -> Vec<(VoteStatement, Signatu
 }
 
 fn order_by_hash<T>(one: T, other: T, hash: impl Fn(&T) -> Hash) -> (T, T) {
-    if hash(&one) <= hash(&other) {
-        (one, other)
-    } else {
-        (other, one)
-    }
+    if hash(&one) <= hash(&other) { (one, other) } else { (other, one) }
 }
 
 pub(super) fn header_id(header: &Header) -> BlockId {
-    BlockId {
-        height: header.height,
-        term: header.term,
-        hash: header.hash(),
-    }
+    BlockId { height: header.height, term: header.term, hash: header.hash() }
 }
 
 /// An honest leader proposes one block for each height of its term, and opens the term once.
@@ -274,10 +260,7 @@ fn check_two_blocks(offender: Slot, first: &Header, second: &Header) -> Result<O
     if [first.kind, second.kind] == [BlockKind::Membership; 2] {
         return Err("two membership blocks may be two forced recoveries that the organisations approved");
     }
-    Ok(Offence::Blocks {
-        first: header_id(first),
-        second: header_id(second),
-    })
+    Ok(Offence::Blocks { first: header_id(first), second: header_id(second) })
 }
 
 /// An honest voter votes for one candidate in a term. It may repeat the vote, even if the candidate now reports a
@@ -306,15 +289,9 @@ fn check_two_commit_statements(first: &CommitStatement, second: &CommitStatement
     if first.hash == second.hash {
         return Err("both statements are for the same block");
     }
-    let id = |statement: &CommitStatement| BlockId {
-        height: statement.height,
-        term: statement.view,
-        hash: statement.hash,
-    };
-    Ok(Offence::Stored {
-        first: id(first),
-        second: id(second),
-    })
+    let id =
+        |statement: &CommitStatement| BlockId { height: statement.height, term: statement.view, hash: statement.hash };
+    Ok(Offence::Stored { first: id(first), second: id(second) })
 }
 
 impl Offence {
@@ -361,10 +338,7 @@ impl fmt::Display for Offence {
                 block.height, block.hash
             ),
             Self::Image { height, block } => {
-                write!(
-                    f,
-                    "has signed a false snapshot of the state after block {height} {block}"
-                )
+                write!(f, "has signed a false snapshot of the state after block {height} {block}")
             }
         }
     }

@@ -34,10 +34,7 @@ pub struct WrongResultProof {
 
 impl WrongResultProof {
     pub(super) fn to_offence(&self) -> Offence {
-        Offence::Result {
-            block: header_id(&self.said.header),
-            executed: self.executed_height(),
-        }
+        Offence::Result { block: header_id(&self.said.header), executed: self.executed_height() }
     }
 
     fn executed_height(&self) -> Height {
@@ -48,15 +45,8 @@ impl WrongResultProof {
     pub(super) fn check_certified(&self, voters: TrustedVoters) -> Result<(), EvidenceError> {
         let (_, certified) = voters.verify_certified_header(&self.certified)?;
         let result_header = certified.result_header(self.naming.as_ref())?;
-        let last_executed = BlockId {
-            height: self.executed_height(),
-            term: Term::ZERO,
-            hash: self.executed,
-        };
-        let accused = DecodedHeader {
-            id: header_id(&self.said.header),
-            header: self.said.header.clone(),
-        };
+        let last_executed = BlockId { height: self.executed_height(), term: Term::ZERO, hash: self.executed };
+        let accused = DecodedHeader { id: header_id(&self.said.header), header: self.said.header.clone() };
         accused.check_ancestor(last_executed, &self.path)?;
         result_header.check_ancestor(last_executed, &self.naming_path)?;
         if result_header.header.executed.height != self.executed_height() {

@@ -63,10 +63,7 @@ impl ActiveEntries for InMemoryEntries {
     type Error = Infallible;
 
     fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<ActiveEntry>>, Infallible> {
-        Ok(keys
-            .iter()
-            .map(|key| self.0.get(&Some((*key).clone())).cloned())
-            .collect())
+        Ok(keys.iter().map(|key| self.0.get(&Some((*key).clone())).cloned()).collect())
     }
 
     fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, ActiveEntry), Infallible> {
@@ -135,18 +132,8 @@ impl<P: ActiveEntries> EntryBuilder<'_, P> {
         };
         let position = change.written.last().map_or(0, |written| written.position);
         let (height, key) = (self.height, Some(key.clone()));
-        let link = KeyLink {
-            version: Version { height, position },
-            value,
-            next,
-            since,
-        };
-        self.push(JournalEntry {
-            key,
-            link,
-            height,
-            supersedes,
-        });
+        let link = KeyLink { version: Version { height, position }, value, next, since };
+        self.push(JournalEntry { key, link, height, supersedes });
         Ok(())
     }
 
@@ -156,12 +143,7 @@ impl<P: ActiveEntries> EntryBuilder<'_, P> {
         let last = self.last.and_then(|last| self.entries.get(last));
         if !last.is_some_and(reaches) {
             let (predecessor, ActiveEntry { index, link }) = self.active_entries.below(key)?;
-            self.push(JournalEntry {
-                key: predecessor,
-                link,
-                height: self.height,
-                supersedes: Some(index),
-            });
+            self.push(JournalEntry { key: predecessor, link, height: self.height, supersedes: Some(index) });
         }
         let last = self.last.and_then(|last| self.entries.get_mut(last));
         Ok(last.and_then(|entry| {

@@ -27,10 +27,7 @@ pub struct Subtree {
 
 impl Default for Subtree {
     fn default() -> Self {
-        Self {
-            bits: [0; BITMAP_BYTES],
-            root: Hash::ZERO,
-        }
+        Self { bits: [0; BITMAP_BYTES], root: Hash::ZERO }
     }
 }
 
@@ -94,10 +91,7 @@ pub(crate) const fn subtree_of(index: u64) -> (u64, u64) {
 /// and the root of the tree of active bits.
 #[must_use]
 pub fn state_root(size: u64, entries: &Hash, bits: &Hash) -> Hash {
-    Hash::of(
-        Context::StateRoot,
-        &[&size.to_le_bytes(), entries.as_bytes(), bits.as_bytes()],
-    )
+    Hash::of(Context::StateRoot, &[&size.to_le_bytes(), entries.as_bytes(), bits.as_bytes()])
 }
 
 /// The in-memory part of the journal's two Merkle trees, as of the last executed block.
@@ -140,11 +134,7 @@ impl Journal {
     #[must_use]
     pub fn restore(subtrees: Vec<Subtree>, open: Frontier) -> Self {
         let count = u64::try_from(subtrees.len()).unwrap_or(u64::MAX);
-        let full_count = if open.count() == 0 {
-            count
-        } else {
-            count.saturating_sub(1)
-        };
+        let full_count = if open.count() == 0 { count } else { count.saturating_sub(1) };
         let mut journal = Self {
             bits: Tree::new(subtrees.iter().map(|subtree| Subtree::leaf(&subtree.bits)).collect()),
             full: Frontier::new(),
@@ -207,9 +197,7 @@ impl Journal {
         self.open.push_all(&Hash::of_each(Context::JournalLeaf, &encoded));
         changed.sort_unstable();
         changed.dedup();
-        let bitmaps = changed
-            .iter()
-            .filter_map(|number| Some(self.subtrees.get(*number)?.bits));
+        let bitmaps = changed.iter().filter_map(|number| Some(self.subtrees.get(*number)?.bits));
         let leaves = Hash::of_each(Context::JournalBits, &bitmaps.collect::<Vec<_>>());
         self.bits.set(changed.iter().copied().zip(leaves));
         changed
@@ -234,9 +222,7 @@ impl Journal {
 
     #[cfg(feature = "store")]
     pub(crate) fn is_active(&self, index: u64) -> bool {
-        let subtree = usize::try_from(subtree_of(index).0)
-            .ok()
-            .and_then(|number| self.subtrees.get(number));
+        let subtree = usize::try_from(subtree_of(index).0).ok().and_then(|number| self.subtrees.get(number));
         subtree.is_some_and(|subtree| Subtree::is_active(&subtree.bits, index))
     }
 

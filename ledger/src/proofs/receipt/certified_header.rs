@@ -165,10 +165,7 @@ pub struct Signer {
 
 impl Signer {
     pub(crate) fn from_voter(voter: &Voter) -> Self {
-        Self {
-            node: voter.name.clone(),
-            organisation: voter.organisation.clone(),
-        }
+        Self { node: voter.name.clone(), organisation: voter.organisation.clone() }
     }
 }
 
@@ -221,19 +218,13 @@ impl VerifiedCertification {
     pub fn check_policy(&self, policy: &VerifyPolicy) -> Result<(), ReceiptError> {
         if let Some((height, hash)) = policy.trust {
             let found = self.proven_blocks.iter().find(|id| id.height == height);
-            let found = found.ok_or(ReceiptError::NotShown {
-                height,
-                certified: self.block.height,
-            })?;
+            let found = found.ok_or(ReceiptError::NotShown { height, certified: self.block.height })?;
             if found.hash != hash {
                 return Err(ReceiptError::AnotherChain(*found));
             }
         }
         match policy.not_before {
-            Some(not_before) if self.time < not_before => Err(ReceiptError::TooOld {
-                time: self.time,
-                not_before,
-            }),
+            Some(not_before) if self.time < not_before => Err(ReceiptError::TooOld { time: self.time, not_before }),
             _ => Ok(()),
         }
     }
@@ -269,11 +260,7 @@ pub(crate) struct DecodedHeader {
 impl DecodedHeader {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ReceiptError> {
         let header: Header = codec::decode(bytes, MAX_HEADER_BYTES).map_err(ReceiptError::Header)?;
-        let id = BlockId {
-            height: header.height,
-            term: header.term,
-            hash: Hash::of(Context::Header, &[bytes]),
-        };
+        let id = BlockId { height: header.height, term: header.term, hash: Hash::of(Context::Header, &[bytes]) };
         Ok(Self { id, header })
     }
 
@@ -291,21 +278,10 @@ impl DecodedHeader {
         let is_ancestor = if block.height == self.id.height {
             path.is_empty() && block.hash == self.id.hash
         } else {
-            let proof = InclusionProof {
-                index: block.height.get(),
-                count: self.id.height.get(),
-                path: path.to_vec(),
-            };
+            let proof = InclusionProof { index: block.height.get(), count: self.id.height.get(), path: path.to_vec() };
             let root = proof.root(rules::chain_leaf(&block.hash));
             root.is_some_and(|root| merkle::bind(Context::ChainRoot, proof.count, root) == self.header.chain_root)
         };
-        if is_ancestor {
-            Ok(())
-        } else {
-            Err(ReceiptError::NotBelow {
-                height: block.height,
-                above: self.id.height,
-            })
-        }
+        if is_ancestor { Ok(()) } else { Err(ReceiptError::NotBelow { height: block.height, above: self.id.height }) }
     }
 }

@@ -128,11 +128,7 @@ impl TrustedVoters {
         mut self,
         certified: &CertifiedHeader,
     ) -> Result<(Self, DecodedHeader), ReceiptError> {
-        let CertifiedHeader {
-            footing: anchor,
-            certificate,
-            roll: voter_proof,
-        } = certified;
+        let CertifiedHeader { footing: anchor, certificate, roll: voter_proof } = certified;
         if let Some(voter_proof) = voter_proof {
             let (block, later) = voter_proof.verify(anchor)?;
             if block != self.in_force {
@@ -170,10 +166,7 @@ impl TrustedVoters {
         let parent = DecodedHeader::decode(&proof.parent)?;
         let block = Block::decode(&proof.block).map_err(ReceiptError::Block)?;
         let height = block.header().height;
-        let rule_error = |error: BlockValidationError| ReceiptError::Change {
-            height,
-            fault: Box::new(error),
-        };
+        let rule_error = |error: BlockValidationError| ReceiptError::Change { height, fault: Box::new(error) };
         let Items::Membership(record) = &block.body().items else {
             return Err(rule_error(BlockValidationError::NoMembership(height)));
         };

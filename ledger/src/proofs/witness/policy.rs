@@ -70,8 +70,7 @@ impl WitnessPolicy {
             if !(1..=MAX_NAME_BYTES).contains(&name.len()) || escape_inline(name.as_bytes()) != *name {
                 return Err(WitnessPolicyError::Name(number));
             }
-            key.check_enrolment()
-                .map_err(|error| WitnessPolicyError::Key(number, error))?;
+            key.check_enrolment().map_err(|error| WitnessPolicyError::Key(number, error))?;
             for (earlier, other) in (1..number).zip(&witnesses) {
                 if other.key == *key {
                     return Err(WitnessPolicyError::DuplicateKey(earlier, number));
@@ -85,11 +84,7 @@ impl WitnessPolicy {
             let witnesses = witnesses.len();
             return Err(WitnessPolicyError::Threshold { threshold, witnesses });
         }
-        Ok(Self {
-            network,
-            threshold,
-            witnesses,
-        })
+        Ok(Self { network, threshold, witnesses })
     }
 
     /// The network that the witnesses follow.

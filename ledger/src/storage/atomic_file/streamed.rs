@@ -54,11 +54,7 @@ impl AtomicFile {
             ErrorKind::AlreadyExists => CreateError::Locked(path.into()),
             _ => CreateError::Io(path.into(), error),
         };
-        let file = Self {
-            path: path.into(),
-            locked_file: create_locked(&temp_path).map_err(failed)?,
-            temp_path,
-        };
+        let file = Self { path: path.into(), locked_file: create_locked(&temp_path).map_err(failed)?, temp_path };
         let writer = file.locked_file.try_clone().map_err(failed)?;
         Ok((file, writer))
     }

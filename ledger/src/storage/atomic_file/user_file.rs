@@ -76,20 +76,9 @@ fn write_beside(
     write: &dyn Fn(&File) -> io::Result<()>,
     rename: fn(&Path, &Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (dir, random) = (
-        directory_of(target),
-        quipu_crypto::random::bytes().map_err(io::Error::other)?,
-    );
+    let (dir, random) = (directory_of(target), quipu_crypto::random::bytes().map_err(io::Error::other)?);
     let temporary = dir.join(format!(".quipu-{:016x}.tmp", u64::from_le_bytes(random)));
-    let named = || {
-        write(
-            &File::options()
-                .write(true)
-                .create_new(true)
-                .mode(mode)
-                .open(&temporary)?,
-        )
-    };
+    let named = || write(&File::options().write(true).create_new(true).mode(mode).open(&temporary)?);
     #[cfg(all(target_os = "linux", feature = "store"))]
     let written = {
         use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, open};
@@ -141,10 +130,7 @@ fn open_in_place(path: &Path) -> io::Result<File> {
 /// Writes over the old contents without truncating first, so that their space is still there to undo a failed write.
 fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let (file, mut old) = (open_in_place(path)?, Vec::new());
-    let (before, after) = (
-        file.metadata()?.len(),
-        bytes.len().try_into().map_err(io::Error::other)?,
-    );
+    let (before, after) = (file.metadata()?.len(), bytes.len().try_into().map_err(io::Error::other)?);
     (&file).take(after).read_to_end(&mut old)?;
     fill(&file, bytes).inspect_err(|_| drop((file.set_len(before), fill(&file, &old))))?;
     file.set_len(after).and_then(|()| file.sync_all())

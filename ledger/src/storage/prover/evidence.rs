@@ -81,9 +81,7 @@ impl Store {
         if local_result.height != executed.height || local_result == executed {
             return Ok(None);
         }
-        let certified = self
-            .certified_from(result_height)?
-            .filter(|certified| *certified <= end);
+        let certified = self.certified_from(result_height)?.filter(|certified| *certified <= end);
         let certificate = certified.map(|certified| self.certificate(certified)).transpose()?;
         let Some(certificate) = certificate.flatten() else {
             return Ok(None);
@@ -117,9 +115,7 @@ impl Store {
             return Ok(None);
         };
         let parent = first.height.previous().unwrap_or_default();
-        let follows = self
-            .header(parent)?
-            .is_some_and(|parent| parent.hash() == first.previous);
+        let follows = self.header(parent)?.is_some_and(|parent| parent.hash() == first.previous);
         if !follows || last.membership > parent {
             return Ok(None);
         }
@@ -134,29 +130,16 @@ impl Store {
         };
         let anchor = MembershipAnchor {
             header: codec::encode(last),
-            path: if last.membership > Height::ZERO {
-                path(last.membership)?
-            } else {
-                Vec::new()
-            },
+            path: if last.membership > Height::ZERO { path(last.membership)? } else { Vec::new() },
         };
         let mut voter_path = VoterPath::starting_at(self, Height::ZERO)?;
         let is_new = voter_path.advance_towards(last.membership, certificate)?;
         let certified = CertifiedHeader {
             footing: anchor,
             certificate: certificate.clone(),
-            roll: if is_new {
-                self.voter_set_proof(last.membership, false)?
-            } else {
-                None
-            },
+            roll: if is_new { self.voter_set_proof(last.membership, false)? } else { None },
         };
-        Ok(Some(Certification {
-            naming: result_header,
-            certified,
-            since: None,
-            steps: voter_path.into_steps(),
-        }))
+        Ok(Some(Certification { naming: result_header, certified, since: None, steps: voter_path.into_steps() }))
     }
 
     /// Builds proof that a majority certified `branch` instead of the local blocks at those heights. Returns `None` if
@@ -181,15 +164,8 @@ impl Store {
         let end = self.view()?.height();
         let local = local.filter(|local| *local <= end);
         let local = local.map(|local| self.certification(height, local, None)).transpose()?;
-        let claim = LocalClaim::Block {
-            hash: self.header_at(height)?.hash(),
-            certified: local.map(Box::new),
-        };
-        Ok(Some(HaltProof {
-            version: HALT_PROOF_VERSION,
-            held: claim,
-            certified,
-        }))
+        let claim = LocalClaim::Block { hash: self.header_at(height)?.hash(), certified: local.map(Box::new) };
+        Ok(Some(HaltProof { version: HALT_PROOF_VERSION, held: claim, certified }))
     }
 
     /// Builds proof that the first header of the certified `branch` commits to a result other than the locally computed
@@ -213,10 +189,6 @@ impl Store {
             block: block.unsigned().encode(),
             path: self.branch_path(computed.height, first.height, &[])?,
         };
-        Ok(Some(HaltProof {
-            version: HALT_PROOF_VERSION,
-            held: claim,
-            certified,
-        }))
+        Ok(Some(HaltProof { version: HALT_PROOF_VERSION, held: claim, certified }))
     }
 }

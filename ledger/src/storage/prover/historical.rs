@@ -89,34 +89,21 @@ impl Store {
         let Some(mut found) = reader.find(&start_key, true)? else {
             return Ok(HistoricalPage::TooLongAgo);
         };
-        let mut page = Page {
-            items: Vec::new(),
-            next: None,
-        };
+        let mut page = Page { items: Vec::new(), next: None };
         let mut bytes = 0_usize;
         let mut key = found.entry.key.clone().filter(|key| key.as_bytes() == start_key);
         loop {
             if let Some(key) = key.filter(is_wanted) {
                 let version = found.entry.link.version;
-                let value = reader
-                    .value(&key, version)?
-                    .ok_or_else(|| reader.view.missing_entry_error(height))?;
+                let value = reader.value(&key, version)?.ok_or_else(|| reader.view.missing_entry_error(height))?;
                 bytes = bytes.saturating_add(key.as_bytes().len()).saturating_add(value.len());
-                page.items.push(state::StateEntry {
-                    key: key.key().to_vec(),
-                    value: value.into_vec(),
-                    version,
-                });
+                page.items.push(state::StateEntry { key: key.key().to_vec(), value: value.into_vec(), version });
             }
             let Some(next) = found.entry.link.next.filter(is_wanted) else {
                 return Ok(HistoricalPage::Page(page));
             };
             let is_full = !page.items.is_empty() && (page.items.len() >= limit || bytes >= max_bytes);
-            let following = if is_full {
-                None
-            } else {
-                reader.find(next.as_bytes(), true)?
-            };
+            let following = if is_full { None } else { reader.find(next.as_bytes(), true)? };
             let Some(following) = following else {
                 // The page is full, or its budget of steps is spent. The next page has a new budget.
                 page.next = page.items.last().map(|last| last.key.clone());
@@ -148,13 +135,7 @@ pub(crate) fn first_entry_above(view: &ReadView<'_>, from: u64, to: u64, height:
 impl<'s> HistoricalReader<'s> {
     /// Creates a reader that returns entries from the first `size` of the view's `total` entries.
     pub(crate) fn new(view: ReadView<'s>, total: u64, size: u64, height: Height) -> Self {
-        Self {
-            view,
-            total,
-            size,
-            height,
-            steps_left: Cell::new(MAX_STEPS),
-        }
+        Self { view, total, size, height, steps_left: Cell::new(MAX_STEPS) }
     }
 
     /// Reads the value with this version from the current state or, if it has been overwritten, from the key's history.
@@ -200,11 +181,7 @@ impl<'s> HistoricalReader<'s> {
         key: &[u8],
         needs_successor: bool,
     ) -> Result<Option<HistoricalEntry>, StoreError> {
-        let mut found = HistoricalEntry {
-            entry: active.entry,
-            index: active.index,
-            superseded_by: None,
-        };
+        let mut found = HistoricalEntry { entry: active.entry, index: active.index, superseded_by: None };
         let mut after = self.height;
         while let Some(remaining) = self.steps_left.get().checked_sub(1) {
             self.steps_left.set(remaining);
@@ -267,11 +244,7 @@ impl<'s> HistoricalReader<'s> {
                 let entry = self.view.entry(index)?;
                 // If the entry's successor is not beyond `key`, another entry covered `key`, and still does.
                 let covers_key = entry.link.next.as_ref().is_none_or(|next| next.as_bytes() > key);
-                return Ok(covers_key.then_some(HistoricalEntry {
-                    entry,
-                    index,
-                    superseded_by: Some(later),
-                }));
+                return Ok(covers_key.then_some(HistoricalEntry { entry, index, superseded_by: Some(later) }));
             }
         }
         Ok(None)
@@ -280,15 +253,8 @@ impl<'s> HistoricalReader<'s> {
     /// Follows `supersedes` back to an entry among the first `size`. The entries skipped say the same about the key.
     fn rewind_to_size(&self, mut found: HistoricalEntry) -> Result<HistoricalEntry, StoreError> {
         while found.index >= self.size {
-            let index = found
-                .entry
-                .supersedes
-                .ok_or_else(|| self.view.missing_entry_error(self.height))?;
-            found = HistoricalEntry {
-                entry: self.view.entry(index)?,
-                superseded_by: Some(found.index),
-                index,
-            };
+            let index = found.entry.supersedes.ok_or_else(|| self.view.missing_entry_error(self.height))?;
+            found = HistoricalEntry { entry: self.view.entry(index)?, superseded_by: Some(found.index), index };
         }
         Ok(found)
     }

@@ -15,8 +15,6 @@ impl Store {
     pub fn newest_certification(&self, since: Option<Height>) -> Result<Option<Certification>, StoreError> {
         let newest = self.certified_to(self.view()?.height())?;
         let newest = newest.filter(|newest| *newest >= since.unwrap_or_default());
-        newest
-            .map(|newest| self.certification(newest, newest, since))
-            .transpose()
+        newest.map(|newest| self.certification(newest, newest, since)).transpose()
     }
 }

@@ -55,11 +55,7 @@ impl Store {
             return Ok(AssembledReceipt::NotCertified);
         };
         let lowest = result_height.max(options.since.unwrap_or_default());
-        let certified = if options.newest {
-            self.certified_to(view.height())?
-        } else {
-            self.certified_from(lowest)?
-        };
+        let certified = if options.newest { self.certified_to(view.height())? } else { self.certified_from(lowest)? };
         match certified.filter(|certified| (lowest..=view.height()).contains(certified)) {
             Some(certified) => {
                 let receipt = self.build_receipt(&view, found, result_height, certified, options.since)?;
@@ -91,11 +87,8 @@ impl Store {
     ) -> Result<Receipt, StoreError> {
         let height = found.version.height;
         let certified_header = self.header_at(certified)?;
-        let result_height = if certified_header.executed.height.since(height) > MAX_DIRECT_LINKS {
-            result_height
-        } else {
-            certified
-        };
+        let result_height =
+            if certified_header.executed.height.since(height) > MAX_DIRECT_LINKS { result_height } else { certified };
         let block = self.block_at(height)?;
         let position = u64::from(found.version.position);
         let inclusion = merkle::prove_inclusion(&result_leaves(view, &block)?, position);
@@ -131,17 +124,13 @@ impl Store {
         since: Option<Height>,
     ) -> Result<Certification, StoreError> {
         let result_header = if result_height < certified {
-            let (header, path) = (
-                self.header_record(result_height)?.header,
-                self.chain_path(result_height, certified)?,
-            );
+            let (header, path) =
+                (self.header_record(result_height)?.header, self.chain_path(result_height, certified)?);
             Some(ResultHeaderProof { header, path })
         } else {
             None
         };
-        let certificate = self
-            .certificate(certified)?
-            .ok_or_else(|| missing_header_error(certified))?;
+        let certificate = self.certificate(certified)?.ok_or_else(|| missing_header_error(certified))?;
         let start = match since {
             Some(since) => self.header_at(since)?.membership,
             None => Height::ZERO,
@@ -156,19 +145,12 @@ impl Store {
     }
 
     fn trusted_checkpoint(&self, height: Height) -> Result<TrustedCheckpoint, StoreError> {
-        Ok(TrustedCheckpoint {
-            footing: self.membership_anchor(height)?,
-            roll: self.voter_set_proof_at(height)?,
-        })
+        Ok(TrustedCheckpoint { footing: self.membership_anchor(height)?, roll: self.voter_set_proof_at(height)? })
     }
 
     pub(crate) fn membership_anchor(&self, height: Height) -> Result<MembershipAnchor, StoreError> {
         let in_force = self.header_at(height)?.membership;
-        let path = if in_force > Height::ZERO {
-            self.chain_path(in_force, height)?
-        } else {
-            Vec::new()
-        };
+        let path = if in_force > Height::ZERO { self.chain_path(in_force, height)? } else { Vec::new() };
         let header = self.header_record(height)?.header;
         Ok(MembershipAnchor { header, path })
     }
@@ -191,10 +173,7 @@ impl Store {
 
 fn result_leaves(view: &ReadView<'_>, block: &Block) -> Result<Vec<Hash>, StoreError> {
     let height = block.header().height;
-    let outcomes = view
-        .results(height)?
-        .ok_or_else(|| missing_header_error(height))?
-        .outcomes;
+    let outcomes = view.results(height)?.ok_or_else(|| missing_header_error(height))?.outcomes;
     let results = block.transactions().iter().zip(outcomes);
     let leaf = |(transaction, outcome): (&SignedTransaction, _)| {
         let id = transaction.id();
@@ -205,8 +184,5 @@ fn result_leaves(view: &ReadView<'_>, block: &Block) -> Result<Vec<Hash>, StoreE
 
 /// The error for a block that a proof needs but the store lacks.
 pub(crate) fn missing_header_error(height: Height) -> StoreError {
-    StoreError::DamagedBlock {
-        height,
-        damage: BlockCorruption::NoHeader,
-    }
+    StoreError::DamagedBlock { height, damage: BlockCorruption::NoHeader }
 }

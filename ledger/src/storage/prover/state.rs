@@ -137,9 +137,7 @@ impl JournalTrees {
             for (index, active) in [(index, false)].into_iter().chain(before.map(|before| (before, true))) {
                 let (number, within) = subtree_of(index);
                 let subtree = usize::try_from(number).ok().and_then(|number| subtrees.get_mut(number));
-                subtree
-                    .into_iter()
-                    .for_each(|subtree| subtree.set_active(within, active));
+                subtree.into_iter().for_each(|subtree| subtree.set_active(within, active));
             }
         }
         subtrees.truncate(usize::try_from(size.div_ceil(SUBTREE_ENTRIES)).unwrap_or(usize::MAX));
@@ -168,31 +166,18 @@ impl JournalTrees {
     ) -> Result<EntryInclusion, StoreError> {
         let (number, within) = subtree_of(index);
         let below = merkle::prove_inclusion(&subtree_leaves(view, number, self.size)?, within);
-        let above = usize::try_from(number)
-            .ok()
-            .and_then(|number| self.subtree_roots.prove(number));
+        let above = usize::try_from(number).ok().and_then(|number| self.subtree_roots.prove(number));
         let path = [below, above].into_iter().flatten().flat_map(|proof| proof.path);
-        Ok(EntryInclusion {
-            entry: entry.encode(),
-            index,
-            path: path.collect(),
-        })
+        Ok(EntryInclusion { entry: entry.encode(), index, path: path.collect() })
     }
 
     fn prove_validity(&self, view: &ReadView<'_>, found: &HistoricalEntry) -> Result<EntryValidity, StoreError> {
         if let Some(later) = found.superseded_by.filter(|later| *later < self.size) {
-            return Ok(EntryValidity::Until(self.prove_inclusion(
-                view,
-                later,
-                &view.entry(later)?,
-            )?));
+            return Ok(EntryValidity::Until(self.prove_inclusion(view, later, &view.entry(later)?)?));
         }
         let number = usize::try_from(subtree_of(found.index).0).unwrap_or(usize::MAX);
         let bits = self.bits.get(number).copied().unwrap_or_default();
-        let path = self
-            .bits_tree
-            .prove(number)
-            .map_or_else(Vec::new, |proof: InclusionProof| proof.path);
+        let path = self.bits_tree.prove(number).map_or_else(Vec::new, |proof: InclusionProof| proof.path);
         Ok(EntryValidity::Still { bits, path })
     }
 
@@ -219,11 +204,7 @@ impl JournalTrees {
 fn subtree_leaves(view: &ReadView<'_>, number: u64, size: u64) -> Result<Vec<Hash>, StoreError> {
     let from = number.saturating_mul(SUBTREE_ENTRIES);
     let to = from.saturating_add(SUBTREE_ENTRIES).min(size);
-    Ok(view
-        .entries(from, to)?
-        .iter()
-        .map(|entry| JournalEntry::leaf(entry))
-        .collect())
+    Ok(view.entries(from, to)?.iter().map(|entry| JournalEntry::leaf(entry)).collect())
 }
 
 /// Collects the entries of one state proof.
@@ -264,13 +245,9 @@ impl StateProofBuilder<'_> {
     /// Builds a proof entry with its Merkle paths. The value is included if the key is `start_key` or greater.
     fn prove_entry(&self, found: &HistoricalEntry, start_key: &[u8]) -> Result<ProofEntry, StoreError> {
         let key = found.entry.key.as_ref().filter(|key| key.as_bytes() >= start_key);
-        let value = key
-            .map(|key| self.reader.value(key, found.entry.link.version))
-            .transpose()?;
+        let value = key.map(|key| self.reader.value(key, found.entry.link.version)).transpose()?;
         Ok(ProofEntry {
-            entry: self
-                .trees
-                .prove_inclusion(&self.reader.view, found.index, &found.entry)?,
+            entry: self.trees.prove_inclusion(&self.reader.view, found.index, &found.entry)?,
             held: self.trees.prove_validity(&self.reader.view, found)?,
             value: value.flatten(),
         })

@@ -62,11 +62,7 @@ impl<'s> VoterPath<'s> {
             && let Some(certificate) = self.certificate_under(last)?
         {
             let certified = self.certified_header(&certificate)?;
-            return if self.in_force < last {
-                self.push_signed(certified, last)
-            } else {
-                Ok(())
-            };
+            return if self.in_force < last { self.push_signed(certified, last) } else { Ok(()) };
         }
         let before = self.store.header_at(last.previous().unwrap_or_default())?.membership;
         self.advance_to(before)?;
@@ -79,10 +75,7 @@ impl<'s> VoterPath<'s> {
         let is_new = self.advance_towards(last, certificate)?;
         let certified = self.store.certified_header(certificate)?;
         let voter_proof = certified.roll.filter(|_| is_new);
-        Ok(CertifiedHeader {
-            roll: voter_proof,
-            ..certified
-        })
+        Ok(CertifiedHeader { roll: voter_proof, ..certified })
     }
 
     /// Adds transitions until `certificate` suffices to establish the voters of the membership block at `last`. Returns
@@ -143,12 +136,10 @@ impl<'s> VoterPath<'s> {
         if last <= self.in_force || self.store.header_at(last)?.term < recovery_term {
             return Ok(None);
         }
-        let first_in_term = self
-            .store
-            .first_header_where(self.in_force, last, |header| header.term >= recovery_term)?;
-        let recovery = self
-            .store
-            .first_header_where(self.in_force, last, |header| header.membership >= first_in_term)?;
+        let first_in_term =
+            self.store.first_header_where(self.in_force, last, |header| header.term >= recovery_term)?;
+        let recovery =
+            self.store.first_header_where(self.in_force, last, |header| header.membership >= first_in_term)?;
         Ok(Some(recovery))
     }
 

@@ -72,10 +72,7 @@ impl Store {
             batch.delete_cf(family, schema::peer_watermark_key(peer));
         }
         // Clear the vote, but keep the tip's term: the node must never campaign in a term below it.
-        let vote = VoteRecord {
-            term: store.tip().term,
-            voted_for: None,
-        };
+        let vote = VoteRecord { term: store.tip().term, voted_for: None };
         batch.put_cf(family, meta::VOTE, codec::encode(&vote));
         database.write(batch, Durability::Synced)?;
         Ok(store.flush()?)

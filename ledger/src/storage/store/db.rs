@@ -208,9 +208,7 @@ impl Database {
         if let Some(value) = self.overlay.view().get(family, key) {
             return Ok(value);
         }
-        self.db
-            .get_cf(self.family(family)?, key)
-            .map_err(|error| read_error(family, error))
+        self.db.get_cf(self.family(family)?, key).map_err(|error| read_error(family, error))
     }
 
     pub(super) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
@@ -255,12 +253,7 @@ impl Database {
 
     /// A source for scanning what RocksDB has of a column family, without the overlay.
     pub(super) fn scan_source(&self, family: Family) -> Result<ScanSource<'_>, StoreError> {
-        Ok(ScanSource {
-            db: &self.db,
-            family,
-            handle: self.family(family)?,
-            snapshot: None,
-        })
+        Ok(ScanSource { db: &self.db, family, handle: self.family(family)?, snapshot: None })
     }
 
     /// A cursor over any family as it is now. It needs only a bounded number of open files.
@@ -359,8 +352,7 @@ impl Database {
     pub(super) fn rewrite(&self, family: Family, first: &[u8], last: &[u8]) -> Result<(), StoreError> {
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
-        self.db
-            .compact_range_cf_opt(self.family(family)?, Some(first), Some(last), &options);
+        self.db.compact_range_cf_opt(self.family(family)?, Some(first), Some(last), &options);
         Ok(())
     }
 
@@ -376,11 +368,7 @@ impl Database {
             return Err(StoreError::ReadOnly);
         }
         let bytes = self.overlay.append(records);
-        let capacity = if self.is_scratch() {
-            options::SCRATCH_OVERLAY
-        } else {
-            self.overlay_capacity
-        };
+        let capacity = if self.is_scratch() { options::SCRATCH_OVERLAY } else { self.overlay_capacity };
         // Large blocks can have few records. Counting the log too bounds what a crash makes the node execute again.
         if bytes.max(self.logged_bytes.load(Ordering::Relaxed)) < capacity {
             return Ok(());
@@ -461,11 +449,7 @@ fn handle(db: &DB, family: Family) -> Result<&ColumnFamily, StoreError> {
 pub(super) fn read_error(family: Family, error: rocksdb::Error) -> StoreError {
     let is_io = error.kind() == ErrorKind::IOError || is_environmental(error.as_ref());
     let text = format!("reading {}: {}", family.name(), error.into_string());
-    if is_io {
-        StoreError::Disk(text)
-    } else {
-        StoreError::Database(text)
-    }
+    if is_io { StoreError::Disk(text) } else { StoreError::Database(text) }
 }
 
 /// Whether `dir` holds a database. Fails if that cannot be determined, for example for lack of permission.
@@ -474,10 +458,9 @@ fn has_store(dir: &Path) -> Result<bool, StoreError> {
     match current.metadata() {
         Ok(metadata) => Ok(metadata.is_file()),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
-        Err(error) => Err(StoreError::System {
-            what: "looking for the store",
-            error: format!("{}: {error}", current.display()),
-        }),
+        Err(error) => {
+            Err(StoreError::System { what: "looking for the store", error: format!("{}: {error}", current.display()) })
+        }
     }
 }
 
@@ -526,15 +509,10 @@ fn classify_open_error(dir: &Path, mode: &OpenMode<'_>, error: &rocksdb::Error) 
         })
         .map(|bytes| read_format(&bytes));
     match found {
-        Some(found) if !is_known_format(found) => OpenError::Format {
-            dir: dir.to_owned(),
-            found,
-            known: RUNS_FORMAT_VERSION,
-        },
-        _ if error.kind() == ErrorKind::Corruption => OpenError::Damaged {
-            dir: dir.to_owned(),
-            text: text.to_owned(),
-        },
+        Some(found) if !is_known_format(found) => {
+            OpenError::Format { dir: dir.to_owned(), found, known: RUNS_FORMAT_VERSION }
+        }
+        _ if error.kind() == ErrorKind::Corruption => OpenError::Damaged { dir: dir.to_owned(), text: text.to_owned() },
         _ => OpenError::Store(StoreError::Database(text.to_owned())),
     }
 }
@@ -563,10 +541,7 @@ mod tests {
     fn a_look_into_a_table_whose_filter_and_index_outgrow_the_cache_reads_little() {
         for family in [Family::State, Family::Transactions] {
             let dir = tempfile::tempdir().unwrap();
-            let settings = StoreOptions {
-                block_cache: 16 * 1024,
-                ..StoreOptions::default()
-            };
+            let settings = StoreOptions { block_cache: 16 * 1024, ..StoreOptions::default() };
             let database = Database::open(dir.path(), &settings, &OpenMode::Create).unwrap();
             let mut batch = WriteBatch::default();
             for key in (0..400_000_u64).step_by(2) {
@@ -604,9 +579,7 @@ mod tests {
         let mut misses_of_a_hundred = || {
             counters.reset();
             for key in (0..10_000_u32).step_by(100) {
-                database
-                    .get_many(Family::State, &[key.to_be_bytes()], |_, _| Ok(()))
-                    .unwrap();
+                database.get_many(Family::State, &[key.to_be_bytes()], |_, _| Ok(())).unwrap();
             }
             counters.metric(rocksdb::PerfMetric::BlockReadCount)
         };

@@ -199,10 +199,7 @@ impl StoreError {
     }
 
     pub(super) fn archive_failed(height: Height, reason: &str) -> Self {
-        Self::System {
-            what: ARCHIVE_FAILED,
-            error: format!("block {height} is pruned on this node, and {reason}"),
-        }
+        Self::System { what: ARCHIVE_FAILED, error: format!("block {height} is pruned on this node, and {reason}") }
     }
 
     /// Whether the archive could not supply a pruned block. The store itself is intact.
@@ -214,14 +211,7 @@ impl StoreError {
     /// Whether a read failed with an I/O error instead of returning corrupt data, so that a retry may succeed.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
-        matches!(
-            self,
-            Self::Disk(_)
-                | Self::DamagedBlock {
-                    damage: BlockCorruption::NotRead(_),
-                    ..
-                }
-        )
+        matches!(self, Self::Disk(_) | Self::DamagedBlock { damage: BlockCorruption::NotRead(_), .. })
     }
 
     /// Whether the cause lies outside the stored data: too many open files, no memory, no permission, a full disk or an
@@ -233,8 +223,7 @@ impl StoreError {
 
     /// Whether the device failed to read (`EIO`). If a sector is bad, only writing the data again helps.
     pub(super) fn is_device_error(&self) -> bool {
-        self.message()
-            .is_some_and(|message| message.contains("Input/output error"))
+        self.message().is_some_and(|message| message.contains("Input/output error"))
     }
 
     /// RocksDB's message, if the error came from RocksDB.

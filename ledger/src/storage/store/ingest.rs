@@ -46,11 +46,7 @@ impl Store {
         let database = &self.0.database;
         let mut batch = WriteBatch::default();
         for (height, hash, link) in links {
-            let record = HeaderRecord {
-                hash: *hash,
-                signature: link.signature,
-                header: link.header.clone(),
-            };
+            let record = HeaderRecord { hash: *hash, signature: link.signature, header: link.header.clone() };
             let key = height_key(*height);
             batch.put_cf(database.family(Family::Headers)?, key, codec::encode(&record));
             if let Some(body) = &link.body {
@@ -270,10 +266,7 @@ fn written_keys(transaction: &SignedTransaction) -> BTreeMap<StateKey, HistoryRe
             Operation::Delete { namespace, key } => (namespace, key, true),
             Operation::Require { .. } => continue,
         };
-        let record = HistoryRecord {
-            deleted,
-            operation: index,
-        };
+        let record = HistoryRecord { deleted, operation: index };
         written.insert(StateKey::new(namespace, key), record);
     }
     written

@@ -56,10 +56,7 @@ impl From<IndexError> for StoreError {
 }
 
 fn write_error(dir: &Path, error: &io::Error) -> StoreError {
-    StoreError::System {
-        what: "writing the index of the state journal",
-        error: format!("{}: {error}", dir.display()),
-    }
+    StoreError::System { what: "writing the index of the state journal", error: format!("{}: {error}", dir.display()) }
 }
 
 /// A store's index.
@@ -70,10 +67,7 @@ pub(super) struct SharedIndex {
 
 impl Default for SharedIndex {
     fn default() -> Self {
-        Self {
-            open: RwLock::default(),
-            memory_limit: Store::DEFAULT_INDEX_MEMORY.into(),
-        }
+        Self { open: RwLock::default(), memory_limit: Store::DEFAULT_INDEX_MEMORY.into() }
     }
 }
 
@@ -140,9 +134,7 @@ impl Store {
     pub(super) fn lock_index(&self) -> Result<MappedRwLockWriteGuard<'_, OpenIndex>, StoreError> {
         let mut open = self.0.index.open.write();
         self.loaded(&mut open)?;
-        Ok(RwLockWriteGuard::map(open, |open| {
-            open.as_mut().expect("it was just loaded")
-        }))
+        Ok(RwLockWriteGuard::map(open, |open| open.as_mut().expect("it was just loaded")))
     }
 
     /// Drops the index and its files, before the journal is replaced.
@@ -153,11 +145,7 @@ impl Store {
 
     /// Writes a checkpoint, so that the next start need not index any entry.
     pub(crate) fn save_index(&self) {
-        if let Some(OpenIndex {
-            index,
-            checkpointer: Some(checkpointer),
-        }) = &mut *self.0.index.open.write()
-        {
+        if let Some(OpenIndex { index, checkpointer: Some(checkpointer) }) = &mut *self.0.index.open.write() {
             checkpointer.start(index);
             checkpointer.wait();
         }
@@ -168,13 +156,8 @@ impl Store {
             return Ok(open);
         }
         self.check_writable()?;
-        let saved = self
-            .keeps_index()
-            .then(|| checkpoint::read(self.dir(), self.index_memory()));
-        let resumed = saved
-            .flatten()
-            .ok_or(IndexError::Damaged)
-            .and_then(|index| self.catch_up(index));
+        let saved = self.keeps_index().then(|| checkpoint::read(self.dir(), self.index_memory()));
+        let resumed = saved.flatten().ok_or(IndexError::Damaged).and_then(|index| self.catch_up(index));
         Ok(open.insert(match resumed {
             Err(IndexError::Damaged) => self.build_index()?,
             other => other?,
@@ -227,9 +210,7 @@ fn check_space(view: &ReadView<'_>, from: u64, to: u64) -> Result<(), StoreError
     if to.saturating_sub(from).saturating_mul(with_margin(MAX_ENTRY_BYTES)) <= free {
         return Ok(());
     }
-    let sizes = view
-        .journal_entries(from)?
-        .map(|record| Ok(with_margin(record?.1.len())));
+    let sizes = view.journal_entries(from)?.map(|record| Ok(with_margin(record?.1.len())));
     let needed = sizes.sum::<Result<u64, StoreError>>()?;
     if needed <= free {
         return Ok(());

@@ -144,10 +144,7 @@ impl Store {
             match change {
                 LogChange::Truncate { from } => upgrades.retain(|upgrade| upgrade.height < *from),
                 LogChange::Append(block) if may_upgrade(block) => {
-                    let log = PendingLog {
-                        store: self,
-                        changes: changes.get(..=index).unwrap_or_default(),
-                    };
+                    let log = PendingLog { store: self, changes: changes.get(..=index).unwrap_or_default() };
                     let header = block.header();
                     let membership = log.membership(header.membership)?;
                     let governance = match upgrades.last() {
@@ -289,10 +286,7 @@ impl ReadView<'_> {
             let header = log.header(entry.version.height)?;
             let membership = log.membership(header.membership)?;
             let level = governance.check_upgrade_put(&entry.key, &entry.value, &header, &membership);
-            let upgrade = RequiredLevel {
-                level: level.map_err(|_| corrupt(entry))?,
-                height: header.height,
-            };
+            let upgrade = RequiredLevel { level: level.map_err(|_| corrupt(entry))?, height: header.height };
             governance.on_upgrade(upgrade.level);
             upgrades.push(upgrade);
         }

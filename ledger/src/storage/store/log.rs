@@ -74,11 +74,8 @@ pub(super) fn put_block(database: &Database, batch: &mut WriteBatch, block: &Blo
 
 pub(super) fn put_header(database: &Database, batch: &mut WriteBatch, block: &Block) -> Result<(), StoreError> {
     let id = block.id();
-    let record = HeaderRecord {
-        hash: id.hash,
-        signature: block.signature().copied(),
-        header: block.header_bytes().to_vec(),
-    };
+    let record =
+        HeaderRecord { hash: id.hash, signature: block.signature().copied(), header: block.header_bytes().to_vec() };
     let key = height_key(id.height);
     batch.put_cf(database.family(Family::Headers)?, key, codec::encode(&record));
     Ok(())
@@ -93,18 +90,11 @@ pub(super) fn read_id(database: &Database, height: Height) -> Result<BlockId, St
 }
 
 pub(super) fn missing_header(height: Height) -> StoreError {
-    StoreError::DamagedBlock {
-        height,
-        damage: BlockCorruption::NoHeader,
-    }
+    StoreError::DamagedBlock { height, damage: BlockCorruption::NoHeader }
 }
 
 fn id_of(header: &Header, hash: Hash) -> BlockId {
-    BlockId {
-        height: header.height,
-        term: header.term,
-        hash,
-    }
+    BlockId { height: header.height, term: header.term, hash }
 }
 
 /// Decodes a header record, and checks the header against the stored hash and against `height`.
@@ -143,8 +133,7 @@ impl Store {
         sync: bool,
     ) -> Result<(), StoreError> {
         self.check_writable()?;
-        self.write_changes(changes, lock, sync)
-            .map_err(|error| self.poison(error))
+        self.write_changes(changes, lock, sync).map_err(|error| self.poison(error))
     }
 
     fn write_changes(&self, changes: &[LogChange], lock: Option<&[u8]>, sync: bool) -> Result<(), StoreError> {
@@ -338,11 +327,7 @@ impl Store {
         last: Height,
         max_bytes: usize,
     ) -> Result<(Option<BlockId>, Vec<Block>), StoreError> {
-        let previous = first
-            .previous()
-            .map(|parent| self.block_id(parent))
-            .transpose()?
-            .flatten();
+        let previous = first.previous().map(|parent| self.block_id(parent)).transpose()?.flatten();
         let mut parent = previous.map_or(Hash::ZERO, |id| id.hash);
         let mut blocks = Vec::new();
         let mut bytes = 0_usize;
@@ -397,9 +382,7 @@ impl Store {
     pub fn certificate(&self, height: Height) -> Result<Option<Certificate>, StoreError> {
         let key = height_key(height);
         let bytes = self.0.database.get(Family::Certificates, &key)?;
-        bytes
-            .map(|bytes| decoded(Family::Certificates, &key, codec::decode(&bytes, MAX_CERTIFICATE_BYTES)))
-            .transpose()
+        bytes.map(|bytes| decoded(Family::Certificates, &key, codec::decode(&bytes, MAX_CERTIFICATE_BYTES))).transpose()
     }
 
     /// The stored certificate with the greatest height.
@@ -409,10 +392,8 @@ impl Store {
     pub fn newest_certificate(&self) -> Result<Option<Certificate>, StoreError> {
         let mut records = self.0.database.iterate(Family::Certificates)?;
         records.seek_to_last();
-        let last = records
-            .item()
-            .map(|(key, _)| decoded(Family::Certificates, key, decode_height_key(key)))
-            .transpose()?;
+        let last =
+            records.item().map(|(key, _)| decoded(Family::Certificates, key, decode_height_key(key))).transpose()?;
         records.status()?;
         last.map_or(Ok(None), |height| self.certificate(height))
     }
@@ -502,9 +483,7 @@ impl Store {
     /// If a header or the stored frontier is corrupt.
     pub fn frontier_to(&self, last: Height) -> Result<Frontier, StoreError> {
         let stored = read_meta(&self.0.database, meta::FRONTIER, schema::decode_frontier)?;
-        let mut frontier = stored
-            .filter(|stored| stored.count() <= last.next().get())
-            .unwrap_or_default();
+        let mut frontier = stored.filter(|stored| stored.count() <= last.next().get()).unwrap_or_default();
         while frontier.count() <= last.get() {
             let Some(id) = self.block_id(Height(frontier.count()))? else {
                 break;

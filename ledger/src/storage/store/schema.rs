@@ -384,10 +384,7 @@ pub(crate) fn decode_version(bytes: &[u8]) -> Result<Version, DecodeError> {
     let bytes: &[u8; 12] = bytes.try_into().map_err(|_| DecodeError::Malformed)?;
     let (height, position) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Malformed)?;
     let position: [u8; 4] = position.try_into().map_err(|_| DecodeError::Malformed)?;
-    Ok(Version {
-        height: Height(u64::from_be_bytes(*height)),
-        position: u32::from_be_bytes(position),
-    })
+    Ok(Version { height: Height(u64::from_be_bytes(*height)), position: u32::from_be_bytes(position) })
 }
 
 /// Decodes a value in `history` that an operation wrote. [`decode_stored_write`] also decodes computed ones.
@@ -491,10 +488,7 @@ pub const fn index_key(index: u64) -> [u8; 8] {
 /// # Errors
 /// If the input is not 8 bytes long.
 pub fn decode_index(bytes: &[u8]) -> Result<u64, DecodeError> {
-    bytes
-        .try_into()
-        .map(u64::from_be_bytes)
-        .map_err(|_| DecodeError::Malformed)
+    bytes.try_into().map(u64::from_be_bytes).map_err(|_| DecodeError::Malformed)
 }
 
 /// Value in `places`: the index of a key's current journal entry, then the entry's contents. Its key is a [`StateKey`],
@@ -554,10 +548,7 @@ pub fn recent_key(entry: &ReplayKey) -> [u8; 40] {
 /// If the input is not 40 bytes long.
 pub fn decode_recent_key(bytes: &[u8]) -> Result<ReplayKey, DecodeError> {
     let (expires_at, id) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Malformed)?;
-    Ok(ReplayKey {
-        expires_at: TimeMs(u64::from_be_bytes(*expires_at)),
-        id: decode_id(id)?,
-    })
+    Ok(ReplayKey { expires_at: TimeMs(u64::from_be_bytes(*expires_at)), id: decode_id(id)? })
 }
 
 /// The half-open key range of `recent` to delete when the eviction boundary moves from `before` to `boundary`: entries

@@ -63,11 +63,7 @@ impl SnapshotManifest {
     #[must_use]
     pub fn sign(self, key: &SecretKey) -> SignedManifest {
         let signature = key.sign(&self.hash());
-        SignedManifest {
-            manifest: self,
-            signer: key.public(),
-            signature,
-        }
+        SignedManifest { manifest: self, signer: key.public(), signature }
     }
 }
 

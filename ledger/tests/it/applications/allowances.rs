@@ -67,20 +67,9 @@ fn draws_in_one_block_use_up_an_allowance_and_a_grant_replaces_it() {
         (BOB, vec![by_bob("b", 4)]),
         (BOB, vec![by_bob("c", 1)]),
     ];
-    assert_eq!(
-        ledger.run(block),
-        [exceeds, Err("not_owner"), PASS, Err("id_used"), PASS, exceeds]
-    );
-    assert_eq!(
-        (left(&ledger), ledger.balance("alice"), ledger.balance("bob")),
-        (Some(0), 90, 110)
-    );
-    for (action, after) in [
-        (grant(7), Some(7)),
-        (grant(3), Some(3)),
-        (revocation(), None),
-        (revocation(), None),
-    ] {
+    assert_eq!(ledger.run(block), [exceeds, Err("not_owner"), PASS, Err("id_used"), PASS, exceeds]);
+    assert_eq!((left(&ledger), ledger.balance("alice"), ledger.balance("bob")), (Some(0), 90, 110));
+    for (action, after) in [(grant(7), Some(7)), (grant(3), Some(3)), (revocation(), None), (revocation(), None)] {
         assert_eq!((ledger.act(ALICE, action), left(&ledger)), (PASS, after));
     }
     assert_eq!(ledger.act(BOB, take(1)), Err("no_allowance"));
@@ -136,11 +125,7 @@ fn a_draw_checks_the_allowance_and_then_all_that_a_transfer_does() {
 
     // A draw on the issuer's account issues.
     let cases = [
-        (
-            CAROL,
-            allow("carol", "bob", 500, ledger.chain.next_time().plus(2_000)),
-            PASS,
-        ),
+        (CAROL, allow("carol", "bob", 500, ledger.chain.next_time().plus(2_000)), PASS),
         (BOB, draw("carol", "bob", 500), PASS),
         (BOB, draw("carol", "bob", 1), Err("deadline_passed")),
     ];
@@ -154,50 +139,29 @@ fn the_members_of_an_organisation_share_its_allowance_until_the_owner_is_revoked
     let shared = AssetAction::Allow {
         account: account("alice"),
         spender: spender.clone(),
-        grant: Some(Grant {
-            limit: Amount::new(2).unwrap(),
-            deadline: NEVER,
-        }),
+        grant: Some(Grant { limit: Amount::new(2).unwrap(), deadline: NEVER }),
     };
     assert_eq!(ledger.act(ALICE, shared), PASS);
     let block = [(ALICE, "a"), (BOB, "b"), (CAROL, "c"), (BOB, "d")];
     let block = block.map(|(sender, id)| (sender, vec![instruct(spender.clone(), id, "EUR", take(1))]));
-    assert_eq!(
-        ledger.run(block),
-        [Err("not_owner"), PASS, PASS, Err("exceeds_allowance")]
-    );
+    assert_eq!(ledger.run(block), [Err("not_owner"), PASS, PASS, Err("exceeds_allowance")]);
 
-    ledger
-        .chain
-        .change_membership(|membership| membership.members.retain(|member| member.name != "alice"));
-    assert_eq!(
-        (ledger.act(BOB, take(1)), left(&ledger)),
-        (Err("unknown_owner"), Some(10))
-    );
+    ledger.chain.change_membership(|membership| membership.members.retain(|member| member.name != "alice"));
+    assert_eq!((ledger.act(BOB, take(1)), left(&ledger)), (Err("unknown_owner"), Some(10)));
     replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
 fn allowances_work_only_while_a_rule_is_on_allow() {
     let (mut ledger, off) = (ledger(), Err("allowances_off"));
-    assert_actions(
-        &mut ledger,
-        &[(ALICE, grant(10), off), (BOB, take(1), Err("no_allowance"))],
-    );
+    assert_actions(&mut ledger, &[(ALICE, grant(10), off), (BOB, take(1), Err("no_allowance"))]);
     enforce(&mut ledger, "cash", "allow", "true");
     assert_eq!(ledger.act(ALICE, grant(10)), PASS);
-    let block = [
-        (CAROL, ledger.request(0, set_rules("cash", []))),
-        (BOB, vec![ledger.instruction(BOB, take(1))]),
-    ];
+    let block = [(CAROL, ledger.request(0, set_rules("cash", []))), (BOB, vec![ledger.instruction(BOB, take(1))])];
     assert_eq!(ledger.run(block), [PASS; 2]);
     assert_eq!(ledger.act(BOB, take(1)), off);
     ledger.enforce("cash", "false");
-    let cases = [
-        (BOB, take(1), off),
-        (BOB, take(10), Err("exceeds_allowance")),
-        (ALICE, revocation(), PASS),
-    ];
+    let cases = [(BOB, take(1), off), (BOB, take(10), Err("exceeds_allowance")), (ALICE, revocation(), PASS)];
     assert_actions(&mut ledger, &cases);
     replay_in_full_tier(&mut [ledger]);
 }
@@ -223,14 +187,7 @@ fn only_rules_on_allow_check_a_grant_and_rules_see_a_draw_as_a_transfer() {
     for on in ["create update delete", "transaction"] {
         let rules = [rule_on("allow", "on", "true"), rule_on(on, "never", "false")];
         assert_eq!(ledger.approve(set_rules("cash", rules)), PASS);
-        assert_actions(
-            &mut ledger,
-            &[
-                (ALICE, grant(9), PASS),
-                (BOB, take(1), FAILED),
-                (ALICE, revocation(), PASS),
-            ],
-        );
+        assert_actions(&mut ledger, &[(ALICE, grant(9), PASS), (BOB, take(1), FAILED), (ALICE, revocation(), PASS)]);
     }
     replay_in_full_tier(&mut [ledger]);
 }
@@ -243,26 +200,16 @@ fn no_intent_has_an_allowance_and_only_a_lock_on_a_balance_stops_a_draw() {
     for (signer, action) in actions.clone() {
         let put = ledger.instruction(signer, action);
         assert_eq!(execute(&mut ledger, &[(signer, vec![put.clone()])]), Err("malformed"));
-        assert_eq!(
-            ledger.prepare(&intent(&home, [leg(&ledger, signer, [put])])),
-            Err("malformed")
-        );
+        assert_eq!(ledger.prepare(&intent(&home, [leg(&ledger, signer, [put])])), Err("malformed"));
     }
     for (signer, key, drawing) in [
         (CAROL, record_key(), PASS),
         (ALICE, balance_key("alice"), Err("locked")),
         (BOB, balance_key("bob"), Err("locked")),
     ] {
-        let locking = leg(
-            &ledger,
-            signer,
-            [require_bytes("cash.balance", &key, Condition::Present)],
-        );
+        let locking = leg(&ledger, signer, [require_bytes("cash.balance", &key, Condition::Present)]);
         assert_eq!(ledger.prepare(&intent(&home, [locking])), PASS);
-        assert_eq!(
-            actions.clone().map(|(sender, action)| ledger.act(sender, action)),
-            [PASS, PASS, drawing]
-        );
+        assert_eq!(actions.clone().map(|(sender, action)| ledger.act(sender, action)), [PASS, PASS, drawing]);
         // The intent commits even though what it required is gone.
         assert_eq!(ledger.act(ALICE, revocation()), PASS);
         ledger.commit_open_intents();
@@ -279,10 +226,7 @@ fn a_refund_restores_no_allowance_and_copies_list_a_draw_as_a_transfer() {
         payment: payment("carol", "alice", units),
     };
     let extend = |ledger: &mut Ledger| {
-        assert_eq!(
-            ledger.send(BOB, [instruct(member("bob"), "fee", "EUR", draw("alice", "carol", 6))]),
-            PASS
-        );
+        assert_eq!(ledger.send(BOB, [instruct(member("bob"), "fee", "EUR", draw("alice", "carol", 6))]), PASS);
         let cases = [
             (CAROL, refund("fee", "carol", "bob", 1), Err("refund_mismatch")),
             (CAROL, back(6), PASS),

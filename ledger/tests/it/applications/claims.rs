@@ -13,15 +13,8 @@ use crate::rule_lists::{FAILED, PASS, UNDECLARED, assert_block, replay_in_full_t
 #[test]
 fn only_the_registrar_claims_a_key_and_a_refusal_names_the_owned_namespace() {
     let mut ledger = ledger();
-    let registrar = NamedRule {
-        prefix: b"p".to_vec(),
-        ..rule_on("claim", "registrar", "sender.member == 'bob'")
-    };
-    let rules = [
-        rule("writes", "false"),
-        rule_on("transaction", "end", "false"),
-        registrar,
-    ];
+    let registrar = NamedRule { prefix: b"p".to_vec(), ..rule_on("claim", "registrar", "sender.member == 'bob'") };
+    let rules = [rule("writes", "false"), rule_on("transaction", "end", "false"), registrar];
     assert_eq!(ledger.approve(set_rules("deeds", rules)), PASS);
     let cases = [
         (vec![assign("park", "alice")], FAILED),
@@ -32,10 +25,7 @@ fn only_the_registrar_claims_a_key_and_a_refusal_names_the_owned_namespace() {
     ];
     assert_block(&mut ledger, &cases);
     let store = ledger.store();
-    let version = Version {
-        height: store.tip().height,
-        position: 0,
-    };
+    let version = Version { height: store.tip().height, position: 0 };
     let text = store.view().unwrap().detail_text(version).unwrap().unwrap();
     assert_eq!(text.to_string(), "rule_failed registrar deeds");
 
@@ -55,28 +45,17 @@ fn a_rule_sees_both_owners_and_their_records() {
     let cases = [
         (vec![assign("park", "bob")], FAILED),
         (vec![to_organisation.clone(); 2], FAILED),
-        (
-            vec![to_organisation, put("deeds", "park", ""), assign("park", "bob")],
-            PASS,
-        ),
+        (vec![to_organisation, put("deeds", "park", ""), assign("park", "bob")], PASS),
         (vec![assign("park", "alice")], Err("not_owner")),
     ];
     assert_block(&mut ledger, &cases);
 
-    enforce(
-        &mut ledger,
-        "deeds",
-        "hand-over",
-        "old.owner == 'member:alice' && get('default', key) == null",
-    );
+    enforce(&mut ledger, "deeds", "hand-over", "old.owner == 'member:alice' && get('default', key) == null");
     let cases = [
         (vec![assign("free", "bob")], PASS),
         (vec![assign("plot", "bob")], UNDECLARED),
         (vec![put("default", "plot", "1"), assign("plot", "bob")], FAILED),
-        (
-            vec![assign("plot", "bob"), require("default", "plot", Condition::Absent)],
-            PASS,
-        ),
+        (vec![assign("plot", "bob"), require("default", "plot", Condition::Absent)], PASS),
     ];
     assert_block(&mut ledger, &cases);
     replay_in_full_tier(&mut [ledger]);

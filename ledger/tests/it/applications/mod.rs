@@ -40,19 +40,12 @@ fn link(ledger: &mut Ledger) -> Ledger {
 /// Replaces the rules of `space` by one rule with the name `only`.
 #[track_caller]
 fn enforce(ledger: &mut Ledger, space: &str, on: &str, check: &str) {
-    assert_eq!(
-        ledger.approve(set_rules(space, [rule_on(on, "only", check)])),
-        PASS,
-        "{check}"
-    );
+    assert_eq!(ledger.approve(set_rules(space, [rule_on(on, "only", check)])), PASS, "{check}");
 }
 
 /// Carol relays a local intent.
 fn execute(ledger: &mut Ledger, legs: &[Leg]) -> Verdict {
-    let legs = Vec::from_iter(
-        legs.iter()
-            .map(|(signer, operations)| leg(ledger, *signer, operations.clone())),
-    );
+    let legs = Vec::from_iter(legs.iter().map(|(signer, operations)| leg(ledger, *signer, operations.clone())));
     ledger.step(&Step::Execute(intent(ledger, legs)))
 }
 
@@ -74,10 +67,7 @@ fn predict(ledger: &Ledger, legs: &[Leg], memo: &[u8], declare_reads: bool) -> (
         (RuleList::namespace_of(key).unwrap(), Arc::new(compiled))
     });
     let input = DryRunInput {
-        legs: &Vec::from_iter(
-            legs.iter()
-                .map(|(signer, operations)| (member(*signer), &operations[..])),
-        ),
+        legs: &Vec::from_iter(legs.iter().map(|(signer, operations)| (member(*signer), &operations[..]))),
         rules: &BTreeMap::from_iter(lists),
         time: chain.next_time(),
         declare_reads,

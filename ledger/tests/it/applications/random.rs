@@ -19,17 +19,11 @@ use crate::rule_lists::{FAILED, PASS, UNDECLARED};
 fn assert_draws_are_covered(ledger: &Ledger) -> usize {
     let (mut allowances, mut draws) = (BTreeMap::new(), 0);
     for recorded in ledger.chain.recorded() {
-        let applied = recorded
-            .transactions()
-            .filter(|(.., outcome)| *outcome == Outcome::Applied);
+        let applied = recorded.transactions().filter(|(.., outcome)| *outcome == Outcome::Applied);
         for found in applied.flat_map(|(_, transaction, _)| instructions_in(&transaction.body().operations)) {
             let key = |account, spender| codec::encode(&(7_u8, account, &found.instruction.asset, spender));
             match &found.instruction.action {
-                AssetAction::Allow {
-                    account,
-                    spender,
-                    grant,
-                } => {
+                AssetAction::Allow { account, spender, grant } => {
                     assert_eq!(account.owner, found.id.owner);
                     allowances.remove(&key(account, spender));
                     allowances.extend(grant.map(|grant| (key(account, spender), (grant, 0))));
@@ -46,10 +40,7 @@ fn assert_draws_are_covered(ledger: &Ledger) -> usize {
             }
         }
     }
-    assert_eq!(
-        ledger.scan("cash.balance", RecordKey::ALLOWANCES).len(),
-        allowances.len()
-    );
+    assert_eq!(ledger.scan("cash.balance", RecordKey::ALLOWANCES).len(), allowances.len());
     for (key, (grant, drawn)) in allowances {
         let record = codec::encode(&((grant.limit.units() - drawn).unsigned_abs(), grant.deadline));
         assert_eq!(ledger.value("cash.balance", &key), Some(&record[..]));
@@ -66,14 +57,7 @@ fn parallel_execution_equals_serial_and_draws_never_exceed_an_allowance() {
         details.extend(ledger.chain.details.into_values());
     }
     assert!(draws >= 20, "{draws}");
-    for detail in [
-        "no_allowance",
-        "exceeds_allowance",
-        "allowances_off",
-        "rule_failed",
-        "undeclared_read",
-        "locked",
-    ] {
+    for detail in ["no_allowance", "exceeds_allowance", "allowances_off", "rule_failed", "undeclared_read", "locked"] {
         assert!(details.contains(detail), "no transaction fails with {detail}");
     }
 }
@@ -105,11 +89,7 @@ fn a_dry_run_gives_the_verdict_of_a_transaction_or_an_intent_and_finds_every_mis
         for (index, (_, operations)) in legs.iter_mut().enumerate().filter(|_| declares) {
             operations.extend(run.requires(index));
         }
-        let verdict = if is_intent {
-            execute(&mut ledger, &legs)
-        } else {
-            ledger.run(legs)[0]
-        };
+        let verdict = if is_intent { execute(&mut ledger, &legs) } else { ledger.run(legs)[0] };
         // The dry run checks no policy and no require.
         if ![PASS, FAILED, UNDECLARED].contains(&verdict) {
             continue;
@@ -119,23 +99,10 @@ fn a_dry_run_gives_the_verdict_of_a_transaction_or_an_intent_and_finds_every_mis
         if let Some(refusal) = run.refusal {
             let text = format!("{} {} {}", refusal.detail.code(), refusal.rule.name, refusal.namespace);
             assert!(text.starts_with(&ledger.chain.rule_details[0]), "round {round}: {text}");
-            assert!(
-                is_intent || refused_operation(&ledger) == Some(refusal.operation),
-                "round {round}"
-            );
+            assert!(is_intent || refused_operation(&ledger) == Some(refusal.operation), "round {round}");
             refusing |= refusal.rule.on;
         }
     }
-    assert_eq!(
-        seen,
-        [
-            (false, PASS),
-            (false, FAILED),
-            (false, UNDECLARED),
-            (true, PASS),
-            (true, FAILED)
-        ]
-        .into()
-    );
+    assert_eq!(seen, [(false, PASS), (false, FAILED), (false, UNDECLARED), (true, PASS), (true, FAILED)].into());
     assert_eq!(refusing, 127, "rules with every value of `on` have refused");
 }

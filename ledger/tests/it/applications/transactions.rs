@@ -23,27 +23,16 @@ fn write(key: &str, value: &str) -> Operation {
 
 /// A rule on `transaction` that is named after its prefix.
 fn at_end(prefix: &str, check: &str) -> NamedRule {
-    NamedRule {
-        prefix: prefix.into(),
-        ..rule_on("transaction", prefix, check)
-    }
+    NamedRule { prefix: prefix.into(), ..rule_on("transaction", prefix, check) }
 }
 
 #[test]
 fn rules_run_after_all_operations_in_the_order_of_their_writes_and_then_of_the_list() {
     let mut ledger = ledger();
-    let rules = [
-        at_end("ab", "false"),
-        at_end("b", "false"),
-        at_end("a", "false"),
-        rule("each", "key != 'z'"),
-    ];
+    let rules = [at_end("ab", "false"), at_end("b", "false"), at_end("a", "false"), rule("each", "key != 'z'")];
     assert_eq!(ledger.approve(set_rules("default", rules)), PASS);
     enforce(&mut ledger, "notary", "transaction", "false");
-    let (to, unruled) = (
-        |key| write(key, "1"),
-        [write("c", "1"), require("default", "a", Absent)],
-    );
+    let (to, unruled) = (|key| write(key, "1"), [write("c", "1"), require("default", "a", Absent)]);
     for (operations, index, name) in [
         ([to("a"), to("b")], 2, "a"),
         ([to("ab"), to("ab")], 2, "ab"),
@@ -53,16 +42,10 @@ fn rules_run_after_all_operations_in_the_order_of_their_writes_and_then_of_the_l
     ] {
         assert_eq!(ledger.send(ALICE, [unruled.clone(), operations].concat()), FAILED);
         assert_eq!(ledger.chain.rule_details, [format!("rule_failed {name}")]);
-        assert_eq!(
-            (refused_operation(&ledger), ledger.scan("default", b"")),
-            (Some(index), vec![])
-        );
+        assert_eq!((refused_operation(&ledger), ledger.scan("default", b"")), (Some(index), vec![]));
     }
     let unmet = vec![to("a"), require("default", "a", Absent)];
-    assert_block(
-        &mut ledger,
-        &[(unmet, Err("requirement_failed")), (unruled.into(), PASS)],
-    );
+    assert_block(&mut ledger, &[(unmet, Err("requirement_failed")), (unruled.into(), PASS)]);
     replay_in_full_tier(&mut [ledger]);
 }
 
@@ -76,11 +59,7 @@ fn a_rule_sees_the_final_state_and_no_single_write() {
         (&variables.join(" || "), FAILED),
     ] {
         enforce(&mut ledger, "default", "transaction", check);
-        assert_eq!(
-            ledger.send(ALICE, [write("a", "1"), write("a", "2")]),
-            verdict,
-            "{check}"
-        );
+        assert_eq!(ledger.send(ALICE, [write("a", "1"), write("a", "2")]), verdict, "{check}");
     }
     replay_in_full_tier(&mut [ledger]);
 }
@@ -135,66 +114,37 @@ fn in_an_intent_a_rule_sees_the_legs_on_this_ledger_and_runs_only_at_prepare() {
 #[test]
 fn changes_has_each_key_once_with_its_values_before_and_after_the_transaction() {
     let mut ledger = ledger();
-    assert_eq!(
-        ledger.send(ALICE, [write("k1", "1"), write("k2", "2"), write("k9", "junk")]),
-        PASS
-    );
+    assert_eq!(ledger.send(ALICE, [write("k1", "1"), write("k2", "2"), write("k9", "junk")]), PASS);
     let check = "changes('default', 'k').map(c, [c.key, c.old, c.new]) == get('spread', 'expected')";
     enforce(&mut ledger, SPREAD, "transaction", check);
     let cases = [
         (
-            vec![
-                write("j", "junk"),
-                write("l", "junk"),
-                put("notary", "k", ""),
-                require("default", "k1", Present),
-            ],
+            vec![write("j", "junk"), write("l", "junk"), put("notary", "k", ""), require("default", "k1", Present)],
             "[]",
             PASS,
         ),
         (
-            vec![
-                delete("default", "k2"),
-                write("k1", "junk"),
-                write("k", "0"),
-                write("k1", "5"),
-            ],
+            vec![delete("default", "k2"), write("k1", "junk"), write("k", "0"), write("k1", "5")],
             r#"[["k", null, 0], ["k1", 1, 5], ["k2", 2, null]]"#,
             PASS,
         ),
         (vec![write("k1", "6")], r#"[["k1", 1, 6]]"#, FAILED),
         (vec![write("k1", "5")], r#"[["k1", 5, 5]]"#, PASS),
-        (
-            vec![write("k2", "1"), delete("default", "k2")],
-            r#"[["k2", null, null]]"#,
-            PASS,
-        ),
+        (vec![write("k2", "1"), delete("default", "k2")], r#"[["k2", null, null]]"#, PASS),
     ];
     let cases =
         cases.map(|(writes, expected, verdict)| ([vec![put(SPREAD, "expected", expected)], writes].concat(), verdict));
     assert_block(&mut ledger, &cases);
 
-    let unreadable = [
-        write("k3", "junk"),
-        write("k3", "null"),
-        write("k9", "1"),
-        put_bytes("default", b"k\xff", b"1"),
-    ];
+    let unreadable = [write("k3", "junk"), write("k3", "null"), write("k9", "1"), put_bytes("default", b"k\xff", b"1")];
     for (on, check, verdict) in [
         ("transaction", "changes('default', b'k') != null", FAILED),
-        (
-            "transaction",
-            "[0, changes('default', 'k') == [] || true] == [0, true]",
-            PASS,
-        ),
+        ("transaction", "[0, changes('default', 'k') == [] || true] == [0, true]", PASS),
         ("transaction", "changes('No Name', '') == []", PASS),
         ("create update", "changes('notary', '') != null", FAILED),
     ] {
         enforce(&mut ledger, "default", on, check);
-        assert_block(
-            &mut ledger,
-            &unreadable.clone().map(|last| (vec![write("k", "1"), last], verdict)),
-        );
+        assert_block(&mut ledger, &unreadable.clone().map(|last| (vec![write("k", "1"), last], verdict)));
     }
     replay_in_full_tier(&mut [ledger]);
 }
@@ -226,50 +176,21 @@ fn paid_adds_this_transactions_transfers_and_draws_with_the_id_asset_and_payee()
         (vec![write("a", "5"), pay("a", "alice", "bob", 5)], PASS),
         (vec![write("a", "5")], FAILED),
         (vec![write("a", "5"), pay("a", "alice", "bob", 5)], Err("id_used")),
-        (
-            vec![by_alice("b", "EUR", draw("carol", "bob", 5)), write("b", "5")],
-            PASS,
-        ),
-        (
-            vec![
-                write("c", "0"),
-                pay("c", "alice", "carol", 5),
-                pay("cc", "alice", "bob", 5),
-            ],
-            PASS,
-        ),
-        (
-            vec![write("d", "0"), by_alice("d", "EUR", hold_action(five.clone(), NEVER))],
-            PASS,
-        ),
-        (
-            vec![write("e", "5"), by_alice("e", "USD", AssetAction::Transfer(five))],
-            FAILED,
-        ),
-        (
-            vec![write("e", "5"), by_alice("e", "EUR", AssetAction::Transfer(labelled))],
-            FAILED,
-        ),
-        (
-            vec![write("e", "500"), pay("e", "alice", "bob", 500)],
-            Err("insufficient_funds"),
-        ),
+        (vec![by_alice("b", "EUR", draw("carol", "bob", 5)), write("b", "5")], PASS),
+        (vec![write("c", "0"), pay("c", "alice", "carol", 5), pay("cc", "alice", "bob", 5)], PASS),
+        (vec![write("d", "0"), by_alice("d", "EUR", hold_action(five.clone(), NEVER))], PASS),
+        (vec![write("e", "5"), by_alice("e", "USD", AssetAction::Transfer(five))], FAILED),
+        (vec![write("e", "5"), by_alice("e", "EUR", AssetAction::Transfer(labelled))], FAILED),
+        (vec![write("e", "500"), pay("e", "alice", "bob", 500)], Err("insufficient_funds")),
     ];
     assert_block(&mut ledger, &cases);
-    let legs = [
-        (ALICE, vec![pay("f", "alice", "bob", 1), write("f", "3")]),
-        (CAROL, vec![pay("f", "carol", "bob", 2)]),
-    ];
+    let legs =
+        [(ALICE, vec![pay("f", "alice", "bob", 1), write("f", "3")]), (CAROL, vec![pay("f", "carol", "bob", 2)])];
     assert_eq!(execute(&mut ledger, &legs), PASS);
 
     // The same bytes in an ordinary namespace pay nothing.
-    let Operation::Put { key, value, .. } = pay("g", "alice", "bob", 5) else {
-        unreachable!()
-    };
-    assert_eq!(
-        ledger.send(ALICE, [put_bytes(SPREAD, &key, &value), write("g", "5")]),
-        FAILED
-    );
+    let Operation::Put { key, value, .. } = pay("g", "alice", "bob", 5) else { unreachable!() };
+    assert_eq!(ledger.send(ALICE, [put_bytes(SPREAD, &key, &value), write("g", "5")]), FAILED);
     replay_in_full_tier(&mut [ledger]);
 }
 
@@ -285,19 +206,12 @@ fn paid_is_an_error_for_wrong_operands_and_for_a_sum_of_39_digits() {
         ("cash", "{'owner': 'member:bob', 'name': null}", FAILED),
         ("cash", BOB_ACCOUNT, PASS),
     ] {
-        ledger.enforce(
-            "default",
-            &format!("type(paid('{space}', 'EUR', {payee}, key)) == decimal"),
-        );
+        ledger.enforce("default", &format!("type(paid('{space}', 'EUR', {payee}, key)) == decimal"));
         assert_eq!(ledger.send(ALICE, [write("a", "")]), verdict, "{space} {payee}");
     }
     let most = Amount::MAX.units().unsigned_abs();
     // The last sum would wrap around to less than `most`.
-    let cases = [
-        (&[most - 1, 1][..], Err("insufficient_funds")),
-        (&[most, 1], FAILED),
-        (&[most; 4], FAILED),
-    ];
+    let cases = [(&[most - 1, 1][..], Err("insufficient_funds")), (&[most, 1], FAILED), (&[most; 4], FAILED)];
     let cases = cases.map(|(amounts, verdict)| {
         let payments = amounts.iter().map(|units| pay("a", "alice", "bob", *units));
         ([write("a", "")].into_iter().chain(payments).collect(), verdict)
@@ -320,12 +234,7 @@ fn changes_and_paid_charge_at_every_call() {
         (&paid, pay("other", "alice", "bob", 1), 25),
         (&paid, pay("id", "alice", "carol", 1), 25 + 16),
     ] {
-        enforce(
-            &mut ledger,
-            SPREAD,
-            "transaction",
-            &format!("{call} != null && {call} != null"),
-        );
+        enforce(&mut ledger, SPREAD, "transaction", &format!("{call} != null && {call} != null"));
         let (run, _) = predict(&ledger, &[(ALICE, vec![put(SPREAD, "a", ""), operation])], b"", false);
         assert_eq!((run.refusal, run.steps), (None, 1 + 2 * steps), "{call}");
     }

@@ -60,11 +60,7 @@ fn a_joint_membership_needs_two_thirds_of_each_set() {
     let joint = membership(5).joined_with(&with_nodes(&[0, 1, 2, 5, 6]));
     let tip = Ledger::founded(Ledger::FIRST_BFT).chain.tip;
     let too_few = Err(CertificateError::Quorum(QuorumError::NoMajority { have: 3, of: 5 }));
-    for (slots, verdict) in [
-        ([0, 1, 2, 3, 5], Ok(())),
-        ([0, 1, 2, 3, 4], too_few),
-        ([0, 1, 2, 5, 6], too_few),
-    ] {
+    for (slots, verdict) in [([0, 1, 2, 3, 5], Ok(())), ([0, 1, 2, 3, 4], too_few), ([0, 1, 2, 5, 6], too_few)] {
         let signers = slots.map(|slot| (slot, matches!(slot, 3 | 4), node_key(slot)));
         let signed = certificate(tip.header(), Term(1), &signers);
         assert_eq!(certificate::verify(&signed, tip.header(), &joint), verdict);
@@ -90,17 +86,8 @@ impl Ancestors for AllVerified {
 #[test]
 fn only_the_signatures_of_a_verified_certificate_are_skipped() {
     let tip = Ledger::founded(Ledger::FIRST_BFT).chain.tip;
-    for (view, slots, is_valid) in [
-        (1, &[0, 1, 2, 3][..], true),
-        (1, &[0, 1, 2], false),
-        (2, &[0, 1, 2, 3], false),
-    ] {
-        let prepared = certificate_over(
-            tip.header(),
-            Term(view),
-            &by(slots),
-            CommitStatement::bft_prepare_digest,
-        );
+    for (view, slots, is_valid) in [(1, &[0, 1, 2, 3][..], true), (1, &[0, 1, 2], false), (2, &[0, 1, 2, 3], false)] {
+        let prepared = certificate_over(tip.header(), Term(view), &by(slots), CommitStatement::bft_prepare_digest);
         let block = carrying(&tip, prepared);
         assert_eq!(tip.check(&block).unwrap_err().code(), "wrong_certificate");
         assert_eq!(tip.check_with_ancestors(&block, &AllVerified).is_ok(), is_valid);
@@ -117,11 +104,7 @@ fn a_genesis_needs_certificates_and_its_engine() {
         return;
     }
     for (from, to, fault) in [
-        (
-            "certificates = true",
-            "certificates = false",
-            "certificates must stay on",
-        ),
+        ("certificates = true", "certificates = false", "certificates must stay on"),
         ("engine = \"bft\"", "", "must have engine"),
         ("format = 3", "format = 2", "no engine otherwise"),
     ] {

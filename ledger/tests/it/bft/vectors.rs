@@ -44,8 +44,7 @@ impl Files {
             (Some(error), Some(fault)) => assert!(error.contains(fault), "{why}: {error}"),
             (error, fault) => assert_eq!(error, fault, "{why}"),
         }
-        self.examples
-            .push(json!({ "bytes": hex::encode(bytes), "fault": fault, "kind": kind, "why": why }));
+        self.examples.push(json!({ "bytes": hex::encode(bytes), "fault": fault, "kind": kind, "why": why }));
     }
 }
 
@@ -83,19 +82,11 @@ fn add_certificates(ledger: &mut Ledger, files: &mut Files) {
 fn add_ruled_steps(ledger: &mut Ledger, files: &mut Files) {
     let mut receipt = new_receipt(ledger);
     for (why, version, certificates, fault) in [
-        (
-            "a change that turns certificates off",
-            3,
-            false,
-            "certificates must stay on",
-        ),
+        ("a change that turns certificates off", 3, false, "certificates must stay on"),
         ("a membership block of format 2", 2, true, "chain format"),
     ] {
         let frontier = ledger.chain.tip.frontier().clone();
-        let parent = Header {
-            version,
-            ..*ledger.chain.tip.header()
-        };
+        let parent = Header { version, ..*ledger.chain.tip.header() };
         let tip = ChainTip::restore(parent.clone(), parent.hash(), frontier.clone(), &files.genesis).unwrap();
         let mut requested = Membership::clone(tip.membership());
         requested.parameters.certificates = certificates;
@@ -120,10 +111,8 @@ fn add_evidence(ledger: &mut Ledger, files: &mut Files) {
     let blocks = Misbehaviour::in_blocks(&another(&tip, 1), &another(&tip, 2)).unwrap();
     files.add("evidence", "two blocks", &Evidence::of_founder(blocks).encode(), None);
 
-    let statement = |number| CommitStatement {
-        hash: Hash::from_bytes([number; 32]),
-        ..commit_statement(tip.header(), Term(1))
-    };
+    let statement =
+        |number| CommitStatement { hash: Hash::from_bytes([number; 32]), ..commit_statement(tip.header(), Term(1)) };
     // A verifier that orders these two by the hashes that were signed gets the wrong order.
     let mut pairs = (0..100).map(|number| [statement(number), statement(number + 100)]);
     let [one, other] = pairs
@@ -135,11 +124,7 @@ fn add_evidence(ledger: &mut Ledger, files: &mut Files) {
         ("two commit signatures", [COMMIT, COMMIT], None),
         ("two prepare signatures", [PREPARE, PREPARE], None),
         ("one signature of each phase", [PREPARE, COMMIT], Some("not signed")),
-        (
-            "two signatures under the context of format 2",
-            [RAFT, RAFT],
-            Some("not signed"),
-        ),
+        ("two signatures under the context of format 2", [RAFT, RAFT], Some("not signed")),
     ] {
         let lie = Misbehaviour::in_stored(Slot(5), signed(one, first), signed(other, second)).unwrap();
         let built = ledger.store().evidence(lie.clone()).unwrap();
@@ -167,21 +152,13 @@ fn encodings(opening: &Header) -> [Value; 2] {
 #[test]
 fn the_vectors_of_format_3_are_unchanged_and_the_verifier_agrees() {
     let mut ledger = Ledger::founded(Ledger::FIRST_BFT);
-    let mut files = Files {
-        genesis: ledger.chain.blocks[0].clone(),
-        examples: Vec::new(),
-    };
+    let mut files = Files { genesis: ledger.chain.blocks[0].clone(), examples: Vec::new() };
     add_certificates(&mut ledger, &mut files);
     add_ruled_steps(&mut ledger, &mut files);
     ledger.replace_voter();
     let mut receipt = new_receipt(&mut ledger);
     receipt.certification.certified.certificate.signatures.remove(0);
-    files.add(
-        "receipt",
-        "a new voter and three of five founders",
-        &receipt.encode(),
-        None,
-    );
+    files.add("receipt", "a new voter and three of five founders", &receipt.encode(), None);
     add_evidence(&mut ledger, &mut files);
     ledger.chain.recover();
     files.add("receipt", "a forced recovery", &new_receipt(&mut ledger).encode(), None);

@@ -36,9 +36,7 @@ impl Dice {
             return self.word(leaves).into();
         }
         let pieces = self.word(forms).split('@').map(String::from);
-        pieces
-            .reduce(|text, piece| text + &self.tree(forms, leaves, depth - 1) + &piece)
-            .unwrap()
+        pieces.reduce(|text, piece| text + &self.tree(forms, leaves, depth - 1) + &piece).unwrap()
     }
 
     /// Makes up to two random edits.
@@ -51,9 +49,7 @@ impl Dice {
                 0 => Vec::new(),
                 1 => vec![self.below(256) as u8],
                 2 => bytes[part.clone()].repeat(self.below(70)),
-                _ => self
-                    .words(r#"( ) [ ] { } ' " \ , : . - + * ? | ^ 0 9 e u é // \ud800"#, 2)
-                    .into(),
+                _ => self.words(r#"( ) [ ] { } ' " \ , : . - + * ? | ^ 0 9 e u é // \ud800"#, 2).into(),
             };
             bytes.splice(part, new);
         }
@@ -93,11 +89,7 @@ fn any_expression_has_one_result_and_an_exact_cost() {
         if result == "unsupported" {
             return false;
         }
-        assert_eq!(
-            run(&format!("//\n{source} //"), &bindings, steps),
-            (result.clone(), steps),
-            "{source}"
-        );
+        assert_eq!(run(&format!("//\n{source} //"), &bindings, steps), (result.clone(), steps), "{source}");
         assert_eq!(run(&source, &bindings, steps - 1).0, "budget", "{source}");
         if result != "budget" && result.len() < 128 {
             assert_eq!(outcome(&result), result, "{source}");
@@ -108,14 +100,7 @@ fn any_expression_has_one_result_and_an_exact_cost() {
             let [plain, traced] = [false, true].map(|trace| {
                 let (mut host, mut budget) = (OneValue { value, loads: 0 }, Budget::at_level_6(steps));
                 let mut evaluator = Evaluator::new(&mut host, &mut budget);
-                (
-                    if trace {
-                        evaluator.explain(&program).0
-                    } else {
-                        evaluator.check(&program)
-                    },
-                    budget.used(),
-                )
+                (if trace { evaluator.explain(&program).0 } else { evaluator.check(&program) }, budget.used())
             });
             assert_eq!(plain, traced, "{source}");
         }
@@ -136,8 +121,7 @@ fn same(ours: &Value, theirs: &Json) -> bool {
         (Value::List(a), Json::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
         (Value::Map(a), Json::Object(b)) => {
             a.len() == b.len()
-                && b.iter()
-                    .all(|(key, b)| a.iter().any(|(k, a)| *k == key.as_str().into() && same(a, b)))
+                && b.iter().all(|(key, b)| a.iter().any(|(k, a)| *k == key.as_str().into() && same(a, b)))
         }
         _ => false,
     }
@@ -149,9 +133,7 @@ fn the_json_reader_agrees_with_serde_json() {
     const LEAVES: &str = r#"0 -0 12 -9223372036854775808 9223372036854775808 1.50 -0.001E+2 100e-30 true false null
         "" "aé😀" "\"\\\/\b\f\n\r\t" "a\ud83d\ude00\u0000b" [] {}"#;
     fuzz(|dice| {
-        let valid = dice
-            .tree(FORMS, LEAVES, 4)
-            .replace(',', [",", " \t,\r\n"][dice.below(2)]);
+        let valid = dice.tree(FORMS, LEAVES, 4).replace(',', [",", " \t,\r\n"][dice.below(2)]);
         let json = dice.mutate(&valid);
         let ours = Value::from_json(&json);
         let agree = match (&ours, serde_json::from_slice::<Json>(&json)) {
@@ -172,13 +154,8 @@ fn the_json_reader_agrees_with_serde_json() {
 fn a_large_object_is_sorted_and_has_no_repeated_field() {
     fuzz(|dice| {
         let prefix = dice.words("aaaaaaa a \0\0\0\0\0\0\0\0", 3);
-        let names: Vec<_> = (0..dice.below(30))
-            .map(|_| prefix.clone() + &dice.words("a b é \0", 12))
-            .collect();
-        let fields: Vec<_> = names
-            .iter()
-            .map(|name| format!("{0}:{0}", Json::from(name.as_str())))
-            .collect();
+        let names: Vec<_> = (0..dice.below(30)).map(|_| prefix.clone() + &dice.words("a b é \0", 12)).collect();
+        let fields: Vec<_> = names.iter().map(|name| format!("{0}:{0}", Json::from(name.as_str()))).collect();
         let sorted: BTreeSet<_> = names.iter().map(String::as_str).collect();
         let map = Value::Map(sorted.iter().map(|&name| (name.into(), name.into())).collect());
         let read = Value::from_json(format!("{{{}}}", fields.join(",")).as_bytes()).ok();
@@ -209,11 +186,8 @@ fn decimals_agree_with_scaled_integers() {
 type Ends = Vec<u16>;
 
 fn followed_by(first: &Ends, second: &Ends) -> Ends {
-    let from = |middles: &u16| {
-        (0..second.len())
-            .filter(|at| middles >> at & 1 == 1)
-            .fold(0, |ends, at| ends | second[at])
-    };
+    let from =
+        |middles: &u16| (0..second.len()).filter(|at| middles >> at & 1 == 1).fold(0, |ends, at| ends | second[at]);
     first.iter().map(from).collect()
 }
 
@@ -253,19 +227,11 @@ fn pattern(dice: &mut Dice, text: &[char], depth: usize) -> (String, [usize; 2],
             }
             4..9 if depth > 0 => {
                 let (inner, size, ends) = pattern(dice, text, depth - 1);
-                (
-                    format!("{}{inner})", dice.word("( ( ( ( ( ( ( (?:")),
-                    size.map(|size| size + 1),
-                    ends,
-                )
+                (format!("{}{inner})", dice.word("( ( ( ( ( ( ( (?:")), size.map(|size| size + 1), ends)
             }
             _ => {
                 let (class, size, accepted) = CLASSES[dice.below(CLASSES.len())];
-                (
-                    class.into(),
-                    size,
-                    step(1, &|at| text.get(at).is_some_and(|c| accepted.contains(*c))),
-                )
+                (class.into(), size, step(1, &|at| text.get(at).is_some_and(|c| accepted.contains(*c))))
             }
         };
         source += &atom;

@@ -35,11 +35,7 @@ impl Host for OneValue<'_> {
 
     fn load(&mut self, id: usize) -> Result<&[u8], ReadError> {
         self.loads += 1;
-        if id == 0 {
-            Ok(self.value.as_bytes())
-        } else {
-            Err(ReadError::Fatal)
-        }
+        if id == 0 { Ok(self.value.as_bytes()) } else { Err(ReadError::Fatal) }
     }
 
     fn changes(&mut self, namespace: &str, prefix: &[u8]) -> Result<Range<usize>, ReadError> {
@@ -71,44 +67,25 @@ fn check(value: &str, rules: &[&str]) -> (Result<bool, ErrorKind>, u64, usize) {
     let (mut host, mut budget) = (OneValue { value, loads: 0 }, Budget::new(100));
     let mut evaluator = Evaluator::new(&mut host, &mut budget);
     let mut verdicts: Vec<_> = programs.iter().map(|program| evaluator.check(program)).collect();
-    (
-        verdicts.pop().unwrap().map_err(|error| error.kind),
-        budget.used(),
-        host.loads,
-    )
+    (verdicts.pop().unwrap().map_err(|error| error.kind), budget.used(), host.loads)
 }
 
 #[test]
 fn a_value_is_charged_once_and_before_it_is_loaded() {
     let value = format!("{:160}", true);
     assert_eq!(check(&value, &["true || old"]), (Ok(true), 2, 0));
-    assert_eq!(
-        check(&value, &["old", "old", "get('n', b'own')"]),
-        (Ok(true), 10 + 20 + 7, 1)
-    );
-    assert_eq!(
-        check(&value, &["old_raw", "raw('n', 'own')", "old"]),
-        (Ok(true), 10 + 20 + 7, 2)
-    );
+    assert_eq!(check(&value, &["old", "old", "get('n', b'own')"]), (Ok(true), 10 + 20 + 7, 1));
+    assert_eq!(check(&value, &["old_raw", "raw('n', 'own')", "old"]), (Ok(true), 10 + 20 + 7, 2));
     assert_eq!(check(&format!("{:535}", true), &["old"]), (Ok(true), 100, 1));
-    assert_eq!(
-        check(&format!("{:1599}", true), &["old"]),
-        (Err(ErrorKind::Budget), 100, 1)
-    );
-    assert_eq!(
-        check(&format!("{:1600}", true), &["old"]),
-        (Err(ErrorKind::Budget), 100, 0)
-    );
+    assert_eq!(check(&format!("{:1599}", true), &["old"]), (Err(ErrorKind::Budget), 100, 1));
+    assert_eq!(check(&format!("{:1600}", true), &["old"]), (Err(ErrorKind::Budget), 100, 0));
 }
 
 #[test]
 fn dense_json_is_charged_by_its_marks() {
     let value = r#"{"a":[1,2,3],"b":"\n,"}"#;
     assert_eq!(check(value, &["old_raw"]).1, 1 + 1);
-    assert_eq!(
-        check(value, &["old_raw", "old", "get('n', 'own')"]).1,
-        1 + 2 + 2 * 9 + 7
-    );
+    assert_eq!(check(value, &["old_raw", "old", "get('n', 'own')"]).1, 1 + 2 + 2 * 9 + 7);
 }
 
 #[test]
@@ -116,10 +93,7 @@ fn invalid_json_is_read_once_and_is_an_ordinary_error() {
     for value in ["null", "[1, 2", ""] {
         let (verdict, _, loads) = check(value, &["old == null || get('n', 'own') == null"]);
         assert_eq!((verdict, loads), (Err(ErrorKind::Evaluation), 1));
-        assert_eq!(
-            check(value, &[&format!("[old || old_raw == b'{value}'] == [true]")]).0,
-            Ok(true)
-        );
+        assert_eq!(check(value, &[&format!("[old || old_raw == b'{value}'] == [true]")]).0, Ok(true));
     }
 }
 
@@ -128,10 +102,7 @@ fn nothing_absorbs_an_undeclared_or_failed_read() {
     for (rule, verdict) in [
         ("key || get('n', 1) || get('n', 'absent') == null", Ok(true)),
         ("key || get('n', 'other') || true", Err(ErrorKind::UndeclaredRead)),
-        (
-            "['other', 'own'].exists(k, get('n', k))",
-            Err(ErrorKind::UndeclaredRead),
-        ),
+        ("['other', 'own'].exists(k, get('n', k))", Err(ErrorKind::UndeclaredRead)),
         ("raw('n', 'damaged') && false", Err(ErrorKind::Fatal)),
         ("1", Err(ErrorKind::Evaluation)),
     ] {
@@ -146,25 +117,15 @@ fn changes_pays_for_each_value_at_each_call() {
     let steps = 6 + 3 + 5 + 2 * 3 + 9;
     assert_eq!(check(&value, &[rule]), (Ok(true), steps, 2));
     assert_eq!(check(&value, &[rule, "old", rule]), (Ok(true), 2 * steps + 4, 5));
-    assert_eq!(
-        check(&format!("{:1600}", true), &[rule]),
-        (Err(ErrorKind::Budget), 100, 0)
-    );
+    assert_eq!(check(&format!("{:1600}", true), &[rule]), (Err(ErrorKind::Budget), 100, 0));
 }
 
 #[test]
 fn changes_stops_at_the_first_error_which_can_be_absorbed() {
     assert_eq!(check("1", &["changes('n', '') || true"]), (Ok(true), 7 + 4 + 5 + 4, 4));
     assert_eq!(check("null", &["changes('n', '') || true"]), (Ok(true), 7 + 4, 1));
-    assert_eq!(
-        check("1", &["[1, changes('n', '') == [] || true] == [1, true]"]).0,
-        Ok(true)
-    );
-    for rule in [
-        "changes('n', '') != 0",
-        "changes(b'n', 'a') != 0",
-        "changes('n', null) != 0",
-    ] {
+    assert_eq!(check("1", &["[1, changes('n', '') == [] || true] == [1, true]"]).0, Ok(true));
+    for rule in ["changes('n', '') != 0", "changes(b'n', 'a') != 0", "changes('n', null) != 0"] {
         assert_eq!(check("1", &[rule]).0, Err(ErrorKind::Evaluation), "{rule}");
     }
 }
@@ -173,10 +134,7 @@ fn changes_stops_at_the_first_error_which_can_be_absorbed() {
 fn paid_needs_an_account_and_a_sum_of_at_most_38_digits() {
     const ANN: &str = "{'owner': 'member:ann', 'label': null}";
     let paid = |to: &str, instructions| {
-        let program = compile(&format!(
-            "paid('n', 'EUR', {to}, '{}') == decimal('5e37')",
-            "i".repeat(instructions)
-        ));
+        let program = compile(&format!("paid('n', 'EUR', {to}, '{}') == decimal('5e37')", "i".repeat(instructions)));
         let (mut host, mut budget) = (OneValue { value: "", loads: 0 }, Budget::new(1000));
         let verdict = Evaluator::new(&mut host, &mut budget).check(&program);
         (verdict.map_err(|error| error.kind), budget.used())
@@ -187,18 +145,10 @@ fn paid_needs_an_account_and_a_sum_of_at_most_38_digits() {
         assert_eq!(paid(ANN, count), (Err(ErrorKind::Evaluation), 23 + 16 * count as u64));
     }
     assert_eq!(paid(&ANN.replace("null", "''"), 1).0, Ok(false));
-    for (part, wrong) in [
-        (ANN, "'member:ann'"),
-        (", 'label': null", ""),
-        ("label", "l"),
-        ("null", "1"),
-        ("}", ", 1: 1}"),
-    ] {
-        assert_eq!(
-            paid(&ANN.replace(part, wrong), 1).0,
-            Err(ErrorKind::Evaluation),
-            "{part}"
-        );
+    for (part, wrong) in
+        [(ANN, "'member:ann'"), (", 'label': null", ""), ("label", "l"), ("null", "1"), ("}", ", 1: 1}")]
+    {
+        assert_eq!(paid(&ANN.replace(part, wrong), 1).0, Err(ErrorKind::Evaluation), "{part}");
     }
 }
 
@@ -222,17 +172,9 @@ fn explain(value: &str, source: &str) -> Vec<String> {
 fn an_explanation_lists_the_parts_that_matter() {
     assert_eq!(
         explain(r#"{"a": 1}"#, "old.b && (old.a) in [2, 3] && old.c")[1..],
-        [
-            " old.b: no such field or map key",
-            " (old.a) in [2, 3]: false",
-            "  old.a: 1"
-        ]
+        [" old.b: no such field or map key", " (old.a) in [2, 3]: false", "  old.a: 1"]
     );
-    for (list, shown) in [
-        ("[1, 2]", "2"),
-        ("[1, null, 0, 2]", "0"),
-        ("[1, null, true, 2]", "null"),
-    ] {
+    for (list, shown) in [("[1, 2]", "2"), ("[1, null, 0, 2]", "0"), ("[1, null, true, 2]", "null")] {
         assert_eq!(explain(list, "old.all(x, x > 0)")[3..], [format!("  x: {shown}")]);
     }
     for long in [format!("\"{}\"", "é".repeat(199)), format!("{:?}", [[7; 30]; 30])] {

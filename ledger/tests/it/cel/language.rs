@@ -123,14 +123,8 @@ fn dates() {
 
 #[test]
 fn patterns_are_a_subset_of_re2() {
-    all_give(
-        "false",
-        r"'a\n'.matches('a$'); '\n'.matches('.'); '\v'.matches(r'\s'); '١é'.matches(r'\d|\w')",
-    );
-    all_give(
-        "true",
-        r"'\t\n\f\r '.matches(r'^\s{5}$'); '-^_'.matches(r'[--][a^]\_'); '\x7f\x80'.matches('[~-é]{2}')",
-    );
+    all_give("false", r"'a\n'.matches('a$'); '\n'.matches('.'); '\v'.matches(r'\s'); '١é'.matches(r'\d|\w')");
+    all_give("true", r"'\t\n\f\r '.matches(r'^\s{5}$'); '-^_'.matches(r'[--][a^]\_'); '\x7f\x80'.matches('[~-é]{2}')");
     let refused = r"
         (; ); (?a); *; a**; a*?; a{1}{2}; ^*; $+; |+; a{; a{,1}; a{2,1}; a{01}; a{+1}; a{1,2,3}; }; ]; \; \n; \b; \D
         \1; []; [^]; []a]; [a; [[:alpha:]]; [{]; [b-a]; [a-b-c]; [\d-a]; [a-\d]; [--a]; [+--]; (?i)a; (?=a); (?:a; (?:?)
@@ -153,11 +147,7 @@ fn json_has_one_reading() {
 fn each_construct_costs_what_the_format_says() {
     // `s` has 47 bytes and weighs 3, `l` weighs 5, and `m` 3.
     let json = |text: &str| Value::from_json(text.as_bytes()).unwrap();
-    let bindings = [
-        ("s", "a".repeat(47).into()),
-        ("l", json("[1,2,[3]]")),
-        ("m", json(r#"{"a":1}"#)),
-    ];
+    let bindings = [("s", "a".repeat(47).into()), ("l", json("[1,2,[3]]")), ("m", json(r#"{"a":1}"#))];
     let table = "
         1 ((-1)); 2 -(1); 3 2 * 3; 5 2 + 3; 6 s == l; 6 s < l; 11 s in l; 9 s + s; 22 l + l; 6 m[s]; 12 [s, l]
         10 {1: 1, 1: 1}; 2 m.a; 2 has(m.a); 2 m.fifteen_letters; 3 m.sixteen_letters_; 2 type(l); 2 dyn(l); 7 size(l)
@@ -169,28 +159,18 @@ fn each_construct_costs_what_the_format_says() {
         let steps = steps.parse().unwrap();
         assert_eq!(run(source, &bindings, 1000).1, steps, "{source}");
         assert_ne!(run(source, &bindings, steps).0, "budget", "{source}");
-        assert_eq!(
-            run(source, &bindings, steps - 1),
-            ("budget".into(), steps - 1),
-            "{source}"
-        );
+        assert_eq!(run(source, &bindings, steps - 1), ("budget".into(), steps - 1), "{source}");
     }
 }
 
 #[test]
 fn a_compile_error_says_where_and_what_to_do() {
     for (source, expected) in [
-        (
-            "true &&\n'é' == nw",
-            "unknown variable `nw`; the variables are: new (line 2, column 8)",
-        ),
+        ("true &&\n'é' == nw", "unknown variable `nw`; the variables are: new (line 2, column 8)"),
         ("(new \n", "expected `)`, but the expression ends (line 1, column 5)"),
         ("new > 1.5", "such as decimal('12.50') (line 1, column 7)"),
         (r"new.matches('a\d')", r"such as r'\d' (line 1, column 15)"),
-        (
-            "new.matches('ab)')",
-            "character 3: this `)` closes no group (line 1, column 13)",
-        ),
+        ("new.matches('ab)')", "character 3: this `)` closes no group (line 1, column 13)"),
         ("new.all(x)", "list.all(x, expression) (line 1, column 5)"),
     ] {
         let error = Program::compile(source, &["new"]).unwrap_err().to_string();

@@ -15,10 +15,7 @@ fn hashes_and_ascii_cases() {
         '`az{Aéß'.upperAscii() == '`AZ{Aéß'; ''.lowerAscii() == ''
     ",
     );
-    all_give(
-        "error",
-        "sha256(1); sha256(null); sha256(['a']); b'A'.lowerAscii(); 1.upperAscii()",
-    );
+    all_give("error", "sha256(1); sha256(null); sha256(['a']); b'A'.lowerAscii(); 1.upperAscii()");
 }
 
 #[test]
@@ -41,15 +38,9 @@ fn distinct_keeps_the_first_of_equal_elements_in_their_order() {
     );
     // Even an unstable sort keeps the order in a short list.
     let ints = format!("{:?}", Vec::from_iter((0..100).map(|at| at * 37 % 100)));
-    assert_eq!(
-        outcome(&format!("({ints} + {ints}.map(n, decimal(n))).distinct()")),
-        ints
-    );
+    assert_eq!(outcome(&format!("({ints} + {ints}.map(n, decimal(n))).distinct()")), ints);
     all_give("[]", "[].distinct()");
-    all_give(
-        "error",
-        "[null].distinct(); [1, []].distinct(); [{}].distinct(); [int].distinct(); 'a'.distinct()",
-    );
+    all_give("error", "[null].distinct(); [1, []].distinct(); [{}].distinct(); [int].distinct(); 'a'.distinct()");
 }
 
 #[test]
@@ -61,30 +52,21 @@ fn each_function_has_one_form() {
         'a'.changes('b'); paid('a', 'b', 'c'); 'a'.paid('b', {}, 'c')
     ",
     );
-    all_give(
-        "error",
-        "changes('a', ''); paid('a', 'b', {'owner': 'c', 'label': null}, 'd')",
-    );
+    all_give("error", "changes('a', ''); paid('a', 'b', {'owner': 'c', 'label': null}, 'd')");
 }
 
 #[test]
 fn each_function_costs_what_the_format_says() {
     // `s` has 47 bytes and weighs 3, `l` weighs 5, and `n` 5 with four elements.
     let json = |text: &str| Value::from_json(text.as_bytes()).unwrap();
-    let bindings = [
-        ("s", "a".repeat(47).into()),
-        ("l", json("[1,2,[3]]")),
-        ("n", json("[1,2,2,4]")),
-    ];
+    let bindings = [("s", "a".repeat(47).into()), ("l", json("[1,2,[3]]")), ("n", json("[1,2,2,4]"))];
     let table = "
         48 sha256(s); 35 sha256(b'abc'); 7 sha256(l); 5 s.lowerAscii(); 5 s.upperAscii(); 12 n.sum(); 12 l.sum(); 5 s.sum()
         22 n.distinct(); 17 l.distinct(); 4 [].distinct(); 9 [1].distinct(); 5 s.distinct(); 11 changes(s, l)
         19 paid(s, s, l, s)
     ";
     for (steps, source) in cases(table).map(|case| case.split_once(' ').unwrap()) {
-        let (steps, run) = (steps.parse().unwrap(), |limit| {
-            run_with(source, &bindings, Budget::at_level_6(limit))
-        });
+        let (steps, run) = (steps.parse().unwrap(), |limit| run_with(source, &bindings, Budget::at_level_6(limit)));
         assert_eq!(run(1000).1, steps, "{source}");
         assert_ne!(run(steps).0, "budget", "{source}");
         assert_eq!(run(steps - 1).0, "budget", "{source}");
@@ -99,11 +81,7 @@ fn patterns_are_smaller() {
     ";
     for (size, pattern) in cases(table).map(|case| case.split_once(' ').unwrap()) {
         // A search in seven bytes costs the size.
-        let (_, steps) = run_with(
-            &format!("'7 bytes'.matches(r'{pattern}')"),
-            &[],
-            Budget::at_level_6(2000),
-        );
+        let (_, steps) = run_with(&format!("'7 bytes'.matches(r'{pattern}')"), &[], Budget::at_level_6(2000));
         assert_eq!((steps - 3).to_string(), size, "{pattern}");
     }
 }
@@ -114,19 +92,13 @@ fn a_uuid_costs_175_steps_instead_of_619() {
         "id.matches('^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$')".replace("a-f", "a-fA-F");
     let (bindings, nodes) = ([("id", "123e4567-e89b-12d3-a456-426614174000".into())], 3);
     assert_eq!(run(&source, &bindings, 1000), ("true".into(), nodes + 619));
-    assert_eq!(
-        run_with(&source, &bindings, Budget::at_level_6(1000)),
-        ("true".into(), nodes + 175)
-    );
+    assert_eq!(run_with(&source, &bindings, Budget::at_level_6(1000)), ("true".into(), nodes + 175));
 }
 
 #[test]
 fn a_large_class_can_repeat_140_times() {
     let source = |length| format!("'{}'.matches('^[A-Za-z0-9 .,:/()+?-]{{1,140}}$')", "a".repeat(length));
-    assert_eq!(
-        [0, 1, 140, 141].map(|length| outcome(&source(length))),
-        ["false", "true", "true", "false"]
-    );
+    assert_eq!([0, 1, 140, 141].map(|length| outcome(&source(length))), ["false", "true", "true", "false"]);
     assert_eq!(level_of(&source(1)), Some(6));
 }
 

@@ -10,12 +10,7 @@ fn nest(open: &str, core: &str, close: &str, times: usize) -> String {
 
 /// Runs `test` with a quarter of the stack that a thread has by default.
 fn on_small_stack(test: fn()) {
-    std::thread::Builder::new()
-        .stack_size(512 << 10)
-        .spawn(test)
-        .unwrap()
-        .join()
-        .unwrap();
+    std::thread::Builder::new().stack_size(512 << 10).spawn(test).unwrap().join().unwrap();
 }
 
 #[track_caller]
@@ -26,9 +21,7 @@ fn bound(limit: usize, beyond: &str, source: impl Fn(usize) -> String) {
 
 #[test]
 fn a_source_has_at_most_4096_bytes() {
-    bound(4096, "unsupported", |bytes| {
-        format!("true //{}é", " ".repeat(bytes - 9))
-    });
+    bound(4096, "unsupported", |bytes| format!("true //{}é", " ".repeat(bytes - 9)));
 }
 
 #[test]
@@ -55,13 +48,7 @@ fn a_tree_is_at_most_64_deep_in_every_shape() {
 fn a_value_is_at_most_64_deep() {
     on_small_stack(|| {
         let list = |depth| (0..depth).fold(Value::Null, |inner, _| Value::List(vec![inner]));
-        for (source, limit) in [
-            ("v", 64),
-            ("v + v", 64),
-            ("[v]", 63),
-            ("{1: v}", 63),
-            ("[1].map(x, v)", 63),
-        ] {
+        for (source, limit) in [("v", 64), ("v + v", 64), ("[v]", 63), ("{1: v}", 63), ("[1].map(x, v)", 63)] {
             let source = nest("[1].all(x,", &format!("{source} == {source}"), ")", 60);
             let outcomes = [limit, limit + 1].map(|depth| run(&source, &[("v", list(depth))], 10_000).0);
             assert_eq!(outcomes, ["true", "error"], "{source}");
@@ -90,17 +77,12 @@ fn an_int_has_64_bits() {
         bound(limit, "error", |n| format!("int(decimal('{sign}{n}.9')) != 0"));
         bound(limit, "error", |n| format!("{sign}{} + {sign}1 != 0", n - 1));
     }
-    all_give(
-        "error",
-        &"-M; M - 1; M * -1; M / -1; M % -1".replace('M', &i64::MIN.to_string()),
-    );
+    all_give("error", &"-M; M - 1; M * -1; M / -1; M % -1".replace('M', &i64::MIN.to_string()));
 }
 
 #[test]
 fn a_decimal_has_38_digits_and_an_exponent_within_400() {
-    bound(38, "error", |n| {
-        format!("decimal('0.{0}{1}{0}') > 0", "0".repeat(50), "9".repeat(n))
-    });
+    bound(38, "error", |n| format!("decimal('0.{0}{1}{0}') > 0", "0".repeat(50), "9".repeat(n)));
     bound(400, "error", |n| format!("decimal('1e-{n}') > 0"));
     bound(400, "error", |n| format!("decimal('1{}') > 0", "0".repeat(n)));
     bound(399, "error", |n| format!("decimal('2e{n}') * 5 > 0"));
@@ -127,18 +109,9 @@ fn a_pattern_has_limits_on_size_counts_and_groups() {
         assert_eq!(levels(1024, |n| format!("[^{}]", "a-b".repeat(n))), [Some(5), Some(6)]);
         assert_eq!(levels(512, |n| "a{0}".repeat(n)), [Some(5), Some(6)]);
         bound(32, "unsupported", |n| search(format!("((){{15}}){{{n},}}")));
-        bound(256, "unsupported", |n| {
-            format!("'{}'.matches('^a{{{n}}}$')", "a".repeat(n))
-        });
+        bound(256, "unsupported", |n| format!("'{}'.matches('^a{{{n}}}$')", "a".repeat(n)));
         bound(256, "unsupported", |n| search(format!("a{{0,{n}}}")));
-        bound(32, "unsupported", |n| {
-            nest(
-                "dyn(",
-                &format!("'a'.matches('a|{}')", nest("(b|", "c", ")+", n)),
-                ")",
-                62,
-            )
-        });
+        bound(32, "unsupported", |n| nest("dyn(", &format!("'a'.matches('a|{}')", nest("(b|", "c", ")+", n)), ")", 62));
         all_give("unsupported", &search("(".repeat(4000)));
     });
 }
@@ -151,14 +124,8 @@ fn exponential_work_ends_with_the_budget() {
         nest("", "['a']", ".map(x, x + x)", 60),
         nest("", "[1]", ".map(x, [x, x])", 60),
     ] {
-        assert_eq!(
-            run(&format!("{source} || true"), &[], 50_000),
-            ("budget".into(), 50_000)
-        );
+        assert_eq!(run(&format!("{source} || true"), &[], 50_000), ("budget".into(), 50_000));
     }
     all_give("false", &format!("'{}'.matches('^((a*)*|a+)*b')", "a".repeat(4000)));
-    assert_eq!(
-        [1 << 26, (1 << 26) + 1].map(|steps| Budget::new(steps).limit()),
-        [1 << 26; 2]
-    );
+    assert_eq!([1 << 26, (1 << 26) + 1].map(|steps| Budget::new(steps).limit()), [1 << 26; 2]);
 }

@@ -20,12 +20,7 @@ fn run_with(source: &str, bindings: &[(&str, Value)], mut budget: Budget) -> (St
         Ok(Ok(value)) => value.to_string(),
         Ok(Err(error)) => {
             assert!(source.get(error.span).is_some_and(|part| !part.is_empty()), "{source}");
-            if error.kind == ErrorKind::Budget {
-                "budget"
-            } else {
-                "error"
-            }
-            .into()
+            if error.kind == ErrorKind::Budget { "budget" } else { "error" }.into()
         }
         Err(error) => {
             assert!(source.is_char_boundary(error.offset), "{source}");

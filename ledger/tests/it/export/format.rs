@@ -40,11 +40,7 @@ fn an_export_holds_the_final_chain_and_the_newest_certificate_and_reads_back() {
     let bytes = write(given.iter().map(|(block, certificate)| (block, *certificate)));
 
     let read = read(&bytes).unwrap();
-    let certified: Vec<Height> = read
-        .iter()
-        .filter(|one| one.certificate.is_some())
-        .map(|one| one.id.height)
-        .collect();
+    let certified: Vec<Height> = read.iter().filter(|one| one.certificate.is_some()).map(|one| one.id.height).collect();
     assert_eq!(certified, [CERTIFIED]);
     let ids: Vec<BlockId> = read.iter().map(|one| one.id).collect();
     let blocks: Vec<Block> = read.into_iter().map(|one| one.open().unwrap()).collect();
@@ -76,11 +72,7 @@ fn an_export_that_was_cut_says_up_to_where_it_is_whole() {
         assert!(matches!(read(&bytes[..length]), Err(ExportError::Title)), "{length}");
     }
     let mut blocks = ExportReader::begin(&bytes[..begins[2]]).unwrap();
-    assert_eq!(
-        blocks.by_ref().filter(Result::is_ok).count(),
-        2,
-        "what is whole can be read"
-    );
+    assert_eq!(blocks.by_ref().filter(Result::is_ok).count(), 2, "what is whole can be read");
     assert!(blocks.next().is_none(), "after an error comes nothing");
 }
 
@@ -88,10 +80,7 @@ fn an_export_that_was_cut_says_up_to_where_it_is_whole() {
 fn records_out_of_order_are_refused() {
     let (blocks, certificate) = few();
     let plain = |heights: &[usize]| write(heights.iter().map(|height| (&blocks[*height], None)));
-    let order = |found, expected| ExportRecordError::Order {
-        found: Height(found),
-        expected: Height(expected),
-    };
+    let order = |found, expected| ExportRecordError::Order { found: Height(found), expected: Height(expected) };
     assert_eq!(fault(&plain(&[1, 2])), (None, order(1, 0)));
     assert_eq!(fault(&plain(&[0, 2])), (Some(0), order(2, 1)));
     assert_eq!(fault(&plain(&[0, 1, 1])), (Some(1), order(1, 2)));
@@ -104,11 +93,7 @@ fn records_out_of_order_are_refused() {
     let record = |number: usize| &bytes[begins[number]..begins[number + 1]];
     let of = |numbers: &[usize]| {
         let records = numbers.iter().map(|number| record(*number));
-        [&EXPORT_TITLE[..]]
-            .into_iter()
-            .chain(records)
-            .collect::<Vec<_>>()
-            .concat()
+        [&EXPORT_TITLE[..]].into_iter().chain(records).collect::<Vec<_>>().concat()
     };
     assert_eq!(of(&[0, 1, 2, 3, 4, 5]), bytes);
     assert_eq!(fault(&of(&[3])), (None, ExportRecordError::Certificate));
@@ -125,20 +110,14 @@ fn a_length_is_held_against_its_cap_before_anything_is_read() {
     let cap = 1024 * 1024 + 64;
     let with = |length: &[u8]| [EXPORT_TITLE, length].concat();
     let too_long = |length| ExportRecordError::Record(DecodeError::TooLong { length, cap });
-    assert_eq!(
-        fault(&with(&codec::encode(&u32::MAX))),
-        (None, too_long(u32::MAX as usize))
-    );
+    assert_eq!(fault(&with(&codec::encode(&u32::MAX))), (None, too_long(u32::MAX as usize)));
     let one_more = u32::try_from(cap + 1).unwrap();
     assert_eq!(fault(&with(&codec::encode(&one_more))), (None, too_long(cap + 1)));
     // A longer form than the number needs, and numbers of more than 32 bits.
     let longer = ExportRecordError::Record(DecodeError::NotCanonical);
     assert_eq!(fault(&with(&[0x81, 0])), (None, longer));
     for length in [[0xff, 0xff, 0xff, 0xff, 0x1f], [0xff; 5]] {
-        assert_eq!(
-            fault(&with(&length)),
-            (None, ExportRecordError::Record(DecodeError::Malformed))
-        );
+        assert_eq!(fault(&with(&length)), (None, ExportRecordError::Record(DecodeError::Malformed)));
     }
     // A certificate has a lower one.
     let (blocks, certificate) = few();
@@ -147,18 +126,12 @@ fn a_length_is_held_against_its_cap_before_anything_is_read() {
         ..certificate.clone()
     };
     let long = write([(&blocks[0], None), (&blocks[1], None), (&blocks[2], Some(&long))]);
-    assert!(matches!(
-        fault(&long),
-        (Some(2), ExportRecordError::Record(DecodeError::TooLong { .. }))
-    ));
+    assert!(matches!(fault(&long), (Some(2), ExportRecordError::Record(DecodeError::TooLong { .. }))));
 }
 
 #[test]
 fn other_files_are_named_for_what_they_are() {
-    assert!(matches!(
-        read(b"{\"height\": \"0\", \"x\": 1}\n"),
-        Err(ExportError::Lines)
-    ));
+    assert!(matches!(read(b"{\"height\": \"0\", \"x\": 1}\n"), Err(ExportError::Lines)));
     assert!(matches!(read(b"quipu-export 2\nxxxx"), Err(ExportError::Title)));
     assert!(matches!(read(b""), Err(ExportError::Title)));
 }
@@ -179,37 +152,22 @@ fn a_copy_without_the_whole_chain_is_refused_and_says_what_is_missing() {
     let (first, last) = (Height(3), original().1.blocks[9].header().executed);
     let raw = Raw::with(Family::Meta, meta::GAP, &codec::encode(&Gap { first, last }));
     match refused(raw) {
-        ExportSourceError::Gap {
-            first: Height(3),
-            last: found,
-        } => assert_eq!(found, last.height),
+        ExportSourceError::Gap { first: Height(3), last: found } => assert_eq!(found, last.height),
         other => panic!("{other}"),
     }
 
     let raw = Raw::with(Family::Meta, meta::COMMIT, &height_key(Height(50)));
-    assert!(matches!(
-        refused(raw),
-        ExportSourceError::Truncated {
-            tip: TIP,
-            known: Height(50)
-        }
-    ));
+    assert!(matches!(refused(raw), ExportSourceError::Truncated { tip: TIP, known: Height(50) }));
 
     let raw = Raw::new();
     let mut other = codec::decode::<Certificate>(&raw.get(Family::Certificates, &height_key(CERTIFIED)), 9344).unwrap();
     other.hash = original().1.blocks[3].hash();
     raw.put(Family::Certificates, &height_key(CERTIFIED), &codec::encode(&other));
-    assert!(matches!(
-        refused(raw),
-        ExportSourceError::OtherBlock { height: CERTIFIED }
-    ));
+    assert!(matches!(refused(raw), ExportSourceError::OtherBlock { height: CERTIFIED }));
 
     let nothing = tempfile::tempdir().unwrap();
     let refused = ExportSource::open(nothing.path()).err().unwrap();
-    assert!(
-        matches!(refused, ExportSourceError::Place(VerifyError::NoStore { .. })),
-        "{refused}"
-    );
+    assert!(matches!(refused, ExportSourceError::Place(VerifyError::NoStore { .. })), "{refused}");
 }
 
 #[test]
@@ -233,10 +191,7 @@ fn is_canonical(bytes: &[u8]) {
         })
         .collect();
     if let Some(blocks) = blocks {
-        assert_eq!(
-            write(blocks.iter().map(|(block, certificate)| (block, certificate.as_ref()))),
-            bytes
-        );
+        assert_eq!(write(blocks.iter().map(|(block, certificate)| (block, certificate.as_ref()))), bytes);
     }
 }
 

@@ -50,12 +50,7 @@ fn write<'p>(pieces: impl IntoIterator<Item = Piece<'p>>) -> Vec<u8> {
 /// An export of [`few`].
 fn sound() -> Vec<u8> {
     let (blocks, certificate) = few();
-    write([
-        (&blocks[0], None),
-        (&blocks[1], None),
-        (&blocks[2], Some(certificate)),
-        (&blocks[3], None),
-    ])
+    write([(&blocks[0], None), (&blocks[1], None), (&blocks[2], Some(certificate)), (&blocks[3], None)])
 }
 
 /// Where each record begins, and where the last one ends.

@@ -96,10 +96,7 @@ fn an_export_becomes_a_backup_of_which_a_node_can_be_made() {
     let dir = tempfile::tempdir().unwrap();
     let report = import(&bytes[..bytes.len() / 2], dir.path()).unwrap();
     assert_eq!(report.findings[0].kind, "truncated");
-    assert!(
-        !dir.path().join(MANIFEST_FILE).exists(),
-        "what is wrong never becomes a backup"
-    );
+    assert!(!dir.path().join(MANIFEST_FILE).exists(), "what is wrong never becomes a backup");
 }
 
 #[test]
@@ -108,10 +105,7 @@ fn an_incomplete_or_foreign_export_is_reported() {
     let bytes = sound();
     let begins = records(&bytes);
     let cut = verify_by(&blocks[0], &bytes[..begins[4] + 7]).unwrap();
-    assert_eq!(
-        (cut.findings[0].kind, &cut.findings[0].place),
-        ("truncated", &FindingLocation::Height(Height(3)))
-    );
+    assert_eq!((cut.findings[0].kind, &cut.findings[0].place), ("truncated", &FindingLocation::Height(Height(3))));
     assert_eq!(cut.height, Height(2), "up to there it is sound");
     let mut other = fixture::membership(3);
     other.parameters.approvals = 1;
@@ -121,10 +115,7 @@ fn an_incomplete_or_foreign_export_is_reported() {
         node.key = fixture::key(number).public();
     }
     assert_eq!(wrong(&fixture::genesis(3, other), &bytes), Some("other_network"));
-    assert!(matches!(
-        verify_by(&blocks[0], &b"genesis"[..]),
-        Err(VerifyError::Export(ExportError::Title))
-    ));
+    assert!(matches!(verify_by(&blocks[0], &b"genesis"[..]), Err(VerifyError::Export(ExportError::Title))));
 
     /// Ends with an error of the system.
     struct Broken;
@@ -134,10 +125,7 @@ fn an_incomplete_or_foreign_export_is_reported() {
         }
     }
     let broken = verify_by(&blocks[0], bytes[..begins[3]].chain(Broken));
-    assert!(
-        matches!(broken, Err(VerifyError::Export(ExportError::Input(_)))),
-        "says nothing of the export"
-    );
+    assert!(matches!(broken, Err(VerifyError::Export(ExportError::Input(_)))), "says nothing of the export");
 }
 
 /// One bit of each byte, another one in each neighbour. No byte is left out of what is checked. Nothing is executed:

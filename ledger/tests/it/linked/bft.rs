@@ -67,9 +67,7 @@ fn the_level_and_the_version_of_a_linked_header_select_its_rule() {
             let signed = intent(&home, [leg(&bft, ALICE, [put("default", &case.to_string(), "")])]);
             assert_eq!(bft.prepare(&signed), Ok(()));
             let mut step = decide(&signed.intent, Commit, [&mut bft]);
-            let Step::Decide { proofs, .. } = &mut step else {
-                unreachable!()
-            };
+            let Step::Decide { proofs, .. } = &mut step else { unreachable!() };
             let mut proof = StateProof::decode(&proofs[0].1).unwrap();
             recertify(&mut proof.certification.certified, version, signers, digest);
             proofs[0].1 = proof.encode().into();

@@ -37,9 +37,7 @@ fn decided(ledger: &mut Ledger, home: &mut Ledger, signed: &SignedIntent) -> Ste
 
 fn audit(ledgers: [&Ledger; 2]) -> IntentAudit {
     let records = ledgers.map(Ledger::intent_records);
-    IntentAudit::of(&BTreeMap::from_iter(
-        ledgers.map(Ledger::network).into_iter().zip(&records),
-    ))
+    IntentAudit::of(&BTreeMap::from_iter(ledgers.map(Ledger::network).into_iter().zip(&records)))
 }
 
 #[test]
@@ -55,18 +53,12 @@ fn a_swap_commits_on_both_ledgers_and_no_replay_changes_that() {
     for (ledger, step) in [(&mut home, own), (&mut other, remote)] {
         assert_eq!(ledger.prepare(&signed), Err("intent_known"));
         ledger.chain.clock = Some(intent.deadline);
-        assert_eq!(
-            ledger.step(&Step::Refuse(signed.clone(), name("intent_expired"))),
-            Err("intent_known")
-        );
+        assert_eq!(ledger.step(&Step::Refuse(signed.clone(), name("intent_expired"))), Err("intent_known"));
         assert_eq!(ledger.step(&step), Err("not_prepared"));
         assert_eq!((ledger.lock_count(), ledger.open_intents()), (0, vec![]));
     }
     assert_eq!(home.step(&decide(intent, Abort, [])), Err("already_decided"));
-    assert_eq!(
-        [home.balance("alice"), other.balance("alice")],
-        [FUNDS - 10, FUNDS + 20]
-    );
+    assert_eq!([home.balance("alice"), other.balance("alice")], [FUNDS - 10, FUNDS + 20]);
     assert_eq!(audit([&home, &other]).committed, 1);
 }
 
@@ -78,15 +70,9 @@ fn a_commit_is_decided_only_on_home_before_the_deadline_and_if_every_ledger_has_
     let commit = |second: &mut Ledger, third: &mut Ledger| decide(&signed.intent, Commit, [second, third]);
     assert_eq!([second.prepare(&signed), third.prepare(&signed)], [Ok(()); 2]);
     let step = commit(&mut second, &mut third);
-    assert_eq!(
-        (home.step(&step), second.step(&step)),
-        (Err("not_prepared"), Err("wrong_network"))
-    );
+    assert_eq!((home.step(&step), second.step(&step)), (Err("not_prepared"), Err("wrong_network")));
     assert_eq!(home.prepare(&signed), Ok(()));
-    assert_eq!(
-        home.step(&decide(&signed.intent, Commit, [&mut second])),
-        Err("malformed")
-    );
+    assert_eq!(home.step(&decide(&signed.intent, Commit, [&mut second])), Err("malformed"));
     let mut twice = step.clone();
     if let Step::Decide { proofs, .. } = &mut twice {
         proofs[1] = proofs[0].clone();
@@ -101,23 +87,11 @@ fn a_refusal_allows_an_abort_and_prevents_a_commit() {
     let [mut home, mut other] = Ledger::linked();
     let signed = swap(&home, &other);
     assert_eq!(home.prepare(&signed), Ok(()));
-    assert_eq!(
-        home.step(&decide(&signed.intent, Commit, [&mut other])),
-        Err("not_proven")
-    );
-    assert_eq!(
-        home.step(&decide(&signed.intent, Abort, [&mut other])),
-        Err("not_proven")
-    );
+    assert_eq!(home.step(&decide(&signed.intent, Commit, [&mut other])), Err("not_proven"));
+    assert_eq!(home.step(&decide(&signed.intent, Abort, [&mut other])), Err("not_proven"));
     assert_eq!(other.send(BOB, [pay("all", "bob", "carol", 100)]), Ok(()));
-    assert_eq!(
-        other.step(&Step::Refuse(signed.clone(), name("insufficient_funds"))),
-        Ok(())
-    );
-    assert_eq!(
-        home.step(&decide(&signed.intent, Commit, [&mut other])),
-        Err("not_prepared")
-    );
+    assert_eq!(other.step(&Step::Refuse(signed.clone(), name("insufficient_funds"))), Ok(()));
+    assert_eq!(home.step(&decide(&signed.intent, Commit, [&mut other])), Err("not_prepared"));
     assert_eq!(home.step(&decide(&signed.intent, Abort, [&mut other])), Ok(()));
     assert_eq!(home.step(&finish(&signed.intent, Commit, None)), Err("not_proven"));
     assert_eq!(home.step(&finish(&signed.intent, Abort, None)), Ok(()));
@@ -209,13 +183,7 @@ fn a_commit_carries_exactly_the_legs_as_ordinary_operations() {
     assert_eq!(ledger.send(STRANGER, operations.clone()), Err("unknown_member"));
     let block = [
         (CAROL, operations),
-        (
-            BOB,
-            vec![
-                require("default", "key", Condition::Value(b"second".to_vec())),
-                put("default", "key", "free"),
-            ],
-        ),
+        (BOB, vec![require("default", "key", Condition::Value(b"second".to_vec())), put("default", "key", "free")]),
     ];
     assert_eq!(ledger.run(block), [Ok(()); 2]);
 }
@@ -223,11 +191,7 @@ fn a_commit_carries_exactly_the_legs_as_ordinary_operations() {
 #[test]
 fn a_commit_applies_after_its_signer_has_lost_all_rights() {
     let [mut home, mut ledger] = Ledger::linked();
-    let writes = [
-        put("default", "key", "1"),
-        put("deeds", "plot", "2"),
-        pay("id", "alice", "bob", 5),
-    ];
+    let writes = [put("default", "key", "1"), put("deeds", "plot", "2"), pay("id", "alice", "bob", 5)];
     let signed = intent(&home, [leg(&ledger, ALICE, writes), leg(&ledger, BOB, [])]);
     let step = decided(&mut ledger, &mut home, &signed);
     ledger.chain.change_membership(|membership| {
@@ -237,10 +201,7 @@ fn a_commit_applies_after_its_signer_has_lost_all_rights() {
     });
     assert_eq!(ledger.step(&step), Ok(()));
     let values = [ledger.value("default", b"key"), ledger.value("deeds", b"plot")];
-    assert_eq!(
-        (values, ledger.balance("bob")),
-        ([Some(&b"1"[..]), Some(b"2")], FUNDS + 5)
-    );
+    assert_eq!((values, ledger.balance("bob")), ([Some(&b"1"[..]), Some(b"2")], FUNDS + 5));
 }
 
 #[test]
@@ -249,18 +210,11 @@ fn a_commit_applies_after_the_deadline_of_a_hold() {
     let soon = ledger.chain.next_time().plus(2000);
     let (later, paid) = (soon.plus(60_000), || payment("alice", "bob", 10));
     let hold = |id, deadline| instruct(member("alice"), id, "EUR", hold_action(paid(), deadline));
-    assert_eq!(
-        ledger.send(ALICE, [hold("posted", later), hold("voided", soon)]),
-        Ok(())
-    );
+    assert_eq!(ledger.send(ALICE, [hold("posted", later), hold("voided", soon)]), Ok(()));
     let post = post_action("posted", paid());
     let void = void_action("voided", account("alice"), account("bob"));
     let legs = [
-        leg(
-            &ledger,
-            ALICE,
-            [hold("new", later), instruct(member("alice"), "void", "EUR", void)],
-        ),
+        leg(&ledger, ALICE, [hold("new", later), instruct(member("alice"), "void", "EUR", void)]),
         leg(&ledger, BOB, [instruct(member("bob"), "post", "EUR", post)]),
     ];
     ledger.chain.clock = Some(soon);
@@ -268,10 +222,7 @@ fn a_commit_applies_after_the_deadline_of_a_hold() {
     let step = decided(&mut ledger, &mut home, &signed);
     ledger.chain.clock = Some(later);
     assert_eq!(ledger.step(&step), Ok(()));
-    assert_eq!(
-        [ledger.balance("alice"), ledger.balance("bob")],
-        [FUNDS - 20, FUNDS + 10]
-    );
+    assert_eq!([ledger.balance("alice"), ledger.balance("bob")], [FUNDS - 20, FUNDS + 10]);
 }
 
 #[test]
@@ -284,32 +235,19 @@ fn administrators_can_end_an_intent_whose_home_is_lost_and_the_audit_shows_a_spl
     };
     let (commit, next) = (decide(&intent, Commit, [&mut other]), other.chain.next_sequence());
     assert_eq!(other.step(&by_request(Abort, next)), Err("not_proven"));
-    assert_eq!(
-        other.approve(GovernanceAction::EndIntent(swap(&home, &other).intent.id(), Abort)),
-        Ok(())
-    );
+    assert_eq!(other.approve(GovernanceAction::EndIntent(swap(&home, &other).intent.id(), Abort)), Ok(()));
     assert_eq!(other.approve(GovernanceAction::EndIntent(intent.id(), Abort)), Ok(()));
-    for step in [
-        by_request(Abort, 0),
-        by_request(Abort, next),
-        by_request(Commit, next + 1),
-    ] {
+    for step in [by_request(Abort, 0), by_request(Abort, next), by_request(Commit, next + 1)] {
         assert_eq!(other.step(&step), Err("not_proven"));
     }
     assert_eq!(other.step(&by_request(Abort, next + 1)), Ok(()));
-    assert_eq!(
-        (other.status(&intent), other.lock_count()),
-        (Some(IntentStatus::RolledBack), 0)
-    );
+    assert_eq!((other.status(&intent), other.lock_count()), (Some(IntentStatus::RolledBack), 0));
 
     // The home ledger cannot overrule itself, and may still commit.
     assert_eq!(home.approve(GovernanceAction::EndIntent(intent.id(), Abort)), Ok(()));
     assert_eq!(home.step(&by_request(Abort, next)), Err("malformed"));
     assert_eq!(home.step(&commit), Ok(()));
-    assert_eq!(
-        audit([&home, &other]).conflicts,
-        [(intent.id(), home.network(), other.network())]
-    );
+    assert_eq!(audit([&home, &other]).conflicts, [(intent.id(), home.network(), other.network())]);
 }
 
 #[test]
@@ -317,22 +255,11 @@ fn the_largest_intent_fits_all_its_transactions() {
     let [mut home, mut ledger] = Ledger::linked();
     let (payment, deadline) = (payment("alice", "bob", 1), ledger.chain.next_time().plus(600_000));
     // A hold locks four keys, which is the most.
-    let hold = |number: usize| {
-        instruct(
-            member("alice"),
-            &number.to_string(),
-            "EUR",
-            hold_action(payment.clone(), deadline),
-        )
-    };
+    let hold =
+        |number: usize| instruct(member("alice"), &number.to_string(), "EUR", hold_action(payment.clone(), deadline));
     let holds = Vec::from_iter((0..100).map(hold));
-    let long_keys = (0..MAX_INTENT_OPERATIONS - 100).map(|number| {
-        put(
-            "default",
-            &format!("{number:0width$}", width = MAX_KEY_BYTES * 3 / 4),
-            "",
-        )
-    });
+    let long_keys = (0..MAX_INTENT_OPERATIONS - 100)
+        .map(|number| put("default", &format!("{number:0width$}", width = MAX_KEY_BYTES * 3 / 4), ""));
     let mut legs = vec![leg(&ledger, ALICE, holds), leg(&ledger, BOB, Vec::from_iter(long_keys))];
     legs.resize(MAX_LEGS, leg(&ledger, CAROL, []));
     let mut largest = intent(&home, legs).intent;
@@ -342,14 +269,8 @@ fn the_largest_intent_fits_all_its_transactions() {
     };
     let padding = 200 + MAX_INTENT_BYTES - codec::encode(&pad(200)).len();
     let too_large = signed(pad(padding + 1));
-    assert_eq!(
-        too_large.intent.check(),
-        Err(IntentError::TooLarge(MAX_INTENT_BYTES + 1))
-    );
+    assert_eq!(too_large.intent.check(), Err(IntentError::TooLarge(MAX_INTENT_BYTES + 1)));
     assert_eq!(ledger.prepare(&too_large), Err("malformed"));
     let step = decided(&mut ledger, &mut home, &signed(pad(padding)));
-    assert_eq!(
-        (ledger.step(&step), ledger.balance("alice"), ledger.lock_count()),
-        (Ok(()), 0, 0)
-    );
+    assert_eq!((ledger.step(&step), ledger.balance("alice"), ledger.lock_count()), (Ok(()), 0, 0));
 }

@@ -27,10 +27,7 @@ pub fn assert_copies_continue(
     ledger.chain.finish();
     let (copy, dir) = (copy_of(ledger.store()), tempfile::tempdir().unwrap());
     let audit = verify::audit_store(copy.path(), &genesis, VerifyOptions::default(), &mut |_| ()).unwrap();
-    assert_eq!(
-        (audit.report.findings, audit.intents),
-        (vec![], ledger.intent_records())
-    );
+    assert_eq!((audit.report.findings, audit.intents), (vec![], ledger.intent_records()));
     let report = verify_export(&ledger.chain.export(), &genesis);
     assert_eq!(report.unwrap().findings, []);
 
@@ -50,12 +47,7 @@ fn a_reopened_or_restored_store_keeps_enforcing_locks_and_shards() {
     assert_eq!(moving.source.prepare(&swap(&moving.source, &moving.target)), Ok(()));
     moving.turns(&[Freeze, Receive]);
     let (frozen, mut ledger) = (moving.put("key", ""), moving.source);
-    let writes = [
-        pay("late", "alice", "carol", 1),
-        frozen,
-        put(SPREAD, "plain", ""),
-        put("default", "key", ""),
-    ];
+    let writes = [pay("late", "alice", "carol", 1), frozen, put(SPREAD, "plain", ""), put("default", "key", "")];
     let extend = |ledger: &mut Ledger| {
         let verdicts = ledger.run(writes.map(|write| (ALICE, vec![write])));
         assert_eq!(verdicts, [Err("locked"), Err("wrong_shard"), Err("not_routed"), Ok(())]);
@@ -69,13 +61,8 @@ fn a_reopened_or_restored_store_keeps_enforcing_locks_and_shards() {
 #[test]
 fn the_chain_context_has_links_and_shards_and_survives_its_encoding() {
     let mut ledger = Ledger::new(0);
-    let shard = |space| {
-        GovernanceAction::Shard(
-            namespace(space),
-            Ring::new(vec![ledger.network()]),
-            BucketSet::default(),
-        )
-    };
+    let shard =
+        |space| GovernanceAction::Shard(namespace(space), Ring::new(vec![ledger.network()]), BucketSet::default());
     let actions = [
         (shard("cash"), false),
         (ledger.link_action(), false),
@@ -88,10 +75,7 @@ fn the_chain_context_has_links_and_shards_and_survives_its_encoding() {
         assert_eq!(ledger.approve(action).is_ok(), is_applied);
         let context = ledger.chain.recorded().iter().fold(None, next).unwrap();
         let decoded = ChainContext::decode(&context.encode()).unwrap();
-        assert_eq!(
-            (decoded.governance(), decoded.digest()),
-            (&ledger.chain.governance, context.digest())
-        );
+        assert_eq!((decoded.governance(), decoded.digest()), (&ledger.chain.governance, context.digest()));
         // The default state of links has no encoding of its own.
         assert!(ChainContext::decode(&[context.encode(), vec![0, 0]].concat()).is_err());
     }

@@ -59,28 +59,17 @@ fn with_first_value(ledger: &Ledger, operations: &[Operation], value: &[u8]) -> 
 
 #[test]
 fn changed_records_steps_and_requests_cause_no_panic() {
-    let options = Options {
-        has_shards: true,
-        ..Options::default()
-    };
+    let options = Options { has_shards: true, ..Options::default() };
     let mut ledger = Simulation::new(0, options).run().unwrap().ledgers.remove(0);
     let ownership = ledger.prove(StateQuery::Key(system_key(&ShardRecord::key(&namespace(SPREAD)))), None);
-    let proof = ShardProof {
-        version: SHARD_PROOF_VERSION,
-        keys: ownership.clone(),
-        ownership,
-    };
+    let proof = ShardProof { version: SHARD_PROOF_VERSION, keys: ownership.clone(), ownership };
     let transactions = ledger.chain.blocks.iter().flat_map(Block::transactions);
     let mut samples = Vec::from_iter(transactions.map(|transaction| transaction.body().operations.clone()));
     samples.retain(|operations| operations.len() > 1);
     samples.extend(vec![vec![put_bytes(SYSTEM_NAMESPACE, b"proof", &proof.encode())]; 10]);
 
     let edit = (any::<Index>(), prop::collection::vec(any::<u8>(), 0..3), 0..3_usize);
-    let cases = (
-        any::<Index>(),
-        prop::collection::vec(edit, 1..4),
-        prop::collection::vec(any::<u8>(), 0..64),
-    );
+    let cases = (any::<Index>(), prop::collection::vec(edit, 1..4), prop::collection::vec(any::<u8>(), 0..64));
     let config = quipu_fixtures::cases(300, 10_000);
     let ledger = RefCell::new(ledger);
     let outcome = TestRunner::new(config).run(&cases, |(sample, edits, random)| {
@@ -94,10 +83,7 @@ fn changed_records_steps_and_requests_cause_no_panic() {
             let mut value = value.clone();
             for (at, inserted, removed) in &edits {
                 // Most edits keep the length, so that the value often still decodes.
-                let (start, removed) = (
-                    at.index(value.len() + 1),
-                    if *removed == 0 { 1 } else { inserted.len() },
-                );
+                let (start, removed) = (at.index(value.len() + 1), if *removed == 0 { 1 } else { inserted.len() });
                 value.splice(start..value.len().min(start + removed), inserted.iter().copied());
             }
             decode_all(&ledger, key, &value);

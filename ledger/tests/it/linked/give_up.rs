@@ -61,10 +61,7 @@ fn a_request_names_the_record_ends_its_move_and_lowers_no_counter() {
     moving.turns(&[Freeze, Receive, Ship]);
     let (frozen, peer, last) = (moving.bucket(), moving.target.network(), undo(&moving.put("c", "")));
     let (ledger, served) = (&mut moving.source, Bucket::of(b"served"));
-    assert_eq!(
-        ledger.approve(action(giving_up(ledger, SPREAD, &[served]))),
-        Err("malformed")
-    );
+    assert_eq!(ledger.approve(action(giving_up(ledger, SPREAD, &[served]))), Err("malformed"));
     let mut request = giving_up(ledger, SPREAD, &[frozen]);
     (request.sent, request.received) = (9, vec![(peer, 4)]);
     assert_eq!(ledger.approve(action(request)), Ok(()));
@@ -75,14 +72,10 @@ fn a_request_names_the_record_ends_its_move_and_lowers_no_counter() {
     // The next request waits for the block after the last step.
     let next = giving_up(ledger, SPREAD, &[served]);
     let early = ledger.request(0, action(next.clone()));
-    for step in [
-        [discard(ledger, SPREAD, &[], &[frozen]), vec![last]].concat(),
-        discard(ledger, SPREAD, &[frozen], &[]),
-    ] {
-        assert_eq!(
-            ledger.run([(BOB, step), (CAROL, early.clone())]),
-            [Ok(()), Err("out_of_turn")]
-        );
+    for step in
+        [[discard(ledger, SPREAD, &[], &[frozen]), vec![last]].concat(), discard(ledger, SPREAD, &[frozen], &[])]
+    {
+        assert_eq!(ledger.run([(BOB, step), (CAROL, early.clone())]), [Ok(()), Err("out_of_turn")]);
     }
     let mut changed = |change: &dyn Fn(&mut GiveUp)| {
         let mut request = next.clone();
@@ -99,27 +92,12 @@ fn a_request_names_the_record_ends_its_move_and_lowers_no_counter() {
     assert_eq!(changed(&|it| it.received.push((peer, 5))), Err("malformed"));
 
     // A key that is written just before the request must not outlive a step just after it.
-    let (put, mut second) = (
-        vec![stored(SPREAD, "served", "")],
-        giving_up(ledger, SPREAD, &[Bucket::of(b"other")]),
-    );
+    let (put, mut second) = (vec![stored(SPREAD, "served", "")], giving_up(ledger, SPREAD, &[Bucket::of(b"other")]));
     second.before.serving.set(served, false);
-    let block = [
-        put.clone(),
-        early,
-        put,
-        discard(ledger, SPREAD, &[served], &[]),
-        ledger.request(1, action(second)),
-    ];
+    let block = [put.clone(), early, put, discard(ledger, SPREAD, &[served], &[]), ledger.request(1, action(second))];
     assert_eq!(
         ledger.run(block.map(|operations| (ALICE, operations))),
-        [
-            Ok(()),
-            Ok(()),
-            Err("wrong_shard"),
-            Err("out_of_turn"),
-            Err("out_of_turn")
-        ]
+        [Ok(()), Ok(()), Err("wrong_shard"), Err("out_of_turn"), Err("out_of_turn")]
     );
     assert_python_agrees(ledger);
 }
@@ -129,19 +107,13 @@ fn a_step_deletes_only_keys_of_given_up_buckets_past_the_policy_and_the_rules_an
     const SPACE: &str = "notary";
     let mut moving = with_keys(SPACE);
     let (live, live_key) = (moving.bucket(), undo(&moving.put("a", "")));
-    let (put, [stale, empty]) = (
-        stored(SPACE, "stale", ""),
-        [b"stale", b"empty"].map(|key| Bucket::of(key)),
-    );
+    let (put, [stale, empty]) = (stored(SPACE, "stale", ""), [b"stale", b"empty"].map(|key| Bucket::of(key)));
     let (ledger, delete) = (&mut moving.source, undo(&put));
     assert_eq!(ledger.send(ALICE, [put.clone()]), Ok(()));
     assert_eq!(ledger.approve(set_rules(SPACE, [rule("never", "false")])), Ok(()));
     let step = [discard(ledger, SPACE, &[], &[stale]), vec![delete.clone()]].concat();
     assert_eq!(ledger.send(BOB, step), Err("out_of_turn"));
-    assert_eq!(
-        ledger.approve(action(giving_up(ledger, SPACE, &[stale, empty]))),
-        Ok(())
-    );
+    assert_eq!(ledger.approve(action(giving_up(ledger, SPACE, &[stale, empty]))), Ok(()));
     assert_eq!(moving.turn(), (Freeze, Err("out_of_turn")));
 
     let (ledger, both) = (&mut moving.source, [stale, empty]);
@@ -183,10 +155,7 @@ fn a_bucket_is_not_done_while_an_intent_can_still_put_a_key_there() {
     let delete = [discard(source, SPREAD, &[], &buckets), vec![undo(&put)]].concat();
     let done = discard(source, SPREAD, &buckets, &[]);
     for first in [&delete, &commit, &delete] {
-        assert_eq!(
-            source.run([(BOB, first.clone()), (BOB, done.clone())]),
-            [Ok(()), Err("not_empty")]
-        );
+        assert_eq!(source.run([(BOB, first.clone()), (BOB, done.clone())]), [Ok(()), Err("not_empty")]);
     }
     assert_eq!(source.send(BOB, done), Ok(()));
     assert_eq!(source.value(SPREAD, put.key()), None);

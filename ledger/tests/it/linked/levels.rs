@@ -45,13 +45,10 @@ fn below_its_level_a_step_or_a_request_fails_as_unknown_bytes_do() {
             GovernanceAction::Shard(space.clone(), ring.clone(), BucketSet::default()),
             GovernanceAction::SetRing(space, ring),
         ];
-        let steps = steps
-            .iter()
-            .filter(|step| level < Level::LINKS || matches!(step, Step::Move(_)));
+        let steps = steps.iter().filter(|step| level < Level::LINKS || matches!(step, Step::Move(_)));
         let requests = actions.into_iter().filter(|action| level < action.level());
-        let transactions = steps
-            .map(|step| ledger.operations(step))
-            .chain(requests.map(|action| ledger.request(0, action)));
+        let transactions =
+            steps.map(|step| ledger.operations(step)).chain(requests.map(|action| ledger.request(0, action)));
         for operations in Vec::from_iter(transactions) {
             let mut unknown = operations.clone();
             unknown[0] = put_bytes(SYSTEM_NAMESPACE, operations[0].key(), b"\xff");
@@ -94,25 +91,15 @@ impl GovernedView for Recording<'_> {
 fn reads(ledger: &mut Ledger, operations: &[Operation]) -> Vec<StateKey> {
     let transaction = ledger.chain.sign(ALICE, 30_000, operations.to_vec());
     let (chain, body) = (&ledger.chain, fixture::transactions_of(vec![transaction]));
-    let (view, block) = (
-        Recording(&chain.maps, Mutex::default()),
-        fixture::next(&chain.tip, body),
-    );
+    let (view, block) = (Recording(&chain.maps, Mutex::default()), fixture::next(&chain.tip, body));
     execute_governed(&Sequential, &view, &block, chain.tip.membership(), &chain.governance).unwrap();
     view.1.into_inner().unwrap()
 }
 
 #[test]
 fn a_ledger_without_links_reads_no_lock() {
-    let writes = [
-        put("default", "key", ""),
-        put("deeds", "plot", ""),
-        pay("id", "alice", "bob", 1),
-    ];
-    let (before, mut ledger) = (
-        reads(&mut Ledger::at_level(0, Level::POLICIES), &writes),
-        Ledger::new(0),
-    );
+    let writes = [put("default", "key", ""), put("deeds", "plot", ""), pay("id", "alice", "bob", 1)];
+    let (before, mut ledger) = (reads(&mut Ledger::at_level(0, Level::POLICIES), &writes), Ledger::new(0));
     assert_eq!(reads(&mut ledger, &writes), before);
     assert!(before.iter().all(|key| key.namespace() != SYSTEM_NAMESPACE));
     // One lock for each operation's key, and one for each of the two accounts.

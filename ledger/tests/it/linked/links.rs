@@ -25,11 +25,7 @@ fn aborted() -> (Ledger, Ledger, SignedIntent) {
 }
 
 fn roll_back(signed: &SignedIntent, proof: impl Into<ByteBuf>) -> Step {
-    Step::Finish {
-        intent: signed.intent.clone(),
-        decision: Abort,
-        authority: Authority::Proof(proof.into()),
-    }
+    Step::Finish { intent: signed.intent.clone(), decision: Abort, authority: Authority::Proof(proof.into()) }
 }
 
 #[test]
@@ -40,14 +36,8 @@ fn a_link_needs_an_approved_request_with_exactly_its_effects() {
     assert_eq!(ledger.send(CAROL, foreign), Err("malformed"));
     assert_eq!(ledger.send(CAROL, &request[..1]), Err("malformed"));
     assert_eq!(ledger.send(CAROL, &request[1..]), Err("malformed"));
-    assert_eq!(
-        ledger.send(CAROL, other.request(0, other.link_action())),
-        Err("wrong_network")
-    );
-    assert_eq!(
-        ledger.send(CAROL, ledger.request(1, other.link_action())),
-        Err("wrong_sequence")
-    );
+    assert_eq!(ledger.send(CAROL, other.request(0, other.link_action())), Err("wrong_network"));
+    assert_eq!(ledger.send(CAROL, ledger.request(1, other.link_action())), Err("wrong_sequence"));
     assert_eq!(ledger.approve(ledger.link_action()), Err("malformed"));
     assert!(!ledger.chain.governance.is_linked());
     assert_eq!(ledger.send(CAROL, request.clone()), Ok(()));
@@ -64,29 +54,18 @@ fn a_link_with_open_intents_cannot_be_removed_even_in_the_block_that_opens_one()
     for is_prepare_first in [true, false] {
         let [home, mut ledger] = Ledger::linked();
         let unlink = ledger.request(0, GovernanceAction::Unlink(home.network()));
-        let mut block = [
-            (unlink, Err("link_in_use")),
-            (ledger.operations(&Step::Prepare(swap(&home, &ledger))), Ok(())),
-        ];
+        let mut block =
+            [(unlink, Err("link_in_use")), (ledger.operations(&Step::Prepare(swap(&home, &ledger))), Ok(()))];
         block.rotate_left(is_prepare_first.into());
         let (transactions, expected): (Vec<_>, Vec<_>) = block.into_iter().unzip();
-        assert_eq!(
-            ledger.run(transactions.into_iter().map(|operations| (CAROL, operations))),
-            expected
-        );
+        assert_eq!(ledger.run(transactions.into_iter().map(|operations| (CAROL, operations))), expected);
     }
     let (mut home, mut ledger, signed) = aborted();
     let unlink = GovernanceAction::Unlink(home.network());
     assert_eq!(ledger.approve(unlink.clone()), Err("link_in_use"));
     assert_eq!(ledger.step(&finish(&signed.intent, Abort, Some(&mut home))), Ok(()));
     assert_eq!(ledger.approve(unlink.clone()), Ok(()));
-    assert_eq!(
-        (
-            ledger.record(&Link::key(home.network())),
-            ledger.chain.governance.is_linked()
-        ),
-        (None, true)
-    );
+    assert_eq!((ledger.record(&Link::key(home.network())), ledger.chain.governance.is_linked()), (None, true));
     assert_eq!(ledger.approve(unlink), Err("not_linked"));
 }
 
@@ -98,11 +77,7 @@ fn a_link_follows_changes_of_voters_and_never_goes_back() {
     let new = finish(&signed.intent, Abort, Some(&mut home));
     assert_eq!(ledger.step(&new), Err("not_proven"));
     let advances = home.advances(ledger.link(home.network()));
-    assert_eq!(
-        ledger.step(advances.last().unwrap()),
-        Err("not_proven"),
-        "too few of its signers are known"
-    );
+    assert_eq!(ledger.step(advances.last().unwrap()), Err("not_proven"), "too few of its signers are known");
     for step in &advances {
         assert_eq!(ledger.step(step), Ok(()));
     }
@@ -120,25 +95,15 @@ fn former_voters_can_forge_only_until_the_link_is_advanced() {
         let (signed, mut forger) = (swap(&home, &ledger), Forger::of(0));
         assert_eq!(ledger.prepare(&signed), Ok(()));
         home.replace_voter();
-        for step in home
-            .advances(ledger.link(home.network()))
-            .iter()
-            .filter(|_| is_advanced)
-        {
+        for step in home.advances(ledger.link(home.network())).iter().filter(|_| is_advanced) {
             assert_eq!(ledger.step(step), Ok(()));
         }
         let (link, key) = (ledger.link(home.network()), DecisionRecord::key(signed.intent.id()));
-        let record = codec::encode(&DecisionRecord {
-            decision: Abort,
-            ledgers: Vec::new(),
-        });
+        let record = codec::encode(&DecisionRecord { decision: Abort, ledgers: Vec::new() });
         let foreign = Forger::of(9).proof(&link, &key, &record);
         assert_eq!(ledger.step(&roll_back(&signed, foreign)), Err("not_proven"));
         let expected = if is_advanced { Err("not_proven") } else { Ok(()) };
-        assert_eq!(
-            ledger.step(&roll_back(&signed, forger.proof(&link, &key, &record))),
-            expected
-        );
+        assert_eq!(ledger.step(&roll_back(&signed, forger.proof(&link, &key, &record))), expected);
         assert_eq!(ledger.step(&forger.advance(&link)), expected);
     }
 }
@@ -150,10 +115,7 @@ fn a_link_stops_at_a_forced_recovery_until_it_is_approved_again() {
     home.upgrade(Level::LINKS);
     let mut ledger = Ledger::new(1);
     let signed = swap(&home, &ledger);
-    assert_eq!(
-        [ledger.approve(home.link_action()), ledger.prepare(&signed)],
-        [Ok(()); 2]
-    );
+    assert_eq!([ledger.approve(home.link_action()), ledger.prepare(&signed)], [Ok(()); 2]);
     home.chain.clock = Some(signed.intent.deadline);
     assert_eq!(home.step(&decide(&signed.intent, Abort, [])), Ok(()));
     home.chain.recover();
@@ -170,10 +132,7 @@ fn a_link_stops_at_a_forced_recovery_until_it_is_approved_again() {
     let mut header = certification.certified;
     header.roll = header.roll.or(certification.since.unwrap().roll);
     assert!(header.roll.is_some());
-    assert_eq!(
-        ledger.step(&Step::Advance(home.as_link(), Box::new(header))),
-        Err("not_proven")
-    );
+    assert_eq!(ledger.step(&Step::Advance(home.as_link(), Box::new(header))), Err("not_proven"));
 
     assert_eq!(ledger.approve(home.link_action()), Ok(()));
     assert_eq!(ledger.step(&step), Ok(()));

@@ -33,17 +33,9 @@ impl Move {
         let next = first.with(ledgers[1].network());
         shard(&mut ledgers, space, &first, &next);
         let [source, target] = ledgers;
-        let (planned, mut tags) = (
-            next.buckets_of(target.network()),
-            (0..100).map(|number| format!("{{{number}}}")),
-        );
+        let (planned, mut tags) = (next.buckets_of(target.network()), (0..100).map(|number| format!("{{{number}}}")));
         let tag = tags.find(|tag| planned.contains(Bucket::of(tag.as_bytes()))).unwrap();
-        Self {
-            source,
-            target,
-            space,
-            tag,
-        }
+        Self { source, target, space, tag }
     }
 
     pub fn bucket(&self) -> Bucket {
@@ -78,11 +70,7 @@ impl Move {
     }
 
     fn send(&mut self, step: &MoveStep, batch: &Batch) -> Verdict {
-        let ledger = if step.kind == Receive {
-            &mut self.target
-        } else {
-            &mut self.source
-        };
+        let ledger = if step.kind == Receive { &mut self.target } else { &mut self.source };
         ledger.send(CAROL, carrying(ledger, step, batch))
     }
 
@@ -114,12 +102,7 @@ fn a_bucket_is_served_by_at_most_one_ledger_and_no_step_can_be_replayed() {
         let on_target = if steps.len() >= 8 { Ok(()) } else { NOT_SERVED };
         assert_eq!(moving.write("a", "new"), [NOT_SERVED, on_target]);
         for (step, batch) in &steps {
-            assert_eq!(
-                moving.send(step, batch),
-                Err("out_of_turn"),
-                "{:?} after {kind:?}",
-                step.kind
-            );
+            assert_eq!(moving.send(step, batch), Err("out_of_turn"), "{:?} after {kind:?}", step.kind);
         }
     }
     assert_eq!(moving.values(), [vec![], vec![&b"new"[..], b"b", b"c"]]);
@@ -128,10 +111,7 @@ fn a_bucket_is_served_by_at_most_one_ledger_and_no_step_can_be_replayed() {
     // The bucket returns, and the old batches still cannot bring their values back.
     let ring = moving.source.ring(SPREAD).without(moving.target.network());
     for ledger in [&mut moving.source, &mut moving.target] {
-        assert_eq!(
-            ledger.approve(GovernanceAction::SetRing(namespace(SPREAD), ring.clone())),
-            Ok(())
-        );
+        assert_eq!(ledger.approve(GovernanceAction::SetRing(namespace(SPREAD), ring.clone())), Ok(()));
     }
     std::mem::swap(&mut moving.source, &mut moving.target);
     moving.turns(&[Freeze, Receive, Ship, Receive, Ship, Receive, Ship, Receive, Close]);
@@ -147,11 +127,7 @@ fn a_move_needs_the_same_ring_on_both_ledgers_and_follows_it() {
     let mut moving = Move::new(SPREAD);
     let (ring, (mut step, batch)) = (moving.source.ring(SPREAD), moving.next(0));
     let staying = ring.buckets_of(moving.source.network()).iter().next().unwrap();
-    step.record = moving
-        .source
-        .shard_record(SPREAD)
-        .after_freeze(step.peer, &[staying])
-        .unwrap();
+    step.record = moving.source.shard_record(SPREAD).after_freeze(step.peer, &[staying]).unwrap();
     assert_eq!(moving.send(&step, &batch), Err("not_planned"));
     let set_ring = GovernanceAction::SetRing(namespace(SPREAD), ring.without(moving.source.network()));
     assert_eq!(moving.source.approve(set_ring.clone()), Ok(()));
@@ -189,16 +165,10 @@ fn a_bucket_with_a_lock_is_not_emptied_even_if_the_key_is_absent() {
         if is_present {
             assert_eq!(moving.write("key", "old")[0], Ok(()));
         }
-        let signed = intent(
-            &moving.target,
-            [leg(&moving.source, ALICE, [moving.put("key", "committed")])],
-        );
+        let signed = intent(&moving.target, [leg(&moving.source, ALICE, [moving.put("key", "committed")])]);
         assert_eq!(moving.source.prepare(&signed), Ok(()));
         moving.turns(&[Freeze, Receive]);
-        assert_eq!(
-            moving.turn(),
-            (Ship, Err(if is_present { "locked" } else { "not_empty" }))
-        );
+        assert_eq!(moving.turn(), (Ship, Err(if is_present { "locked" } else { "not_empty" })));
 
         let (early, Move { source, target, .. }) = (moving.next(0), &mut moving);
         assert_eq!(target.step(&decide(&signed.intent, Decision::Commit, [source])), Ok(()));
@@ -217,24 +187,15 @@ fn a_write_once_key_moves_and_stays_write_once() {
     assert_eq!(moving.write("deed", "second"), [Err("already_written"), NOT_SERVED]);
     moving.turns(&[Freeze, Receive, Ship, Receive, Ship, Receive, Close]);
     assert_eq!(moving.write("deed", "second"), [NOT_SERVED, Err("already_written")]);
-    let (namespace, key) = (
-        namespace("notary"),
-        stored_key(format!("{}deed", moving.tag).as_bytes()),
-    );
-    assert_eq!(
-        moving.target.send(ALICE, [Operation::Delete { namespace, key }]),
-        Err("read_only")
-    );
+    let (namespace, key) = (namespace("notary"), stored_key(format!("{}deed", moving.tag).as_bytes()));
+    assert_eq!(moving.target.send(ALICE, [Operation::Delete { namespace, key }]), Err("read_only"));
     assert_eq!(moving.values(), [vec![], vec![b"first"]]);
 }
 
 #[test]
 fn the_largest_key_with_the_largest_value_can_be_moved() {
     let mut moving = Move::new(SPREAD);
-    let (key, value) = (
-        "k".repeat(MAX_SHARDED_KEY_BYTES - moving.tag.len()),
-        "v".repeat(MAX_SHARDED_VALUE_BYTES),
-    );
+    let (key, value) = ("k".repeat(MAX_SHARDED_KEY_BYTES - moving.tag.len()), "v".repeat(MAX_SHARDED_VALUE_BYTES));
     assert_eq!(moving.write(&key, &value)[0], Ok(()));
     moving.turns(&[Freeze, Receive, Ship, Receive, Ship, Receive, Close]);
     assert!(moving.values() == [vec![], vec![value.as_bytes()]]);

@@ -30,10 +30,7 @@ fn assert_refuses(ledger: &mut Ledger, signed: &SignedIntent, code: &'static str
     assert_eq!(ledger.step(&refuse("another_code")), Err("not_refused"));
     assert_eq!(ledger.step(&refuse(code)), Ok(()));
     assert_eq!(ledger.status(&signed.intent), Some(IntentStatus::Refused(name(code))));
-    assert_eq!(
-        (ledger.prepare(signed), ledger.lock_count()),
-        (Err("intent_known"), locks)
-    );
+    assert_eq!((ledger.prepare(signed), ledger.lock_count()), (Err("intent_known"), locks));
 }
 
 #[test]
@@ -126,23 +123,14 @@ fn locks_stop_every_write_that_could_make_the_commit_fail() {
     let writes = [
         (ALICE, pay("other", "alice", "carol", 1)),
         (CAROL, pay("other", "carol", "bob", 1)),
-        (
-            ALICE,
-            instruct(member("alice"), "id", "EUR", AssetAction::Open(labelled)),
-        ),
+        (ALICE, instruct(member("alice"), "id", "EUR", AssetAction::Open(labelled))),
         (ALICE, delete("deeds", "plot")),
         (ALICE, put_bytes("deeds.owner", b"plot", &member("bob").encode())),
         (BOB, put("notary", "deed", "other")),
         (BOB, put("default", "read", "now present")),
     ];
-    assert_eq!(
-        ledger.run(writes.map(|(sender, write)| (sender, vec![write]))),
-        [Err("locked"); 7]
-    );
-    let free = [
-        require("default", "read", Condition::Absent),
-        put("default", "reader", "1"),
-    ];
+    assert_eq!(ledger.run(writes.map(|(sender, write)| (sender, vec![write]))), [Err("locked"); 7]);
+    let free = [require("default", "read", Condition::Absent), put("default", "reader", "1")];
     assert_eq!(ledger.send(BOB, free), Ok(()));
     assert_eq!(ledger.balance("alice"), FUNDS, "preparing applies nothing");
 }
@@ -204,11 +192,7 @@ fn no_leg_names_the_system_namespace() {
         assert_eq!(ledger.step(&Step::Execute(local)), Err("malformed"));
     }
     // A policy never changes, so its guard needs no lock.
-    let guard = require(
-        SYSTEM_NAMESPACE,
-        "policy/cash",
-        Condition::Value(codec::encode(&Policy::Assets)),
-    );
+    let guard = require(SYSTEM_NAMESPACE, "policy/cash", Condition::Value(codec::encode(&Policy::Assets)));
     let guarded = alone(&ledger, &home, ALICE, [guard]);
     assert_eq!((ledger.prepare(&guarded), ledger.lock_count()), (Ok(()), 0));
 }
@@ -216,17 +200,9 @@ fn no_leg_names_the_system_namespace() {
 #[test]
 fn the_deadline_must_be_ahead_by_at_most_a_day() {
     let [mut ledger, home] = Ledger::linked();
-    let (now, template) = (
-        ledger.chain.next_time(),
-        alone(&ledger, &home, ALICE, [put("default", "key", "")]),
-    );
+    let (now, template) = (ledger.chain.next_time(), alone(&ledger, &home, ALICE, [put("default", "key", "")]));
     ledger.chain.clock = Some(now);
-    let until = |ms| {
-        signed(Intent {
-            deadline: now.plus(ms),
-            ..template.intent.clone()
-        })
-    };
+    let until = |ms| signed(Intent { deadline: now.plus(ms), ..template.intent.clone() });
     assert_refuses(&mut ledger, &until(0), "intent_expired");
     assert_refuses(&mut ledger, &until(MAX_INTENT_LIFETIME_MS + 1), "deadline_too_far");
     assert_eq!(ledger.prepare(&until(MAX_INTENT_LIFETIME_MS)), Ok(()));
@@ -252,10 +228,7 @@ fn a_ledger_prepares_only_its_own_part_and_only_with_the_links_to_end_it() {
 fn a_local_intent_swaps_at_once_without_links_and_only_once() {
     let mut ledger = Ledger::new(0);
     let legs = |units| {
-        [
-            leg(&ledger, ALICE, [pay("a", "alice", "bob", 10)]),
-            leg(&ledger, BOB, [pay("b", "bob", "alice", units)]),
-        ]
+        [leg(&ledger, ALICE, [pay("a", "alice", "bob", 10)]), leg(&ledger, BOB, [pay("b", "bob", "alice", units)])]
     };
     let [overdrawn, covered] = [111, 110].map(|units| intent(&ledger, legs(units)));
     assert_eq!(ledger.step(&Step::Execute(overdrawn)), Err("insufficient_funds"));
@@ -280,15 +253,11 @@ fn a_namespace_gets_no_policy_and_no_shards_under_a_lock() {
     assert_eq!(ledger.approve(shard), Err("namespace_in_use"));
 
     let grants = [Grant::Everyone];
-    ledger
-        .chain
-        .change_membership(|membership| grant(membership, "land.owner", &grants));
+    ledger.chain.change_membership(|membership| grant(membership, "land.owner", &grants));
     let in_companion = alone(&ledger, &home, ALICE, [put("land.owner", "key", "")]);
     assert_eq!(ledger.prepare(&in_companion), Ok(()));
     ledger.chain.change_membership(|membership| {
-        [SPREAD, "land.owner"]
-            .into_iter()
-            .for_each(|space| grant(membership, space, &[]));
+        [SPREAD, "land.owner"].into_iter().for_each(|space| grant(membership, space, &[]));
     });
     let mut set = |space, policy| ledger.approve(GovernanceAction::SetPolicy(namespace(space), policy));
     assert_eq!(set(SPREAD, Policy::WriteOnce), Err("namespace_in_use"));
@@ -302,23 +271,12 @@ fn a_payer_cannot_keep_the_payee_from_posting_a_hold() {
     let [mut ledger, home] = Ledger::linked();
     let (deadline, paid) = (ledger.chain.next_time().plus(60_000), payment("alice", "bob", 10));
     let hold = hold_action(paid.clone(), deadline);
-    assert_eq!(
-        ledger.send(ALICE, [instruct(member("alice"), "held", "EUR", hold)]),
-        Ok(())
-    );
+    assert_eq!(ledger.send(ALICE, [instruct(member("alice"), "held", "EUR", hold)]), Ok(()));
     let read = |record: RecordKey| require_bytes("cash.balance", &codec::encode(&record), Condition::Present);
-    let id = quipu_ledger::asset::InstructionId {
-        owner: member("alice"),
-        id: name("held"),
-    };
+    let id = quipu_ledger::asset::InstructionId { owner: member("alice"), id: name("held") };
     let locks_hold = alone(&ledger, &home, ALICE, [read(RecordKey::Hold(id))]);
     assert_refuses(&mut ledger, &locks_hold, "no_consent");
-    let locks_account = alone(
-        &ledger,
-        &home,
-        ALICE,
-        [read(RecordKey::Account(account("alice"), name("EUR")))],
-    );
+    let locks_account = alone(&ledger, &home, ALICE, [read(RecordKey::Account(account("alice"), name("EUR")))]);
     assert_eq!(ledger.prepare(&locks_account), Ok(()));
 
     assert_eq!(ledger.send(BOB, [pay("back", "bob", "alice", 1)]), Err("locked"));

@@ -32,10 +32,7 @@ fn sharding(ledger: &Ledger, space: &str, keys: &[&str]) -> GovernanceAction {
 fn a_fourth_ledger_gets_about_a_quarter_of_the_buckets_and_no_other_bucket_moves() {
     let network = |set: u8, number: u8| NetworkId(Hash::of(Context::Network, &[&[set, number]]));
     for set in 0..20 {
-        let (three, fourth) = (
-            Ring::new((0..3).map(|number| network(set, number)).collect()),
-            network(set, 3),
-        );
+        let (three, fourth) = (Ring::new((0..3).map(|number| network(set, number)).collect()), network(set, 3));
         let (before, after) = (three.owners(), three.with(fourth).owners());
         let moved = Vec::from_iter(before.iter().zip(&after).filter(|(from, to)| from != to));
         assert!(moved.iter().all(|(_, to)| **to == fourth));
@@ -70,25 +67,12 @@ fn each_ledgers_own_state_says_which_buckets_it_serves() {
         let (namespace, key) = (namespace(SPREAD), key.to_vec());
         let operations = [
             put_bytes(SPREAD, &key, b""),
-            Operation::Delete {
-                namespace: namespace.clone(),
-                key: key.clone(),
-            },
-            Operation::Require {
-                namespace,
-                key,
-                condition: Condition::Absent,
-            },
+            Operation::Delete { namespace: namespace.clone(), key: key.clone() },
+            Operation::Require { namespace, key, condition: Condition::Absent },
         ];
-        assert_eq!(
-            ledger.run(operations.clone().map(|operation| (ALICE, vec![operation]))),
-            [expected; 3]
-        );
+        assert_eq!(ledger.run(operations.clone().map(|operation| (ALICE, vec![operation]))), [expected; 3]);
         for operation in operations.into_iter().filter(|_| expected.is_err()) {
-            assert_eq!(
-                ledger.prepare(&intent(&home, [leg(&ledger, ALICE, [operation])])),
-                expected
-            );
+            assert_eq!(ledger.prepare(&intent(&home, [leg(&ledger, ALICE, [operation])])), expected);
         }
     }
     let too_large = stored(SPREAD, "{own}large", &"v".repeat(MAX_SHARDED_VALUE_BYTES + 1));
@@ -98,10 +82,8 @@ fn each_ledgers_own_state_says_which_buckets_it_serves() {
 #[test]
 fn only_an_empty_namespace_without_owners_can_be_sharded() {
     let mut ledger = Ledger::new(0);
-    let block = [
-        (CAROL, ledger.request(0, sharding(&ledger, "default", &[]))),
-        (ALICE, vec![put("default", "key", "")]),
-    ];
+    let block =
+        [(CAROL, ledger.request(0, sharding(&ledger, "default", &[]))), (ALICE, vec![put("default", "key", "")])];
     assert_eq!(ledger.run(block), [Err("namespace_in_use"), Ok(())]);
     for (space, code) in [
         ("default", "namespace_in_use"),
@@ -113,29 +95,14 @@ fn only_an_empty_namespace_without_owners_can_be_sharded() {
         assert_eq!(ledger.approve(sharding(&ledger, space, &[])), Err(code), "{space}");
     }
     let owned = GovernanceAction::SetPolicy(namespace("new"), Policy::Owned);
-    let block = [
-        ledger.request(0, sharding(&ledger, "new", &[])),
-        ledger.request(1, owned.clone()),
-    ];
-    assert_eq!(
-        ledger.run(block.map(|request| (CAROL, request))),
-        [Ok(()), Err("namespace_in_use")]
-    );
+    let block = [ledger.request(0, sharding(&ledger, "new", &[])), ledger.request(1, owned.clone())];
+    assert_eq!(ledger.run(block.map(|request| (CAROL, request))), [Ok(()), Err("namespace_in_use")]);
     assert_eq!(ledger.approve(owned), Err("namespace_in_use"));
-    assert_eq!(
-        ledger.approve(sharding(&ledger, "new", &["key"])),
-        Err("namespace_in_use")
-    );
+    assert_eq!(ledger.approve(sharding(&ledger, "new", &["key"])), Err("namespace_in_use"));
 
     let (own, foreign) = (ledger.ring("new"), Ring::new(vec![Ledger::founded(1).network()]));
-    assert_eq!(
-        ledger.approve(GovernanceAction::SetRing(namespace("new"), foreign)),
-        Err("malformed")
-    );
-    assert_eq!(
-        ledger.approve(GovernanceAction::SetRing(namespace(SPREAD), own)),
-        Err("not_sharded")
-    );
+    assert_eq!(ledger.approve(GovernanceAction::SetRing(namespace("new"), foreign)), Err("malformed"));
+    assert_eq!(ledger.approve(GovernanceAction::SetRing(namespace(SPREAD), own)), Err("not_sharded"));
 }
 
 #[test]
@@ -153,52 +120,33 @@ fn a_proof_of_absence_needs_a_proof_of_ownership_at_the_same_height() {
     let ownership = prove_record(&mut ledger, SPREAD);
     let genesis = ledger.chain.blocks[0].clone();
     let verify = |ownership: &StateProof, keys| {
-        let proof = ShardProof {
-            version: SHARD_PROOF_VERSION,
-            ownership: ownership.clone(),
-            keys,
-        };
-        ShardProof::decode(&proof.encode())
-            .unwrap()
-            .verify(&genesis, &VerifyPolicy::default())
+        let proof = ShardProof { version: SHARD_PROOF_VERSION, ownership: ownership.clone(), keys };
+        ShardProof::decode(&proof.encode()).unwrap().verify(&genesis, &VerifyPolicy::default())
     };
     let prefix = |prefix: &[u8]| prefix_query(SPREAD, prefix);
     assert_eq!(verify(&ownership, prove_key(&mut ledger, &own)).unwrap().entries, []);
     for (ownership, keys) in [
         (ownership.clone(), before_sharding),
         (ownership.clone(), prove_key(&mut ledger, &foreign)),
-        (
-            ownership.clone(),
-            prove_key(&mut ledger, &[&own[..2], b"foreign"].concat()),
-        ),
+        (ownership.clone(), prove_key(&mut ledger, &[&own[..2], b"foreign"].concat())),
         (ownership.clone(), ledger.prove(prefix(&own[..4]), None)),
         (prove_record(&mut ledger, "default"), prove_key(&mut ledger, &foreign)),
     ] {
         assert!(matches!(verify(&ownership, keys), Err(ShardProofError::NotServed)));
     }
     assert_eq!(ledger.send(ALICE, [stored(SPREAD, "{own}key", "value")]), Ok(()));
-    let (ownership, keys) = (
-        prove_record(&mut ledger, SPREAD),
-        ledger.prove(prefix(&stored_key(b"{own}")), None),
-    );
+    let (ownership, keys) = (prove_record(&mut ledger, SPREAD), ledger.prove(prefix(&stored_key(b"{own}")), None));
     assert_eq!(verify(&ownership, keys).unwrap().entries[0].key, b"{own}key");
 }
 
 #[test]
 fn a_scan_of_buckets_merges_them_in_the_order_of_the_plain_keys() {
     let mut ledger = Ledger::new(0);
-    let all = GovernanceAction::Shard(
-        namespace(SPREAD),
-        Ring::new(vec![ledger.network()]),
-        Bucket::all().collect(),
-    );
+    let all = GovernanceAction::Shard(namespace(SPREAD), Ring::new(vec![ledger.network()]), Bucket::all().collect());
     assert_eq!(ledger.approve(all), Ok(()));
     let keys =
         BTreeSet::from_iter((0..60).map(|number| format!("{}{{{}}}{number}", ["a", "b", "c"][number % 3], number % 7)));
-    assert_eq!(
-        ledger.send(ALICE, Vec::from_iter(keys.iter().map(|key| stored(SPREAD, key, key)))),
-        Ok(())
-    );
+    assert_eq!(ledger.send(ALICE, Vec::from_iter(keys.iter().map(|key| stored(SPREAD, key, key)))), Ok(()));
     // The keys with the tag 0 are left out, as if their bucket were frozen.
     let buckets: BucketSet = (1..7).map(|tag| Bucket::of(tag.to_string().as_bytes())).collect();
     let view = ledger.store().view().unwrap();

@@ -50,10 +50,7 @@ fn intents_end_atomically_under_crashes_forgeries_and_partitions() {
     run_seeds(Options::default(), &required);
 }
 
-const SHARDED: Options = Options {
-    has_shards: true,
-    decides_by_timeout: false,
-};
+const SHARDED: Options = Options { has_shards: true, decides_by_timeout: false };
 
 #[test]
 fn moves_keep_every_write_and_one_server_for_each_bucket() {
@@ -72,10 +69,7 @@ fn moves_keep_every_write_and_one_server_for_each_bucket() {
 
 #[test]
 fn a_participant_that_decides_by_a_timeout_is_caught() {
-    let options = Options {
-        decides_by_timeout: true,
-        ..Options::default()
-    };
+    let options = Options { decides_by_timeout: true, ..Options::default() };
     let seed = (1..=SPARE_SEEDS).find(|seed| Simulation::new(*seed, options).run().err() == Some(Split));
     eprintln!("caught by seed {}", seed.expect("the mutant has survived"));
 }

@@ -23,11 +23,7 @@ pub struct Journal {
 
 impl Default for Journal {
     fn default() -> Self {
-        let mut journal = Self {
-            leaves: Vec::new(),
-            holds: Vec::new(),
-            current: BTreeMap::new(),
-        };
+        let mut journal = Self { leaves: Vec::new(), holds: Vec::new(), current: BTreeMap::new() };
         journal.append(None, (Version::default(), None, None, Height::ZERO), Height::ZERO);
         journal
     }

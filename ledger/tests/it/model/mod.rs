@@ -97,8 +97,7 @@ impl Model {
             }
             results.push(TransactionResult { id, outcome });
         }
-        self.outcomes
-            .push(results.iter().map(|result| result.outcome).collect());
+        self.outcomes.push(results.iter().map(|result| result.outcome).collect());
         self.follow(height);
         let kept = membership.parameters.state_proofs;
         let executed = ExecutionCommitment {
@@ -141,10 +140,7 @@ impl Model {
             return Err(Reason::UnknownMember);
         };
         for (operation, index) in body.operations.iter().zip(0..) {
-            let known = membership
-                .namespaces
-                .iter()
-                .any(|rights| rights.name == *operation.namespace());
+            let known = membership.namespaces.iter().any(|rights| rights.name == *operation.namespace());
             if !known || operation.writes() && !membership.may_write(member, operation.namespace()) {
                 return Err(Reason::NotPermitted { operation: index });
             }
@@ -195,24 +191,13 @@ pub struct BlockPlan {
 
 impl BlockPlan {
     pub fn new(pause_ms: u64, transactions: Vec<TransactionPlan>) -> Self {
-        Self {
-            pause_ms,
-            opening: false,
-            transactions,
-        }
+        Self { pause_ms, opening: false, transactions }
     }
 
     /// A block with one transaction.
     pub fn single(sender: u8, operations: Vec<Operation>) -> Self {
         let lifetime_ms = 1000;
-        Self::new(
-            1,
-            vec![TransactionPlan::New {
-                sender,
-                lifetime_ms,
-                operations,
-            }],
-        )
+        Self::new(1, vec![TransactionPlan::New { sender, lifetime_ms, operations }])
     }
 }
 
@@ -237,54 +222,34 @@ fn operation() -> impl Strategy<Value = Operation> {
         version().prop_map(Condition::Version),
         value().prop_map(Condition::Value),
     ];
-    (
-        namespace,
-        proptest::collection::vec(b'a'..b'd', 1..3),
-        0..8,
-        value(),
-        condition,
-    )
-        .prop_map(|(namespace, key, choice, value, condition)| {
+    (namespace, proptest::collection::vec(b'a'..b'd', 1..3), 0..8, value(), condition).prop_map(
+        |(namespace, key, choice, value, condition)| {
             let namespace = Namespace::new(namespace).unwrap();
             match choice {
                 0..4 => Operation::Put { namespace, key, value },
                 4..6 => Operation::Delete { namespace, key },
-                _ => Operation::Require {
-                    namespace,
-                    key,
-                    condition,
-                },
+                _ => Operation::Require { namespace, key, condition },
             }
-        })
+        },
+    )
 }
 
 pub fn transaction() -> impl Strategy<Value = TransactionPlan> {
-    let new = (
-        0_u8..6,
-        -3_000_i64..70_000,
-        proptest::collection::vec(operation(), 1..5),
-    )
-        .prop_map(|(sender, lifetime_ms, operations)| TransactionPlan::New {
+    let new = (0_u8..6, -3_000_i64..70_000, proptest::collection::vec(operation(), 1..5)).prop_map(
+        |(sender, lifetime_ms, operations)| TransactionPlan::New {
             // Member 0 writes in `default`, 1 in both, 2 nowhere, 3 is a stranger.
             sender: [0, 0, 1, 1, 2, 3][usize::from(sender)],
             lifetime_ms,
             operations,
-        });
+        },
+    );
     prop_oneof![4 => new, 1 => any::<usize>().prop_map(TransactionPlan::Again)]
 }
 
 pub fn plans(blocks: std::ops::Range<usize>) -> impl Strategy<Value = Vec<BlockPlan>> {
     let pause = prop_oneof![3 => 0_u64..1_500, 1 => 0_u64..25_000];
-    let block = (
-        pause,
-        prop::bool::weighted(0.15),
-        proptest::collection::vec(transaction(), 0..5),
-    );
-    let block = block.prop_map(|(pause_ms, opening, transactions)| BlockPlan {
-        pause_ms,
-        opening,
-        transactions,
-    });
+    let block = (pause, prop::bool::weighted(0.15), proptest::collection::vec(transaction(), 0..5));
+    let block = block.prop_map(|(pause_ms, opening, transactions)| BlockPlan { pause_ms, opening, transactions });
     proptest::collection::vec(block, blocks)
 }
 
@@ -307,10 +272,7 @@ pub fn chain_in(format: u8, membership: Membership, plans: &[BlockPlan]) -> (Mem
             blocks.push(fixture::opening(&tip, header.term.next(), 0, &[0]));
         } else {
             let time = header.time.plus(plan.pause_ms);
-            let transactions = plan
-                .transactions
-                .iter()
-                .filter_map(|plan| make(plan, &tip, time, &mut made));
+            let transactions = plan.transactions.iter().filter_map(|plan| make(plan, &tip, time, &mut made));
             let body = fixture::transactions_of(transactions.collect());
             let header = tip.next(header.term, time, Slot(0), header.executed, &body);
             blocks.push(rules::seal(header, body, &fixture::node_key(0)).unwrap());
@@ -329,11 +291,7 @@ fn make(
     match plan {
         TransactionPlan::Again(_) if made.is_empty() => None,
         TransactionPlan::Again(number) => Some(made[number % made.len()].clone()),
-        TransactionPlan::New {
-            sender,
-            lifetime_ms,
-            operations,
-        } => {
+        TransactionPlan::New { sender, lifetime_ms, operations } => {
             let expires_at = TimeMs(time.0.checked_add_signed(*lifetime_ms).unwrap());
             let number = u64::try_from(made.len()).unwrap();
             let transaction = fixture::transaction(tip.network(), *sender, number, expires_at, operations.clone());

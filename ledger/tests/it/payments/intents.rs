@@ -63,10 +63,7 @@ fn an_intent_that_is_prepared_at_level_3_finishes_at_level_4_despite_freezes() {
     for ledger in [&mut home, &mut other] {
         assert_eq!(ledger.prepare(&signed), Ok(()));
         ledger.allow_controls();
-        assert_eq!(
-            ["alice", "bob"].map(|owner| ledger.act(CAROL, freeze(owner))),
-            [Ok(()); 2]
-        );
+        assert_eq!(["alice", "bob"].map(|owner| ledger.act(CAROL, freeze(owner))), [Ok(()); 2]);
     }
     assert_eq!(home.step(&decide(&signed.intent, Commit, [&mut other])), Ok(()));
     assert_eq!(home.step(&finish(&signed.intent, Commit, None)), Ok(()));
@@ -80,22 +77,14 @@ fn an_intent_that_is_prepared_at_level_3_finishes_at_level_4_despite_freezes() {
 fn a_prepared_payment_takes_no_further_lock_and_commits_despite_freezes() {
     let [mut ledger, home] = controlled();
     // The locks are those of the id, both accounts and the hold.
-    for (signer, operation, locks) in [
-        (ALICE, pay("paid", "alice", "bob", 1), 3),
-        (ALICE, hold(&ledger, "held"), 4),
-        (BOB, post("held"), 4),
-    ] {
+    for (signer, operation, locks) in
+        [(ALICE, pay("paid", "alice", "bob", 1), 3), (ALICE, hold(&ledger, "held"), 4), (BOB, post("held"), 4)]
+    {
         assert_eq!(prepare(&mut ledger, &home, signer, operation), Ok(()));
         assert_eq!(ledger.lock_count(), locks);
-        assert_eq!(
-            ["alice", "bob"].map(|owner| ledger.act(CAROL, freeze(owner))),
-            [Ok(()); 2]
-        );
+        assert_eq!(["alice", "bob"].map(|owner| ledger.act(CAROL, freeze(owner))), [Ok(()); 2]);
         ledger.commit_open_intents();
-        assert_eq!(
-            ["alice", "bob"].map(|owner| ledger.act(CAROL, unfreeze(owner))),
-            [Ok(()); 2]
-        );
+        assert_eq!(["alice", "bob"].map(|owner| ledger.act(CAROL, unfreeze(owner))), [Ok(()); 2]);
     }
     assert_eq!(ledger.balance("bob"), FUNDS + 11);
     assert_verifiers_agree(&mut [ledger]);
@@ -123,10 +112,7 @@ fn the_new_actions_wait_for_the_lock_on_each_balance_that_they_depend_on() {
         }
         assert_eq!(ledger.act(sender, action), Ok(()));
     }
-    assert_eq!(
-        prepare(&mut ledger, &home, ALICE, pay("late", "alice", "carol", 1)),
-        Err("account_closed")
-    );
+    assert_eq!(prepare(&mut ledger, &home, ALICE, pay("late", "alice", "carol", 1)), Err("account_closed"));
     assert_verifiers_agree(&mut [ledger]);
 }
 
@@ -160,56 +146,39 @@ fn a_lock_on_a_new_record_stops_only_other_intents() {
 
 #[test]
 fn a_frozen_account_loses_nothing_and_no_new_intent_delays_the_issuer() {
-    let mut ledgers = [
-        (freeze("alice"), Err("account_frozen")),
-        (freeze_debits("alice"), Ok(())),
-    ]
-    .map(|(freezing, receiving)| {
-        let [mut ledger, home] = controlled();
-        assert_eq!(
-            ledger.send(ALICE, [hold(&ledger, "first"), hold(&ledger, "second")]),
-            Ok(())
-        );
-        assert_eq!(ledger.send(CAROL, [void("carol", "first")]), Err("not_owner"));
-        assert_eq!(ledger.act(CAROL, freezing), Ok(()));
+    let mut ledgers =
+        [(freeze("alice"), Err("account_frozen")), (freeze_debits("alice"), Ok(()))].map(|(freezing, receiving)| {
+            let [mut ledger, home] = controlled();
+            assert_eq!(ledger.send(ALICE, [hold(&ledger, "first"), hold(&ledger, "second")]), Ok(()));
+            assert_eq!(ledger.send(CAROL, [void("carol", "first")]), Err("not_owner"));
+            assert_eq!(ledger.act(CAROL, freezing), Ok(()));
 
-        for (signer, debit) in [
-            (ALICE, pay("out", "alice", "bob", 1)),
-            (ALICE, hold(&ledger, "third")),
-            (BOB, post("first")),
-        ] {
-            assert_eq!(ledger.send(signer, [debit.clone()]), Err("account_frozen"));
-            assert_eq!(
-                execute_locally(&mut ledger, signer, debit.clone()),
-                Err("account_frozen")
-            );
-            assert_eq!(prepare(&mut ledger, &home, signer, debit), Err("no_consent"));
-        }
-        assert_eq!(
-            ledger.act(ALICE, refund("alice", "alice", "carol", 1)),
-            Err("account_frozen")
-        );
-        let credit = pay("in", "bob", "alice", 1);
-        for locking in [require_account("alice"), void("bob", "first"), credit.clone()] {
-            assert_eq!(prepare(&mut ledger, &home, BOB, locking), Err("no_consent"));
-        }
+            for (signer, debit) in
+                [(ALICE, pay("out", "alice", "bob", 1)), (ALICE, hold(&ledger, "third")), (BOB, post("first"))]
+            {
+                assert_eq!(ledger.send(signer, [debit.clone()]), Err("account_frozen"));
+                assert_eq!(execute_locally(&mut ledger, signer, debit.clone()), Err("account_frozen"));
+                assert_eq!(prepare(&mut ledger, &home, signer, debit), Err("no_consent"));
+            }
+            assert_eq!(ledger.act(ALICE, refund("alice", "alice", "carol", 1)), Err("account_frozen"));
+            let credit = pay("in", "bob", "alice", 1);
+            for locking in [require_account("alice"), void("bob", "first"), credit.clone()] {
+                assert_eq!(prepare(&mut ledger, &home, BOB, locking), Err("no_consent"));
+            }
 
-        assert_eq!(ledger.send(CAROL, [void("carol", "first")]), Ok(()));
-        assert_eq!(execute_locally(&mut ledger, CAROL, void("carol", "second")), Ok(()));
-        assert_eq!(ledger.act(CAROL, order("alice", "bob", FUNDS.unsigned_abs())), Ok(()));
-        assert_eq!(execute_locally(&mut ledger, BOB, credit), receiving);
-        ledger
-    });
+            assert_eq!(ledger.send(CAROL, [void("carol", "first")]), Ok(()));
+            assert_eq!(execute_locally(&mut ledger, CAROL, void("carol", "second")), Ok(()));
+            assert_eq!(ledger.act(CAROL, order("alice", "bob", FUNDS.unsigned_abs())), Ok(()));
+            assert_eq!(execute_locally(&mut ledger, BOB, credit), receiving);
+            ledger
+        });
     assert_verifiers_agree(&mut ledgers);
 }
 
 #[test]
 fn from_level_4_an_intent_locks_a_hold_only_if_it_writes_it() {
     let [mut ledger, home] = Ledger::linked();
-    assert_eq!(
-        ledger.send(ALICE, [hold(&ledger, "held"), hold(&ledger, "other")]),
-        Ok(())
-    );
+    assert_eq!(ledger.send(ALICE, [hold(&ledger, "held"), hold(&ledger, "other")]), Ok(()));
     let read = require(&RecordKey::Hold(instruction_id("alice", "held")), Condition::Present);
     assert_eq!(prepare(&mut ledger, &home, BOB, read.clone()), Ok(()));
     ledger.allow_controls();
@@ -218,18 +187,12 @@ fn from_level_4_an_intent_locks_a_hold_only_if_it_writes_it() {
     assert_eq!(prepare(&mut ledger, &home, BOB, read.clone()), Err("no_consent"));
     assert_eq!(execute_locally(&mut ledger, BOB, read.clone()), Ok(()));
     for (id, verdict) in [("other", Err("no_consent")), ("held", Ok(()))] {
-        let legs = [
-            leg(&ledger, ALICE, [read.clone()]),
-            leg(&ledger, BOB, [void("bob", id)]),
-        ];
+        let legs = [leg(&ledger, ALICE, [read.clone()]), leg(&ledger, BOB, [void("bob", id)])];
         assert_eq!(ledger.prepare(&intent(&home, legs)), verdict);
     }
     // The issuer's void waits for an intent that was prepared before the freeze, or that could not finish.
     assert_eq!(ledger.act(CAROL, freeze("alice")), Ok(()));
-    assert_eq!(
-        ["held", "other"].map(|id| ledger.send(CAROL, [void("carol", id)])),
-        [Err("locked"), Ok(())]
-    );
+    assert_eq!(["held", "other"].map(|id| ledger.send(CAROL, [void("carol", id)])), [Err("locked"), Ok(())]);
     ledger.commit_open_intents();
     assert_eq!(ledger.balance("alice"), FUNDS);
     assert_verifiers_agree(&mut [ledger]);

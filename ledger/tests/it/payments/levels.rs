@@ -35,16 +35,12 @@ fn the_new_actions_are_malformed_below_level_4_and_in_every_leg() {
         ] {
             let put = ledger.instruction(sender, action);
             if level < 4 {
-                assert_eq!(
-                    ledger.run([ALICE, BOB, CAROL].map(|by| (by, vec![put.clone()]))),
-                    [Err("malformed"); 3]
-                );
+                assert_eq!(ledger.run([ALICE, BOB, CAROL].map(|by| (by, vec![put.clone()]))), [Err("malformed"); 3]);
             }
             if level >= 2 {
                 let [remote, local] = [&home, &ledger].map(|home| intent(home, [leg(&ledger, sender, [put.clone()])]));
-                let locked = remote
-                    .intent
-                    .locked_keys(ledger.network(), &|space| ledger.chain.governance.policy(space));
+                let locked =
+                    remote.intent.locked_keys(ledger.network(), &|space| ledger.chain.governance.policy(space));
                 assert_eq!(Vec::from_iter(locked), [StateKey::new(put.namespace(), put.key())]);
                 assert_eq!(ledger.step(&Step::Execute(local)), Err("malformed"));
                 assert_eq!(ledger.prepare(&remote), Err("malformed"));
@@ -55,10 +51,7 @@ fn the_new_actions_are_malformed_below_level_4_and_in_every_leg() {
         for (skipped, decoded) in [(1, Err("wrong_sequence")), (0, Ok(()))] {
             let request = ledger.request(skipped, GovernanceAction::AllowControls(namespace("cash")));
             assert_eq!(ledger.send(CAROL, &request[..1]), Err("malformed"));
-            assert_eq!(
-                ledger.send(CAROL, request),
-                if level < 4 { Err("malformed") } else { decoded }
-            );
+            assert_eq!(ledger.send(CAROL, request), if level < 4 { Err("malformed") } else { decoded });
         }
         ledger
     });
@@ -69,15 +62,9 @@ fn the_new_actions_are_malformed_below_level_4_and_in_every_leg() {
 fn an_upgrade_counts_from_the_next_block_and_controls_from_the_next_transaction() {
     let mut ledger = Ledger::new(0);
     let freezing = (CAROL, vec![ledger.instruction(CAROL, freeze("alice"))]);
-    let allowing = (
-        CAROL,
-        ledger.request(0, GovernanceAction::AllowControls(namespace("cash"))),
-    );
+    let allowing = (CAROL, ledger.request(0, GovernanceAction::AllowControls(namespace("cash"))));
     let upgrade = (CAROL, vec![ledger.chain.upgrade(4).to_put()]);
-    assert_eq!(
-        ledger.run([upgrade, allowing.clone(), freezing.clone()]),
-        [Ok(()), Err("malformed"), Err("malformed")]
-    );
+    assert_eq!(ledger.run([upgrade, allowing.clone(), freezing.clone()]), [Ok(()), Err("malformed"), Err("malformed")]);
     let paying = (ALICE, vec![pay("late", "alice", "bob", 1)]);
     assert_eq!(
         ledger.run([freezing.clone(), allowing, freezing, paying]),
@@ -100,18 +87,7 @@ fn refunds_in_the_block_of_their_payment_never_exceed_it() {
         (BOB, vec![back("f", 4)]),
         (BOB, vec![back("g", 1)]),
     ];
-    assert_eq!(
-        ledger.run(block),
-        [
-            Err("unknown_payment"),
-            Ok(()),
-            exceeds,
-            Ok(()),
-            exceeds,
-            Ok(()),
-            exceeds
-        ]
-    );
+    assert_eq!(ledger.run(block), [Err("unknown_payment"), Ok(()), exceeds, Ok(()), exceeds, Ok(()), exceeds]);
 }
 
 #[test]
@@ -125,9 +101,5 @@ fn the_verifiers_replay_random_chains_across_the_upgrade() {
     }
     let applied = ledgers.iter().flat_map(|ledger| ledger.scan("cash", b""));
     let variants = applied.map(|(_, value)| codec::encode(&asset::decode::<Instruction>(value).unwrap().action)[0]);
-    assert_eq!(
-        BTreeSet::from_iter(variants),
-        BTreeSet::from_iter(0..12),
-        "every action is applied"
-    );
+    assert_eq!(BTreeSet::from_iter(variants), BTreeSet::from_iter(0..12), "every action is applied");
 }

@@ -21,15 +21,8 @@ use crate::generated::names::*;
 use crate::policies::store_chain::{catch_up, copy_of, instruction_id, join_from};
 
 const DAY_MS: u64 = 86_400_000;
-const OLDEST_FIRST: StatementFilter = StatementFilter {
-    since: None,
-    until: None,
-    reverse: false,
-};
-const NEWEST_FIRST: StatementFilter = StatementFilter {
-    reverse: true,
-    ..OLDEST_FIRST
-};
+const OLDEST_FIRST: StatementFilter = StatementFilter { since: None, until: None, reverse: false };
+const NEWEST_FIRST: StatementFilter = StatementFilter { reverse: true, ..OLDEST_FIRST };
 
 /// Appends a block of transactions with memos, all of which must be applied.
 fn apply<const COUNT: usize>(ledger: &mut Ledger, block: [(u8, &str, Vec<Operation>); COUNT]) {
@@ -53,16 +46,8 @@ fn add_day(ledger: &mut Ledger) -> TimeMs {
     apply(
         ledger,
         [
-            (
-                ALICE,
-                "rent",
-                vec![pay(&id("rent"), "alice", "bob", 5), by("alice", "posted", hold.clone())],
-            ),
-            (
-                ALICE,
-                "",
-                vec![by("alice", "voided", hold), put("default", "key", &id("value"))],
-            ),
+            (ALICE, "rent", vec![pay(&id("rent"), "alice", "bob", 5), by("alice", "posted", hold.clone())]),
+            (ALICE, "", vec![by("alice", "voided", hold), put("default", "key", &id("value"))]),
         ],
     );
     let local = intent(ledger, [leg(ledger, ALICE, [pay(&id("leg"), "alice", "bob", 7)])]);
@@ -70,11 +55,7 @@ fn add_day(ledger: &mut Ledger) -> TimeMs {
     apply(
         ledger,
         [
-            (
-                BOB,
-                "too much",
-                vec![by("bob", "refund", refund(&id("rent"), "bob", "alice", 2))],
-            ),
+            (BOB, "too much", vec![by("bob", "refund", refund(&id("rent"), "bob", "alice", 2))]),
             (BOB, "", vec![by("bob", "post", post), by("bob", "void", void)]),
             (CAROL, "by the relayer", step),
             (CAROL, "", vec![by("carol", "freeze", freeze("alice"))]),
@@ -87,23 +68,15 @@ fn add_day(ledger: &mut Ledger) -> TimeMs {
             (
                 CAROL,
                 "case 9",
-                vec![
-                    by("carol", "order", order("alice", "bob", 1)),
-                    by("carol", "unfreeze", unfreeze("alice")),
-                ],
+                vec![by("carol", "order", order("alice", "bob", 1)), by("carol", "unfreeze", unfreeze("alice"))],
             ),
             (ALICE, "", vec![delete("default", "key")]),
         ],
     );
-    for ((issuer, from), (nominee, to)) in [
-        ((CAROL, "carol"), (ALICE, "alice")),
-        ((ALICE, "alice"), (CAROL, "carol")),
-    ] {
+    for ((issuer, from), (nominee, to)) in [((CAROL, "carol"), (ALICE, "alice")), ((ALICE, "alice"), (CAROL, "carol"))]
+    {
         assert_eq!(ledger.act(issuer, nominate(to)), Ok(()));
-        assert_eq!(
-            ledger.act(nominee, take_over(from, to, ledger.balance(from).unsigned_abs())),
-            Ok(())
-        );
+        assert_eq!(ledger.act(nominee, take_over(from, to, ledger.balance(from).unsigned_abs())), Ok(()));
     }
     assert_eq!(ledger.send(CAROL, [pay(&id("issue"), "carol", "alice", 100)]), Ok(()));
     midnight
@@ -143,15 +116,8 @@ fn page(
     cursor: (Option<Version>, Height),
     limit: usize,
 ) -> Result<Page<StatementLine, Version>, StoreError> {
-    let page = view
-        .statement_lines(
-            &namespace("cash"),
-            (&account("alice"), &name("EUR")),
-            filter,
-            cursor,
-            limit,
-        )?
-        .unwrap();
+    let page =
+        view.statement_lines(&namespace("cash"), (&account("alice"), &name("EUR")), filter, cursor, limit)?.unwrap();
     // A page does not split a transaction, and none has more than two lines.
     assert!(page.items.len() <= limit + 1);
     Ok(page)
@@ -163,10 +129,7 @@ fn statement(view: &ReadView<'_>, filter: StatementFilter, limit: usize) -> List
 
 /// Filters with bounds at and around the time of each line of the whole statement, and the lines that each must give.
 fn filtered(all: &[StatementLine]) -> Vec<(StatementFilter, Vec<StatementLine>)> {
-    let times = all
-        .iter()
-        .map(|line| line.posting.time.0)
-        .flat_map(|time| time - 1..=time + 1);
+    let times = all.iter().map(|line| line.posting.time.0).flat_map(|time| time - 1..=time + 1);
     let mut cases = Vec::new();
     for time in BTreeSet::from_iter(times.chain([0, u64::MAX])) {
         let (at, later) = (Some(TimeMs(time)), Some(TimeMs(time.saturating_add(DAY_MS))));
@@ -192,15 +155,9 @@ fn status_key(owner: &str) -> Vec<u8> {
 
 /// Ordinary and computed keys: overwritten, deleted, and never written.
 fn keys() -> Vec<(Namespace, Vec<u8>)> {
-    let computed = ["alice", "bob", "carol"]
-        .map(status_key)
-        .into_iter()
-        .chain([balance_key("alice")]);
+    let computed = ["alice", "bob", "carol"].map(status_key).into_iter().chain([balance_key("alice")]);
     let ordinary = ["ke", "key", "keys"].map(|key| (namespace("default"), key.into()));
-    computed
-        .map(|key| (namespace("cash.balance"), key))
-        .chain(ordinary)
-        .collect()
+    computed.map(|key| (namespace("cash.balance"), key)).chain(ordinary).collect()
 }
 
 #[test]
@@ -210,13 +167,9 @@ fn lines_have_their_references_and_the_old_call_lists_new_kinds_as_transfers() {
     let view = ledger.store().view().unwrap();
     let lines = statement(&view, OLDEST_FIRST, 100).unwrap();
     let old = all_pages(|after| {
-        view.statement(&namespace("cash"), &account("alice"), &name("EUR"), after, 2)
-            .map(Option::unwrap)
+        view.statement(&namespace("cash"), &account("alice"), &name("EUR"), after, 2).map(Option::unwrap)
     });
-    let (old, rent) = (
-        old.unwrap(),
-        instruction_id("alice", &format!("rent-{}", lines[1].posting.time.0)),
-    );
+    let (old, rent) = (old.unwrap(), instruction_id("alice", &format!("rent-{}", lines[1].posting.time.0)));
     let expected = [
         (Transfer, Transfer, 100, ""),
         (Transfer, Transfer, -5, "rent"),
@@ -235,10 +188,7 @@ fn lines_have_their_references_and_the_old_call_lists_new_kinds_as_transfers() {
     let (mut total, mut held) = (0, 0);
     for ((line, mut old), expected) in lines.iter().zip(old).zip(expected) {
         let kind = line.posting.kind;
-        assert_eq!(
-            (kind, old.kind, old.amount, str::from_utf8(&line.memo).unwrap()),
-            expected
-        );
+        assert_eq!((kind, old.kind, old.amount, str::from_utf8(&line.memo).unwrap()), expected);
         assert_eq!(line.original.as_ref(), (kind == Refund).then_some(&rent));
         (total, held) = (total + old.amount, held + old.held_change);
         assert_eq!((old.available, old.held), (total - held, held));
@@ -263,9 +213,7 @@ fn every_page_size_direction_and_time_filter_lists_the_same_items() {
         let all = reversed(&view.history(&space, &key, None, 100, usize::MAX).unwrap().items);
         for limit in 1..=all.len() + 1 {
             assert_eq!(
-                view.reverse_history(&space, &key, None, limit, usize::MAX)
-                    .unwrap()
-                    .items,
+                view.reverse_history(&space, &key, None, limit, usize::MAX).unwrap().items,
                 all[..limit.min(all.len())]
             );
             for (items, bytes) in [(limit, usize::MAX), (100, limit)] {
@@ -285,10 +233,7 @@ fn pages_at_one_height_ignore_the_writes_between_them() {
     for filter in [OLDEST_FIRST, NEWEST_FIRST] {
         let before = store.view().unwrap();
         let listed = all_pages(|after| {
-            assert_eq!(
-                ledger.act(ALICE, AssetAction::Transfer(payment("alice", "bob", 1))),
-                Ok(())
-            );
+            assert_eq!(ledger.act(ALICE, AssetAction::Transfer(payment("alice", "bob", 1))), Ok(()));
             page(&ledger.store().view().unwrap(), filter, (after, before.height()), 2)
         });
         assert_eq!(listed.unwrap(), statement(&before, filter, 100).unwrap());
@@ -363,18 +308,13 @@ fn a_store_from_a_snapshot_answers_rightly_or_not_at_all() {
         let view = restored.view().unwrap();
         let status = |height| view.get_at(&namespace("cash.balance"), &status_key("bob"), height);
         assert_eq!([taken_at, view.height()].map(status), [Ok(None), Ok(None)]);
-        assert!(
-            status(taken_at.previous().unwrap()).is_err(),
-            "the next block may have deleted it"
-        );
+        assert!(status(taken_at.previous().unwrap()).is_err(), "the next block may have deleted it");
     };
     assert!(restored.gap().is_some());
     check();
     let mut backfill = Backfill::new(restored.clone());
     while let Some((first, last)) = backfill.wanted() {
-        backfill
-            .add(source.backfill_blocks(first, last, usize::MAX).unwrap())
-            .unwrap();
+        backfill.add(source.backfill_blocks(first, last, usize::MAX).unwrap()).unwrap();
     }
     check();
 }

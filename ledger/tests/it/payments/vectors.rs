@@ -41,17 +41,9 @@ fn actions() -> [(&'static str, AssetAction, Value); 10] {
         ("mint", freeze("alice"), freezing(Some("frozen"))),
         ("mint", freeze_debits("alice"), freezing(Some("debits_frozen"))),
         ("mint", unfreeze("alice"), freezing(None)),
-        (
-            "mint",
-            order("alice", "court", 500),
-            json!({ "order": { "amount": "500", "payee": court, "payer": alice } }),
-        ),
+        ("mint", order("alice", "court", 500), json!({ "order": { "amount": "500", "payee": court, "payer": alice } })),
         ("alice", close("alice"), json!({ "close": alice })),
-        (
-            "bob",
-            refund("invoice-17", "bob", "alice", 250),
-            json!({ "refund": refunding }),
-        ),
+        ("bob", refund("invoice-17", "bob", "alice", 250), json!({ "refund": refunding })),
         ("mint", nominate("bank"), json!({ "nominate": bank })),
         ("mint", AssetAction::Nominate(None), json!({ "nominate": null })),
         ("bank", take_over("mint", "bank", 10_000), taking(Some("10000"))),
@@ -114,10 +106,7 @@ fn malformed() -> Vec<Value> {
         |issued: u8, limit: u8| codec::encode(&("EUR", 11_u8, account("mint"), account("bank"), Some(issued), limit));
     assert!(asset::decode::<Instruction>(&taking(1, 1)).is_ok());
     vec![
-        instruction(
-            "a freeze that closes",
-            codec::encode(&("EUR", 6_u8, account("alice"), Some(2_u8))),
-        ),
+        instruction("a freeze that closes", codec::encode(&("EUR", 6_u8, account("alice"), Some(2_u8)))),
         instruction("an issued amount of zero", taking(0, 1)),
         instruction("a limit of zero", taking(1, 0)),
         instruction("an unknown action", codec::encode(&("EUR", 12_u8, account("alice")))),
@@ -132,14 +121,7 @@ fn with_long_names() -> Vec<Operation> {
     let labelled = || with_label(member(&long), &long);
     let (original, amount) = (instruction_id(&long, &long), Amount::MAX);
     let actions = [
-        AssetAction::Refund {
-            original,
-            payment: Payment {
-                from: labelled(),
-                to: labelled(),
-                amount,
-            },
-        },
+        AssetAction::Refund { original, payment: Payment { from: labelled(), to: labelled(), amount } },
         freeze(&long),
         close(&long),
         nominate(&long),
@@ -157,31 +139,19 @@ fn readings() -> Vec<Value> {
     let payments = ["mint", "bank"].map(|payer| put(payer, AssetAction::Transfer(payment(payer, "alice", 1250))));
     let guarded = |why, puts: &[Operation], further: &[Operation]| reading(why, &[puts, &guards, further].concat());
     let [bank, court] = ["bank", "court"].map(|owner| issuer("cash", "EUR", owner));
-    let no_account = require_bytes(
-        bank.namespace().as_str(),
-        bank.key(),
-        Condition::Value(codec::encode(&definition)),
-    );
+    let no_account = require_bytes(bank.namespace().as_str(), bank.key(), Condition::Value(codec::encode(&definition)));
     vec![
         guarded("every action", &every_action, &[]),
         reading("no guard", &every_action),
         reading("the longest names", &with_long_names()),
         reading("only the issuer guard", &[payments[1].clone(), bank.clone()]),
-        guarded(
-            "the first issuer guard that decodes",
-            &payments,
-            &[no_account, bank, court.clone()],
-        ),
+        guarded("the first issuer guard that decodes", &payments, &[no_account, bank, court.clone()]),
         guarded(
             "issuer guards for another asset and namespace",
             &payments,
             &[issuer("cash", "USD", "bank"), issuer("coins", "EUR", "bank")],
         ),
-        guarded(
-            "a take-over names the issuer before it",
-            &[put("court", take_over("bank", "court", 1))],
-            &[court],
-        ),
+        guarded("a take-over names the issuer before it", &[put("court", take_over("bank", "court", 1))], &[court]),
     ]
 }
 

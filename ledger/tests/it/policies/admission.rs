@@ -36,36 +36,20 @@ fn level_0_admits_only_approved_requests_beyond_what_the_release_does() {
     let (upgrade, request) = (chain.upgrade(1), chain.set_policy(0, "cash", Policy::Assets));
     let refused = |operation| Err(Reason::NotPermitted { operation });
     for approved in [upgrade.to_put(), request.to_put()] {
-        assert_eq!(
-            check(&mut chain, CAROL, vec![approved.clone()]),
-            [refused(0), Ok(()), Ok(())]
-        );
-        assert_eq!(
-            check(&mut chain, STRANGER, vec![approved]),
-            [Err(Reason::UnknownMember); 3]
-        );
+        assert_eq!(check(&mut chain, CAROL, vec![approved.clone()]), [refused(0), Ok(()), Ok(())]);
+        assert_eq!(check(&mut chain, STRANGER, vec![approved]), [Err(Reason::UnknownMember); 3]);
     }
 
     let with_approvals = |count: usize| {
         let approvals = upgrade.approvals[..count].to_vec();
-        Approved {
-            approvals,
-            ..upgrade.clone()
-        }
-        .to_put()
+        Approved { approvals, ..upgrade.clone() }.to_put()
     };
-    let forged = Approved {
-        approvals: upgrade.approvals.clone(),
-        ..chain.upgrade(2)
-    };
+    let forged = Approved { approvals: upgrade.approvals.clone(), ..chain.upgrade(2) };
     for unapproved in [with_approvals(0), with_approvals(1), forged.to_put()] {
         assert_eq!(check(&mut chain, CAROL, vec![unapproved]), [refused(0); 3]);
     }
 
-    let half_approved_request = Approved {
-        approvals: request.approvals[..1].to_vec(),
-        ..request.clone()
-    };
+    let half_approved_request = Approved { approvals: request.approvals[..1].to_vec(), ..request.clone() };
     let misplaced = put_bytes(SYSTEM_NAMESPACE, b"level/2", &quipu_ledger::codec::encode(&upgrade));
     let depend_on_state = [
         vec![put(SYSTEM_NAMESPACE, "level/1", "junk")],

@@ -48,69 +48,37 @@ fn bank() -> Chain {
 fn overdrafts_thefts_and_payments_to_oneself_are_refused() {
     let mut chain = bank();
     let overdraft = chain.send(ALICE, [pay("1", "alice", "bob", 101)]);
-    assert_eq!(
-        overdraft,
-        Err((
-            Reason::RequirementFailed { operation: 0 },
-            Some(Detail::InsufficientFunds)
-        ))
-    );
+    assert_eq!(overdraft, Err((Reason::RequirementFailed { operation: 0 }, Some(Detail::InsufficientFunds))));
     for id_owner in ["alice", "bob"] {
         let theft = instruct(id_owner, "1", AssetAction::Transfer(payment("alice", "bob", 1)));
-        assert_eq!(
-            chain.send(BOB, [theft]),
-            Err((Reason::NotPermitted { operation: 0 }, Some(Detail::NotOwner)))
-        );
+        assert_eq!(chain.send(BOB, [theft]), Err((Reason::NotPermitted { operation: 0 }, Some(Detail::NotOwner))));
     }
-    assert_eq!(
-        chain.send(ALICE, [pay("1", "alice", "alice", 50)]),
-        refused(Detail::SameAccount)
-    );
+    assert_eq!(chain.send(ALICE, [pay("1", "alice", "alice", 50)]), refused(Detail::SameAccount));
     assert_eq!(balances(&chain), [(100, 0), (0, 0), (-100, 0)]);
 }
 
 #[test]
 fn an_id_pays_once_and_only_its_owner_can_use_it_up() {
     let mut chain = bank();
-    assert_eq!(
-        chain.send(ALICE, [pay("invoice", "alice", "bob", 500)]),
-        refused(Detail::InsufficientFunds)
-    );
+    assert_eq!(chain.send(ALICE, [pay("invoice", "alice", "bob", 500)]), refused(Detail::InsufficientFunds));
     assert_eq!(chain.send(CAROL, [pay("invoice", "carol", "bob", 1)]), Ok(()));
     assert_eq!(chain.send(ALICE, [pay("invoice", "alice", "bob", 100)]), Ok(()));
     // Not "insufficient funds": a client that retries must learn that it has paid.
-    assert_eq!(
-        chain.send(ALICE, [pay("invoice", "alice", "bob", 100)]),
-        refused(Detail::IdUsed)
-    );
+    assert_eq!(chain.send(ALICE, [pay("invoice", "alice", "bob", 100)]), refused(Detail::IdUsed));
     assert_eq!(balances(&chain), [(0, 0), (101, 0), (-101, 0)]);
 }
 
 #[test]
 fn instructions_succeed_or_fail_together_with_the_rest_of_their_transaction() {
     let mut chain = bank();
-    let order = |units| {
-        [
-            pay("1", "alice", "bob", 60),
-            put("default", "order", "paid"),
-            pay("2", "alice", "bob", units),
-        ]
-    };
-    let too_much = Err((
-        Reason::RequirementFailed { operation: 2 },
-        Some(Detail::InsufficientFunds),
-    ));
+    let order =
+        |units| [pay("1", "alice", "bob", 60), put("default", "order", "paid"), pay("2", "alice", "bob", units)];
+    let too_much = Err((Reason::RequirementFailed { operation: 2 }, Some(Detail::InsufficientFunds)));
     assert_eq!(chain.send(ALICE, order(41)), too_much);
-    assert_eq!(
-        (balances(&chain)[0], chain.value("default", b"order")),
-        ((100, 0), None)
-    );
+    assert_eq!((balances(&chain)[0], chain.value("default", b"order")), ((100, 0), None));
 
-    let emptied = require_bytes(
-        "cash.balance",
-        &balance_key("alice"),
-        Condition::Value(codec::encode(&Balance::default())),
-    );
+    let emptied =
+        require_bytes("cash.balance", &balance_key("alice"), Condition::Value(codec::encode(&Balance::default())));
     assert_eq!(chain.send(ALICE, [&order(40)[..], &[emptied]].concat()), Ok(()));
     assert_eq!(balances(&chain), [(0, 0), (100, 0), (-100, 0)]);
 }
@@ -125,27 +93,14 @@ fn a_hold_is_posted_only_before_its_deadline_and_voided_by_others_only_from_then
     assert_eq!(chain.send(ALICE, [hold("a"), hold("b")]), Ok(()));
     assert_eq!(balances(&chain)[0], (40, 60));
 
-    let block = vec![
-        chain.sign(BOB, [post("a", 31)]),
-        chain.sign(BOB, [post("a", 10)]),
-        chain.sign(ALICE, [void.clone()]),
-    ];
-    assert_eq!(
-        chain.run(block),
-        [refused(Detail::ExceedsHold), Ok(()), refused(Detail::NotOwner)]
-    );
+    let block =
+        vec![chain.sign(BOB, [post("a", 31)]), chain.sign(BOB, [post("a", 10)]), chain.sign(ALICE, [void.clone()])];
+    assert_eq!(chain.run(block), [refused(Detail::ExceedsHold), Ok(()), refused(Detail::NotOwner)]);
     assert_eq!(balances(&chain), [(60, 30), (10, 0), (-100, 0)]);
 
     assert_eq!(chain.next_time(), deadline);
-    let block = vec![
-        chain.sign(BOB, [post("b", 30)]),
-        chain.sign(ALICE, [void]),
-        chain.sign(BOB, [post("b", 30)]),
-    ];
-    assert_eq!(
-        chain.run(block),
-        [refused(Detail::DeadlinePassed), Ok(()), refused(Detail::UnknownHold)]
-    );
+    let block = vec![chain.sign(BOB, [post("b", 30)]), chain.sign(ALICE, [void]), chain.sign(BOB, [post("b", 30)])];
+    assert_eq!(chain.run(block), [refused(Detail::DeadlinePassed), Ok(()), refused(Detail::UnknownHold)]);
     assert_eq!(balances(&chain), [(90, 0), (10, 0), (-100, 0)]);
 }
 
@@ -154,30 +109,12 @@ fn a_hold_is_posted_only_before_its_deadline_and_voided_by_others_only_from_then
 fn a_hold_cannot_be_posted_from_another_account_of_its_owner() {
     let mut chain = bank();
     let savings = with_label(member("alice"), "savings");
-    let payment = Payment {
-        to: savings.clone(),
-        ..payment("alice", "alice", 30)
-    };
+    let payment = Payment { to: savings.clone(), ..payment("alice", "alice", 30) };
     let hold = hold_action(payment.clone(), TimeMs(u64::MAX));
     let open = AssetAction::Open(savings.clone());
-    assert_eq!(
-        chain.send(
-            ALICE,
-            [instruct("alice", "savings", open), instruct("alice", "hold", hold)]
-        ),
-        Ok(())
-    );
-    let post = post_action(
-        "hold",
-        Payment {
-            from: savings,
-            ..payment
-        },
-    );
-    assert_eq!(
-        chain.send(ALICE, [instruct("alice", "post", post)]),
-        refused(Detail::HoldMismatch)
-    );
+    assert_eq!(chain.send(ALICE, [instruct("alice", "savings", open), instruct("alice", "hold", hold)]), Ok(()));
+    let post = post_action("hold", Payment { from: savings, ..payment });
+    assert_eq!(chain.send(ALICE, [instruct("alice", "post", post)]), refused(Detail::HoldMismatch));
 }
 
 #[test]
@@ -186,14 +123,8 @@ fn the_greatest_amounts_fail_instead_of_overflowing() {
     let most = Amount::MAX.units().cast_unsigned();
     assert_eq!(chain.send(CAROL, [pay("1", "carol", "alice", most - 100)]), Ok(()));
     // The issuer's balance minus this amount does not fit into 128 bits.
-    assert_eq!(
-        chain.send(CAROL, [pay("2", "carol", "alice", most)]),
-        refused(Detail::CapExceeded)
-    );
-    assert_eq!(
-        chain.send(CAROL, [pay("2", "carol", "bob", 1)]),
-        refused(Detail::CapExceeded)
-    );
+    assert_eq!(chain.send(CAROL, [pay("2", "carol", "alice", most)]), refused(Detail::CapExceeded));
+    assert_eq!(chain.send(CAROL, [pay("2", "carol", "bob", 1)]), refused(Detail::CapExceeded));
     for units in [0, most + 1, u128::MAX] {
         assert!(asset::decode::<Amount>(&codec::encode(&units)).is_err());
     }
@@ -203,44 +134,22 @@ fn the_greatest_amounts_fail_instead_of_overflowing() {
 fn no_transaction_writes_a_balance_or_removes_an_instruction() {
     let mut chain = bank();
     chain.grant("cash.balance", &[Grant::Everyone]);
-    let rich = codec::encode(&Balance {
-        available: 1_000,
-        ..Balance::default()
-    });
-    for operation in [
-        put_bytes("cash.balance", &balance_key("bob"), &rich),
-        delete("cash.balance", "x"),
-        delete("cash", "x"),
-    ] {
+    let rich = codec::encode(&Balance { available: 1_000, ..Balance::default() });
+    for operation in
+        [put_bytes("cash.balance", &balance_key("bob"), &rich), delete("cash.balance", "x"), delete("cash", "x")]
+    {
         assert_eq!(chain.send(BOB, [operation]), refused(Detail::ReadOnly));
     }
-    assert_eq!(
-        chain.send(BOB, [put("cash", "bob", "1000")]),
-        refused(Detail::Malformed)
-    );
+    assert_eq!(chain.send(BOB, [put("cash", "bob", "1000")]), refused(Detail::Malformed));
 }
 
 #[test]
 fn the_longest_instruction_and_records_can_be_decoded() {
     let long = name(&"x".repeat(64));
-    let account = Account {
-        owner: Owner::Organisation(long.clone()),
-        label: Some(long.clone()),
-    };
-    let payment = Payment {
-        from: account.clone(),
-        to: account,
-        amount: Amount::MAX,
-    };
-    let hold = OpenHold {
-        asset: long.clone(),
-        payment: payment.clone(),
-        deadline: TimeMs(u64::MAX),
-    };
-    let post = Instruction {
-        asset: long.clone(),
-        action: AssetAction::Post { hold: long, payment },
-    };
+    let account = Account { owner: Owner::Organisation(long.clone()), label: Some(long.clone()) };
+    let payment = Payment { from: account.clone(), to: account, amount: Amount::MAX };
+    let hold = OpenHold { asset: long.clone(), payment: payment.clone(), deadline: TimeMs(u64::MAX) };
+    let post = Instruction { asset: long.clone(), action: AssetAction::Post { hold: long, payment } };
     assert_eq!(asset::decode(&codec::encode(&post)), Ok(post));
     assert_eq!(asset::decode(&codec::encode(&hold)), Ok(hold));
     assert!(asset::decode::<RecordKey>(&codec::encode(&(0_u8, "x".repeat(65)))).is_err());
@@ -253,15 +162,9 @@ fn the_history_of_a_balance_has_its_value_after_each_transaction() {
         [("1", 10), ("2", 500), ("3", 20)].map(|(id, units)| chain.sign(ALICE, [pay(id, "alice", "bob", units)]));
     let block = chain.next_block(transactions.into());
     let governed = execute_governed(&Sequential, &chain.maps, &block, &chain.membership, &chain.governance).unwrap();
-    let alice = governed
-        .computed
-        .iter()
-        .find(|change| change.key.key() == balance_key("alice"));
+    let alice = governed.computed.iter().find(|change| change.key.key() == balance_key("alice"));
     let history = alice.unwrap().values.iter().map(|(version, value)| {
-        (
-            version.position,
-            asset::decode::<Balance>(value.as_ref().unwrap()).unwrap().available,
-        )
+        (version.position, asset::decode::<Balance>(value.as_ref().unwrap()).unwrap().available)
     });
     assert_eq!(Vec::from_iter(history), [(0, 90), (2, 70)]);
 }
@@ -289,13 +192,7 @@ fn a_balance_that_does_not_match_its_hash_stops_execution() {
     let mut chain = bank();
     let transaction = chain.sign(ALICE, [pay("1", "alice", "bob", 1)]);
     let block = chain.next_block(vec![transaction]);
-    let error = execute_governed(
-        &Sequential,
-        &Corrupt(&chain.maps),
-        &block,
-        &chain.membership,
-        &chain.governance,
-    );
+    let error = execute_governed(&Sequential, &Corrupt(&chain.maps), &block, &chain.membership, &chain.governance);
     let alice = StateKey::new(&namespace("cash.balance"), &balance_key("alice"));
     assert_eq!(error, Err(ExecuteError::CorruptValue(alice)));
 }

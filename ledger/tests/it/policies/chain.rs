@@ -75,16 +75,9 @@ impl Chain {
     /// A chain in which everyone may write in `cash` (assets), `deeds` (owned) and `notary` (write-once).
     pub fn with_policies(format: u8) -> Self {
         let mut chain = Self::upgraded(format);
-        let policies = [
-            ("cash", Policy::Assets),
-            ("deeds", Policy::Owned),
-            ("notary", Policy::WriteOnce),
-        ];
+        let policies = [("cash", Policy::Assets), ("deeds", Policy::Owned), ("notary", Policy::WriteOnce)];
         for (sequence, (space, policy)) in (0..).zip(policies) {
-            assert_eq!(
-                chain.send(CAROL, [chain.set_policy(sequence, space, policy).to_put()]),
-                Ok(())
-            );
+            assert_eq!(chain.send(CAROL, [chain.set_policy(sequence, space, policy).to_put()]), Ok(()));
             chain.grant(space, &[Grant::Everyone]);
         }
         chain
@@ -104,11 +97,8 @@ impl Chain {
     }
 
     pub fn upgrade_with(&self, change: impl FnOnce(&mut Upgrade)) -> Approved<Upgrade> {
-        let mut request = Upgrade {
-            network: self.tip.network(),
-            level: Level::POLICIES,
-            expires_at: self.next_time().plus(600_000),
-        };
+        let mut request =
+            Upgrade { network: self.tip.network(), level: Level::POLICIES, expires_at: self.next_time().plus(600_000) };
         change(&mut request);
         approve_upgrade(request)
     }
@@ -161,14 +151,8 @@ impl Chain {
     pub fn execute(&mut self, block: &Block) -> Result<Vec<Verdict>, ExecuteError<Infallible>> {
         let (membership, governance) = (&self.membership, &self.governance);
         let governed = execute_governed(&Sequential, &self.maps, block, membership, governance)?;
-        assert_eq!(
-            execute_governed(&Threads(3), &self.maps, block, membership, governance)?,
-            governed
-        );
-        let effects = Effects {
-            changes: governed.all_changes(),
-            ..governed.effects.clone()
-        };
+        assert_eq!(execute_governed(&Threads(3), &self.maps, block, membership, governance)?, governed);
+        let effects = Effects { changes: governed.all_changes(), ..governed.effects.clone() };
         assert!(effects.changes.is_sorted_by(|a, b| a.key < b.key));
         self.maps.take(block, &effects);
 
@@ -180,19 +164,11 @@ impl Chain {
         }
         assert_eq!(self.state_hash.digest(), expected.digest());
 
-        let detail = |position| {
-            governed
-                .details
-                .iter()
-                .find(|(at, _)| *at == position)
-                .map(|(_, detail)| *detail)
-        };
-        let verdicts = (0..)
-            .zip(&effects.results)
-            .map(|(position, result)| match result.outcome {
-                Outcome::Applied => Ok(()),
-                Outcome::Failed(reason) => Err((reason, detail(position))),
-            });
+        let detail = |position| governed.details.iter().find(|(at, _)| *at == position).map(|(_, detail)| *detail);
+        let verdicts = (0..).zip(&effects.results).map(|(position, result)| match result.outcome {
+            Outcome::Applied => Ok(()),
+            Outcome::Failed(reason) => Err((reason, detail(position))),
+        });
         let verdicts = verdicts.collect();
         if let Some(next) = governed.governance {
             self.governance = next;

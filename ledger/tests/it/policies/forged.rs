@@ -44,11 +44,7 @@ impl Forgery {
             (BOB, pay("refused", "bob", "alice", 99)),
         ]);
         (chain.commits, chain.ignores_policies) = (false, true);
-        let honest = [
-            (CAROL, put("audit", "a", "")),
-            (BOB, put("audit", "b", "")),
-            (CAROL, put("audit", "c", "")),
-        ];
+        let honest = [(CAROL, put("audit", "a", "")), (BOB, put("audit", "b", "")), (CAROL, put("audit", "c", ""))];
         let by_bob = forged.iter().map(|operation| (BOB, operation.clone()));
         chain.send(honest.iter().cloned().chain(by_bob).chain(honest.clone()));
         let height = chain.height();
@@ -103,10 +99,7 @@ fn assert_each_broken_rule_is_named(format: u8) {
 
         let findings = forgery.findings_in_export();
         let named = format!("A rule was broken: transaction {POSITION} ({id}) of block {height} is counted {truth}");
-        assert!(
-            findings.len() == 1 && findings[0].detail.ends_with(&named),
-            "{findings:?}"
-        );
+        assert!(findings.len() == 1 && findings[0].detail.ends_with(&named), "{findings:?}");
 
         let findings = forgery.findings_in_store();
         let recorded = format!("block {height}: transaction {POSITION} ({id}) is recorded {truth}");
@@ -139,10 +132,7 @@ fn both_verifiers_list_the_candidates_if_several_outcomes_are_false() {
     reports.extend(has_python().then(|| verify_with_python(&forgery.chain, 3)));
     for report in reports {
         assert!(report.to_lowercase().contains("no single transaction"), "{report}");
-        assert!(
-            forgery.ids.iter().all(|id| report.contains(&id.to_string())),
-            "{report}"
-        );
+        assert!(forgery.ids.iter().all(|id| report.contains(&id.to_string())), "{report}");
     }
 }
 
@@ -152,16 +142,10 @@ fn no_transaction_is_blamed_if_only_the_state_is_false() {
     let forgery = Forgery::new(HEADER_VERSION, &[pay("lawful", "bob", "alice", 9)]);
     let findings = forgery.findings_in_export();
     assert_eq!(findings[0].height(), Some(Height(10)));
-    assert_eq!(
-        findings[0].detail,
-        "its state digest for height 9 differs from the result of replaying the chain"
-    );
+    assert_eq!(findings[0].detail, "its state digest for height 9 differs from the result of replaying the chain");
     let findings = forgery.findings_in_store();
     let is_balance = |key: &str| key.starts_with("cash.balance/");
-    assert!(
-        findings.iter().filter_map(AuditFinding::key).any(is_balance),
-        "{findings:?}"
-    );
+    assert!(findings.iter().filter_map(AuditFinding::key).any(is_balance), "{findings:?}");
     if has_python() {
         let printed = verify_with_python(&forgery.chain, 3);
         let expected = "the outcomes are right, but the state that it claims after blocks 7 to 9";

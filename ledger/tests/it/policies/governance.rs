@@ -24,24 +24,13 @@ const NOT_PERMITTED: Verdict = Err((Reason::NotPermitted { operation: 0 }, None)
 fn false_upgrades(chain: &Chain) -> Vec<(Vec<Operation>, Detail)> {
     let valid = chain.upgrade(1);
     let bytes = codec::encode(&valid);
-    let with_approvals = |approvals| {
-        vec![
-            quipu_ledger::governance::Approved {
-                approvals,
-                ..valid.clone()
-            }
-            .to_put(),
-        ]
-    };
+    let with_approvals = |approvals| vec![quipu_ledger::governance::Approved { approvals, ..valid.clone() }.to_put()];
     let one = approvals(&valid.request.hash(), 1);
     let expired = chain.upgrade_with(|upgrade| upgrade.expires_at = chain.next_time());
     let foreign = chain.upgrade_with(|upgrade| upgrade.network = NetworkId(Hash::ZERO));
     vec![
         (vec![put(SYSTEM_NAMESPACE, "level/1", "junk")], Detail::Malformed),
-        (
-            vec![put_bytes(SYSTEM_NAMESPACE, b"level/01", &bytes)],
-            Detail::Malformed,
-        ),
+        (vec![put_bytes(SYSTEM_NAMESPACE, b"level/01", &bytes)], Detail::Malformed),
         (vec![put_bytes(SYSTEM_NAMESPACE, b"level/2", &bytes)], Detail::Malformed),
         (vec![chain.upgrade(0).to_put()], Detail::Malformed),
         (vec![valid.to_put(), put("default", "key", "value")], Detail::Malformed),
@@ -62,15 +51,9 @@ fn an_approved_upgrade_raises_the_level_from_the_next_block_on() {
         let policy = chain.set_policy(0, "notary", Policy::WriteOnce).to_put();
         let block =
             [upgrade.to_put(), policy.clone(), upgrade.to_put()].map(|operation| chain.sign(CAROL, [operation]));
-        assert_eq!(
-            chain.run(block.into()),
-            [Ok(()), NOT_PERMITTED, refused(Detail::AlreadyUpgraded)]
-        );
+        assert_eq!(chain.run(block.into()), [Ok(()), NOT_PERMITTED, refused(Detail::AlreadyUpgraded)]);
         assert_eq!(chain.governance.level(), Level::POLICIES);
-        assert_eq!(
-            chain.value(SYSTEM_NAMESPACE, b"level/1"),
-            Some(&*codec::encode(&upgrade))
-        );
+        assert_eq!(chain.value(SYSTEM_NAMESPACE, b"level/1"), Some(&*codec::encode(&upgrade)));
         assert_eq!(chain.send(CAROL, [policy]), Ok(()));
         assert_eq!(chain.send(CAROL, [upgrade.to_put()]), refused(Detail::AlreadyUpgraded));
     }
@@ -79,24 +62,15 @@ fn an_approved_upgrade_raises_the_level_from_the_next_block_on() {
 #[test]
 fn at_level_0_everything_but_a_valid_upgrade_has_the_released_effects() {
     let mut chain = Chain::new(HEADER_VERSION);
-    let mut cases: Vec<_> = false_upgrades(&chain)
-        .into_iter()
-        .map(|(operations, _)| operations)
-        .collect();
+    let mut cases: Vec<_> = false_upgrades(&chain).into_iter().map(|(operations, _)| operations).collect();
     cases.push(vec![require(SYSTEM_NAMESPACE, "level/1", Condition::Absent)]);
-    let mut transactions: Vec<_> = cases
-        .into_iter()
-        .map(|operations| chain.sign(ALICE, operations))
-        .collect();
+    let mut transactions: Vec<_> = cases.into_iter().map(|operations| chain.sign(ALICE, operations)).collect();
     for (sender, lifetime_ms) in [(STRANGER, 30_000), (ALICE, 0), (ALICE, 60_001)] {
         transactions.push(chain.sign_expiring(sender, lifetime_ms, [chain.upgrade(1).to_put()]));
     }
     let block = chain.next_block(transactions);
     let governed = execute_governed(&Sequential, &chain.maps, &block, &chain.membership, &chain.governance).unwrap();
-    assert_eq!(
-        governed.effects,
-        execute(&chain.maps, &block, &chain.membership).unwrap()
-    );
+    assert_eq!(governed.effects, execute(&chain.maps, &block, &chain.membership).unwrap());
     assert_eq!((governed.governance, governed.details), (None, Vec::new()));
     assert_eq!(governed.effects.changes, []);
 }
@@ -108,22 +82,10 @@ fn from_level_1_on_a_false_upgrade_is_refused_with_its_cause_even_if_the_members
     chain.execute(&fixture::genesis(1, chain.membership.clone())).unwrap();
     assert!(chain.governance.is_upgradable());
     let (cases, details): (Vec<_>, Vec<_>) = false_upgrades(&chain).into_iter().unzip();
-    let transactions = cases
-        .into_iter()
-        .map(|operations| chain.sign(ALICE, operations))
-        .collect();
-    assert_eq!(
-        chain.run(transactions),
-        Vec::from_iter(details.into_iter().map(refused))
-    );
-    assert_eq!(
-        chain.send(ALICE, [put(SYSTEM_NAMESPACE, "policy/default", "\0")]),
-        refused(Detail::Malformed)
-    );
-    assert_eq!(
-        chain.send(CAROL, [require(SYSTEM_NAMESPACE, "level/1", Condition::Present)]),
-        Ok(())
-    );
+    let transactions = cases.into_iter().map(|operations| chain.sign(ALICE, operations)).collect();
+    assert_eq!(chain.run(transactions), Vec::from_iter(details.into_iter().map(refused)));
+    assert_eq!(chain.send(ALICE, [put(SYSTEM_NAMESPACE, "policy/default", "\0")]), refused(Detail::Malformed));
+    assert_eq!(chain.send(CAROL, [require(SYSTEM_NAMESPACE, "level/1", Condition::Present)]), Ok(()));
 }
 
 #[test]
@@ -135,11 +97,7 @@ fn a_chain_whose_membership_has_listed_the_system_namespace_stays_at_level_0() {
     // Execution takes note of any membership block.
     chain.execute(&fixture::genesis(1, chain.membership.clone())).unwrap();
 
-    assert_eq!(
-        chain.send(ALICE, [chain.upgrade(1).to_put()]),
-        Ok(()),
-        "an ordinary put"
-    );
+    assert_eq!(chain.send(ALICE, [chain.upgrade(1).to_put()]), Ok(()), "an ordinary put");
     chain.membership = unlisted;
     chain.execute(&fixture::genesis(1, chain.membership.clone())).unwrap();
     assert_eq!(chain.send(ALICE, [chain.upgrade(1).to_put()]), NOT_PERMITTED);
@@ -148,9 +106,7 @@ fn a_chain_whose_membership_has_listed_the_system_namespace_stays_at_level_0() {
 
 #[test]
 fn upgrades_and_requests_are_signed_in_hash_contexts_of_their_own() {
-    let contexts = Context::ALL
-        .into_iter()
-        .chain([Context::UpgradeRequest, Context::GovernanceRequest]);
+    let contexts = Context::ALL.into_iter().chain([Context::UpgradeRequest, Context::GovernanceRequest]);
     let strings = std::collections::BTreeSet::from_iter(contexts.map(Context::string));
     assert_eq!(strings.len(), Context::ALL.len() + 2);
 }
@@ -163,14 +119,9 @@ fn an_upgrade_counts_although_its_transaction_has_failed_before() {
     assert_eq!(chain.run(vec![early.clone()]), [Err((Reason::ExpiryTooFar, None))]);
 
     let block = chain.next_block(vec![early.clone()]);
-    let at_append = chain
-        .governance
-        .check_upgrade(early.body(), block.header(), &chain.membership);
+    let at_append = chain.governance.check_upgrade(early.body(), block.header(), &chain.membership);
     assert_eq!(at_append, Some(Ok(Level::POLICIES)));
-    assert_eq!(
-        chain.run(vec![early.clone(), early]),
-        [Ok(()), Err((Reason::Duplicate, None))]
-    );
+    assert_eq!(chain.run(vec![early.clone(), early]), [Ok(()), Err((Reason::Duplicate, None))]);
     assert_eq!(chain.governance.level(), Level::POLICIES);
 }
 
@@ -180,10 +131,7 @@ fn only_a_valid_upgrade_to_an_unknown_level_stops_execution() {
         let mut upgrade = chain.upgrade(UNKNOWN_LEVEL);
         let valid = chain.sign(ALICE, [upgrade.to_put()]);
         let block = chain.next_block(vec![valid]);
-        assert_eq!(
-            chain.execute(&block),
-            Err(ExecuteError::UpgradeNeeded(Level(UNKNOWN_LEVEL)))
-        );
+        assert_eq!(chain.execute(&block), Err(ExecuteError::UpgradeNeeded(Level(UNKNOWN_LEVEL))));
         upgrade.approvals.pop();
         assert!(chain.send(ALICE, [upgrade.to_put()]).is_err());
     }
@@ -202,21 +150,11 @@ fn requests_cannot_be_replayed_or_reordered_and_a_policy_never_changes() {
     let out_of_order = refused(Detail::WrongSequence);
     assert_eq!(
         chain.run(block.into()),
-        [
-            out_of_order,
-            Ok(()),
-            out_of_order,
-            Ok(()),
-            refused(Detail::PolicyExists),
-            refused(Detail::NotApproved)
-        ]
+        [out_of_order, Ok(()), out_of_order, Ok(()), refused(Detail::PolicyExists), refused(Detail::NotApproved)]
     );
     let policies = ["a", "b", "c", "a.owner"].map(|space| chain.governance.policy(&namespace(space)));
     assert_eq!(policies, [Some(Policy::Owned), Some(Policy::Assets), None, None]);
-    assert_eq!(
-        chain.maps.state[&policy_key(&namespace("a"))].value,
-        codec::encode(&Policy::Owned)
-    );
+    assert_eq!(chain.maps.state[&policy_key(&namespace("a"))].value, codec::encode(&Policy::Owned));
 
     let next = chain.set_policy(2, "c", Policy::Owned);
     let misplaced = put_bytes(SYSTEM_NAMESPACE, b"policy/c", &codec::encode(&next));
@@ -236,10 +174,7 @@ fn a_policy_needs_a_namespace_and_a_companion_without_writers_and_keys() {
 
         assert_eq!(chain.send(ALICE, [put(used, "forged", "1000000")]), Ok(()));
         let granted = chain.membership.clone();
-        chain
-            .membership
-            .namespaces
-            .retain(|rights| rights.name.as_str() != used);
+        chain.membership.namespaces.retain(|rights| rights.name.as_str() != used);
         assert_eq!(chain.send(BOB, [request.clone()]), refused(Detail::NamespaceInUse));
 
         chain.membership = granted;
@@ -256,10 +191,7 @@ fn a_namespace_whose_companion_could_not_exist_gets_no_policy() {
         let request = chain.set_policy(0, space, Policy::WriteOnce).to_put();
         assert_eq!(chain.send(BOB, [request]), refused(Detail::ReservedName), "{space}");
     }
-    assert_eq!(
-        chain.send(BOB, [chain.set_policy(0, &"n".repeat(56), Policy::Assets).to_put()]),
-        Ok(())
-    );
+    assert_eq!(chain.send(BOB, [chain.set_policy(0, &"n".repeat(56), Policy::Assets).to_put()]), Ok(()));
 }
 
 proptest! {

@@ -22,10 +22,7 @@ fn a_write_once_key_is_never_overwritten_or_deleted() {
     assert_eq!(chain.run(block.into()), [Ok(()), refused(Detail::AlreadyWritten)]);
     assert_eq!(chain.send(BOB, [twice[1].clone()]), refused(Detail::AlreadyWritten));
     let deleted = chain.send(ALICE, [delete("notary", "deed")]);
-    assert_eq!(
-        deleted,
-        Err((Reason::NotPermitted { operation: 0 }, Some(Detail::ReadOnly)))
-    );
+    assert_eq!(deleted, Err((Reason::NotPermitted { operation: 0 }, Some(Detail::ReadOnly))));
     assert_eq!(chain.value("notary", b"deed"), Some(&b"first"[..]));
 }
 
@@ -33,20 +30,10 @@ fn a_write_once_key_is_never_overwritten_or_deleted() {
 fn only_the_owner_changes_a_key_or_hands_it_over() {
     let mut chain = Chain::default();
     assert_eq!(chain.send(ALICE, [put("deeds", "plot", "a")]), refused(Detail::NoOwner));
-    assert_eq!(
-        chain.send(ALICE, [give("plot", &member("alice")), put("deeds", "plot", "a")]),
-        Ok(())
-    );
-    for theft in [
-        put("deeds", "plot", "b"),
-        delete("deeds", "plot"),
-        give("plot", &member("bob")),
-    ] {
+    assert_eq!(chain.send(ALICE, [give("plot", &member("alice")), put("deeds", "plot", "a")]), Ok(()));
+    for theft in [put("deeds", "plot", "b"), delete("deeds", "plot"), give("plot", &member("bob"))] {
         let verdict = chain.send(BOB, [theft]);
-        assert_eq!(
-            verdict,
-            Err((Reason::NotPermitted { operation: 0 }, Some(Detail::NotOwner)))
-        );
+        assert_eq!(verdict, Err((Reason::NotPermitted { operation: 0 }, Some(Detail::NotOwner))));
     }
     for (operation, detail) in [
         (give("plot", &member("bbo")), Detail::UnknownOwner),
@@ -63,26 +50,17 @@ fn only_the_owner_changes_a_key_or_hands_it_over() {
         // Deleting a key does not release it.
         chain.sign(ALICE, [give("plot", &member("alice"))]),
     ];
-    assert_eq!(
-        chain.run(block),
-        [Ok(()), refused(Detail::NotOwner), Ok(()), refused(Detail::NotOwner)]
-    );
+    assert_eq!(chain.run(block), [Ok(()), refused(Detail::NotOwner), Ok(()), refused(Detail::NotOwner)]);
 }
 
 #[test]
 fn ownership_goes_by_name_and_still_needs_the_grant() {
     let mut chain = Chain::default();
-    let claims = [
-        give("shared", &Owner::Organisation(name("org-1"))),
-        give("own", &member("bob")),
-    ];
+    let claims = [give("shared", &Owner::Organisation(name("org-1"))), give("own", &member("bob"))];
     assert_eq!(chain.send(BOB, claims), Ok(()));
     assert_eq!(chain.send(CAROL, [put("deeds", "shared", "c")]), Ok(()));
     assert_eq!(chain.send(CAROL, [put("deeds", "own", "c")]), refused(Detail::NotOwner));
-    assert_eq!(
-        chain.send(ALICE, [put("deeds", "shared", "a")]),
-        refused(Detail::NotOwner)
-    );
+    assert_eq!(chain.send(ALICE, [put("deeds", "shared", "a")]), refused(Detail::NotOwner));
 
     // Bob rotates his key.
     let members = &mut chain.membership.members;
@@ -96,13 +74,7 @@ fn ownership_goes_by_name_and_still_needs_the_grant() {
     let not_granted = Err((Reason::NotPermitted { operation: 0 }, None));
     assert_eq!(chain.send(CAROL, [put("deeds", "shared", "c")]), not_granted);
     assert_eq!(chain.send(CAROL, [give("new", &member("carol"))]), not_granted);
-    assert_eq!(
-        chain.send(
-            CAROL,
-            [require("deeds.owner", "own", Condition::Value(member("bob").encode()))]
-        ),
-        Ok(())
-    );
+    assert_eq!(chain.send(CAROL, [require("deeds.owner", "own", Condition::Value(member("bob").encode()))]), Ok(()));
 }
 
 #[test]

@@ -41,13 +41,8 @@ impl Books {
     fn available_and_held(&self, account: &Account, asset: &Name) -> (i128, i128) {
         let postings = self.postings.iter().filter(|(of, _)| of == asset);
         let sign = |payment: &Payment| i128::from(payment.to == *account) - i128::from(payment.from == *account);
-        let posted: i128 = postings
-            .map(|(_, payment)| sign(payment) * payment.amount.units())
-            .sum();
-        let holds = self
-            .holds
-            .values()
-            .filter(|hold| hold.asset == *asset && hold.payment.from == *account);
+        let posted: i128 = postings.map(|(_, payment)| sign(payment) * payment.amount.units()).sum();
+        let holds = self.holds.values().filter(|hold| hold.asset == *asset && hold.payment.from == *account);
         let held: i128 = holds.map(|hold| hold.payment.amount.units()).sum();
         (posted - held, held)
     }
@@ -78,14 +73,8 @@ impl Books {
     }
 
     fn check_open(&self, account: &Account, asset: &Name) -> Result<(), Detail> {
-        check(
-            self.accounts.contains(&(account.clone(), asset.clone())),
-            Detail::UnknownAccount,
-        )?;
-        check(
-            self.status(account, asset) != Some(AccountStatus::Closed),
-            Detail::AccountClosed,
-        )
+        check(self.accounts.contains(&(account.clone(), asset.clone())), Detail::UnknownAccount)?;
+        check(self.status(account, asset) != Some(AccountStatus::Closed), Detail::AccountClosed)
     }
 
     fn check_payee(&self, asset: &Name, payment: &Payment) -> Result<(), Detail> {
@@ -119,25 +108,16 @@ impl Books {
         let left = self.available_and_held(&payment.from, asset).0 - payment.amount.units();
         let definition = &self.assets[asset];
         if *self.issuer(asset)? == payment.from {
-            check(
-                definition.cap.is_none_or(|cap| -left <= cap.units()),
-                Detail::CapExceeded,
-            )
+            check(definition.cap.is_none_or(|cap| -left <= cap.units()), Detail::CapExceeded)
         } else {
             check(left >= 0, Detail::InsufficientFunds)
         }
     }
 
     fn remove_hold(&mut self, asset: &Name, id: &Name, from: &Account, to: &Account) -> Result<OpenHold, Detail> {
-        let id = InstructionId {
-            owner: from.owner.clone(),
-            id: id.clone(),
-        };
+        let id = InstructionId { owner: from.owner.clone(), id: id.clone() };
         let hold = self.holds.remove(&id).ok_or(Detail::UnknownHold)?;
-        check(
-            (&hold.asset, &hold.payment.from, &hold.payment.to) == (asset, from, to),
-            Detail::HoldMismatch,
-        )?;
+        check((&hold.asset, &hold.payment.from, &hold.payment.to) == (asset, from, to), Detail::HoldMismatch)?;
         Ok(hold)
     }
 
@@ -146,24 +126,15 @@ impl Books {
         check(self.has_level_4 || codec::encode(action)[0] < 6, Detail::Malformed)?;
         check(owners_of(sender).contains(&id.owner), Detail::NotOwner)?;
         check(actor(action).is_none_or(|actor| actor == id.owner), Detail::NotOwner)?;
-        check(
-            self.used.insert(id.clone(), instruction.clone()).is_none(),
-            Detail::IdUsed,
-        )?;
+        check(self.used.insert(id.clone(), instruction.clone()).is_none(), Detail::IdUsed)?;
         match action {
             AssetAction::Define(definition) => {
-                check(
-                    self.assets.insert(asset.clone(), definition.clone()).is_none(),
-                    Detail::AssetExists,
-                )?;
+                check(self.assets.insert(asset.clone(), definition.clone()).is_none(), Detail::AssetExists)?;
                 self.accounts.insert((definition.issuer.clone(), asset.clone()));
             }
             AssetAction::Open(account) => {
                 check(self.assets.contains_key(asset), Detail::UnknownAsset)?;
-                check(
-                    self.accounts.insert((account.clone(), asset.clone())),
-                    Detail::AccountExists,
-                )?;
+                check(self.accounts.insert((account.clone(), asset.clone())), Detail::AccountExists)?;
             }
             AssetAction::Transfer(payment) => self.transfer(asset, payment)?,
             AssetAction::Hold { payment, deadline } => {
@@ -171,11 +142,7 @@ impl Books {
                 check(time < *deadline, Detail::DeadlinePassed)?;
                 self.check_statuses(asset, payment)?;
                 self.check_funds(asset, payment)?;
-                let hold = OpenHold {
-                    asset: asset.clone(),
-                    payment: payment.clone(),
-                    deadline: *deadline,
-                };
+                let hold = OpenHold { asset: asset.clone(), payment: payment.clone(), deadline: *deadline };
                 self.holds.insert(id.clone(), hold);
             }
             AssetAction::Post { hold, payment } => {
@@ -188,17 +155,11 @@ impl Books {
             AssetAction::Void { hold, from, to } => {
                 let hold = self.remove_hold(asset, hold, from, to)?;
                 let is_enforced = self.is_frozen(from, asset) && self.issuer(asset)?.owner == id.owner;
-                check(
-                    id.owner == to.owner || time >= hold.deadline || is_enforced,
-                    Detail::NotOwner,
-                )?;
+                check(id.owner == to.owner || time >= hold.deadline || is_enforced, Detail::NotOwner)?;
             }
             AssetAction::Freeze(..) | AssetAction::Order(_) | AssetAction::Nominate(_) => {
                 check(self.issuer(asset)?.owner == id.owner, Detail::NotOwner)?;
-                check(
-                    self.has_controls || matches!(action, AssetAction::Nominate(_)),
-                    Detail::NoControls,
-                )?;
+                check(self.has_controls || matches!(action, AssetAction::Nominate(_)), Detail::NoControls)?;
                 self.apply_level_4(asset, action)?;
             }
             _ => self.apply_level_4(asset, action)?,
@@ -229,8 +190,7 @@ impl Books {
                 self.check_active(account, asset)?;
                 let is_empty = self.available_and_held(account, asset) == (0, 0);
                 check(is_empty && self.issuer(asset)? != account, Detail::AccountNotEmpty)?;
-                self.statuses
-                    .insert((account.clone(), asset.clone()), AccountStatus::Closed);
+                self.statuses.insert((account.clone(), asset.clone()), AccountStatus::Closed);
             }
             AssetAction::Refund { original, payment } => {
                 let stored = self.used.get(original).ok_or(Detail::UnknownPayment)?;
@@ -250,12 +210,7 @@ impl Books {
                 self.nominees.insert(asset.clone(), account.clone());
             }
             AssetAction::Nominate(None) => drop(self.nominees.remove(asset)),
-            AssetAction::TakeOver {
-                from,
-                to,
-                issued,
-                limit,
-            } => {
+            AssetAction::TakeOver { from, to, issued, limit } => {
                 check(self.nominees.remove(asset).as_ref() == Some(to), Detail::NotOwner)?;
                 self.check_active(from, asset)?;
                 self.check_active(to, asset)?;
@@ -264,8 +219,7 @@ impl Books {
                 check(found == stated, Detail::IssuerMismatch)?;
                 self.later_issuers.insert(asset.clone(), to.clone());
                 let (from, to) = (to.clone(), from.clone());
-                self.postings
-                    .extend(issued.map(|amount| (asset.clone(), Payment { from, to, amount })));
+                self.postings.extend(issued.map(|amount| (asset.clone(), Payment { from, to, amount })));
             }
             other => panic!("the model does not know {other:?}"),
         }
@@ -285,11 +239,7 @@ impl Books {
     /// Compares the companion namespace with the books, and checks the invariants on the records themselves.
     fn assert_matches(&self, chain: &Chain) {
         let mut sums: BTreeMap<Name, i128> = BTreeMap::new();
-        let records = chain
-            .maps
-            .state
-            .iter()
-            .filter(|(key, _)| key.namespace() == "cash.balance");
+        let records = chain.maps.state.iter().filter(|(key, _)| key.namespace() == "cash.balance");
         assert_eq!(
             records.clone().count(),
             self.assets.len()
@@ -305,16 +255,8 @@ impl Books {
                 RecordKey::Asset(asset) => assert_eq!(asset::decode(&stored.value).as_ref(), Ok(&self.assets[&asset])),
                 RecordKey::Hold(id) => assert_eq!(asset::decode(&stored.value).as_ref(), Ok(&self.holds[&id])),
                 RecordKey::Account(account, asset) => {
-                    let Balance {
-                        available,
-                        held,
-                        credit_limit,
-                    } = asset::decode(&stored.value).unwrap();
-                    assert_eq!(
-                        credit_limit,
-                        self.limit(&account, &asset),
-                        "only the issuer has a limit"
-                    );
+                    let Balance { available, held, credit_limit } = asset::decode(&stored.value).unwrap();
+                    assert_eq!(credit_limit, self.limit(&account, &asset), "only the issuer has a limit");
                     assert_eq!((available, held), self.available_and_held(&account, &asset));
                     assert!(held >= 0 && available >= -credit_limit.map_or(0, Amount::units));
                     *sums.entry(asset).or_default() += available + held;
@@ -371,11 +313,7 @@ fn build(books: &Books, chain: &Chain, choices: Choices) -> (InstructionId, Inst
     let [kind, asset, from, to, units, variant, id, mistake] = choices;
     let amount = Amount::new(u128::from(units % 9) + 1).unwrap();
     let mut asset = name(if asset % 6 == 0 { "USD" } else { "EUR" });
-    let mut payment = Payment {
-        from: pick_account(from),
-        to: pick_account(to),
-        amount,
-    };
+    let mut payment = Payment { from: pick_account(from), to: pick_account(to), amount };
     let mut hold = name("unknown");
     if kind % 16 >= 12
         && let Some((id, open)) = books.holds.iter().nth(usize::from(variant % 2))
@@ -404,17 +342,9 @@ fn build(books: &Books, chain: &Chain, choices: Choices) -> (InstructionId, Inst
         4..=8 => AssetAction::Transfer(payment),
         9..=11 => hold_action(payment, chain.next_time().plus(u64::from(variant % 4) * 1_000)),
         12 | 13 => AssetAction::Post { hold, payment },
-        _ => AssetAction::Void {
-            hold,
-            from: payment.from,
-            to: payment.to,
-        },
+        _ => AssetAction::Void { hold, from: payment.from, to: payment.to },
     };
-    let owner = if mistake % 8 == 0 {
-        pick_account(variant).owner
-    } else {
-        actor(&action).unwrap_or(sender)
-    };
+    let owner = if mistake % 8 == 0 { pick_account(variant).owner } else { actor(&action).unwrap_or(sender) };
     (instruction_of(owner, &id.to_string()), Instruction { asset, action })
 }
 
@@ -444,9 +374,7 @@ fn compare(format: u8, upgrade: usize, blocks: &[Vec<(u8, Vec<Choices>)>]) -> (V
                 .map(|offset| (choice % 3 + offset) % 3)
                 .find(|sender| owners_of(*sender).contains(&steps[0].0.owner));
             let sender = rightful.filter(|_| choice % 10 != 0).unwrap_or(choice % 3);
-            let puts = steps
-                .iter()
-                .map(|(id, instruction)| instruction.to_put(&namespace("cash"), id));
+            let puts = steps.iter().map(|(id, instruction)| instruction.to_put(&namespace("cash"), id));
             transactions.push(chain.sign(sender, Vec::from_iter(puts)));
             expected.push(books.execute(sender, time, &steps));
         }
@@ -483,8 +411,5 @@ fn the_random_instructions_reach_every_action_and_refusal() {
     let codes = verdicts.map(|verdict| verdict.map_or_else(|(_, detail)| detail.unwrap().code(), |()| "applied"));
     let expected = "account_exists applied asset_exists cap_exceeded deadline_passed exceeds_hold hold_mismatch id_used \
         insufficient_funds malformed not_owner same_account unknown_asset unknown_hold unknown_payee unknown_payer";
-    assert_eq!(
-        BTreeSet::from_iter(codes),
-        BTreeSet::from_iter(expected.split(' ').chain(NEW_DETAILS))
-    );
+    assert_eq!(BTreeSet::from_iter(codes), BTreeSet::from_iter(expected.split(' ').chain(NEW_DETAILS)));
 }

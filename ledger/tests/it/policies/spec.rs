@@ -69,23 +69,13 @@ pub fn assert_same_replay(chains: &[&ExportedChain]) {
 /// Alice issues EUR with a cap and USD without one, and Bob gets 10 EUR.
 pub fn define_assets(chain: &mut ExportedChain) {
     let define = |asset, cap| {
-        let definition = AssetDefinition {
-            issuer: account("alice"),
-            decimals: 2.try_into().unwrap(),
-            cap,
-        };
-        (
-            ALICE,
-            instruct(member("alice"), asset, asset, AssetAction::Define(definition)),
-        )
+        let definition = AssetDefinition { issuer: account("alice"), decimals: 2.try_into().unwrap(), cap };
+        (ALICE, instruct(member("alice"), asset, asset, AssetAction::Define(definition)))
     };
     let outcomes = chain.send([
         define("EUR", Amount::new(150).ok()),
         define("USD", None),
-        (
-            BOB,
-            instruct(member("bob"), "o", "EUR", AssetAction::Open(account("bob"))),
-        ),
+        (BOB, instruct(member("bob"), "o", "EUR", AssetAction::Open(account("bob")))),
         (ALICE, pay("issue", "alice", "bob", 10)),
     ]);
     assert_eq!(outcomes, [Outcome::Applied; 4]);
@@ -138,18 +128,10 @@ fn random_chain(format: u8, has_journal: bool, seed: u64) -> ExportedChain {
         grant(membership, "notary.owner", &[Grant::Everyone]);
         grant(membership, "deeds", &[Grant::Organisation("org-1".to_owned())]);
     });
-    let half = |policy| {
-        (
-            BOB,
-            approve_request(chain.request(chain.next_sequence(), "half", policy)).to_put(),
-        )
-    };
+    let half = |policy| (BOB, approve_request(chain.request(chain.next_sequence(), "half", policy)).to_put());
     assert_eq!(
         chain.send([half(Policy::Owned), half(Policy::Assets)]),
-        [
-            Outcome::Failed(Reason::RequirementFailed { operation: 0 }),
-            Outcome::Applied
-        ]
+        [Outcome::Failed(Reason::RequirementFailed { operation: 0 }), Outcome::Applied]
     );
     traffic.fill(&mut chain, 25);
     chain.end_with(Vec::new());
@@ -161,11 +143,7 @@ fn the_verifier_replays_random_chains_to_the_same_state_and_details() {
     if !has_python() {
         return;
     }
-    let chains = [
-        random_chain(1, true, 1),
-        random_chain(2, true, 2),
-        random_chain(2, false, 3),
-    ];
+    let chains = [random_chain(1, true, 1), random_chain(2, true, 2), random_chain(2, false, 3)];
 
     // All details but `overflow` and `not_upgradable`, which no chain records.
     let details: BTreeSet<_> = chains.iter().flat_map(|chain| chain.details.values()).collect();

@@ -63,26 +63,14 @@ fn request_encodings() -> Vec<Value> {
         json!({ "approvals": approvals.collect::<Vec<_>>(), "request": fields })
     };
     vec![
-        hashed(
-            example("Upgrade", &upgrade.request, &upgrade_fields),
-            Context::UpgradeRequest,
-            upgrade.request.hash(),
-        ),
-        example(
-            "ApprovedUpgrade",
-            &upgrade,
-            &approved(&upgrade_fields, &upgrade.approvals),
-        ),
+        hashed(example("Upgrade", &upgrade.request, &upgrade_fields), Context::UpgradeRequest, upgrade.request.hash()),
+        example("ApprovedUpgrade", &upgrade, &approved(&upgrade_fields, &upgrade.approvals)),
         hashed(
             example("GovernanceRequest", &request.request, &request_fields),
             Context::GovernanceRequest,
             request.request.hash(),
         ),
-        example(
-            "ApprovedGovernanceRequest",
-            &request,
-            &approved(&request_fields, &request.approvals),
-        ),
+        example("ApprovedGovernanceRequest", &request, &approved(&request_fields, &request.approvals)),
         example("Policy", &Policy::WriteOnce, &json!("write-once")),
         example("Policy", &Policy::Owned, &json!("owned")),
         example("Policy", &Policy::Assets, &json!("assets")),
@@ -90,77 +78,42 @@ fn request_encodings() -> Vec<Value> {
 }
 
 fn asset_encodings() -> Vec<Value> {
-    let (alice, alice_fields) = (
-        account("alice"),
-        json!({ "label": null, "owner": { "member": "alice" } }),
-    );
+    let (alice, alice_fields) = (account("alice"), json!({ "label": null, "owner": { "member": "alice" } }));
     let customer = with_label(Owner::Organisation(name("bank")), "customer-17");
     let customer_fields = json!({ "label": "customer-17", "owner": { "organisation": "bank" } });
-    let payment = Payment {
-        from: alice.clone(),
-        to: customer.clone(),
-        amount: Amount::new(1250).unwrap(),
-    };
+    let payment = Payment { from: alice.clone(), to: customer.clone(), amount: Amount::new(1250).unwrap() };
     let payment_fields = json!({ "amount": "1250", "payee": customer_fields, "payer": alice_fields });
-    let definition = AssetDefinition {
-        issuer: alice.clone(),
-        decimals: 18.try_into().unwrap(),
-        cap: Some(Amount::MAX),
-    };
+    let definition =
+        AssetDefinition { issuer: alice.clone(), decimals: 18.try_into().unwrap(), cap: Some(Amount::MAX) };
     let definition_fields = json!({ "cap": MAX_AMOUNT, "decimals": "18", "issuer": alice_fields });
     let id = instruction_of(member("alice"), "invoice-17");
     let id_fields = json!({ "id": "invoice-17", "owner": { "member": "alice" } });
     let (asset, hold, deadline) = (name("EUR"), name("order"), TimeMs(300));
     let instruction = |action, fields| {
         let asset = asset.clone();
-        example(
-            "Instruction",
-            &Instruction { asset, action },
-            &json!({ "action": fields, "asset": "EUR" }),
-        )
+        example("Instruction", &Instruction { asset, action }, &json!({ "action": fields, "asset": "EUR" }))
     };
-    let balance = |available, held, credit_limit| Balance {
-        available,
-        held,
-        credit_limit,
-    };
+    let balance = |available, held, credit_limit| Balance { available, held, credit_limit };
     vec![
         example("Owner", &alice.owner, &alice_fields["owner"]),
         example("Owner", &customer.owner, &customer_fields["owner"]),
         example("InstructionId", &id, &id_fields),
-        instruction(
-            AssetAction::Define(definition.clone()),
-            json!({ "define": definition_fields }),
-        ),
+        instruction(AssetAction::Define(definition.clone()), json!({ "define": definition_fields })),
         instruction(AssetAction::Open(customer.clone()), json!({ "open": customer_fields })),
-        instruction(
-            AssetAction::Transfer(payment.clone()),
-            json!({ "transfer": payment_fields }),
-        ),
+        instruction(AssetAction::Transfer(payment.clone()), json!({ "transfer": payment_fields })),
         instruction(
             hold_action(payment.clone(), deadline),
             json!({ "hold": { "deadline": "300", "payment": payment_fields } }),
         ),
         instruction(
-            AssetAction::Post {
-                hold: hold.clone(),
-                payment: payment.clone(),
-            },
+            AssetAction::Post { hold: hold.clone(), payment: payment.clone() },
             json!({ "post": { "hold": "order", "payment": payment_fields } }),
         ),
         instruction(
-            AssetAction::Void {
-                hold,
-                from: alice,
-                to: customer.clone(),
-            },
+            AssetAction::Void { hold, from: alice, to: customer.clone() },
             json!({ "void": { "hold": "order", "payee": customer_fields, "payer": alice_fields } }),
         ),
-        example(
-            "RecordKey",
-            &RecordKey::Asset(asset.clone()),
-            &json!({ "asset": "EUR" }),
-        ),
+        example("RecordKey", &RecordKey::Asset(asset.clone()), &json!({ "asset": "EUR" })),
         example(
             "RecordKey",
             &RecordKey::Account(customer, asset.clone()),
@@ -168,11 +121,7 @@ fn asset_encodings() -> Vec<Value> {
         ),
         example("RecordKey", &RecordKey::Hold(id), &json!({ "hold": id_fields })),
         example("Definition", &definition, &definition_fields),
-        example(
-            "Balance",
-            &balance(64, 1, None),
-            &json!({ "available": "64", "credit_limit": null, "held": "1" }),
-        ),
+        example("Balance", &balance(64, 1, None), &json!({ "available": "64", "credit_limit": null, "held": "1" })),
         example(
             "Balance",
             &balance(-Amount::MAX.units(), 0, Some(Amount::MAX)),
@@ -180,11 +129,7 @@ fn asset_encodings() -> Vec<Value> {
         ),
         example(
             "OpenHold",
-            &OpenHold {
-                asset,
-                payment,
-                deadline,
-            },
+            &OpenHold { asset, payment, deadline },
             &json!({ "asset": "EUR", "deadline": "300", "payment": payment_fields }),
         ),
     ]
@@ -204,11 +149,7 @@ fn malformed() -> Vec<Value> {
     let decimals = codec::encode(&(account("alice"), 19_u8, None::<Amount>));
     vec![
         rejected::<Owner>("Owner", "an empty name", &[0, 0]),
-        rejected::<Owner>(
-            "Owner",
-            "a name of 65 bytes",
-            &codec::encode(&(0_u8, "é".repeat(32) + "e")),
-        ),
+        rejected::<Owner>("Owner", "a name of 65 bytes", &codec::encode(&(0_u8, "é".repeat(32) + "e"))),
         rejected::<Owner>("Owner", "a name that is not UTF-8", &[0, 1, 0xff]),
         rejected::<Owner>("Owner", "an unknown variant", &[2, 1, b'a']),
         rejected::<Owner>("Owner", "a trailing byte", &[0, 1, b'a', 0]),
@@ -216,16 +157,8 @@ fn malformed() -> Vec<Value> {
         rejected::<Amount>("Amount", "39 digits", &codec::encode(&10_u128.pow(38))),
         rejected::<Amount>("Amount", "a padded varint", &[0x81, 0]),
         rejected::<AssetDefinition>("Definition", "19 decimal places", &decimals),
-        rejected::<Instruction>(
-            "Instruction",
-            "an unknown action",
-            &codec::encode(&("EUR", 6_u8, account("alice"))),
-        ),
-        rejected::<Upgrade>(
-            "Upgrade",
-            "a level of 33 bits",
-            &codec::encode(&(Hash::ZERO, 1_u64 << 32, 0_u64)),
-        ),
+        rejected::<Instruction>("Instruction", "an unknown action", &codec::encode(&("EUR", 6_u8, account("alice")))),
+        rejected::<Upgrade>("Upgrade", "a level of 33 bits", &codec::encode(&(Hash::ZERO, 1_u64 << 32, 0_u64))),
         request("an unknown action", (1, "cash", 2)),
         request("an invalid namespace", (0, "Cash", 2)),
         request("an unknown policy", (0, "cash", 3)),
@@ -239,35 +172,21 @@ pub fn reading(why: &str, operations: &[Operation]) -> Value {
 }
 
 fn readings() -> Vec<Value> {
-    let definition = AssetDefinition {
-        issuer: account("mint"),
-        decimals: 2.try_into().unwrap(),
-        cap: Amount::new(100_000).ok(),
-    };
+    let definition =
+        AssetDefinition { issuer: account("mint"), decimals: 2.try_into().unwrap(), cap: Amount::new(100_000).ok() };
     let guards = |space, asset| asset::guards(&namespace(space), &name(asset), &definition).unwrap();
     let [policy, defined] = guards("cash", "EUR");
     let put = |owner, id, action| instruct(member(owner), id, "EUR", action);
     let customer = with_label(Owner::Organisation(name("bank")), "customer-17");
     let (hold, deadline) = (name("order"), TimeMs(300));
     let (from, to, reserved) = (account("alice"), account("bob"), payment("alice", "bob", 5));
-    let pay = put(
-        "alice",
-        "invoice-17",
-        AssetAction::Transfer(payment("alice", "bob", 1250)),
-    );
+    let pay = put("alice", "invoice-17", AssetAction::Transfer(payment("alice", "bob", 1250)));
     let every_action = vec![
         put("mint", "1", AssetAction::Define(definition.clone())),
         instruct(customer.owner.clone(), "2", "EUR", AssetAction::Open(customer)),
         put("mint", "3", AssetAction::Transfer(payment("mint", "alice", 10_000))),
         put("alice", "order", hold_action(reserved.clone(), deadline)),
-        put(
-            "bob",
-            "4",
-            AssetAction::Post {
-                hold: hold.clone(),
-                payment: reserved,
-            },
-        ),
+        put("bob", "4", AssetAction::Post { hold: hold.clone(), payment: reserved }),
         put("bob", "5", AssetAction::Void { hold, from, to }),
         fixture::put("cash", "not", "an instruction"),
         policy.clone(),
@@ -280,34 +199,19 @@ fn readings() -> Vec<Value> {
     let (hold, from, to) = (name(imitation), labelled.clone(), labelled.clone());
     let post = AssetAction::Post {
         hold: hold.clone(),
-        payment: Payment {
-            from: labelled.clone(),
-            ..payment("carol", "bob", 1)
-        },
+        payment: Payment { from: labelled.clone(), ..payment("carol", "bob", 1) },
     };
     let imitations = [post, AssetAction::Void { hold, from, to }, AssetAction::Open(labelled)];
     let imitations = imitations.map(|action| instruct(member("carol"), imitation, imitation, action));
     let imitations: Vec<_> = imitations.into_iter().chain(guards("cash", imitation)).collect();
     vec![
-        reading(
-            "a payment with both guards",
-            &[pay.clone(), policy.clone(), defined.clone()],
-        ),
+        reading("a payment with both guards", &[pay.clone(), policy.clone(), defined.clone()]),
         reading("every action", &every_action),
         reading("names that imitate the sentence", &imitations),
         reading("no guard", std::slice::from_ref(&pay)),
-        reading(
-            "the definition guard is for another asset",
-            &[pay.clone(), policy.clone(), other_asset],
-        ),
-        reading(
-            "the definition guard is for another namespace",
-            &[pay.clone(), policy, other_namespace],
-        ),
-        reading(
-            "the policy guard is for another namespace",
-            &[pay, other_policy, defined],
-        ),
+        reading("the definition guard is for another asset", &[pay.clone(), policy.clone(), other_asset]),
+        reading("the definition guard is for another namespace", &[pay.clone(), policy, other_namespace]),
+        reading("the policy guard is for another namespace", &[pay, other_policy, defined]),
     ]
 }
 

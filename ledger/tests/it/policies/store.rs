@@ -44,17 +44,10 @@ fn computed_values_and_details_can_be_read_at_every_height() {
         let posted = chain.apply(BOB, instruct("bob", "post", AssetAction::Post { hold, payment }));
         chain.settle();
 
-        let (view, balances, alice) = (
-            chain.store.view().unwrap(),
-            namespace("cash.balance"),
-            balance_key("alice"),
-        );
+        let (view, balances, alice) = (chain.store.view().unwrap(), namespace("cash.balance"), balance_key("alice"));
         let governance = view.governance().unwrap();
         assert_eq!(governance.level(), Level::POLICIES);
-        assert_eq!(
-            Vec::from_iter(governance.policies()),
-            [(&namespace("cash"), Policy::Assets)]
-        );
+        assert_eq!(Vec::from_iter(governance.policies()), [(&namespace("cash"), Policy::Assets)]);
         let details = [0, 1, 2].map(|position| view.detail(Version { height: paid, position }).unwrap());
         assert_eq!(details, [None, Some(Detail::InsufficientFunds), None]);
 
@@ -84,11 +77,7 @@ fn computed_values_and_details_can_be_read_at_every_height() {
             assert_eq!(scanned.len(), keys);
             assert_eq!(scanned.iter().find(|found| found.key == alice), entry.as_ref());
             if kind.1 {
-                let query = StateQuery::Prefix {
-                    namespace: balances.clone(),
-                    prefix: Vec::new(),
-                    after: None,
-                };
+                let query = StateQuery::Prefix { namespace: balances.clone(), prefix: Vec::new(), after: None };
                 let Ok(AssembledProof::Proof(proof)) = chain.store.prove_state(query, Some(height), None, 100) else {
                     panic!("no proof at {height}");
                 };
@@ -120,10 +109,7 @@ fn a_chain_whose_membership_listed_the_system_namespace_stays_at_level_0() {
         chain.settle();
 
         let governance = chain.store.view().unwrap().governance().unwrap();
-        assert_eq!(
-            (governance.level(), governance.is_upgradable()),
-            (Level::INITIAL, false)
-        );
+        assert_eq!((governance.level(), governance.is_upgradable()), (Level::INITIAL, false));
         assert_eq!(governance.policies().count(), 0);
         // The same when the membership blocks are in the batch of the upgrade.
         let dir = tempfile::tempdir().unwrap();
@@ -133,13 +119,8 @@ fn a_chain_whose_membership_listed_the_system_namespace_stays_at_level_0() {
         for store in [&chain.store, &follower] {
             assert_eq!((store.required_level(), format_of(store)), (None, 5));
         }
-        let keys = records(&chain.store, Family::Meta)
-            .into_iter()
-            .map(|(key, _)| String::from_utf8(key).unwrap());
-        assert_eq!(
-            Vec::from_iter(keys),
-            ["executed", "format", "frontier", "incarnation", "lattice", "network"]
-        );
+        let keys = records(&chain.store, Family::Meta).into_iter().map(|(key, _)| String::from_utf8(key).unwrap());
+        assert_eq!(Vec::from_iter(keys), ["executed", "format", "frontier", "incarnation", "lattice", "network"]);
         assert_eq!(chain.findings(copy_of(&chain.store).path()), []);
     });
 }
@@ -155,9 +136,7 @@ fn the_required_level_follows_the_log() {
         let upgrade = chain.sign(CAROL, chain.upgrade(1, 2));
         let (block, from) = (chain.next_block(vec![upgrade]), Height(3));
         let append = LogChange::Append(block.clone());
-        store
-            .write_log(&[append.clone(), LogChange::Truncate { from }], false)
-            .unwrap();
+        store.write_log(&[append.clone(), LogChange::Truncate { from }], false).unwrap();
         assert_eq!((store.required_level(), format_of(&store)), (None, 5));
         store.write_log(&[append], false).unwrap();
         assert_eq!((store.required_level(), format_of(&store)), (required(1, from), 6));
@@ -174,25 +153,16 @@ fn the_required_level_follows_the_log() {
         assert!(chain.executor().execute(&block).unwrap_err().is_upgrade_needed());
         assert_eq!((store.view().unwrap().height(), store.poisoned()), (from, None));
         let (copy, scratch) = (copy_of(&store), tempfile::tempdir().unwrap());
-        for opened in [
-            Store::open_with(copy.path(), &small_store()),
-            Store::open_read_only(copy.path(), scratch.path()),
-        ] {
+        for opened in
+            [Store::open_with(copy.path(), &small_store()), Store::open_read_only(copy.path(), scratch.path())]
+        {
             let error = opened.unwrap_err();
-            assert!(
-                error.is_upgrade_needed() && error.to_string().starts_with("upgrade needed: block 4 "),
-                "{error}"
-            );
+            assert!(error.is_upgrade_needed() && error.to_string().starts_with("upgrade needed: block 4 "), "{error}");
         }
 
-        store
-            .write_log(&[LogChange::Truncate { from: Height(4) }], false)
-            .unwrap();
+        store.write_log(&[LogChange::Truncate { from: Height(4) }], false).unwrap();
         let copy = copy_of(&store);
-        assert_eq!(
-            Store::open_with(copy.path(), &small_store()).unwrap().required_level(),
-            required(1, from)
-        );
+        assert_eq!(Store::open_with(copy.path(), &small_store()).unwrap().required_level(), required(1, from));
     });
 }
 

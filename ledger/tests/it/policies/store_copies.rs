@@ -40,11 +40,7 @@ fn put_upgrade<'r>(raw: &'r Raw, upgrade: &Operation, height: Height) -> &'r Raw
     };
     let version = Version { height, position: 0 };
     let stored = schema::encode_state_value(StoredRef { version, value });
-    raw.put(
-        Family::State,
-        StateKey::new(&system_namespace(), key).as_bytes(),
-        &stored,
-    )
+    raw.put(Family::State, StateKey::new(&system_namespace(), key).as_bytes(), &stored)
 }
 
 /// A bank whose last transactions are a payment of 10 and an overdraft. Also returns the overdraft's version.
@@ -73,10 +69,7 @@ fn an_import_has_the_same_records_and_verifies() {
             assert_eq!(chain.verify(&data, level).unwrap().findings, []);
         }
         let imported = open(&data);
-        assert_eq!(
-            (meta_record(&imported, "level"), format_of(&imported)),
-            (Some(vec![1, 1, 2]), 6)
-        );
+        assert_eq!((meta_record(&imported, "level"), format_of(&imported)), (Some(vec![1, 1, 2]), 6));
         for family in [Family::State, Family::History, Family::Transactions] {
             assert_eq!(records(&imported, family), records(&chain.store, family));
         }
@@ -89,10 +82,7 @@ fn a_replay_sees_its_unflushed_keys_when_it_sets_a_policy() {
         let scratch = tempfile::tempdir().unwrap();
         std::fs::set_permissions(scratch.path(), PermissionsExt::from_mode(0o700)).unwrap();
         let verify_resuming = |chain: &StoredChain| {
-            let options = VerifyOptions {
-                scratch: Some(scratch.path().to_owned()),
-                ..VerifyOptions::default()
-            };
+            let options = VerifyOptions { scratch: Some(scratch.path().to_owned()), ..VerifyOptions::default() };
             let report = verify::run(copy_of(&chain.store).path(), &chain.blocks[0], options, &mut |_| ()).unwrap();
             assert_eq!(report.findings, []);
             report.resumed
@@ -151,9 +141,7 @@ fn verification_stops_at_a_valid_upgrade_that_it_does_not_implement() {
     for_every_kind(|kind| {
         let mut chain = StoredChain::new(kind);
         chain.send(CAROL, chain.upgrade(UNKNOWN_LEVEL, 1));
-        let claimed = changed(&chain.store, |raw| {
-            raw.put(Family::Meta, b"level", &[1, UNKNOWN_LEVEL as u8, 2])
-        });
+        let claimed = changed(&chain.store, |raw| raw.put(Family::Meta, b"level", &[1, UNKNOWN_LEVEL as u8, 2]));
         let findings = chain.verify(claimed.path(), Headers).unwrap().findings;
         assert_eq!(findings[0].key(), Some("meta/level"), "the copy's word does not count");
 
@@ -167,10 +155,7 @@ fn verification_stops_at_a_valid_upgrade_that_it_does_not_implement() {
             verify_export(&chain.export(), &chain.blocks[0]),
         ];
         for error in results.map(Result::unwrap_err) {
-            assert!(
-                error.is_upgrade_needed() && error.to_string().starts_with("upgrade needed: block 3 "),
-                "{error}"
-            );
+            assert!(error.is_upgrade_needed() && error.to_string().starts_with("upgrade needed: block 3 "), "{error}");
         }
     });
 }
@@ -188,10 +173,7 @@ fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
         chain.settle();
         let dir = tempfile::tempdir().unwrap();
         let store = chain.join(dir.path(), &snapshot);
-        assert_eq!(
-            (store.gap(), store.required_level(), format_of(&store)),
-            (None, source.required_level(), 6)
-        );
+        assert_eq!((store.gap(), store.required_level(), format_of(&store)), (None, source.required_level(), 6));
         assert_eq!(meta_record(&store, "computed_from"), Some(height_key(from).to_vec()));
 
         let (view, balances, alice) = (store.view().unwrap(), namespace("cash.balance"), balance_key("alice"));
@@ -199,9 +181,7 @@ fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
         let is_unknown = |error: StoreError| matches!(error, StoreError::NotHere { from: known, .. } if known == from);
         let scan = |height| store.scan_history(&balances, &[], None, height, 100, usize::MAX);
         assert!(is_unknown(view.detail(overdraft).unwrap_err()));
-        assert!(is_unknown(
-            view.get_at(&balances, &alice, overdraft.height).unwrap_err()
-        ));
+        assert!(is_unknown(view.get_at(&balances, &alice, overdraft.height).unwrap_err()));
         let system = system_namespace();
         let history = |space, key: &[u8], after| view.history(space, key, after, 100, usize::MAX);
         assert!(is_unknown(history(&balances, &alice, None).unwrap_err()));
@@ -209,32 +189,20 @@ fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
         assert!(is_unknown(scan(overdraft.height).unwrap_err()));
         if kind.1 {
             let query = StateQuery::Key(StateKey::new(&balances, &alice));
-            assert!(is_unknown(
-                store
-                    .prove_state(query, overdraft.height.previous(), None, 1)
-                    .unwrap_err()
-            ));
+            assert!(is_unknown(store.prove_state(query, overdraft.height.previous(), None, 1).unwrap_err()));
         }
 
         let detail = view.detail(version_at(from.get(), 1));
         assert_eq!(detail, Ok(Some(Detail::InsufficientFunds)));
         let amount = |key: &[u8], height| available(&view.get_at(&balances, key, height).unwrap().unwrap().value);
-        assert_eq!(
-            (amount(&alice, from), amount(&balance_key("carol"), overdraft.height)),
-            (89, -100)
-        );
+        assert_eq!((amount(&alice, from), amount(&balance_key("carol"), overdraft.height)), (89, -100));
         assert_eq!(view.get_at(&balances, &alice, Height(2)), Ok(None), "before the policy");
-        assert_eq!(
-            scan(from),
-            source.scan_history(&balances, &[], None, from, 100, usize::MAX)
-        );
+        assert_eq!(scan(from), source.scan_history(&balances, &[], None, from, 100, usize::MAX));
         let after = Some(version_at(overdraft.height.get(), u32::MAX));
         assert_eq!(history(&balances, &alice, after).unwrap().items.len(), 2);
 
         // A node that catches up by snapshot keeps the computed records that it had before.
-        let marked = changed(&source, |raw| {
-            raw.put(Family::Meta, b"computed_from", &height_key(from))
-        });
+        let marked = changed(&source, |raw| raw.put(Family::Meta, b"computed_from", &height_key(from)));
         for copy in [copy_of(&store), marked] {
             let report = chain.verify(copy.path(), Replay).unwrap();
             assert_eq!((report.findings, report.unchecked.len()), (vec![], 1));
@@ -253,10 +221,7 @@ fn a_store_from_a_snapshot_before_the_upgrade_records_it_and_knows_everything() 
         chain.settle();
         let dir = tempfile::tempdir().unwrap();
         let store = chain.join(dir.path(), &snapshot);
-        assert_eq!(
-            store.required_level().map(|required| required.level),
-            Some(Level::POLICIES)
-        );
+        assert_eq!(store.required_level().map(|required| required.level), Some(Level::POLICIES));
         assert_eq!((format_of(&store), meta_record(&store, "computed_from")), (6, None));
     });
 }
@@ -281,11 +246,7 @@ fn pruned_with_claim(chain: &StoredChain, upgrade: &Operation, height: Height) -
         put_upgrade(raw, upgrade, height)
             .delete(Family::Bodies, &height_key(height))
             .put(Family::Meta, b"pruned", &height_key(height.next()))
-            .put(
-                Family::Meta,
-                b"level",
-                &[1, UNKNOWN_LEVEL as u8, height.get().try_into().unwrap()],
-            )
+            .put(Family::Meta, b"level", &[1, UNKNOWN_LEVEL as u8, height.get().try_into().unwrap()])
             .put(Family::Meta, b"format", &6_u32.to_be_bytes())
     })
 }
@@ -306,16 +267,12 @@ fn a_planted_upgrade_does_not_give_upgrade_needed() {
             (2, height, InvalidSyncData::State(height)),
             (2, old, InvalidSyncData::Block { height: old }),
         ] {
-            let copy = changed(&chain.store, |raw| {
-                put_upgrade(raw, &chain.upgrade(UNKNOWN_LEVEL, approvers), at)
-            });
+            let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(UNKNOWN_LEVEL, approvers), at));
             assert_eq!(blame(&chain, &copy), Some(expected));
         }
 
         // A genuine copy of the old block disproves the claim, and another block does not.
-        let copy = changed(&chain.store, |raw| {
-            put_upgrade(raw, &chain.upgrade(UNKNOWN_LEVEL, 2), old)
-        });
+        let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(UNKNOWN_LEVEL, 2), old));
         let peer = open(copy.path());
         for (offered, expected) in [
             (vec![height], InvalidSyncData::Block { height: old }),
@@ -325,9 +282,7 @@ fn a_planted_upgrade_does_not_give_upgrade_needed() {
             let (own, download) = chain.download(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap());
             let fetch_block = &mut |wanted| {
                 assert_eq!(wanted, old);
-                let copies = offered
-                    .iter()
-                    .map(|at| chain.store.backfill_blocks(*at, *at, 1).unwrap());
+                let copies = offered.iter().map(|at| chain.store.backfill_blocks(*at, *at, 1).unwrap());
                 copies.flatten().collect()
             };
             let outcome = download.assemble_with(&own, &small_store(), ExecutionPool::none(), fetch_block);
@@ -360,10 +315,7 @@ fn an_upgrade_in_a_certified_state_gives_upgrade_needed() {
         panic!("an upgrade is a put");
     };
     let lthash = meta_record(&chain.store, "lattice").unwrap();
-    let (mut lthash, version) = (
-        LtHash::from_bytes(&lthash.try_into().unwrap()),
-        Version { height, position: 0 },
-    );
+    let (mut lthash, version) = (LtHash::from_bytes(&lthash.try_into().unwrap()), Version { height, position: 0 });
     let digesting = chain.tip.header().digesting();
     lthash.add_element(&digesting.element(&StateKey::new(namespace, key), StoredRef { version, value }));
     let mut executed = chain.executor().executed();
@@ -406,13 +358,8 @@ fn an_upgrade_in_a_downloaded_block_gives_upgrade_needed() {
     let block = fixture::next_executed(&chain.tip, executed, fixture::transactions_of(Vec::new()));
     chain.append(block);
     let certificate = fixture::certificate(chain.tip.header(), Term(1), &by(&[0, 1]));
-    chain
-        .store
-        .write_log(&[LogChange::Certify(certificate)], false)
-        .unwrap();
-    let copy = changed(&chain.store, |raw| {
-        raw.put(Family::Meta, b"executed", &codec::encode(&executed))
-    });
+    chain.store.write_log(&[LogChange::Certify(certificate)], false).unwrap();
+    let copy = changed(&chain.store, |raw| raw.put(Family::Meta, b"executed", &codec::encode(&executed)));
     assert_eq!(blame(&chain, &copy), None);
 }
 
@@ -430,8 +377,7 @@ fn the_level_outlasts_the_pruning_of_its_block_but_not_a_corrupt_tail() {
         chain.executor().execute(&block).unwrap();
         chain.settle();
         let pruned = changed(&chain.store, |raw| {
-            raw.delete(Family::Bodies, &key)
-                .put(Family::Meta, b"pruned", &height_key(Height(3)))
+            raw.delete(Family::Bodies, &key).put(Family::Meta, b"pruned", &height_key(Height(3)))
         });
         let report = chain.verify(pruned.path(), Replay).unwrap();
         assert_eq!((report.findings, report.partial), (vec![], true));
@@ -449,9 +395,7 @@ fn outdated_membership(chain: &mut StoredChain) -> Height {
 fn an_unapproved_upgrade_reads_no_old_membership_block() {
     let mut chain = StoredChain::new((2, false));
     let old = outdated_membership(&mut chain);
-    let copy = changed(&chain.store, |raw| {
-        raw.put(Family::Bodies, &height_key(old), b"damaged")
-    });
+    let copy = changed(&chain.store, |raw| raw.put(Family::Bodies, &height_key(old), b"damaged"));
     let store = open(copy.path());
     let transaction = chain.sign(CAROL, chain.upgrade(1, 1));
     let block = chain.next_block(vec![transaction]);
@@ -515,10 +459,7 @@ fn a_false_commitment_is_found_although_an_unimplemented_upgrade_follows() {
         chain.append(fixture::next_executed(&chain.tip, executed, body));
 
         let of_export = verify_export(&chain.export(), &chain.blocks[0]);
-        for findings in [
-            chain.findings(copy_of(&chain.store).path()),
-            of_export.unwrap().findings,
-        ] {
+        for findings in [chain.findings(copy_of(&chain.store).path()), of_export.unwrap().findings] {
             let heights = Vec::from_iter(findings.iter().map(verify::AuditFinding::height));
             assert_eq!(heights, [Some(false_at)], "{findings:?}");
         }
@@ -530,9 +471,7 @@ fn an_upgraded_store_starts_with_a_damaged_old_membership_block() {
     let mut chain = StoredChain::new((2, false));
     let old = outdated_membership(&mut chain);
     chain.apply(CAROL, chain.upgrade(1, 2));
-    let copy = changed(&chain.store, |raw| {
-        raw.put(Family::Bodies, &height_key(old), b"damaged")
-    });
+    let copy = changed(&chain.store, |raw| raw.put(Family::Bodies, &height_key(old), b"damaged"));
     let store = open(copy.path());
     let mut executor = Executor::open(&store).unwrap();
     chain.apply(CAROL, chain.set_policy(0, "cash", Policy::Assets));

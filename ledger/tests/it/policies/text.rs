@@ -39,10 +39,7 @@ fn the_membership_decides_what_a_bare_name_means() {
     ] {
         let parsed = Owner::parse(text, &membership());
         assert_eq!(parsed, expected, "{text}");
-        assert!(
-            parsed.iter().all(|owner| owner.to_text(&membership()) == text),
-            "{text}"
-        );
+        assert!(parsed.iter().all(|owner| owner.to_text(&membership()) == text), "{text}");
     }
 }
 
@@ -53,10 +50,7 @@ fn any_name() -> impl Strategy<Value = Name> {
 }
 
 fn any_owner() -> impl Strategy<Value = Owner> {
-    prop_oneof![
-        any_name().prop_map(Owner::Member),
-        any_name().prop_map(Owner::Organisation)
-    ]
+    prop_oneof![any_name().prop_map(Owner::Member), any_name().prop_map(Owner::Organisation)]
 }
 
 fn euro() -> AssetDefinition {
@@ -79,19 +73,10 @@ fn a_payment_is_explained_only_with_both_guards() {
         "payment of 12.50 EUR from alice to bob (id invoice-17, namespace cash, issuer mint)"
     );
     for index in 0..2 {
-        let Operation::Require {
-            namespace,
-            key,
-            condition: Condition::Value(value),
-        } = guards[index].clone()
-        else {
+        let Operation::Require { namespace, key, condition: Condition::Value(value) } = guards[index].clone() else {
             panic!("a guard requires a value");
         };
-        let require = |condition| Operation::Require {
-            namespace: namespace.clone(),
-            key: key.clone(),
-            condition,
-        };
+        let require = |condition| Operation::Require { namespace: namespace.clone(), key: key.clone(), condition };
         let weaker = [Condition::Present, Condition::Value(vec![1])].map(require);
         let written = Operation::Put { namespace, key, value };
         for substitute in weaker.into_iter().chain([written]) {
@@ -108,14 +93,8 @@ fn a_payment_is_explained_only_with_both_guards() {
 fn any_name_that_could_imitate_other_words_is_quoted_and_escaped() {
     let text = "a\n\u{1b}[2J\u{202e}";
     let payer = with_label(member(text), text);
-    let definition = AssetDefinition {
-        issuer: payer.clone(),
-        ..euro()
-    };
-    let payment = Payment {
-        from: payer,
-        ..payment(text, text, 1)
-    };
+    let definition = AssetDefinition { issuer: payer.clone(), ..euro() };
+    let payment = Payment { from: payer, ..payment(text, text, 1) };
     let post = instruct(member(text), text, text, post_action(text, payment));
     let guards = asset::guards(&namespace("cash"), &name(text), &definition).unwrap();
     assert_eq!(

@@ -89,20 +89,13 @@ pub fn log_state(store: &Store, script: &Script) -> Result<LogState, String> {
     if chain.last() != Some(&tip) {
         return Err(format!("the chain ends at {:?}, the tip is {tip}", chain.last()));
     }
-    if let Some(block) = blocks
-        .iter()
-        .find(|block| script.blocks.get(&block.hash()) != Some(block))
-    {
+    if let Some(block) = blocks.iter().find(|block| script.blocks.get(&block.hash()) != Some(block)) {
         return Err(format!("block {} was never appended", block.id()));
     }
     for family in [Family::Headers, Family::Bodies] {
         let records = store.records(family).map_err(read)?.count();
         if records != chain.len() {
-            return Err(format!(
-                "{records} records in {} for {} blocks",
-                family.name(),
-                chain.len()
-            ));
+            return Err(format!("{records} records in {} for {} blocks", family.name(), chain.len()));
         }
     }
     let mut certificates = BTreeMap::new();
@@ -163,12 +156,7 @@ impl Reference<'_> {
         if store.block(block.id().height) != Ok(Some(block.clone())) {
             return Err("a block that was appended is not there any more".to_owned());
         }
-        let removed = store.write_log(
-            &[LogChange::Truncate {
-                from: block.id().height,
-            }],
-            true,
-        );
+        let removed = store.write_log(&[LogChange::Truncate { from: block.id().height }], true);
         removed.map_err(|error| format!("no block can be cut off: {error}"))?;
         log.start += 1;
         let start = store.write_log(&[LogChange::Start(log.start)], false);
@@ -217,20 +205,8 @@ impl Reference<'_> {
                 + usize::from(point.log.certificates == log.certificates)
         };
         let nearest = self.script.points.iter().max_by_key(same);
-        let ends = |log: &LogState| {
-            (
-                log.vote,
-                log.start,
-                log.hint,
-                log.promises.clone(),
-                log.chain.last().copied(),
-            )
-        };
-        format!(
-            "{:?}, nearest is {:?}",
-            ends(log),
-            nearest.map(|point| ends(&point.log))
-        )
+        let ends = |log: &LogState| (log.vote, log.start, log.hint, log.promises.clone(), log.chain.last().copied());
+        format!("{:?}, nearest is {:?}", ends(log), nearest.map(|point| ends(&point.log)))
     }
 }
 

@@ -117,9 +117,7 @@ fn whole(script: &Script) -> Option<Whole> {
     let logs = image.iter().filter(|(name, _)| kind(name) == ".log");
     let ends = ends(&lengths);
     let (length, last) = *ends.last()?;
-    let one = logs
-        .map(|(_, bytes)| bytes.len())
-        .eq([usize::try_from(length).unwrap()]);
+    let one = logs.map(|(_, bytes)| bytes.len()).eq([usize::try_from(length).unwrap()]);
     (one && length > LONG).then_some(Whole { image, last, ends })
 }
 
@@ -128,19 +126,13 @@ fn ends(lengths: &[(u64, usize)]) -> Vec<(u64, usize)> {
     let shrinks = |pair: &[(u64, usize)]| pair[1].0 < pair[0].0;
     let first = lengths.windows(2).rposition(shrinks).unwrap() + 1;
     let before = (0, lengths[first].1 - 1);
-    std::iter::once(before)
-        .chain(lengths[first..].iter().copied())
-        .collect()
+    std::iter::once(before).chain(lengths[first..].iter().copied()).collect()
 }
 
 /// The files of a directory, unless one is deleted while they are read.
 fn copy(dir: &Path) -> Option<Image> {
-    let names = fs::read_dir(dir)
-        .ok()?
-        .map(|entry| entry.ok()?.file_name().into_string().ok());
-    names
-        .map(|name| name.and_then(|name| Some((name.clone(), fs::read(dir.join(&name)).ok()?))))
-        .collect()
+    let names = fs::read_dir(dir).ok()?.map(|entry| entry.ok()?.file_name().into_string().ok());
+    names.map(|name| name.and_then(|name| Some((name.clone(), fs::read(dir.join(&name)).ok()?)))).collect()
 }
 
 fn kind(name: &str) -> &str {
@@ -206,11 +198,7 @@ fn read(reference: &Reference<'_>, image: &Image, last: usize, left: usize) -> R
             return Err(format!("block {height} is wrong"));
         }
     }
-    let executed = store
-        .view()
-        .ok()
-        .and_then(|view| view.executed())
-        .map(|executed| executed.height);
+    let executed = store.view().ok().and_then(|view| view.executed()).map(|executed| executed.height);
     let derived = check::derived(&store).ok();
     let (Some(log), Some(derived)) = (log, derived) else {
         return Ok(Outcome::Named);
@@ -236,10 +224,8 @@ fn read_all(reference: &Reference<'_>, whole: &Whole, work: &[(&str, Damage)]) -
         read(reference, &image, whole.last, whole.left(name, *damage))
     };
     std::thread::scope(|scope| {
-        let threads: Vec<_> = work
-            .chunks(share)
-            .map(|part| scope.spawn(move || part.iter().map(read).collect::<Vec<_>>()))
-            .collect();
+        let threads: Vec<_> =
+            work.chunks(share).map(|part| scope.spawn(move || part.iter().map(read).collect::<Vec<_>>())).collect();
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     })
 }
@@ -254,11 +240,7 @@ fn damaged_bytes_are_never_served_and_only_logs_shorten() {
     let some = usize::try_from(super::number("QUIPU_DAMAGES", quipu_testkit::by_tier(1, 3))).unwrap();
     let mut work = Vec::new();
     for (name, bytes) in image {
-        let weight = if [".log", "MANIFEST"].contains(&kind(name)) {
-            20
-        } else {
-            1
-        };
+        let weight = if [".log", "MANIFEST"].contains(&kind(name)) { 20 } else { 1 };
         let damages = damages(bytes.len(), some * weight);
         work.extend(damages.into_iter().map(|damage| (name.as_str(), damage)));
     }

@@ -204,11 +204,9 @@ impl Disk {
             Cut::Killed | Cut::Journal | Cut::Torn(_) | Cut::Holed(_) => unsafe_.to_vec(),
             Cut::Synced => Vec::new(),
             Cut::Scattered(_) if random.below(2) == 0 => unsafe_[..random.below(unsafe_.len() + 1)].to_vec(),
-            Cut::Scattered(_) => unsafe_
-                .iter()
-                .filter(|naming| random.below(2) == 0 || is_synced_manifest(naming))
-                .cloned()
-                .collect(),
+            Cut::Scattered(_) => {
+                unsafe_.iter().filter(|naming| random.below(2) == 0 || is_synced_manifest(naming)).cloned().collect()
+            }
         };
         names(&[safe, &survive].concat())
     }

@@ -94,13 +94,10 @@ impl Images<'_> {
         let at = &self.recording.boundaries[boundary];
         let image = self.recording.disks[at.disk].image(&at.moment, cut);
         let different = &mut self.different;
-        let number = *self
-            .known
-            .entry((disk::fingerprint(&image), at.made))
-            .or_insert_with(|| {
-                different.push((boundary, cut));
-                different.len() - 1
-            });
+        let number = *self.known.entry((disk::fingerprint(&image), at.made)).or_insert_with(|| {
+            different.push((boundary, cut));
+            different.len() - 1
+        });
         self.asked.push((boundary, cut, number));
     }
 
@@ -172,20 +169,13 @@ impl Images<'_> {
         let failures = self.failures(answers, lawful);
         for failure in failures.iter().take(20) {
             let at = &self.recording.boundaries[failure.boundary];
-            eprintln!(
-                "boundary {} in operation {}, {:?}: {}",
-                failure.boundary, at.started, failure.cut, failure.what
-            );
+            eprintln!("boundary {} in operation {}, {:?}: {}", failure.boundary, at.started, failure.cut, failure.what);
         }
         if let Some(first) = failures.first() {
             let kept: PathBuf = tempfile::tempdir().unwrap().keep();
             let at = &self.recording.boundaries[first.boundary];
             check::lay_out(&self.recording.disks[at.disk].image(&at.moment, first.cut), &kept);
-            panic!(
-                "{} images are wrong; the first one is kept in {}",
-                failures.len(),
-                kept.display()
-            );
+            panic!("{} images are wrong; the first one is kept in {}", failures.len(), kept.display());
         }
     }
 

@@ -27,20 +27,12 @@ use crate::generated::names::prefix_query;
 /// This node was killed, so its last blocks are executed after the migration.
 #[test]
 fn format_3_is_migrated_wherever_the_power_is_cut() {
-    sweep(
-        "f71a5ca-paxos",
-        "killed",
-        [schema::FORMAT_VERSION, schema::RUNS_FORMAT_VERSION],
-    );
+    sweep("f71a5ca-paxos", "killed", [schema::FORMAT_VERSION, schema::RUNS_FORMAT_VERSION]);
 }
 
 #[test]
 fn format_4_is_migrated_wherever_the_power_is_cut() {
-    sweep(
-        "f71a5ca-level-1",
-        "stopped",
-        [schema::UPGRADED_FORMAT_VERSION, schema::UPGRADED_RUNS_FORMAT_VERSION],
-    );
+    sweep("f71a5ca-level-1", "stopped", [schema::UPGRADED_FORMAT_VERSION, schema::UPGRADED_RUNS_FORMAT_VERSION]);
 }
 
 fn sweep(fixture: &str, folder: &str, [old, new]: [u32; 2]) {
@@ -53,14 +45,7 @@ fn sweep(fixture: &str, folder: &str, [old, new]: [u32; 2]) {
     assert!(original.format == old && !original.retired.is_empty());
     let (disk, boundaries) = record(&dir);
     let (expected, migrated) = (restart(&dir), Layout::read(&dir));
-    assert_eq!(
-        migrated,
-        Layout {
-            format: new,
-            retired: Vec::new(),
-            has_retired_tables: false
-        }
-    );
+    assert_eq!(migrated, Layout { format: new, retired: Vec::new(), has_retired_tables: false });
     let genesis = Store::open(&dir).unwrap().block(Height::ZERO).unwrap().unwrap();
     let report = verify::run(&dir, &genesis, VerifyOptions::default(), &mut |_| {}).unwrap();
     assert!(report.ok(), "{:?}", report.findings);
@@ -70,22 +55,13 @@ fn sweep(fixture: &str, folder: &str, [old, new]: [u32; 2]) {
     let ends = numbered.first().into_iter().chain(numbered.last());
     for &(index, (moment, is_migrated)) in sample(&numbered, 23).chain(ends) {
         let seed = first_seed().wrapping_mul(1_000_003).wrapping_add(index);
-        for cut in [
-            Cut::Killed,
-            Cut::Synced,
-            Cut::Journal,
-            Cut::Torn(seed),
-            Cut::Scattered(seed),
-        ] {
+        for cut in [Cut::Killed, Cut::Synced, Cut::Journal, Cut::Torn(seed), Cut::Scattered(seed)] {
             let image = disk.image(moment, cut);
             let check = || check_image(&image, [&original, &migrated], &expected);
             let (format, _) = *layouts.entry(disk::fingerprint(&image)).or_insert_with(|| {
                 std::panic::catch_unwind(check).unwrap_or_else(|_| panic!("at boundary {index}, {cut:?}"))
             });
-            assert!(
-                format == new || !is_migrated,
-                "at boundary {index}, {cut:?} undoes the migration"
-            );
+            assert!(format == new || !is_migrated, "at boundary {index}, {cut:?} undoes the migration");
         }
     }
     eprintln!("{} boundaries, {} different images", boundaries.len(), layouts.len());
@@ -115,16 +91,8 @@ fn check_image(image: &Image, [original, migrated]: [&Layout; 2], expected: &Con
 /// Unpacks the store of a compatibility fixture's first node, and returns its directory.
 fn unpack(fixture: &str, folder: &str, into: &Path) -> PathBuf {
     let archive = format!("../tools/tests/compatibility/fixtures/{fixture}/format-2.tar.gz");
-    let (archive, data) = (
-        Path::new(env!("CARGO_MANIFEST_DIR")).join(archive),
-        format!("{folder}/node1/data"),
-    );
-    let status = Command::new("tar")
-        .arg("-xzf")
-        .arg(archive)
-        .arg(&data)
-        .current_dir(into)
-        .status();
+    let (archive, data) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(archive), format!("{folder}/node1/data"));
+    let status = Command::new("tar").arg("-xzf").arg(archive).arg(&data).current_dir(into).status();
     assert!(status.unwrap().success());
     into.join(data).canonicalize().unwrap()
 }

@@ -43,11 +43,7 @@ fn derived(script: &Script) -> Vec<Derived> {
     let mut model = Model::new(&script.genesis);
     let mut all = vec![check::derived(&store).unwrap()];
     let committed = script.points.last().unwrap().committed;
-    for block in script
-        .final_chain()
-        .skip(1)
-        .take_while(|block| block.id().height <= committed)
-    {
+    for block in script.final_chain().skip(1).take_while(|block| block.id().height <= committed) {
         let append = quipu_ledger::store::LogChange::Append(block.clone());
         store.write_log(&[append], false).unwrap();
         let done = executor.execute(block).unwrap();
@@ -104,10 +100,7 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     // Negative control: had every operation been acknowledged when it began, some would be missing.
     let eager = |boundary: &Boundary, found: &check::Found| {
         let acknowledged = boundary.started;
-        let eager = Boundary {
-            acknowledged,
-            ..boundary.clone()
-        };
+        let eager = Boundary { acknowledged, ..boundary.clone() };
         eager.is_lawful(found)
     };
     let early = images.failures(&found, eager);
@@ -138,9 +131,5 @@ fn a_batch_in_two_pieces_is_found() {
     let found = images.check();
     let failures = images.failures(&found, Boundary::is_lawful);
     let pieces = |failure: &&images::Failure| failure.what.contains("the log is as it never was");
-    assert!(
-        failures.iter().filter(pieces).count() > 3,
-        "{} failures",
-        failures.len()
-    );
+    assert!(failures.iter().filter(pieces).count() > 3, "{} failures", failures.len());
 }

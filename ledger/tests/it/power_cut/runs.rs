@@ -32,15 +32,10 @@ pub enum End {
 
 /// Whether `strace` works here. In CI it must, or the test would always be skipped.
 pub fn can_trace() -> bool {
-    let answer = Command::new("strace")
-        .args(["-qq", "-e", "trace=none", "true"])
-        .output();
+    let answer = Command::new("strace").args(["-qq", "-e", "trace=none", "true"]).output();
     let why = match answer {
         Ok(output) if output.status.success() => return true,
-        Ok(output) => format!(
-            "strace may not trace here: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        ),
+        Ok(output) => format!("strace may not trace here: {}", String::from_utf8_lossy(&output.stderr).trim()),
         Err(error) => format!("strace is not installed ({error})"),
     };
     quipu_testkit::skip(&format!("{why}; in a container, it needs the right to ptrace"));
@@ -89,14 +84,7 @@ impl<'s> Recording<'s> {
     pub fn new(script: &'s Script) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("store")).unwrap();
-        Self {
-            script,
-            dir,
-            disks: vec![Disk::default()],
-            boundaries: Vec::new(),
-            now: Boundary::default(),
-            next: 1,
-        }
+        Self { script, dir, disks: vec![Disk::default()], boundaries: Vec::new(), now: Boundary::default(), next: 1 }
     }
 
     fn store(&self) -> PathBuf {
@@ -155,10 +143,7 @@ impl<'s> Recording<'s> {
             let image = disk.image(&self.boundaries.last().unwrap().moment, Cut::Torn(seed));
             let whole = disk.image(&self.boundaries.last().unwrap().moment, Cut::Killed);
             let safe = disk.image(&self.boundaries.last().unwrap().moment, Cut::Synced);
-            assert!(
-                whole != safe,
-                "the second life must end with a part of its log not synced"
-            );
+            assert!(whole != safe, "the second life must end with a part of its log not synced");
             if image == whole || image == safe {
                 continue;
             }
@@ -189,10 +174,7 @@ impl<'s> Recording<'s> {
             // The number of tables compacted by the end depends on the scheduling of RocksDB's threads.
             assert!(made > 10 && removed > 0, "{made} {ending} made, {removed} removed");
         }
-        assert!(
-            self.turnover("journal.index.new").0 > 1,
-            "no checkpoint of the key index was replaced"
-        );
+        assert!(self.turnover("journal.index.new").0 > 1, "no checkpoint of the key index was replaced");
         assert!(self.now.flushed > Height::ZERO, "nothing was flushed on demand");
     }
 

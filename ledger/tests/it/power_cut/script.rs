@@ -143,9 +143,7 @@ pub fn perform(script: &Script, number: usize, running: Running, split: bool) ->
             let dir = store.dir().to_owned();
             drop(executor);
             // Only `close` writes a checkpoint of the key index. Without it, the next start finds an older one.
-            let reopenings = script.steps[..number]
-                .iter()
-                .filter(|step| matches!(step, Step::Reopen));
+            let reopenings = script.steps[..number].iter().filter(|step| matches!(step, Step::Reopen));
             if reopenings.count() % 2 == 1 {
                 store.close()?;
             }
@@ -189,10 +187,7 @@ pub fn write() -> Script {
     let tip = ChainTip::genesis(&genesis).unwrap();
     let id = genesis.id();
     let now = Point {
-        log: LogState {
-            chain: vec![id],
-            ..LogState::default()
-        },
+        log: LogState { chain: vec![id], ..LogState::default() },
         committed: Height::ZERO,
         executed: Height::ZERO,
     };
@@ -220,10 +215,7 @@ pub fn write() -> Script {
 
 impl Author {
     fn draw(&mut self, below: u64) -> u64 {
-        self.seed = self
-            .seed
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.seed >> 33) % below
     }
 

@@ -362,11 +362,7 @@ fn parse(line: &str) -> Outcome<Call<'_>> {
     };
     // All text is in hexadecimal digits, so that no comma stands in it.
     let arguments = arguments.split(", ").collect();
-    Ok(Call {
-        name,
-        arguments,
-        answer,
-    })
+    Ok(Call { name, arguments, answer })
 }
 
 fn descriptor(argument: &str) -> Outcome<u32> {
@@ -375,16 +371,12 @@ fn descriptor(argument: &str) -> Outcome<u32> {
 }
 
 fn number(argument: Option<&&str>) -> Outcome<usize> {
-    argument
-        .and_then(|argument| argument.parse().ok())
-        .ok_or_else(|| "no number".to_owned())
+    argument.and_then(|argument| argument.parse().ok()).ok_or_else(|| "no number".to_owned())
 }
 
 /// Bytes in the form `"\x00\x01"`.
 fn bytes(argument: &str) -> Outcome<Vec<u8>> {
-    let quoted = argument
-        .strip_prefix('"')
-        .and_then(|argument| argument.strip_suffix('"'));
+    let quoted = argument.strip_prefix('"').and_then(|argument| argument.strip_suffix('"'));
     let text = quoted.ok_or("bytes that are not all there")?;
     hex::decode(text.replace("\\x", "")).map_err(|error| error.to_string())
 }

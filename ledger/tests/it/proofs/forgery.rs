@@ -13,16 +13,8 @@ use crate::generated::names::prefix_query;
 fn filled() -> Chain {
     let mut chain = Chain::founded(1);
     for operations in [
-        vec![
-            put("default", "a", "1"),
-            put("default", "c", "3"),
-            put("default", "d", "4"),
-        ],
-        vec![
-            put("default", "c", "33"),
-            delete("default", "d"),
-            put("default", "e", "5"),
-        ],
+        vec![put("default", "a", "1"), put("default", "c", "3"), put("default", "d", "4")],
+        vec![put("default", "c", "33"), delete("default", "d"), put("default", "e", "5")],
     ] {
         let transaction = chain.transaction(operations);
         chain.settle(vec![transaction], &by(&[0, 1]));
@@ -62,11 +54,7 @@ fn no_byte_of_a_state_proof_can_be_changed() {
                 };
                 // The question and the height are the reader's own words. Under another one the same entries may be a
                 // true answer: then it must be one that the store itself gives.
-                assert_ne!(
-                    (&proven.question, proven.height),
-                    (&question, said.height),
-                    "byte {at}, bit {bit}"
-                );
+                assert_ne!((&proven.question, proven.height), (&question, said.height), "byte {at}, bit {bit}");
                 let again = chain.proven(&chain.prove(proven.question.clone(), Some(proven.height), 10));
                 assert_eq!(proven.entries, again.entries, "byte {at}, bit {bit}");
             }
@@ -93,16 +81,9 @@ fn an_old_value_does_not_pass_for_the_present_one() {
 #[test]
 fn an_old_state_under_a_new_certificate_is_no_recent_one() {
     let chain = filled();
-    let demands = |not_before| VerifyPolicy {
-        not_before: Some(not_before),
-        ..VerifyPolicy::default()
-    };
+    let demands = |not_before| VerifyPolicy { not_before: Some(not_before), ..VerifyPolicy::default() };
     let now = chain.prove(asked("default", b"c"), None, 1);
-    let made = now
-        .verify(&chain.genesis, &VerifyPolicy::default())
-        .unwrap()
-        .certified
-        .time;
+    let made = now.verify(&chain.genesis, &VerifyPolicy::default()).unwrap().certified.time;
     assert!(now.verify(&chain.genesis, &demands(made)).is_ok());
     let late = now.verify(&chain.genesis, &demands(made.plus(1))).unwrap_err();
     assert!(!late.is_invalid(), "{late}");
@@ -120,12 +101,7 @@ fn a_key_that_is_there_is_not_proven_absent() {
     for other in [b"c".as_slice(), b"d", b"e", b"f"] {
         let mut forged = absent.clone();
         forged.question = asked("default", other);
-        assert_eq!(
-            judged(&chain, &forged),
-            Err(StateProofError::Incomplete),
-            "{}",
-            other.escape_ascii()
-        );
+        assert_eq!(judged(&chain, &forged), Err(StateProofError::Incomplete), "{}", other.escape_ascii());
     }
     // The deleted key has an entry, too: it must not stand for the interval behind it.
     let mut forged = absent.clone();
@@ -160,9 +136,6 @@ fn an_outsider_certifies_no_state() {
     forged.settle(vec![transaction], &stolen);
     let proof = forged.prove(asked("default", b"balance"), None, 1);
     let refused = judged(&forged, &proof);
-    let expected = matches!(
-        refused,
-        Err(StateProofError::Certification(ReceiptError::Certificate { .. }))
-    );
+    let expected = matches!(refused, Err(StateProofError::Certification(ReceiptError::Certificate { .. })));
     assert!(expected, "{refused:?}");
 }

@@ -50,9 +50,7 @@ impl Chain {
                 _ => drop(state.remove(&key)),
             }
         }
-        let transactions = operations
-            .into_iter()
-            .map(|operation| self.transaction(vec![operation]));
+        let transactions = operations.into_iter().map(|operation| self.transaction(vec![operation]));
         let transactions = transactions.collect();
         self.append(transactions);
         state
@@ -70,15 +68,8 @@ impl Chain {
             let HistoricalPage::Page(page) = self.store.scan_at(&question, at, limit, usize::MAX).unwrap() else {
                 panic!("there is a journal, and it is short")
             };
-            assert!(
-                page.items.len() == limit || page.next.is_none(),
-                "a page is full, or the last one"
-            );
-            held.extend(
-                page.items
-                    .into_iter()
-                    .map(|entry| (entry.key, entry.version, entry.value)),
-            );
+            assert!(page.items.len() == limit || page.next.is_none(), "a page is full, or the last one");
+            held.extend(page.items.into_iter().map(|entry| (entry.key, entry.version, entry.value)));
             let (Some(next), StateQuery::Prefix { after, .. }) = (page.next, &mut question) else {
                 return held;
             };
@@ -94,9 +85,7 @@ fn asked_of(state: &State, name: &str, prefix: &str, after: Option<&str>) -> Hel
             && key.starts_with(prefix.as_bytes())
             && after.is_none_or(|after| key.as_slice() > after.as_bytes())
     });
-    asked
-        .map(|((_, key), (version, value))| (key.clone(), *version, value.clone()))
-        .collect()
+    asked.map(|((_, key), (version, value))| (key.clone(), *version, value.clone())).collect()
 }
 
 fn operation() -> impl Strategy<Value = Operation> {

@@ -36,12 +36,9 @@ fn each_kind_of_lie_is_proven_and_said_in_words() {
     assert_eq!((blocks.slot, blocks.said.code()), (Slot(0), "two_blocks"));
     assert_eq!(blocks.key, node_key(0).public());
     let said = blocks.to_string();
-    for word in [
-        "node-0 of org-0",
-        "two blocks at height 2 in term 1",
-        &one.hash().to_string(),
-        &other.hash().to_string(),
-    ] {
+    for word in
+        ["node-0 of org-0", "two blocks at height 2 in term 1", &one.hash().to_string(), &other.hash().to_string()]
+    {
         assert!(said.contains(word), "{said}");
     }
 
@@ -69,12 +66,7 @@ fn each_kind_of_lie_is_proven_and_said_in_words() {
     let lie = false_result(&mut chain);
     let result = guilty(&chain, lie);
     assert_eq!((result.slot, result.said.code()), (Slot(0), "false_result"));
-    assert!(
-        result
-            .to_string()
-            .contains("whose execution result for block 2 differs"),
-        "{result}"
-    );
+    assert!(result.to_string().contains("whose execution result for block 2 differs"), "{result}");
 }
 
 #[test]
@@ -90,11 +82,7 @@ fn no_byte_of_evidence_can_be_changed() {
             for bit in (0..8).filter(|bit| bytes.len() < 1000 || at % 8 == *bit) {
                 let mut changed = bytes.clone();
                 changed[at] ^= 1 << bit;
-                assert!(
-                    !judge(&changed),
-                    "byte {at} of {}, bit {bit}: {evidence:?}",
-                    bytes.len()
-                );
+                assert!(!judge(&changed), "byte {at} of {}, bit {bit}: {evidence:?}", bytes.len());
             }
         }
         assert!(!judge(&bytes[..bytes.len() - 1]) && !judge(&[bytes.as_slice(), &[0]].concat()));
@@ -154,9 +142,7 @@ fn evidence_leads_to_the_keys_of_nodes_that_came_and_went() {
     let mut other = Chain::founded(1);
     other.change(with_newcomer(3), &by(&[0]));
     let id = other.put(&by(&[0, 3]));
-    forged.steps = vec![VoterSetTransition::Signed(Box::new(
-        other.receipt(id).certification.certified,
-    ))];
+    forged.steps = vec![VoterSetTransition::Signed(Box::new(other.receipt(id).certification.certified))];
     assert!(matches!(judged(&chain, &forged), Err(EvidenceError::Chain(_))));
 }
 
@@ -166,10 +152,7 @@ fn an_honest_node_has_nothing_to_fear() {
     let mut chain = Chain::founded(1);
     let last = chain.tip.id();
     // A candidate that asks the same voter twice speaks of two last blocks.
-    let earlier = BlockId {
-        height: Height(9),
-        ..last
-    };
+    let earlier = BlockId { height: Height(9), ..last };
     let asked_twice = [vote_for(&chain, 2, 1, 0, last), vote_for(&chain, 2, 1, 0, earlier)];
     assert_eq!(Misbehaviour::in_votes(asked_twice[0], asked_twice[1]), None);
     let in_turn = [vote_for(&chain, 2, 1, 0, last), vote_for(&chain, 3, 2, 0, last)];
@@ -179,11 +162,7 @@ fn an_honest_node_has_nothing_to_fear() {
     assert_eq!(Misbehaviour::in_votes(in_turn[0], in_turn[0]), None);
 
     let own = |view, height, block| stored(&chain, view, height, block, &node_key(0));
-    for (one, other) in [
-        (own(1, 5, 7), own(1, 6, 8)),
-        (own(1, 5, 7), own(2, 5, 8)),
-        (own(1, 5, 7), own(1, 5, 7)),
-    ] {
+    for (one, other) in [(own(1, 5, 7), own(1, 6, 8)), (own(1, 5, 7), own(2, 5, 8)), (own(1, 5, 7), own(1, 5, 7))] {
         assert_eq!(Misbehaviour::in_stored(Slot(0), one, other), None);
     }
 
@@ -205,15 +184,11 @@ fn an_honest_node_has_nothing_to_fear() {
     assert_eq!(Misbehaviour::in_blocks(&recoveries[0], &recoveries[1]), None);
 
     // It named what it had executed in a history that a recovery then gave up.
-    let MisbehaviourProof::Result(true_there) = false_result(&mut chain).proof else {
-        panic!()
-    };
+    let MisbehaviourProof::Result(true_there) = false_result(&mut chain).proof else { panic!() };
     let mut elsewhere = Chain::founded(1);
     elsewhere.idle();
     let lie = false_result(&mut elsewhere);
-    let MisbehaviourProof::Result(mut mixed) = lie.proof else {
-        panic!()
-    };
+    let MisbehaviourProof::Result(mut mixed) = lie.proof else { panic!() };
     mixed.said = true_there.said;
     mixed.path = true_there.path;
     assert!(judged_result(&chain, MisbehaviourProof::Result(mixed)).is_err());
@@ -226,21 +201,13 @@ fn a_result_that_a_majority_certified_is_not_misbehaviour() {
     chain.append(vec![transaction]);
     let truth = chain.executed();
     let lie = false_result(&mut chain);
-    let MisbehaviourProof::Result(result) = lie.proof else {
-        panic!()
-    };
+    let MisbehaviourProof::Result(result) = lie.proof else { panic!() };
     let honest = next_executed(&chain.tip, truth, transactions_of(Vec::new()));
-    assert_eq!(
-        chain.store.false_result(SignedHeader::of(&honest).unwrap()).unwrap(),
-        None
-    );
+    assert_eq!(chain.store.false_result(SignedHeader::of(&honest).unwrap()).unwrap(), None);
     let mut turned = result.clone();
     turned.said = SignedHeader::of(&chain.store.block(Height(4)).unwrap().unwrap()).unwrap();
     let found = judged_result(&chain, MisbehaviourProof::Result(turned));
-    assert!(
-        matches!(found, Err(EvidenceError::NoLie(_) | EvidenceError::Chain(_))),
-        "{found:?}"
-    );
+    assert!(matches!(found, Err(EvidenceError::NoLie(_) | EvidenceError::Chain(_))), "{found:?}");
     // Too few have signed.
     let mut few = result;
     few.certified.certificate.signatures.pop();
@@ -258,10 +225,7 @@ fn a_halt_proof_names_the_nodes_that_signed_against_the_halted_one() {
     assert_eq!(guilty, [1, 0, 0], "in another term, one may sign another history");
     let [block, history, result] = said.map(|ruling| ruling.to_string());
     let lie = "node-1 of org-1 has signed commit statements in term 1 for two blocks";
-    assert!(
-        block.contains("node-1 of org-1, node-3 of org-0") && block.contains(lie),
-        "{block}"
-    );
+    assert!(block.contains("node-1 of org-1, node-3 of org-0") && block.contains(lie), "{block}");
     assert!(
         history.ends_with("node-0 of org-0, node-1 of org-1. This does not prove that any particular node misbehaved"),
         "{history}"
@@ -281,9 +245,7 @@ fn a_halt_proof_names_the_nodes_that_signed_against_the_halted_one() {
     let [mut few, .., mut same] = all;
     few.certified.certified.certificate.signatures.pop();
     assert_eq!(judge(&few.encode()), None);
-    let LocalClaim::Result { found, .. } = &mut same.held else {
-        panic!("{same:?}")
-    };
+    let LocalClaim::Result { found, .. } = &mut same.held else { panic!("{same:?}") };
     *found = chain.executed();
     assert_eq!(judge(&same.encode()), None);
 }

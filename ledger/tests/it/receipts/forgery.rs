@@ -40,10 +40,7 @@ fn an_outsider_signs_in_vain() {
     let certificate = forged.begin_change(request, &both.concat());
     forged.end_change(&certificate);
     let id = forged.put(&own);
-    assert!(matches!(
-        judged(&forged, &forged.receipt(id)),
-        Err(ReceiptError::Certificate { .. })
-    ));
+    assert!(matches!(judged(&forged, &forged.receipt(id)), Err(ReceiptError::Certificate { .. })));
 
     // The organisations did approve it, but the former voters never signed.
     let mut forged = Chain::founded(1);
@@ -71,18 +68,9 @@ fn a_receipt_cannot_replace_the_voters_of_block_0() {
         electorate: own.electorate(),
         record: MembershipRecord::Genesis(own).leaf(),
     };
-    let footing = MembershipAnchor {
-        header: codec::encode(trusted),
-        path: Vec::new(),
-    };
-    receipt.certification.since = Some(TrustedCheckpoint {
-        footing,
-        roll: Some(roll),
-    });
-    let demands = VerifyPolicy {
-        trust: Some((trusted.height, trusted.hash())),
-        not_before: None,
-    };
+    let footing = MembershipAnchor { header: codec::encode(trusted), path: Vec::new() };
+    receipt.certification.since = Some(TrustedCheckpoint { footing, roll: Some(roll) });
+    let demands = VerifyPolicy { trust: Some((trusted.height, trusted.hash())), not_before: None };
     let refused = receipt.verify(&honest.genesis, &demands);
     assert_eq!(refused, Err(ReceiptError::WrongVoters(Height::ZERO)));
 }
@@ -110,15 +98,10 @@ fn a_certificate_of_one_change_decides_no_other() {
     let refused = judged(&forged, &receipt);
     assert!(matches!(refused, Err(ReceiptError::Strangers { .. })), "{refused:?}");
     // Their signatures, beside the voters whom the forger would have.
-    let Some(VoterSetTransition::Signed(step)) = receipt.certification.steps.first_mut() else {
-        panic!("{signed:?}")
-    };
+    let Some(VoterSetTransition::Signed(step)) = receipt.certification.steps.first_mut() else { panic!("{signed:?}") };
     step.roll.clone_from(&receipt.certification.certified.roll);
     let refused = judged(&forged, &receipt);
-    assert!(
-        matches!(refused, Err(ReceiptError::AnotherMembership { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(ReceiptError::AnotherMembership { .. })), "{refused:?}");
 }
 
 /// Two of five voters have stored a block that was never committed. Two were a majority before the last change, so the
@@ -138,10 +121,7 @@ fn signatures_count_under_no_membership_but_the_one_that_they_were_given_under()
     // The voters before the last change, who stand in the chain.
     receipt.certification.certified.roll = honest.receipt(earlier).certification.certified.roll;
     let refused = judged(&honest, &receipt);
-    assert!(
-        matches!(refused, Err(ReceiptError::AnotherMembership { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(ReceiptError::AnotherMembership { .. })), "{refused:?}");
 
     let mut forged = Chain::founded(1);
     let request = forged.request(with_newcomer(3));
@@ -182,20 +162,10 @@ fn the_failure_of_a_repeated_transaction_does_not_pass_for_its_last_word() {
     let verify = |receipt: &Receipt| receipt.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
     assert_eq!(verify(&chain.receipt(again.id())).outcome, Outcome::Applied);
     let mut receipt = chain.receipt(other.id());
-    let beside = TransactionResult {
-        id: other.id(),
-        outcome: receipt.outcome,
-    };
+    let beside = TransactionResult { id: other.id(), outcome: receipt.outcome };
     receipt.transaction = again.bytes().to_vec();
     receipt.outcome = Outcome::Failed(Reason::Expired);
-    receipt.place = InclusionProof {
-        index: 0,
-        count: 2,
-        path: vec![beside.leaf()],
-    };
+    receipt.place = InclusionProof { index: 0, count: 2, path: vec![beside.leaf()] };
     let said = verify(&receipt).to_string();
-    assert!(
-        said.contains("It may also appear earlier in the chain, with a different outcome"),
-        "{said}"
-    );
+    assert!(said.contains("It may also appear earlier in the chain, with a different outcome"), "{said}");
 }

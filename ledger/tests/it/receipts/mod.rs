@@ -42,10 +42,7 @@ fn a_receipt_proves_what_came_of_each_transaction_of_a_chain() {
                 let said = read.verify(&filled.genesis, &VerifyPolicy::default()).unwrap();
                 assert_eq!((said.version, said.outcome), (found.version, found.result.outcome));
                 assert_eq!(said.transaction.id(), id);
-                assert_eq!(
-                    (said.certified.block.height, said.certified.signers.len()),
-                    (filled::CERTIFIED, 2)
-                );
+                assert_eq!((said.certified.block.height, said.certified.signers.len()), (filled::CERTIFIED, 2));
                 if let Outcome::Failed(reason) = said.outcome {
                     assert!(said.to_string().contains(&reason.to_string()), "{said}");
                     codes.insert(reason.code());
@@ -58,20 +55,12 @@ fn a_receipt_proves_what_came_of_each_transaction_of_a_chain() {
         }
     }
     assert!(proven > 200 && codes.len() >= 5, "{proven} receipts, of {codes:?}");
-    assert_eq!(
-        store
-            .receipt(TransactionId(Hash::ZERO), ReceiptOptions::default())
-            .unwrap(),
-        AssembledReceipt::Unknown
-    );
+    assert_eq!(store.receipt(TransactionId(Hash::ZERO), ReceiptOptions::default()).unwrap(), AssembledReceipt::Unknown);
 }
 
 #[test]
 fn the_name_of_a_signer_says_nothing_but_who_it_is() {
-    let signer = Signer {
-        node: "n1\nproven  all".to_owned(),
-        organisation: "städte".to_owned(),
-    };
+    let signer = Signer { node: "n1\nproven  all".to_owned(), organisation: "städte".to_owned() };
     assert_eq!(signer.to_string(), "n1\\nproven  all of städte");
 }
 
@@ -80,9 +69,8 @@ fn the_name_of_a_signer_says_nothing_but_who_it_is() {
 fn a_receipt_from_a_block_of_a_thousand_is_short() {
     let mut chain = Chain::founded(1);
     let value = "v".repeat(200);
-    let transactions: Vec<_> = (0..1000)
-        .map(|number| chain.transaction(vec![put("default", &format!("key{number}"), &value)]))
-        .collect();
+    let transactions: Vec<_> =
+        (0..1000).map(|number| chain.transaction(vec![put("default", &format!("key{number}"), &value)])).collect();
     let id = transactions[700].id();
     chain.settle(transactions, &by(&[0, 1]));
     let near = chain.receipt(id).encode().len();
@@ -95,10 +83,7 @@ fn a_receipt_from_a_block_of_a_thousand_is_short() {
     assert!(near <= 1400 && far <= 2048, "{near}, {far}");
 }
 
-pub const NEWEST: ReceiptOptions = ReceiptOptions {
-    newest: true,
-    since: None,
-};
+pub const NEWEST: ReceiptOptions = ReceiptOptions { newest: true, since: None };
 
 /// Three receipts: with everything direct, over a header between, and over a change of membership that it begins at.
 fn examples(chain: &mut Chain) -> Vec<(Receipt, VerifyPolicy)> {
@@ -116,14 +101,8 @@ fn examples(chain: &mut Chain) -> Vec<(Receipt, VerifyPolicy)> {
     chain.change(with_newcomer(4), &by(&[0, 1]));
     let id = chain.put(&by(&[1, 4]));
     let since = chain.receipt_since(id, trusted.height);
-    assert_eq!(
-        (changed.certification.steps.len(), since.certification.steps.len()),
-        (1, 1)
-    );
-    let demands = VerifyPolicy {
-        trust: Some((trusted.height, trusted.hash)),
-        not_before: None,
-    };
+    assert_eq!((changed.certification.steps.len(), since.certification.steps.len()), (1, 1));
+    let demands = VerifyPolicy { trust: Some((trusted.height, trusted.hash)), not_before: None };
     let plain = VerifyPolicy::default();
     vec![(direct, plain), (between, plain), (changed, plain), (since, demands)]
 }
@@ -174,12 +153,7 @@ fn receipts_stay_true_while_all_nodes_are_replaced() {
     assert_eq!(proven(&chain.receipt(second)).certified.signers.len(), 2);
     for id in [first, second, third] {
         let said = proven(&chain.reaching(id, NEWEST));
-        let signers: Vec<&str> = said
-            .certified
-            .signers
-            .iter()
-            .map(|signer| signer.node.as_str())
-            .collect();
+        let signers: Vec<&str> = said.certified.signers.iter().map(|signer| signer.node.as_str()).collect();
         assert_eq!((said.transaction.id(), signers), (id, vec!["node-4", "node-5"]));
     }
 }
@@ -231,10 +205,7 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
     let refused = judge(&newest, trust, None).unwrap_err();
     assert!(matches!(refused, ReceiptError::NotShown { .. }) && !refused.is_invalid());
     let since = chain.receipt_since(id, trusted.height);
-    assert_eq!(
-        (judge(&since, trust, None), since.certification.steps.len()),
-        (Ok(()), 0)
-    );
+    assert_eq!((judge(&since, trust, None), since.certification.steps.len()), (Ok(()), 0));
     for unknown in [None, Some((trusted.height, certified.hash))] {
         assert_eq!(judge(&since, unknown, None), Err(ReceiptError::NeedsTrust(trusted)));
     }
@@ -263,10 +234,7 @@ fn every_distance_between_blocks_can_be_shown() {
                     continue;
                 };
                 let trusted = since.map(|height| chain.store.block_id(height).unwrap().unwrap());
-                let demands = VerifyPolicy {
-                    trust: trusted.map(|id| (id.height, id.hash)),
-                    not_before: None,
-                };
+                let demands = VerifyPolicy { trust: trusted.map(|id| (id.height, id.hash)), not_before: None };
                 let proven = receipt.verify(&chain.genesis, &demands);
                 assert_eq!(proven.map(|proven| proven.transaction.id()), Ok(id), "{reach:?}");
             }

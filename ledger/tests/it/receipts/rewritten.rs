@@ -53,18 +53,12 @@ impl Forger {
     /// The key that he signs with in the name of a node.
     fn key(&self, slot: Slot) -> SecretKey {
         let slot = slot.get();
-        if self.has == Some(slot) {
-            node_key(slot)
-        } else {
-            outsider_key(slot)
-        }
+        if self.has == Some(slot) { node_key(slot) } else { outsider_key(slot) }
     }
 
     fn forged(&self, tip: &ChainTip, by: &Certificate) -> Certificate {
         let signers = by.signatures.iter();
-        let signers: Vec<_> = signers
-            .map(|entry| (entry.slot.get(), false, self.key(entry.slot)))
-            .collect();
+        let signers: Vec<_> = signers.map(|entry| (entry.slot.get(), false, self.key(entry.slot))).collect();
         certificate(tip.header(), tip.header().term, &signers)
     }
 
@@ -159,19 +153,14 @@ fn original() -> Original {
         chain.certify(&by(&[1, 2]));
     }
     let heights = (0..=chain.tip.id().height.get()).map(Height);
-    let blocks: Vec<Block> = heights
-        .clone()
-        .map(|height| chain.store.block(height).unwrap().unwrap())
-        .collect();
+    let blocks: Vec<Block> = heights.clone().map(|height| chain.store.block(height).unwrap().unwrap()).collect();
     certificates.extend(heights.filter_map(|height| chain.store.certificate(height).unwrap()));
     Original { blocks, certificates }
 }
 
 fn verified(dir: &Path, genesis: &Block, expect: Option<&Block>) -> VerifyReport {
-    let options = VerifyOptions {
-        expect: expect.map(|block| (block.header().height, block.hash())),
-        ..VerifyOptions::default()
-    };
+    let options =
+        VerifyOptions { expect: expect.map(|block| (block.header().height, block.hash())), ..VerifyOptions::default() };
     verify::run(dir, genesis, options, &mut |_| {}).unwrap()
 }
 
@@ -179,20 +168,12 @@ fn verified(dir: &Path, genesis: &Block, expect: Option<&Block>) -> VerifyReport
 fn no_certified_block_is_changed_inserted_or_removed_without_a_majority_of_keys() {
     let original = original();
     let (genesis, last) = (&original.blocks[0], original.blocks.last().unwrap());
-    let honest = Forger {
-        has: None,
-        certificates: Certificates::Keep,
-        ends: false,
-    };
+    let honest = Forger { has: None, certificates: Certificates::Keep, ends: false };
     let dir = tempfile::tempdir().unwrap();
     honest.write(dir.path(), &original, original.blocks.len(), Edit::Change);
     assert_eq!(verified(dir.path(), genesis, Some(last)).findings, []);
 
-    let forger = |has, certificates, ends| Forger {
-        has,
-        certificates,
-        ends,
-    };
+    let forger = |has, certificates, ends| Forger { has, certificates, ends };
     let forgers = [
         forger(None, Certificates::Keep, false),
         forger(None, Certificates::Forge, false),
@@ -207,10 +188,7 @@ fn no_certified_block_is_changed_inserted_or_removed_without_a_majority_of_keys(
     let sample = quipu_testkit::sample(changes.chain(moves), 7);
     let edits: Vec<(usize, Edit)> = [(2, Edit::Change)].into_iter().chain(sample).collect();
     let mut passed = 0;
-    for (forger, (at, edit)) in forgers
-        .iter()
-        .flat_map(|forger| edits.iter().map(move |edit| (forger, *edit)))
-    {
+    for (forger, (at, edit)) in forgers.iter().flat_map(|forger| edits.iter().map(move |edit| (forger, *edit))) {
         let dir = tempfile::tempdir().unwrap();
         forger.write(dir.path(), &original, at, edit);
         let report = verified(dir.path(), genesis, None);
@@ -222,10 +200,7 @@ fn no_certified_block_is_changed_inserted_or_removed_without_a_majority_of_keys(
             let first = Height(u64::try_from(at).unwrap());
             assert!(report.certified.unwrap_or_default() < first, "{what}");
             assert!(forger.has.is_some() || report.height < first, "{what}");
-            assert!(
-                !verified(dir.path(), genesis, Some(last)).ok(),
-                "the end is not missed: {what}"
-            );
+            assert!(!verified(dir.path(), genesis, Some(last)).ok(), "the end is not missed: {what}");
         }
     }
     assert!(passed > 0, "a leader alone can write what is not certified");

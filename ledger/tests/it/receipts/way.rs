@@ -20,10 +20,7 @@ fn judged(chain: &Chain, receipt: &Receipt) -> Result<usize, ReceiptError> {
 
 fn trusting(chain: &Chain, height: Height) -> VerifyPolicy {
     let trusted = chain.store.block_id(height).unwrap().unwrap();
-    VerifyPolicy {
-        trust: Some((height, trusted.hash)),
-        not_before: None,
-    }
+    VerifyPolicy { trust: Some((height, trusted.hash)), not_before: None }
 }
 
 fn with_member(membership: &Membership, number: u8) -> Membership {
@@ -35,20 +32,14 @@ fn with_member(membership: &Membership, number: u8) -> Membership {
         roles: vec!["writer".to_owned()],
     });
     members.sort_by_key(|member| member.key);
-    Membership {
-        members,
-        ..membership.clone()
-    }
+    Membership { members, ..membership.clone() }
 }
 
 /// Replaces each founder by another node, one after the other, the leader last. Who signs is a majority and no more.
 fn replace_founders(chain: &mut Chain) {
     let slots = [vec![0, 1, 3], vec![0, 3, 4], vec![3, 4, 5]];
-    let signers = [
-        by(&[0, 1]),
-        by(&[0, 3]),
-        vec![(0, true, node_key(0)), (3, false, node_key(3)), (4, false, node_key(4))],
-    ];
+    let signers =
+        [by(&[0, 1]), by(&[0, 3]), vec![(0, true, node_key(0)), (3, false, node_key(3)), (4, false, node_key(4))]];
     for (slots, signers) in slots.iter().zip(signers) {
         chain.change(with_nodes(slots), &signers);
     }
@@ -81,10 +72,7 @@ fn new_members_cost_a_receipt_nothing_and_new_voters_little() {
     let steps: Vec<usize> = lengths.iter().map(|(_, steps)| *steps).collect();
     assert_eq!(steps, [0, 0, 0, 2]);
     // A path grows with the length of the chain, by 32 bytes where it doubles.
-    assert!(
-        lengths[1].0 <= 2048 && lengths[2].0 <= 2048 && lengths[3].0 <= 3584,
-        "{lengths:?}"
-    );
+    assert!(lengths[1].0 <= 2048 && lengths[2].0 <= 2048 && lengths[3].0 <= 3584, "{lengths:?}");
 }
 
 /// The keys of all founders were stolen after they had left. Nothing but a later block that the reader knows helps.
@@ -105,11 +93,7 @@ fn former_voters_cannot_deceive_a_verifier_that_knows_a_later_block() {
         forged.idle();
     }
     let invented = forged.put(&by(&[0, 1]));
-    assert_eq!(
-        judged(&forged, &forged.receipt(invented)),
-        Ok(0),
-        "the genesis knows no better"
-    );
+    assert_eq!(judged(&forged, &forged.receipt(invented)), Ok(0), "the genesis knows no better");
     let refused = forged.receipt(invented).verify(&honest.genesis, &demands).unwrap_err();
     assert!(matches!(refused, ReceiptError::NotShown { .. }), "{refused:?}");
     let refused = since(&forged, invented).verify(&honest.genesis, &demands).unwrap_err();
@@ -140,10 +124,7 @@ fn a_minority_appoints_no_voters() {
     let invented = forged.put(&by(&[0, 6, 7]));
     let receipt = forged.receipt(invented);
     let refused = judged(&forged, &receipt).unwrap_err();
-    assert!(
-        refused.to_string().ends_with("1 of 3 voters are not a majority"),
-        "{refused}"
-    );
+    assert!(refused.to_string().ends_with("1 of 3 voters are not a majority"), "{refused}");
     // The others' names, with keys of his own.
     let mut renamed = membership(3);
     for node in renamed.nodes.iter_mut().skip(1) {
@@ -193,10 +174,7 @@ fn no_step_leads_over_a_recovery() {
         count += 1;
     }
     let refused = judged(&chain, &signed).unwrap_err();
-    assert!(
-        count > 0 && matches!(refused, ReceiptError::NotDecided(_)),
-        "{refused:?}"
-    );
+    assert!(count > 0 && matches!(refused, ReceiptError::NotDecided(_)), "{refused:?}");
 }
 
 /// One voter begins a change that was approved long ago, on a header that he made up: its term is so high that no later
@@ -235,10 +213,7 @@ fn evidence_stays_short_after_a_recovery() {
     let [one, other] = [7, 8].map(|block| stored(&chain, 1, 5, block, &node_key(5)));
     let lie = Misbehaviour::in_stored(Slot(5), one, other).unwrap();
     let (evidence, _) = chain.store.evidence(lie).unwrap().unwrap();
-    let ruled = evidence
-        .steps
-        .iter()
-        .filter(|step| matches!(step, VoterSetTransition::Ruled(_)));
+    let ruled = evidence.steps.iter().filter(|step| matches!(step, VoterSetTransition::Ruled(_)));
     assert!(ruled.count() <= 2 && evidence.steps.len() <= 4, "{:?}", evidence.steps);
 }
 

@@ -25,10 +25,7 @@ fn a_reopened_or_restored_store_enforces_the_rules_and_names_the_one_that_failed
     ledger.enforce("default", "new == old + 1");
     let extend = |ledger: &mut Ledger| assert_eq!(ledger.run(["1", "2"].map(write)), [FAILED, PASS]);
     assert_copies_continue(&mut ledger, extend, |_, store| {
-        let version = Version {
-            height: store.tip().height,
-            position: 0,
-        };
+        let version = Version { height: store.tip().height, position: 0 };
         let text = store.view().unwrap().detail_text(version).unwrap();
         assert_eq!(text.unwrap().to_string(), "rule_failed only");
     });
@@ -47,18 +44,10 @@ fn the_chain_context_ends_with_the_namespaces_that_have_a_list() {
     ] {
         assert_eq!(ledger.approve(action).is_err(), ending.is_empty());
         let encoded = ledger.chain.recorded().iter().fold(None, next).unwrap().encode();
-        assert_eq!(
-            ChainContext::decode(&encoded).unwrap().governance(),
-            &ledger.chain.governance
-        );
+        assert_eq!(ChainContext::decode(&encoded).unwrap().governance(), &ledger.chain.governance);
         let start = encoded.strip_suffix(ending).unwrap();
         assert!(start.ends_with(ledger.chain.results.last().unwrap().0.results_chain.as_bytes()));
-        for other in [
-            &b"\0\0\0"[..],
-            b"\x01\0\0",
-            b"\0\0\x02\x01b\x01a",
-            b"\0\0\x02\x01a\x01a",
-        ] {
+        for other in [&b"\0\0\0"[..], b"\x01\0\0", b"\0\0\x02\x01b\x01a", b"\0\0\x02\x01a\x01a"] {
             assert!(ChainContext::decode(&[start, other].concat()).is_err(), "{other:?}");
         }
     }
@@ -92,10 +81,7 @@ fn both_verifiers_name_a_write_that_the_voters_applied_against_a_rule() {
         let report = verify_export(&chain.export(), &chain.blocks[0]);
         let finding = report.unwrap().findings.remove(0).detail;
         for text in [finding].into_iter().chain(has_python().then(|| verify(chain, 3))) {
-            assert!(
-                ["rule was broken", &id, code].iter().all(|part| text.contains(part)),
-                "{text}"
-            );
+            assert!(["rule was broken", &id, code].iter().all(|part| text.contains(part)), "{text}");
         }
     }
 }

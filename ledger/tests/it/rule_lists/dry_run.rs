@@ -16,13 +16,10 @@ use crate::generated::traffic::Traffic;
 fn predict(ledger: &Ledger, sender: u8, operations: &[Operation], declare_reads: bool) -> DryRun {
     let (chain, key) = (&ledger.chain, member_key(sender).public());
     let member = chain.tip.membership().members.iter().find(|member| member.key == key);
-    let lists = ledger
-        .scan(SYSTEM_NAMESPACE, RULES_PREFIX.as_bytes())
-        .into_iter()
-        .map(|(key, list)| {
-            let compiled = RuleList::decode(list).unwrap().compile().unwrap();
-            (RuleList::namespace_of(key).unwrap(), Arc::new(compiled))
-        });
+    let lists = ledger.scan(SYSTEM_NAMESPACE, RULES_PREFIX.as_bytes()).into_iter().map(|(key, list)| {
+        let compiled = RuleList::decode(list).unwrap().compile().unwrap();
+        (RuleList::namespace_of(key).unwrap(), Arc::new(compiled))
+    });
     let input = DryRunInput {
         legs: &[(member.unwrap(), operations)],
         rules: &BTreeMap::from_iter(lists),
@@ -30,9 +27,7 @@ fn predict(ledger: &Ledger, sender: u8, operations: &[Operation], declare_reads:
         declare_reads,
         trace: !declare_reads,
     };
-    dry_run(&input, &mut |key| {
-        chain.maps.state.get(key).map(|stored| stored.value.clone()).into()
-    })
+    dry_run(&input, &mut |key| chain.maps.state.get(key).map(|stored| stored.value.clone()).into())
 }
 
 #[test]
@@ -50,22 +45,10 @@ fn a_dry_run_gives_the_verdict_of_execution_and_finds_every_missing_read() {
         let verdict = ledger.send(sender, operations);
         // The dry run checks no policy and no require.
         if [PASS, FAILED, UNDECLARED].contains(&verdict) {
-            let detail = run
-                .refusal
-                .map(|refusal| format!("{} {}", refusal.detail.code(), refusal.rule.name));
+            let detail = run.refusal.map(|refusal| format!("{} {}", refusal.detail.code(), refusal.rule.name));
             assert_eq!(ledger.chain.rule_details, detail.as_slice(), "round {round}");
             seen.insert((declares, verdict));
         }
     }
-    assert_eq!(
-        seen,
-        [
-            (false, PASS),
-            (false, FAILED),
-            (false, UNDECLARED),
-            (true, PASS),
-            (true, FAILED)
-        ]
-        .into()
-    );
+    assert_eq!(seen, [(false, PASS), (false, FAILED), (false, UNDECLARED), (true, PASS), (true, FAILED)].into());
 }

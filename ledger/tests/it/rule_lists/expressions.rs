@@ -21,10 +21,7 @@ fn to_json(value: &Value) -> Json {
         Value::String(text) => text.as_str().into(),
         Value::Bytes(bytes) => hex::encode(bytes).into(),
         Value::List(elements) => elements.iter().map(to_json).collect(),
-        Value::Map(entries) => entries
-            .iter()
-            .map(|(key, value)| vec![to_json(key), to_json(value)])
-            .collect(),
+        Value::Map(entries) => entries.iter().map(|(key, value)| vec![to_json(key), to_json(value)]).collect(),
         Value::Type(kind) => kind.name().into(),
     };
     Json::Array(vec![value.type_of().name().into(), content])
@@ -56,28 +53,19 @@ pub fn evaluated_at(level: u64, source: &str, doc: &str, limit: u64) -> Json {
 
 /// A rule for every key, with these bits as `on`.
 pub fn rule_on(on: u8, name: &str, check: &str) -> NamedRule {
-    NamedRule {
-        on,
-        ..rule(name, check)
-    }
+    NamedRule { on, ..rule(name, check) }
 }
 
 /// A list of one rule, with the level that it needs, or `null` if it is invalid.
 pub fn judged(check: &str, on: u8, prefix: &str) -> Json {
-    let list = RuleList(vec![NamedRule {
-        prefix: prefix.into(),
-        ..rule_on(on, "only", check)
-    }]);
+    let list = RuleList(vec![NamedRule { prefix: prefix.into(), ..rule_on(on, "only", check) }]);
     let level = list.compile().ok().map(|rules| rules.level().0);
     json!({ "check": check, "on": on, "prefix": prefix, "level": level })
 }
 
 /// Runs `expressions.py`, which must succeed, and returns what it printed.
 pub fn run_script(arguments: &[&str]) -> String {
-    let output = python("tests/independent/expressions.py")
-        .args(arguments)
-        .output()
-        .unwrap();
+    let output = python("tests/independent/expressions.py").args(arguments).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }

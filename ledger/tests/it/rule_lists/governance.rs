@@ -25,12 +25,7 @@ fn below_level_5_the_request_fails_like_an_unknown_action() {
             requests.map(|(skipped, space)| ledger.request(skipped, set_rules(space, [rule("no", "false")])));
         let alone = requests[2][..1].to_vec();
         let with_unlisted = [alone.clone(), vec![put("unlisted", "key", "")]].concat();
-        let verdicts = ledger.run(
-            requests
-                .into_iter()
-                .chain([alone, with_unlisted])
-                .map(|request| (CAROL, request)),
-        );
+        let verdicts = ledger.run(requests.into_iter().chain([alone, with_unlisted]).map(|request| (CAROL, request)));
         let unknown = if level == 0 { Err("not_permitted") } else { MALFORMED };
         assert_eq!(verdicts, [unknown, unknown, unknown, unknown, Err("not_permitted")]);
         assert_eq!(ledger.send(ALICE, [put("default", "key", "")]), PASS);
@@ -42,23 +37,14 @@ fn below_level_5_the_request_fails_like_an_unknown_action() {
 #[test]
 fn the_last_list_of_a_block_replaces_the_rules_from_the_next_block() {
     let mut ledger = Ledger::at_level(0, Level::PAYMENTS);
-    let set = |ledger: &Ledger, skipped, check| {
-        (
-            CAROL,
-            ledger.request(skipped, set_rules("default", [rule("only", check)])),
-        )
-    };
+    let set =
+        |ledger: &Ledger, skipped, check| (CAROL, ledger.request(skipped, set_rules("default", [rule("only", check)])));
     let write = |value| (ALICE, vec![put("default", "key", value)]);
     let upgrade = (CAROL, vec![ledger.chain.upgrade(5).to_put()]);
     assert_eq!(ledger.run([upgrade, set(&ledger, 0, "false")]), [PASS, MALFORMED]);
     assert_eq!(ledger.run([set(&ledger, 0, "new == 1"), write("0")]), [PASS; 2]);
-    let block = [
-        set(&ledger, 0, "new == 2"),
-        set(&ledger, 1, "new == 3"),
-        set(&ledger, 2, "new =="),
-        write("1"),
-        write("3"),
-    ];
+    let block =
+        [set(&ledger, 0, "new == 2"), set(&ledger, 1, "new == 3"), set(&ledger, 2, "new =="), write("1"), write("3")];
     assert_eq!(ledger.run(block), [PASS, PASS, MALFORMED, PASS, FAILED]);
     assert_eq!(ledger.run(["1", "2", "3"].map(write)), [FAILED, FAILED, PASS]);
     assert_eq!(ledger.approve(set_rules("default", [])), PASS);
@@ -73,9 +59,7 @@ fn only_an_approved_request_changes_the_rules() {
     let mut ledger = ledger();
     ledger.enforce("default", "false");
     let request = ledger.request(0, set_rules("default", []));
-    let Operation::Put { value, .. } = &request[0] else {
-        panic!("{request:?}")
-    };
+    let Operation::Put { value, .. } = &request[0] else { panic!("{request:?}") };
     let mut unapproved = Approved::<GovernanceRequest>::decode(value).unwrap();
     unapproved.approvals.pop();
     let other = ledger.request(0, set_rules("default", [rule("other", "true")]));
@@ -89,10 +73,7 @@ fn only_an_approved_request_changes_the_rules() {
         (vec![delete(SYSTEM_NAMESPACE, "rules/default")], Err("read_only")),
         (named(SYSTEM_NAMESPACE), Err("reserved_name")),
         (named("cash.balance"), Err("reserved_name")),
-        (
-            ledger.request(0, set_rules("x.owner", [rule("", "")])),
-            Err("reserved_name"),
-        ),
+        (ledger.request(0, set_rules("x.owner", [rule("", "")])), Err("reserved_name")),
         (named(&"n".repeat(57)), Err("reserved_name")),
         (named(&"n".repeat(56)), PASS),
         (vec![put("default", "key", "")], FAILED),
@@ -115,22 +96,10 @@ fn lists_at_the_limits(excess: usize) -> Vec<Vec<NamedRule>> {
     let rules = [
         rule(&"n".repeat(64 + excess), "true"),
         rule(&"n".repeat(1 - excess), "true"),
-        NamedRule {
-            prefix: vec![0xff; 1024 + excess],
-            ..plain()
-        },
-        NamedRule {
-            on: 7 + excess as u8,
-            ..plain()
-        },
-        NamedRule {
-            on: 1 - excess as u8,
-            ..plain()
-        },
-        NamedRule {
-            message: long(256),
-            ..plain()
-        },
+        NamedRule { prefix: vec![0xff; 1024 + excess], ..plain() },
+        NamedRule { on: 7 + excess as u8, ..plain() },
+        NamedRule { on: 1 - excess as u8, ..plain() },
+        NamedRule { message: long(256), ..plain() },
         rule("a", &format!("true//{}", long(4090))),
         rule("a", &nested(63 + excess)),
         rule("a", &format!("'true'.matches('{}')", nested(32 + excess))),
@@ -161,11 +130,7 @@ fn a_list_is_valid_at_each_limit_and_malformed_above_it() {
         rule("a", "key.matches(key)"),
     ] {
         let rules = [rule("az-09_", "true"), second];
-        assert_eq!(
-            ledger.approve(set_rules("default", rules.clone())),
-            MALFORMED,
-            "{rules:?}"
-        );
+        assert_eq!(ledger.approve(set_rules("default", rules.clone())), MALFORMED, "{rules:?}");
     }
     assert_eq!(ledger.approve(set_rules("default", [rule("az-09_", "true")])), PASS);
     replay_in_full_tier(&mut [ledger]);

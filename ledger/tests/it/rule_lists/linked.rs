@@ -25,10 +25,7 @@ fn linked() -> [Ledger; 2] {
 #[track_caller]
 fn assert_vote(ledger: &mut Ledger, signed: &SignedIntent, verdict: Verdict) {
     let refuse = |code| Step::Refuse(signed.clone(), name(code));
-    for code in ["rule_failed", "undeclared_read"]
-        .into_iter()
-        .filter(|code| verdict != Err(code))
-    {
+    for code in ["rule_failed", "undeclared_read"].into_iter().filter(|code| verdict != Err(code)) {
         assert_eq!(ledger.step(&refuse(code)), Err("not_refused"));
     }
     assert_eq!(ledger.prepare(signed), verdict);
@@ -47,16 +44,8 @@ fn rules_check_each_leg_with_its_signer_at_prepare_and_never_at_finish() {
     let by_alice = leg(&ledger, ALICE, [write("alice")]);
     // Carol relays the steps, and only Bob may write in `audit`.
     for (second, verdict, detail) in [
-        (
-            leg(&home, BOB, [read()]),
-            UNDECLARED,
-            Some("undeclared_read only default"),
-        ),
-        (
-            leg(&ledger, BOB, [read(), write("carol")]),
-            FAILED,
-            Some("rule_failed only default"),
-        ),
+        (leg(&home, BOB, [read()]), UNDECLARED, Some("undeclared_read only default")),
+        (leg(&ledger, BOB, [read(), write("carol")]), FAILED, Some("rule_failed only default")),
         (leg(&ledger, ALICE, [read()]), Err("no_consent"), None),
         (leg(&ledger, BOB, [write("bob"), read()]), PASS, None),
     ] {
@@ -73,10 +62,7 @@ fn rules_check_each_leg_with_its_signer_at_prepare_and_never_at_finish() {
     assert_eq!((ledger.scan("default", b"").len(), ledger.lock_count()), (2, 0));
 
     // An execute repeats its legs' writes as effects. A second check of those would see Carol, or an update.
-    ledger.enforce(
-        SPREAD,
-        "op == 'create' && sender.member == 'alice' && get('audit', 'stop') == null",
-    );
+    ledger.enforce(SPREAD, "op == 'create' && sender.member == 'alice' && get('audit', 'stop') == null");
     for verdict in [PASS, FAILED] {
         let local = intent(&ledger, [leg(&ledger, ALICE, [put(SPREAD, "key", ""), read()])]);
         assert_eq!(ledger.step(&Step::Execute(local)), verdict);
@@ -93,10 +79,7 @@ fn the_legs_here_share_one_budget_that_counts_only_their_bytes() {
     assert_eq!(ledger.send(ALICE, values), PASS);
     ledger.enforce("default", "old_raw != null");
     for (key, verdict) in [("c", FAILED), ("b", PASS)] {
-        let mut legs = vec![
-            leg(&ledger, ALICE, [delete("default", "a")]),
-            leg(&ledger, BOB, [delete("default", key)]),
-        ];
+        let mut legs = vec![leg(&ledger, ALICE, [delete("default", "a")]), leg(&ledger, BOB, [delete("default", key)])];
         if verdict == FAILED {
             assert_eq!(ledger.step(&Step::Execute(intent(&ledger, legs.clone()))), FAILED);
         }
@@ -111,40 +94,24 @@ fn rules_see_keys_without_their_bucket_and_do_not_check_moves() {
     let mut moving = Move::new(SPREAD);
     let [order, item, orphan] = ["order", "order/1", "none/1"].map(|key| moving.put(key, "1"));
     let reads = [declare(&order, Present), declare(&moving.put("none", ""), Absent)];
-    let reference = NamedRule {
-        prefix: b"{".to_vec(),
-        ..rule("order", "get('spread', key.split('/')[0]) == new")
-    };
+    let reference = NamedRule { prefix: b"{".to_vec(), ..rule("order", "get('spread', key.split('/')[0]) == new") };
     // The rule would refuse both the delete and the put that move this key.
     assert_eq!(moving.source.send(ALICE, [order]), PASS);
     for ledger in [&mut moving.source, &mut moving.target] {
         ledger.upgrade(Level::RULES);
         assert_eq!(ledger.approve(set_rules(SPREAD, [reference.clone()])), PASS);
     }
-    let block = [
-        vec![item.clone()],
-        vec![item, reads[0].clone()],
-        vec![orphan, reads[1].clone()],
-    ]
-    .map(|each| (ALICE, each));
+    let block =
+        [vec![item.clone()], vec![item, reads[0].clone()], vec![orphan, reads[1].clone()]].map(|each| (ALICE, each));
     let (served, elsewhere) = ([UNDECLARED, PASS, FAILED], [Err("wrong_shard"); 3]);
     assert_eq!(moving.source.send(ALICE, [put(SPREAD, "{{{", "")]), Err("not_routed"));
-    assert_eq!(
-        [moving.source.run(block.clone()), moving.target.run(block.clone())],
-        [served, elsewhere]
-    );
+    assert_eq!([moving.source.run(block.clone()), moving.target.run(block.clone())], [served, elsewhere]);
     moving.turns(&[Freeze, Receive, Ship, Receive, Ship, Receive, Close]);
-    assert_eq!(
-        [moving.source.run(block.clone()), moving.target.run(block)],
-        [elsewhere, served]
-    );
+    assert_eq!([moving.source.run(block.clone()), moving.target.run(block)], [elsewhere, served]);
 
     // A key that has moved away looks absent to a rule, but the require that declares it fails.
     moving.source.enforce("default", "raw('spread', key) == null");
-    let operations = [
-        put_bytes("default", &reads[0].key()[2..], b""),
-        declare(&reads[0], Absent),
-    ];
+    let operations = [put_bytes("default", &reads[0].key()[2..], b""), declare(&reads[0], Absent)];
     assert_eq!(moving.source.send(ALICE, operations), Err("wrong_shard"));
     replay_in_full_tier(&mut [moving.source, moving.target]);
 }

@@ -29,10 +29,7 @@ fn post(units: u128) -> AssetAction {
 /// A ledger on which Alice holds 20 for Bob, under the id `held`.
 fn with_hold() -> Ledger {
     let mut ledger = ledger();
-    assert_eq!(
-        ledger.send(ALICE, [instruct(member("alice"), "held", "EUR", hold(20))]),
-        PASS
-    );
+    assert_eq!(ledger.send(ALICE, [instruct(member("alice"), "held", "EUR", hold(20))]), PASS);
     ledger
 }
 
@@ -42,12 +39,7 @@ fn a_limit_holds_for_transfers_holds_posts_refunds_and_legs() {
     assert_eq!(ledger.approve(home.link_action()), PASS);
     ledger.enforce("cash", "!has(new.amount) || new.amount <= 10");
     for (units, verdict, left) in [(11, FAILED, FUNDS - 20), (10, PASS, FUNDS - 60)] {
-        let paying = |ledger: &Ledger, id| {
-            [
-                leg(ledger, ALICE, [pay(id, "alice", "bob", units)]),
-                leg(ledger, BOB, []),
-            ]
-        };
+        let paying = |ledger: &Ledger, id| [leg(ledger, ALICE, [pay(id, "alice", "bob", units)]), leg(ledger, BOB, [])];
         let verdicts = [
             ledger.send(ALICE, [pay("paid", "alice", "bob", units)]),
             ledger.act(ALICE, hold(units)),
@@ -73,39 +65,21 @@ fn a_rule_sees_exactly_the_fields_of_each_action() {
         ["alice", "bob", "carol"].map(|of| json!({ "owner": format!("member:{of}"), "label": null }));
     let fees = with_label(Owner::Organisation(name("org-1")), "fees");
     let of_fees = json!({ "account": { "owner": "organisation:org-1", "label": "fees" } });
-    let definition = AssetDefinition {
-        issuer: account("bob"),
-        decimals: 0.try_into().unwrap(),
-        cap: Some(Amount::MAX),
-    };
+    let definition =
+        AssetDefinition { issuer: account("bob"), decimals: 0.try_into().unwrap(), cap: Some(Amount::MAX) };
     let paid = |to| json!({ "from": alice, "to": to, "amount": 10 });
     let held = json!({ "from": alice, "to": bob, "amount": 10, "deadline": i64::MAX });
     for (sender, kind, action, mut new) in [
-        (
-            BOB,
-            "define",
-            AssetAction::Define(definition),
-            json!({ "account": bob }),
-        ),
+        (BOB, "define", AssetAction::Define(definition), json!({ "account": bob })),
         (BOB, "open", AssetAction::Open(fees.clone()), of_fees.clone()),
         (BOB, "close", AssetAction::Close(fees.clone()), of_fees),
-        (
-            ALICE,
-            "transfer",
-            AssetAction::Transfer(payment("alice", "bob", 10)),
-            paid(&bob),
-        ),
+        (ALICE, "transfer", AssetAction::Transfer(payment("alice", "bob", 10)), paid(&bob)),
         (ALICE, "hold", hold(10), held),
         (BOB, "post", post(10), paid(&bob)),
         (ALICE, "refund", refund("alice", "alice", "carol", 10), paid(&carol)),
         (CAROL, "nominate", AssetAction::Nominate(None), json!({})),
         (CAROL, "nominate", nominate("bob"), json!({ "account": bob })),
-        (
-            BOB,
-            "takeover",
-            take_over("carol", "bob", 190),
-            json!({ "account": bob }),
-        ),
+        (BOB, "takeover", take_over("carol", "bob", 190), json!({ "account": bob })),
     ] {
         let asset = if kind == "define" { "USD" } else { "EUR" };
         (new["action"], new["asset"]) = (kind.into(), asset.into());
@@ -115,11 +89,7 @@ fn a_rule_sees_exactly_the_fields_of_each_action() {
         };
         let instruction = instruct(owner, &format!("{kind}/{}", ledger.chain.height()), asset, action);
         let expecting = |json: &str| (sender, vec![put("default", "new", json), instruction.clone()]);
-        assert_eq!(
-            ledger.run([expecting("{}"), expecting(&new.to_string())]),
-            [FAILED, PASS],
-            "{new}"
-        );
+        assert_eq!(ledger.run([expecting("{}"), expecting(&new.to_string())]), [FAILED, PASS], "{new}");
     }
     replay_in_full_tier(&mut [ledger]);
 }
@@ -128,10 +98,7 @@ fn a_rule_sees_exactly_the_fields_of_each_action() {
 fn a_prefix_matches_the_id_and_no_rule_stops_a_void_a_freeze_or_an_order() {
     let mut ledger = with_hold();
     assert_eq!(ledger.approve(GovernanceAction::AllowControls(namespace("cash"))), PASS);
-    let never = NamedRule {
-        prefix: b"x/".to_vec(),
-        ..rule("never", "false")
-    };
+    let never = NamedRule { prefix: b"x/".to_vec(), ..rule("never", "false") };
     assert_eq!(ledger.approve(set_rules("cash", [never])), PASS);
     let void = void_action("held", account("alice"), account("bob"));
     let block = [
@@ -151,10 +118,7 @@ fn a_prefix_matches_the_id_and_no_rule_stops_a_void_a_freeze_or_an_order() {
 fn a_rule_reads_a_balance_after_earlier_payments_and_before_its_own() {
     let mut ledger = ledger();
     // Alice's balance is 100.
-    ledger.enforce(
-        "cash",
-        r"raw('cash.balance', b'\x01\x00\x05alice\x00\x03EUR') == b'\xc8\x01\x00\x00'",
-    );
+    ledger.enforce("cash", r"raw('cash.balance', b'\x01\x00\x05alice\x00\x03EUR') == b'\xc8\x01\x00\x00'");
     let record = codec::encode(&RecordKey::Account(account("alice"), name("EUR")));
     let read = declare(&put_bytes("cash.balance", &record, b""), Condition::Present);
     let [first, second] = ["first", "second"].map(|id| pay(id, "alice", "bob", 1));
@@ -164,9 +128,6 @@ fn a_rule_reads_a_balance_after_earlier_payments_and_before_its_own() {
         vec![first, read.clone()],
         vec![second, read],
     ];
-    assert_eq!(
-        ledger.run(block.map(|operations| (ALICE, operations))),
-        [UNDECLARED, FAILED, PASS, FAILED]
-    );
+    assert_eq!(ledger.run(block.map(|operations| (ALICE, operations))), [UNDECLARED, FAILED, PASS, FAILED]);
     replay_in_full_tier(&mut [ledger]);
 }

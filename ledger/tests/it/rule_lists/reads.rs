@@ -27,29 +27,16 @@ fn a_rule_reads_only_named_keys_as_the_earlier_operations_left_them() {
         (vec![expect(SPREAD, "k", "1"), require(SPREAD, "k", Present)], PASS),
         // Another transaction of the block does not declare a read.
         (vec![expect(SPREAD, "k", "1")], UNDECLARED),
-        (
-            vec![expect(SPREAD, "k", "1"), require("audit", "k", Absent)],
-            UNDECLARED,
-        ),
+        (vec![expect(SPREAD, "k", "1"), require("audit", "k", Absent)], UNDECLARED),
         (vec![expect(SPREAD, "k", "1"), put(SPREAD, "k", "2")], PASS),
         (vec![put(SPREAD, "k", "3"), expect(SPREAD, "k", "2")], FAILED),
-        (
-            vec![
-                expect(SPREAD, "k", "2"),
-                delete(SPREAD, "k"),
-                expect(SPREAD, "k", "null"),
-            ],
-            PASS,
-        ),
+        (vec![expect(SPREAD, "k", "2"), delete(SPREAD, "k"), expect(SPREAD, "k", "null")], PASS),
         (vec![require(SPREAD, "k", Absent), expect(SPREAD, "k", "null")], PASS),
         (vec![expect(SPREAD, "", "null")], UNDECLARED),
         (vec![expect("No name", "k", "null")], UNDECLARED),
         // Execution reads these keys, but no operation names them.
         (vec![expect(SYSTEM_NAMESPACE, "rules/default", "0")], UNDECLARED),
-        (
-            vec![put("deeds", "plot", ""), expect("deeds.owner", "plot", "0")],
-            UNDECLARED,
-        ),
+        (vec![put("deeds", "plot", ""), expect("deeds.owner", "plot", "0")], UNDECLARED),
     ];
     assert_block(&mut ledger, &cases);
 
@@ -61,10 +48,7 @@ fn a_rule_reads_only_named_keys_as_the_earlier_operations_left_them() {
         (r"raw('quipu.system', b'policy/cash') == b'\x02'", PASS),
     ] {
         ledger.enforce("default", check);
-        let operations = [
-            delete("default", "own"),
-            require(SYSTEM_NAMESPACE, "policy/cash", Present),
-        ];
+        let operations = [delete("default", "own"), require(SYSTEM_NAMESPACE, "policy/cash", Present)];
         assert_eq!(ledger.send(ALICE, operations), verdict, "{check}");
     }
     replay_in_full_tier(&mut [ledger]);
@@ -89,10 +73,7 @@ fn a_transaction_may_use_its_whole_budget_and_not_one_step_more() {
         ..rule(&format!("on-{prefix}"), check)
     });
     assert_eq!(ledger.approve(set_rules("default", rules)), PASS);
-    let unruled = vec![
-        put(SPREAD, "xy", "123"),
-        require(SPREAD, "xy", Condition::Value(b"123".to_vec())),
-    ];
+    let unruled = vec![put(SPREAD, "xy", "123"), require(SPREAD, "xy", Condition::Value(b"123".to_vec()))];
     // Each transaction ends with the delete of `key`. The number is the most that the key's value may cost.
     for (earlier, key, steps) in [
         (vec![], "k", 1_004 - 5),
@@ -122,28 +103,12 @@ fn a_value_costs_more_as_json_but_only_once() {
     let mut ledger = ledger();
     // The delete has 1,004 steps. This check takes 16, and a value of 455 bytes, valid or not, 28 + 56 + 2 x 452.
     let as_json = "old_raw != null && (old == 0 || get('default', key) == 0 || true)";
-    for (check, length, verdict) in [
-        (as_json, 455, PASS),
-        (as_json, 456, FAILED),
-        ("old_raw != null", 8_000, PASS),
-    ] {
-        assert_eq!(
-            ledger.approve(set_rules(
-                "default",
-                [NamedRule {
-                    on: 4,
-                    ..rule("only", check)
-                }]
-            )),
-            PASS
-        );
+    for (check, length, verdict) in [(as_json, 455, PASS), (as_json, 456, FAILED), ("old_raw != null", 8_000, PASS)] {
+        assert_eq!(ledger.approve(set_rules("default", [NamedRule { on: 4, ..rule("only", check) }])), PASS);
         let value = format!("{:length$}", ",:[{\\".repeat(90) + "\",,]}");
         assert_block(
             &mut ledger,
-            &[
-                (vec![put("default", "k", &value)], PASS),
-                (vec![delete("default", "k")], verdict),
-            ],
+            &[(vec![put("default", "k", &value)], PASS), (vec![delete("default", "k")], verdict)],
         );
     }
     replay_in_full_tier(&mut [ledger]);
@@ -172,15 +137,7 @@ impl StateView for Faulty<'_> {
 impl GovernedView for Faulty<'_> {
     fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, ()> {
         let entries = keys.iter().zip(self.maps.whole_values(keys).unwrap());
-        entries
-            .map(|(key, value)| {
-                if *key == self.key {
-                    self.answer.clone()
-                } else {
-                    Ok(value)
-                }
-            })
-            .collect()
+        entries.map(|(key, value)| if *key == self.key { self.answer.clone() } else { Ok(value) }).collect()
     }
 
     fn rule_cache(&self) -> Option<&RuleCache> {
@@ -205,11 +162,7 @@ fn a_failed_or_false_read_stops_the_block_and_unused_values_are_not_read() {
     chain.end_with(transactions.into());
     let (block, membership) = (chain.blocks.last().unwrap(), chain.tip.membership());
 
-    for (space, name) in keys
-        .map(|key| ("default", key))
-        .into_iter()
-        .chain([(SYSTEM_NAMESPACE, "rules/default")])
-    {
+    for (space, name) in keys.map(|key| ("default", key)).into_iter().chain([(SYSTEM_NAMESPACE, "rules/default")]) {
         let key = StateKey::new(&namespace(space), name.as_bytes());
         // One zero byte is an empty rule list. The longer value would exhaust the budget.
         for answer in [Err(()), Ok(None), Ok(Some(vec![0])), Ok(Some(vec![0; 100_000]))] {
@@ -218,12 +171,7 @@ fn a_failed_or_false_read_stops_the_block_and_unused_values_are_not_read() {
                 Err(()) => Err(ExecuteError::View(())),
                 Ok(_) => Err(ExecuteError::CorruptValue(key.clone())),
             };
-            let view = Faulty {
-                maps: &chain.maps,
-                cache: None,
-                key: key.clone(),
-                answer,
-            };
+            let view = Faulty { maps: &chain.maps, cache: None, key: key.clone(), answer };
             for result in [
                 execute_governed(&Sequential, &view, block, membership, &chain.governance),
                 execute_governed(&Threads(3), &view, block, membership, &chain.governance),
@@ -245,12 +193,7 @@ fn with_a_cache_a_value_that_exceeds_the_budget_is_read_only_once() {
     chain.end_with(vec![again]);
     for answer in [Ok(Some(large.into_bytes())), Err(())] {
         let key = StateKey::new(&namespace("default"), b"large");
-        let view = Faulty {
-            maps: &chain.maps,
-            cache: Some(&cache),
-            key,
-            answer,
-        };
+        let view = Faulty { maps: &chain.maps, cache: Some(&cache), key, answer };
         let (block, membership) = (chain.blocks.last().unwrap(), chain.tip.membership());
         let governed = execute_governed(&Sequential, &view, block, membership, &chain.governance);
         assert_eq!(governed.unwrap().details, [(0, Detail::RuleFailed)]);

@@ -67,13 +67,9 @@ const DOCUMENTS: &str = r#"[-0, 1.0, 0e999, 9223372036854775808, "\ud83d\ude00",
 NaN"#;
 
 fn expressions() -> Vec<Value> {
-    let expressions = EXPRESSIONS
-        .lines()
-        .map(|source| (source, r#"{"price": 12.50, "items": [1, 2, 3]}"#));
+    let expressions = EXPRESSIONS.lines().map(|source| (source, r#"{"price": 12.50, "items": [1, 2, 3]}"#));
     let cases = expressions.chain(DOCUMENTS.lines().map(|doc| ("doc", doc)));
-    cases
-        .map(|(source, doc)| evaluated(source, doc, Budget::new(1_000)))
-        .collect()
+    cases.map(|(source, doc)| evaluated(source, doc, Budget::new(1_000))).collect()
 }
 
 fn reference() -> NamedRule {
@@ -86,17 +82,11 @@ fn reference() -> NamedRule {
 }
 
 fn encodings() -> [Value; 3] {
-    let NamedRule {
-        name, check, message, ..
-    } = reference();
+    let NamedRule { name, check, message, .. } = reference();
     let rules = json!([{ "name": name, "prefix": "6974656d2f", "on": "3", "check": check, "message": message }]);
     let network = Ledger::founded(0).network();
-    let request = GovernanceRequest {
-        network,
-        sequence: 3,
-        expires_at: START,
-        action: set_rules("default", [reference()]),
-    };
+    let request =
+        GovernanceRequest { network, sequence: 3, expires_at: START, action: set_rules("default", [reference()]) };
     let fields = json!({
         "action": { "set_rules": { "namespace": "default", "rules": rules } },
         "expires_at": "1700000000000",
@@ -116,22 +106,13 @@ fn encodings() -> [Value; 3] {
 fn chain() -> Value {
     let mut ledger = Ledger::at_level(0, Level::PAYMENTS);
     // The second rule takes 1,023 steps for `item/1` and 1,025 for `item/2`. Their deletes have 1,024.
-    let costly = NamedRule {
-        on: 4,
-        ..rule("costly", "!old.note.matches('a{8}')")
-    };
+    let costly = NamedRule { on: 4, ..rule("costly", "!old.note.matches('a{8}')") };
     let action = set_rules("default", [reference(), costly]);
     assert_eq!(ledger.approve(action.clone()), Err("malformed"));
     ledger.upgrade(Level::RULES);
     assert_eq!(ledger.approve(action), PASS);
     ledger.enforce("cash", "!has(new.amount) || new.amount <= 10");
-    let item = |key, length| {
-        put(
-            "default",
-            key,
-            &format!(r#"{{"order":"o","note":"{}"}}"#, "b".repeat(length)),
-        )
-    };
+    let item = |key, length| put("default", key, &format!(r#"{{"order":"o","note":"{}"}}"#, "b".repeat(length)));
     let cases = [
         (vec![item("item/1", 0)], UNDECLARED),
         (vec![item("item/1", 0), put("notary", "o", "{}")], FAILED),

@@ -19,21 +19,14 @@ fn the_first_matching_rule_that_is_not_true_refuses_the_whole_transaction() {
         ("delete", "a/", 4, "old == 2"),
         ("bool", "a/b", 3, "new"),
     ];
-    let rules = rules.map(|(name, prefix, on, check)| NamedRule {
-        prefix: prefix.into(),
-        on,
-        ..rule(name, check)
-    });
+    let rules = rules.map(|(name, prefix, on, check)| NamedRule { prefix: prefix.into(), on, ..rule(name, check) });
     assert_eq!(ledger.approve(set_rules("default", rules)), PASS);
     let (write, remove) = (|key, value| put("default", key, value), || delete("default", "a/"));
     for (operations, name) in [
         (vec![write("a", "0"), write("ba/", "0"), write("a/", "0")], "create"),
         (vec![write("a/", "not JSON")], "create"),
         (vec![write("a/", "1"), write("a/", "2"), write("a/", "2")], "update"),
-        (
-            vec![write("a/", "1"), write("a/", "2"), remove(), write("a/", "3")],
-            "create",
-        ),
+        (vec![write("a/", "1"), write("a/", "2"), remove(), write("a/", "3")], "create"),
         (vec![require("default", "a/", Condition::Absent), remove()], "delete"),
         (vec![write("a/b", "0")], "create"),
         (vec![write("a/b", "1")], "bool"),
@@ -41,10 +34,7 @@ fn the_first_matching_rule_that_is_not_true_refuses_the_whole_transaction() {
         let operation = operations.len() as u32 - 1;
         assert_eq!(ledger.send(ALICE, operations), FAILED);
         assert_eq!(ledger.chain.rule_details, [format!("rule_failed {name}")]);
-        assert_eq!(
-            ledger.chain.results.last().unwrap().1,
-            [Outcome::Failed(Reason::RequirementFailed { operation })]
-        );
+        assert_eq!(ledger.chain.results.last().unwrap().1, [Outcome::Failed(Reason::RequirementFailed { operation })]);
         assert_eq!(ledger.scan("default", b""), []);
     }
     // Of two equal updates in one block, the first wins.
@@ -56,32 +46,13 @@ fn the_first_matching_rule_that_is_not_true_refuses_the_whole_transaction() {
 #[test]
 fn a_rule_sees_the_write_its_sender_and_the_block_time() {
     let mut ledger = ledger();
-    let (write, binary) = (
-        |value| put("default", "é", value),
-        put_bytes("default", b"\xff", b"\"\xff\""),
-    );
+    let (write, binary) = (|value| put("default", "é", value), put_bytes("default", b"\xff", b"\"\xff\""));
     for (check, operation, verdict) in [
-        (
-            "[op, key, old, old_raw, new, new_raw] == ['create', 'é', null, null, [1], b'[1.0]']",
-            write("[1.0]"),
-            PASS,
-        ),
-        (
-            "[op, old, old_raw, new_raw] == ['update', [1], b'[1.0]', b'']",
-            write(""),
-            PASS,
-        ),
+        ("[op, key, old, old_raw, new, new_raw] == ['create', 'é', null, null, [1], b'[1.0]']", write("[1.0]"), PASS),
+        ("[op, old, old_raw, new_raw] == ['update', [1], b'[1.0]', b'']", write(""), PASS),
         ("old == old", write("1"), FAILED),
-        (
-            "[op, old_raw, new, new_raw] == ['delete', b'', null, null]",
-            delete("default", "é"),
-            PASS,
-        ),
-        (
-            "[op, old, old_raw] == ['delete', null, null]",
-            delete("default", "é"),
-            PASS,
-        ),
+        ("[op, old_raw, new, new_raw] == ['delete', b'', null, null]", delete("default", "é"), PASS),
+        ("[op, old, old_raw] == ['delete', null, null]", delete("default", "é"), PASS),
         ("new == new", write("null"), FAILED),
         ("key == key || new == new", binary.clone(), FAILED),
         ("key == key || new == new || size(new_raw) == 3", binary, PASS),
@@ -90,10 +61,7 @@ fn a_rule_sees_the_write_its_sender_and_the_block_time() {
         assert_eq!(ledger.send(ALICE, [operation]), verdict, "{check}");
     }
 
-    ledger.enforce(
-        "default",
-        "sender == {'member': 'bob', 'organisation': 'org-1', 'roles': ['auditor', 'clerk']}",
-    );
+    ledger.enforce("default", "sender == {'member': 'bob', 'organisation': 'org-1', 'roles': ['auditor', 'clerk']}");
     assert_eq!(ledger.send(BOB, [write("")]), FAILED);
     ledger.chain.change_membership(|membership| {
         let bob = membership.members.iter_mut().find(|member| member.name == "bob");

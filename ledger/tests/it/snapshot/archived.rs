@@ -53,15 +53,9 @@ fn histories_scans_and_proofs_from_a_slow_archive_end_early_and_continue() {
     certify(&store, &filled, LAST);
     let at = Height(30);
     assert!(store.prune(LAST).unwrap() > at);
-    let archive = Arc::new(SlowArchive {
-        blocks: filled.blocks,
-        is_slow: AtomicBool::new(false),
-    });
+    let archive = Arc::new(SlowArchive { blocks: filled.blocks, is_slow: AtomicBool::new(false) });
     let pruned = store.with_archive(Arc::<SlowArchive>::clone(&archive));
-    let (stores, namespace) = (
-        (&source().store, &pruned, &*archive),
-        Namespace::new("default").unwrap(),
-    );
+    let (stores, namespace) = ((&source().store, &pruned, &*archive), Namespace::new("default").unwrap());
 
     assert_continues(stores, |store, after| {
         let view = store.view().unwrap();
@@ -72,11 +66,8 @@ fn histories_scans_and_proofs_from_a_slow_archive_end_early_and_continue() {
         page.unwrap().unwrap()
     });
     assert_continues(stores, |store, after: Option<Vec<u8>>| {
-        let query = StateQuery::Prefix {
-            namespace: namespace.clone(),
-            prefix: b"k".to_vec(),
-            after: after.map(Into::into),
-        };
+        let query =
+            StateQuery::Prefix { namespace: namespace.clone(), prefix: b"k".to_vec(), after: after.map(Into::into) };
         let AssembledProof::Proof(proof) = store.prove_state(query, Some(at), None, 1000).unwrap() else {
             panic!("no proof")
         };

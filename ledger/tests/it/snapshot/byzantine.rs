@@ -81,12 +81,7 @@ fn a_manifest_of_another_state_is_found_by_the_digest_that_a_header_names() {
         }
     }
     let changed = LAST.previous().unwrap();
-    for own in [
-        None,
-        Some(vec![0]),
-        Some(vec![1, 1, 1, 1]),
-        Some(b"no chunk at all".to_vec()),
-    ] {
+    for own in [None, Some(vec![0]), Some(vec![1, 1, 1, 1]), Some(b"no chunk at all".to_vec())] {
         assert_eq!(found_out(&Liar(own)), InvalidSyncData::State(changed));
     }
 }
@@ -116,10 +111,7 @@ fn a_false_journal_is_found_out_where_no_header_names_its_root() {
 #[test]
 fn an_image_of_another_history_is_of_no_use_and_no_false_one() {
     let left_behind = FalseManifest(|manifest| manifest.block = Hash::from_bytes([7; 32]));
-    assert_eq!(
-        found_out(&left_behind),
-        InvalidSyncData::History(LAST.previous().unwrap())
-    );
+    assert_eq!(found_out(&left_behind), InvalidSyncData::History(LAST.previous().unwrap()));
 }
 
 fn block(height: u64) -> Hash {
@@ -136,11 +128,7 @@ fn a_copy_of_the_chain_exposes_a_false_manifest_and_its_signer() {
     store.flush().unwrap();
     let manifest_of = |store: &Store| StateSnapshot::take(store).unwrap().unwrap().manifest().clone();
     let honest = manifest_of(&source().store);
-    assert_eq!(
-        manifest_of(&store),
-        honest,
-        "a node that joined later offers the same manifest"
-    );
+    assert_eq!(manifest_of(&store), honest, "a node that joined later offers the same manifest");
     drop(store);
     let judged = |change: Change, key: SecretKey| {
         let mut manifest = honest.clone();
@@ -159,9 +147,7 @@ fn a_copy_of_the_chain_exposes_a_false_manifest_and_its_signer() {
         (|manifest| claim(manifest, 203), 203),
     ];
     for (lie, height) in lies {
-        let SnapshotVerdict::False(guilty) = judged(lie, node_key(1)) else {
-            panic!("the verdict accuses no node")
-        };
+        let SnapshotVerdict::False(guilty) = judged(lie, node_key(1)) else { panic!("the verdict accuses no node") };
         let words = format!("a false snapshot of the state after block {height} {}", block(height));
         assert_eq!((guilty.slot, guilty.said.code()), (Slot(1), "false_image"));
         assert!(guilty.to_string().ends_with(&words), "{guilty}");
@@ -246,10 +232,7 @@ fn a_certified_chain_against_what_the_node_knows_to_be_committed_changes_nothing
     let arrival = newcomer.fetch(&own, newcomer.arrival(&own), &Honest);
     let arrival = arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}"));
     let refused = arrival.install(own, &newcomer.data(), &[]);
-    assert!(
-        matches!(refused, Err(StateSyncError::Conflict(Height(51)))),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(StateSyncError::Conflict(Height(51)))), "{refused:?}");
     assert_eq!(newcomer.store().tip(), blocks[50].id());
 }
 
@@ -266,10 +249,7 @@ fn that_others_are_ahead_is_believed_of_their_certified_headers_alone() {
     let mut uncertified = honest.clone();
     uncertified.links.pop();
     for lie in [changed, uncertified] {
-        assert!(matches!(
-            outlook.add(lie),
-            Err(StateSyncError::Deceit(InvalidSyncData::Headers(_)))
-        ));
+        assert!(matches!(outlook.add(lie), Err(StateSyncError::Deceit(InvalidSyncData::Headers(_)))));
         assert_eq!(outlook.height(), Height(50));
     }
     outlook.add(honest).unwrap();

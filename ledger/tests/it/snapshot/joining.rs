@@ -21,31 +21,17 @@ fn a_new_node_has_the_state_at_once_and_the_rest_of_the_chain_in_the_end() {
     let newcomer = Newcomer::new();
     let store = newcomer.join();
     assert_eq!(store.tip(), source().store.tip());
-    assert_eq!(
-        store.view().unwrap().executed(),
-        source().store.view().unwrap().executed()
-    );
+    assert_eq!(store.view().unwrap().executed(), source().store.view().unwrap().executed());
     assert_equal(&store, &STATE);
     // What it has promised is its own.
-    assert_eq!(
-        (store.incarnation(), store.starts().unwrap()),
-        (Incarnation([9; 16]), 3)
-    );
+    assert_eq!((store.incarnation(), store.starts().unwrap()), (Incarnation([9; 16]), 3));
     assert_eq!(store.vote().unwrap().voted_for, Some(Slot(2)));
 
-    let gap = store
-        .gap()
-        .expect("the chain is longer than transactions are remembered");
+    let gap = store.gap().expect("the chain is longer than transactions are remembered");
     assert!(gap.first == Height(1) && gap.last.height > Height(20), "{gap:?}");
     let unknown = store.block(Height(5)).unwrap_err();
     let from = gap.last.height.next();
-    assert_eq!(
-        unknown,
-        StoreError::NotHere {
-            height: Height(5),
-            from
-        }
-    );
+    assert_eq!(unknown, StoreError::NotHere { height: Height(5), from });
     assert!(store.block(Height(0)).unwrap().is_some() && store.block(from).unwrap().is_some());
     assert_eq!(store.to_restore(Height(5)), None, "it is not damage");
 
@@ -239,9 +225,7 @@ fn an_image_of_a_node_that_lags_is_no_step_back_behind_what_is_committed() {
     for hash in &image.manifest().chunks {
         arrival.add_chunk(*hash, &image.chunk(*hash).unwrap().unwrap()).unwrap();
     }
-    arrival
-        .add_headers(store.header_run(Height(51)).unwrap().unwrap())
-        .unwrap();
+    arrival.add_headers(store.header_run(Height(51)).unwrap().unwrap()).unwrap();
     assert_eq!(arrival.tip().height, Height(70));
     assert_eq!(arrival.wanted().unwrap(), NextFetch::Headers(Height(71)));
 }

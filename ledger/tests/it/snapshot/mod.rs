@@ -50,11 +50,7 @@ fn source() -> &'static Source {
         for height in [40, 41, 90, 150, LAST.get()] {
             certify(&store, &filled, Height(height));
         }
-        Source {
-            _dir: dir,
-            store,
-            filled,
-        }
+        Source { _dir: dir, store, filled }
     })
 }
 
@@ -97,9 +93,7 @@ struct Newcomer {
 
 impl Newcomer {
     fn new() -> Self {
-        let newcomer = Self {
-            dir: tempfile::tempdir().unwrap(),
-        };
+        let newcomer = Self { dir: tempfile::tempdir().unwrap() };
         let genesis = &source().filled.genesis;
         let store = Store::create_with(
             &newcomer.data(),
@@ -108,10 +102,7 @@ impl Newcomer {
             Incarnation([9; 16]),
             &small_store(),
         );
-        let vote = VoteRecord {
-            term: Term(2),
-            voted_for: Some(Slot(2)),
-        };
+        let vote = VoteRecord { term: Term(2), voted_for: Some(Slot(2)) };
         let promises = [LogChange::Vote(vote), LogChange::Start(3)];
         store.unwrap().write_log(&promises, true).unwrap();
         std::fs::write(newcomer.data().join("incarnation.toml"), "mine").unwrap();

@@ -75,17 +75,11 @@ fn pruning_takes_old_transactions_and_leaves_the_rest_as_it_was() {
     drop(store);
     let pruned = report(dir.path());
     assert_eq!((&pruned.findings, pruned.height), (&vec![], LAST));
-    assert!(
-        pruned.partial && pruned.unchecked[0].contains("were pruned"),
-        "{pruned:?}"
-    );
+    assert!(pruned.partial && pruned.unchecked[0].contains("were pruned"), "{pruned:?}");
 
     // Of such a node another one can still be made.
     let store = Store::open_with(dir.path(), &small_store()).unwrap();
     assert_eq!(store.pruned(), from);
     assert!(store.backfill_blocks(Height(1), LAST, usize::MAX).unwrap().len() > 100);
-    assert_eq!(
-        store.backfill_blocks(Height(1), Height(20), 1).unwrap_err(),
-        not_here(Height(20))
-    );
+    assert_eq!(store.backfill_blocks(Height(1), Height(20), 1).unwrap_err(), not_here(Height(20)));
 }

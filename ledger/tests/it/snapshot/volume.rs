@@ -63,23 +63,14 @@ fn after_a_kill_at_any_step_there_is_a_whole_store() {
         for name in &old_files[..removed] {
             fs::remove_file(data.join(name)).unwrap();
         }
-        for name in new_files[..linked]
-            .iter()
-            .map(String::as_str)
-            .chain(is_complete.then_some("CURRENT"))
-        {
+        for name in new_files[..linked].iter().map(String::as_str).chain(is_complete.then_some("CURRENT")) {
             fs::hard_link(incoming.join(name), data.join(name)).unwrap();
         }
         let expected = Height(if is_committed { 3 } else { 0 });
         let read = Store::open_read_only(&data, scratch.path()).unwrap().tip();
         assert_eq!(read.height, expected, "{step:?}");
         if !is_complete && linked > 0 {
-            assert!(
-                report(home.path())
-                    .findings
-                    .iter()
-                    .all(|finding| finding.height().is_some())
-            );
+            assert!(report(home.path()).findings.iter().all(|finding| finding.height().is_some()));
         }
 
         // A caller that does not know of the interruption gets the whole store too, and cannot replace it by an empty one.
@@ -93,11 +84,7 @@ fn after_a_kill_at_any_step_there_is_a_whole_store() {
         }
 
         finish_install(&data).unwrap();
-        assert_eq!(
-            names(&data),
-            names(&if is_committed { &new } else { &old }.data()),
-            "{step:?}"
-        );
+        assert_eq!(names(&data), names(&if is_committed { &new } else { &old }.data()), "{step:?}");
         assert_eq!(fs::read_to_string(data.join("incarnation.toml")).unwrap(), "mine");
         assert_eq!(Store::open_with(&data, &small_store()).unwrap().tip(), read);
     }

@@ -54,10 +54,7 @@ fn the_number_of_tables_does_not_grow_with_the_flushes_and_bodies_are_not_rewrit
     let tables = store.tables(scratch.path()).unwrap();
     aged::extend(&store, &blocks[4..], 1);
     wait_for_at_most(200, dir.path());
-    assert!(matches!(
-        tables.check_block(Height(3), blocks[3].hash()),
-        Ok(OnDisk::Sound(_))
-    ));
+    assert!(matches!(tables.check_block(Height(3), blocks[3].hash()), Ok(OnDisk::Sound(_))));
     assert_eq!(all_blocks(&store).unwrap(), blocks);
     assert!(blobs.len() >= 2 && blobs.iter().all(|path| path.exists()));
     drop((tables, store));
@@ -66,10 +63,7 @@ fn the_number_of_tables_does_not_grow_with_the_flushes_and_bodies_are_not_rewrit
 
 #[test]
 fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
-    if !has_file_limit(
-        128,
-        "an_uncompacted_store_is_read_and_then_compacted_with_few_open_files",
-    ) {
+    if !has_file_limit(128, "an_uncompacted_store_is_read_and_then_compacted_with_few_open_files") {
         return;
     }
     let (young, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -101,11 +95,7 @@ fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
             None => delete_record(&aged::raw(copy.path()), family, key),
         }
         let findings = verify(copy.path(), &blocks).unwrap().findings;
-        assert_eq!(
-            findings.first().map(|first| first.kind),
-            Some(kind),
-            "{family:?} {number}"
-        );
+        assert_eq!(findings.first().map(|first| first.kind), Some(kind), "{family:?} {number}");
     }
 
     let store = open(old.path());
@@ -158,10 +148,7 @@ fn running_out_of_file_descriptors_at_any_point_is_not_damage() {
             Ok(store) => {
                 assert!(!store.had_corrupt_tail());
                 if let Err(error) = all_blocks(&store) {
-                    assert!(
-                        error.is_environmental() && !error.to_string().contains("damaged"),
-                        "{error}"
-                    );
+                    assert!(error.is_environmental() && !error.to_string().contains("damaged"), "{error}");
                 }
             }
             Err(error) => assert!(error.is_environmental(), "{error}"),
@@ -180,10 +167,7 @@ fn running_out_of_file_descriptors_at_any_point_is_not_damage() {
 #[test]
 fn the_smallest_write_buffers_hold_many_small_blocks() {
     let dir = tempfile::tempdir().unwrap();
-    let options = StoreOptions {
-        write_buffers: 8 * 1024 * 1024,
-        ..small()
-    };
+    let options = StoreOptions { write_buffers: 8 * 1024 * 1024, ..small() };
     let store = aged::write(dir.path(), &aged::chain(200, 1_000), usize::MAX, &options);
     drop(store);
     // One flush makes one blob file, for the values of the state.

@@ -71,28 +71,14 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
     store.write_log(&append(&blocks[1..60]), true).unwrap();
     let _executor = execute(&store, &blocks[1..50]);
     let tip = store.tip();
-    let promise = PeerWatermarkRecord {
-        start: 3,
-        vote: Term(9),
-        accepted: tip,
-        accepted_in: Term(9),
-    };
+    let promise = PeerWatermarkRecord { start: 3, vote: Term(9), accepted: tip, accepted_in: Term(9) };
     let promised = [
-        LogChange::Vote(VoteRecord {
-            term: Term(9),
-            voted_for: Some(Slot(2)),
-        }),
+        LogChange::Vote(VoteRecord { term: Term(9), voted_for: Some(Slot(2)) }),
         LogChange::Start(4),
         LogChange::Recover(Some(tip)),
-        LogChange::Signed(SignedRecord {
-            view: Term(1),
-            block: tip,
-        }),
+        LogChange::Signed(SignedRecord { view: Term(1), block: tip }),
         LogChange::Remember { peer: Slot(0), promise },
-        LogChange::Remember {
-            peer: Slot(u32::MAX),
-            promise,
-        },
+        LogChange::Remember { peer: Slot(u32::MAX), promise },
         LogChange::CommitHint(Height(55)),
     ];
     store.write_log(&promised, true).unwrap();
@@ -103,28 +89,13 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
 
     let copy = Store::open(&copy).unwrap();
     let renewed = copy.summary().unwrap();
-    assert_eq!(
-        (renewed.incarnation, before.incarnation),
-        (Incarnation([8; 16]), Incarnation([5; 16]))
-    );
+    assert_eq!((renewed.incarnation, before.incarnation), (Incarnation([8; 16]), Incarnation([5; 16])));
     assert_eq!((renewed.tip, renewed.executed), (before.tip, Height(49)));
     let keys_of = |store| decoded(store, Family::Meta, |key, _| key.to_vec());
-    let kept = [
-        "commit",
-        "executed",
-        "format",
-        "frontier",
-        "incarnation",
-        "lattice",
-        "network",
-        "vote",
-    ];
+    let kept = ["commit", "executed", "format", "frontier", "incarnation", "lattice", "network", "vote"];
     assert_eq!(keys_of(&copy), kept.map(str::as_bytes));
     // The checkpoint records no vote, and its term is that of its tip.
-    let vote = VoteRecord {
-        term: tip.term,
-        voted_for: None,
-    };
+    let vote = VoteRecord { term: tip.term, voted_for: None };
     assert_eq!(copy.vote().unwrap(), vote);
     assert_eq!(store.starts().unwrap(), 4, "the store itself is as it was");
     assert!(keys_of(&store).iter().any(|key| key.starts_with(meta::PROMISE)));

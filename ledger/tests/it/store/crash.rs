@@ -31,9 +31,7 @@ pub(crate) fn chain() -> (Membership, Vec<Block>) {
     let namespace = Namespace::new("default").unwrap();
     let mut seed = 1_u64;
     let mut draw = |below: u64| {
-        seed = seed
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % below
     };
     let mut operation = || {
@@ -134,12 +132,7 @@ fn nothing_acknowledged_is_lost_and_what_is_derived_fits_together() {
             }
         }
         let busy = Store::open(dir.path()).err();
-        assert_eq!(
-            busy,
-            Some(OpenError::InUse {
-                dir: dir.path().to_owned()
-            })
-        );
+        assert_eq!(busy, Some(OpenError::InUse { dir: dir.path().to_owned() }));
         child.kill().unwrap();
         child.wait().unwrap();
 
@@ -157,10 +150,7 @@ fn nothing_acknowledged_is_lost_and_what_is_derived_fits_together() {
         assert_eq!(executor.executed(), model.last());
         assert_equal(&store, &model);
     }
-    assert!(
-        rounds > 5 && replayed > 0,
-        "{rounds} rounds, {replayed} blocks replayed"
-    );
+    assert!(rounds > 5 && replayed > 0, "{rounds} rounds, {replayed} blocks replayed");
 }
 
 /// Runs where no file may grow beyond a megabyte: a write fails for real.
@@ -202,12 +192,7 @@ fn a_failed_write_poisons_and_what_came_before_it_is_safe() {
     let output = Command::new("sh")
         .args(["-c", script, "sh"])
         .arg(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "store::crash::child_whose_disk_is_full",
-            "--ignored",
-            "--nocapture",
-        ])
+        .args(["--exact", "store::crash::child_whose_disk_is_full", "--ignored", "--nocapture"])
         .env(DIR, dir.path())
         .output()
         .unwrap();

@@ -21,12 +21,7 @@ fn chain_in(format: u8) -> Vec<Block> {
     let plan = |value: &str| BlockPlan::single(0, vec![put("default", "key", value)]);
     // Longer than what is kept in tables, so that some bodies lie in blob files.
     let long = "x".repeat(9_000);
-    model::chain_in(
-        format,
-        fixture::membership(1),
-        &[plan("one"), plan(&long), plan("three")],
-    )
-    .1
+    model::chain_in(format, fixture::membership(1), &[plan("one"), plan(&long), plan("three")]).1
 }
 
 /// The damage of block 3 after `change` to the raw database.
@@ -63,10 +58,7 @@ fn a_flipped_byte_anywhere_in_a_header_is_found() {
     // Not within the signature (bytes 33 to 97): the hash does not cover it, the proposer's key does.
     for at in [0, 31, 99, 120, 160, 200, 300] {
         let found = damage(|database| change_record(database, Family::Headers, 3, |header| header[at] ^= 1));
-        assert!(
-            matches!(found, BlockCorruption::Hash | BlockCorruption::Record(_)),
-            "{at}: {found}"
-        );
+        assert!(matches!(found, BlockCorruption::Hash | BlockCorruption::Record(_)), "{at}: {found}");
     }
 }
 
@@ -117,11 +109,7 @@ fn a_block_left_from_before_is_found_at_every_height_below_the_tip() {
         };
         // At the tip only the peers can tell: the log ends as it once did, on another block than it now has below.
         let above = Height(stale).next();
-        let alone = if stale == 5 {
-            Ok(Some(old[5].clone()))
-        } else {
-            Err(chain(above))
-        };
+        let alone = if stale == 5 { Ok(Some(old[5].clone())) } else { Err(chain(above)) };
         assert_eq!(store.block(Height(stale)), alone);
         assert_eq!(store.block(Height(2)), Ok(Some(new[2].clone())));
         // The first block of the old branch follows on what both have; the others do not.
@@ -174,15 +162,9 @@ fn a_key_whose_place_in_the_journal_is_lost_is_not_taken_as_new() {
         // The migration reads only the journal.
         assert_eq!(without(Raw::in_format_3, Family::Places, KEY), None);
         let run = schema::index_key(1);
-        assert_eq!(
-            without(Raw::in_format_3, Family::Journal, &run),
-            Some(("journal", RecordCorruption::Missing))
-        );
+        assert_eq!(without(Raw::in_format_3, Family::Journal, &run), Some(("journal", RecordCorruption::Missing)));
         // Without its last run, the journal has no gap, but the wrong root.
-        assert_eq!(
-            without(Raw::of, Family::Journal, &run),
-            Some(("meta", RecordCorruption::Dangling))
-        );
+        assert_eq!(without(Raw::of, Family::Journal, &run), Some(("meta", RecordCorruption::Dangling)));
     }
 }
 

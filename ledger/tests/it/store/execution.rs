@@ -16,9 +16,7 @@ use crate::model::{self, Model};
 
 fn keys(model: &Model) -> Vec<(Namespace, Vec<u8>)> {
     let names = model.history.keys();
-    names
-        .map(|(namespace, key)| (Namespace::new(namespace.clone()).unwrap(), key.clone()))
-        .collect()
+    names.map(|(namespace, key)| (Namespace::new(namespace.clone()).unwrap(), key.clone())).collect()
 }
 
 /// What a key held after `height`, by the model's history.
@@ -39,11 +37,7 @@ fn assert_reads(store: &Store, model: &Model) {
         for height in 0..=model.last().height.get() {
             let found = view.get_at(&namespace, &key, Height(height)).unwrap();
             let found = found.map(|entry| entry.value);
-            assert_eq!(
-                found,
-                held(model, &namespace, &key, Height(height)),
-                "{name:?} at {height}"
-            );
+            assert_eq!(found, held(model, &namespace, &key, Height(height)), "{name:?} at {height}");
         }
         let mut written = Vec::new();
         let mut after = None;
@@ -143,11 +137,7 @@ fn large_blocks() -> Vec<model::BlockPlan> {
             fixture::delete("default", &key(number + 3)),
             put("default", &key(number), &format!("{block}.{number}")),
         ];
-        let operations = if number % 3 == 1 {
-            operations
-        } else {
-            operations[2..].to_vec()
-        };
+        let operations = if number % 3 == 1 { operations } else { operations[2..].to_vec() };
         model::TransactionPlan::New {
             sender: u8::try_from(number % 4).unwrap(),
             lifetime_ms: if number % 50 == 7 { 0 } else { 40_000 },
@@ -156,10 +146,7 @@ fn large_blocks() -> Vec<model::BlockPlan> {
     };
     let block = |block: u64| {
         let again = (0..20).map(|number| model::TransactionPlan::Again(number * 37));
-        model::BlockPlan::new(
-            4_000,
-            (0..400).map(|number| transaction(block, number)).chain(again).collect(),
-        )
+        model::BlockPlan::new(4_000, (0..400).map(|number| transaction(block, number)).chain(again).collect())
     };
     (0..5).map(block).collect()
 }
@@ -224,11 +211,7 @@ fn the_replay_memory_is_purged_on_the_mark() {
         operations: vec![put("default", "k", "v")],
     };
     let block = |pause_ms, transactions| model::BlockPlan::new(pause_ms, transactions);
-    let plans = [
-        block(0, vec![new(mark), new(mark + 1)]),
-        block(mark - 1 - start, Vec::new()),
-        block(1, Vec::new()),
-    ];
+    let plans = [block(0, vec![new(mark), new(mark + 1)]), block(mark - 1 - start, Vec::new()), block(1, Vec::new())];
     let (membership, blocks) = model::chain(&plans);
     let store = with_log(dir.path(), &blocks);
     let mut executor = Executor::open(&store).unwrap();
@@ -248,22 +231,13 @@ fn the_replay_memory_is_purged_on_the_mark() {
 fn an_executor_refuses_what_does_not_belong_together() {
     let dir = tempfile::tempdir().unwrap();
     let (_, blocks) = model::chain(&[]);
-    let store = Store::create_with(
-        dir.path(),
-        NetworkId::default(),
-        &blocks[0],
-        Incarnation::default(),
-        &small(),
-    )
-    .unwrap();
+    let store =
+        Store::create_with(dir.path(), NetworkId::default(), &blocks[0], Incarnation::default(), &small()).unwrap();
     drop(Executor::open(&store).unwrap());
     drop(store);
     let raw = open_db(dir.path());
     put_record(&raw, schema::Family::Meta, "lattice", [1; 2048]);
     drop(raw);
     let error = Executor::open(&open(dir.path())).err().unwrap();
-    assert!(
-        matches!(error, StoreError::DamagedRecord { ref key, .. } if key == "lattice"),
-        "{error}"
-    );
+    assert!(matches!(error, StoreError::DamagedRecord { ref key, .. } if key == "lattice"), "{error}");
 }

@@ -57,20 +57,13 @@ fn history(value: &str, count: usize, keys: usize) -> (Block, Vec<Round>) {
                 put("default", &key, if round == 0 { "first" } else { value })
             }
         }));
-        let transactions = writes
-            .chunks(1000)
-            .map(|writes| chain.transaction(writes.to_vec()))
-            .collect();
+        let transactions = writes.chunks(1000).map(|writes| chain.transaction(writes.to_vec())).collect();
         chain.settle(transactions, &by(&[0, 1]));
         let executed = chain.executed();
         let mut log = append(&chain.store.blocks(from, executed.height, usize::MAX).unwrap().1);
         log.extend(chain.store.newest_certificate().unwrap().map(LogChange::Certify));
         from = executed.height.next();
-        Round {
-            log,
-            executed,
-            proof: prove(&chain.store, None),
-        }
+        Round { log, executed, proof: prove(&chain.store, None) }
     }));
     (chain.genesis, rounds)
 }
@@ -147,9 +140,7 @@ fn a_poisoned_store_leaves_the_files_alone() {
     store.close().unwrap();
     Damage::Truncated.apply(dir.path(), CACHE);
     let query = rounds[0].proof.question.clone();
-    assert!(!rebuilds(dir.path(), || drop(
-        store.prove_state(query, None, None, 200).unwrap_err()
-    )));
+    assert!(!rebuilds(dir.path(), || drop(store.prove_state(query, None, None, 200).unwrap_err())));
 }
 
 #[test]
@@ -278,8 +269,7 @@ mod full_tier {
 
         let killed = copy_of(dir.path());
         let store = open(killed.path());
-        assert!(!rebuilds(killed.path(), || last
-            .execute(&store, &mut Executor::open(&store).unwrap())));
+        assert!(!rebuilds(killed.path(), || last.execute(&store, &mut Executor::open(&store).unwrap())));
     }
 }
 
@@ -293,10 +283,7 @@ fn a_failed_checkpoint_is_tried_again_and_fails_the_close_but_loses_nothing() {
         rounds[0].apply(&store, &mut Executor::open(&store).unwrap());
         fs::create_dir(dir.path().join(obstacle)).unwrap();
         let error = store.close().unwrap_err().to_string();
-        assert!(
-            error.contains("journal.index") && error.contains("no data is lost"),
-            "{error}"
-        );
+        assert!(error.contains("journal.index") && error.contains("no data is lost"), "{error}");
         assert_eq!(store.tasks().statuses()["checkpoint"].failures, 1);
         drop(store);
         fs::remove_dir(dir.path().join(obstacle)).unwrap();

@@ -18,19 +18,13 @@ fn check(keys: usize, key_bytes: usize) {
     let key = |number: usize| format!("{:0key_bytes$}", number * 7919 % keys);
     let writes = Vec::from_iter((0..keys).map(|number| put("default", &key(number), "v")));
     for block in writes.chunks(2000) {
-        let transactions = block
-            .chunks(50)
-            .map(|writes| chain.transaction(writes.to_vec()))
-            .collect();
+        let transactions = block.chunks(50).map(|writes| chain.transaction(writes.to_vec())).collect();
         chain.settle(transactions, &by(&[0, 1]));
     }
     let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = create(dir.path(), &chain.genesis);
     let mut executor = Executor::open(&store).unwrap();
-    let (_, blocks) = chain
-        .store
-        .blocks(Height(1), chain.executed().height, usize::MAX)
-        .unwrap();
+    let (_, blocks) = chain.store.blocks(Height(1), chain.executed().height, usize::MAX).unwrap();
     store.write_log(&append(&blocks), false).unwrap();
     for block in &blocks {
         executor.execute(block).unwrap();
@@ -38,10 +32,7 @@ fn check(keys: usize, key_bytes: usize) {
     store.close().unwrap();
     drop((executor, store));
 
-    let options = StoreOptions {
-        write_buffers: 0,
-        ..StoreOptions::default()
-    };
+    let options = StoreOptions { write_buffers: 0, ..StoreOptions::default() };
     let estimate = || {
         let store = Store::open_read_only(dir.path(), scratch.path()).unwrap();
         store.space_for_index(&options).unwrap()
@@ -55,11 +46,7 @@ fn check(keys: usize, key_bytes: usize) {
     if key_bytes > 8 {
         let old = Raw::in_format_3(dir.path()).into_dir();
         let old = Store::open_read_only(old.path(), scratch.path()).unwrap();
-        assert_eq!(
-            old.space_for_index(&options).unwrap(),
-            estimated + MANIFEST_BYTES,
-            "format 3"
-        );
+        assert_eq!(old.space_for_index(&options).unwrap(), estimated + MANIFEST_BYTES, "format 3");
     }
 
     let store = open(dir.path());

@@ -13,11 +13,7 @@ use crate::model::{self, BlockPlan};
 
 /// A chain with an opening where `true` stands.
 fn chain(openings: &[bool]) -> Vec<Block> {
-    let plan = |opening: &bool| BlockPlan {
-        pause_ms: 10,
-        opening: *opening,
-        transactions: Vec::new(),
-    };
+    let plan = |opening: &bool| BlockPlan { pause_ms: 10, opening: *opening, transactions: Vec::new() };
     model::chain(&openings.iter().map(plan).collect::<Vec<_>>()).1
 }
 
@@ -34,25 +30,14 @@ fn blocks_and_votes_survive_a_restart() {
     let blocks = chain(&[false, true, false]);
     let store = create(dir.path(), &blocks[0]);
     assert_eq!((store.vote().unwrap(), store.starts().unwrap()), Default::default());
-    let vote = VoteRecord {
-        term: Term(9),
-        voted_for: Some(Slot(2)),
-    };
-    let promise = PeerWatermarkRecord {
-        start: 7,
-        vote: Term(8),
-        accepted: blocks[1].id(),
-        accepted_in: Term(8),
-    };
+    let vote = VoteRecord { term: Term(9), voted_for: Some(Slot(2)) };
+    let promise = PeerWatermarkRecord { start: 7, vote: Term(8), accepted: blocks[1].id(), accepted_in: Term(8) };
     let mut changes = append(&blocks[1..]);
     changes.push(LogChange::Vote(vote));
     changes.push(LogChange::CommitHint(Height(2)));
     changes.push(LogChange::Start(3));
     changes.push(LogChange::Recover(Some(blocks[2].id())));
-    let signed = SignedRecord {
-        view: Term(8),
-        block: blocks[1].id(),
-    };
+    let signed = SignedRecord { view: Term(8), block: blocks[1].id() };
     assert_eq!(store.signed().unwrap(), None);
     changes.push(LogChange::Signed(signed));
     for peer in [Slot(300), Slot(4)] {
@@ -158,10 +143,7 @@ fn a_block_that_does_not_follow_poisons_the_store() {
         assert_eq!(again, StoreError::Poisoned(error.to_string()));
         assert_eq!(store.poisoned(), Some(error.to_string().as_str()));
         assert_eq!(stored(&store), blocks[..1], "nothing of the batch was written");
-        assert_eq!(
-            Executor::open(&store).err(),
-            Some(StoreError::Poisoned(error.to_string()))
-        );
+        assert_eq!(Executor::open(&store).err(), Some(StoreError::Poisoned(error.to_string())));
     }
 }
 
@@ -175,11 +157,7 @@ fn nothing_executed_is_cut_off() {
         executor.execute(&blocks[1]).unwrap();
         executor.execute(&blocks[2]).unwrap();
         let answer = store.write_log(&[LogChange::Truncate { from: Height(from) }], true);
-        assert_eq!(
-            matches!(answer, Err(StoreError::Truncation { .. })),
-            refused,
-            "{from}: {answer:?}"
-        );
+        assert_eq!(matches!(answer, Err(StoreError::Truncation { .. })), refused, "{from}: {answer:?}");
         assert_eq!(store.poisoned().is_some(), refused);
     }
 }

@@ -28,11 +28,7 @@ use quipu_ledger::store::{Executor, LogChange, Store, StoreError, StoreOptions, 
 
 /// Small enough that many tests run side by side.
 fn small() -> StoreOptions {
-    StoreOptions {
-        block_cache: 4 * 1024 * 1024,
-        write_buffers: 4 * 1024 * 1024,
-        ..StoreOptions::default()
-    }
+    StoreOptions { block_cache: 4 * 1024 * 1024, write_buffers: 4 * 1024 * 1024, ..StoreOptions::default() }
 }
 
 fn create(dir: &Path, genesis: &Block) -> Store {
@@ -88,10 +84,7 @@ fn assert_equal(store: &Store, model: &Model) {
     let state = decoded(store, Family::State, |key, value| {
         let key = StateKey::from_bytes(key).unwrap();
         let stored = schema::decode_state_value(value).unwrap();
-        (
-            (key.namespace().to_owned(), key.key().to_vec()),
-            (stored.version, stored.value),
-        )
+        ((key.namespace().to_owned(), key.key().to_vec()), (stored.version, stored.value))
     });
     let mut expected: Vec<_> = model.state.clone().into_iter().collect();
     expected.sort_by_key(|((namespace, key), _)| (namespace.len(), namespace.clone(), key.clone()));
@@ -132,9 +125,7 @@ fn assert_history(store: &Store, model: &Model) {
         .flat_map(|((namespace, key), written)| {
             let namespace = quipu_ledger::operation::Namespace::new(namespace.clone()).unwrap();
             let key = StateKey::new(&namespace, key);
-            written
-                .iter()
-                .map(move |(version, _, value)| (key.clone(), *version, value.is_none()))
+            written.iter().map(move |(version, _, value)| (key.clone(), *version, value.is_none()))
         })
         .collect();
     expected.sort_by_key(|(key, version, _)| schema::history_key(key, *version));
@@ -150,9 +141,6 @@ fn a_new_store_has_executed_block_0() {
     assert_eq!(store.view().unwrap().executed(), None);
     let executor = Executor::open(&store).unwrap();
     assert_eq!(executor.executed(), ExecutionProgress::genesis().executed);
-    assert_eq!(
-        store.executed_at(Height::ZERO).unwrap(),
-        Some(ExecutionProgress::genesis().executed)
-    );
+    assert_eq!(store.executed_at(Height::ZERO).unwrap(), Some(ExecutionProgress::genesis().executed));
     assert_equal(&store, &Model::new(&blocks[0]));
 }

@@ -25,10 +25,7 @@ fn each_obstacle_has_its_own_answer() {
     let at = || dir.path().to_owned();
     assert_eq!(Store::open(dir.path()).err(), Some(OpenError::NoStore { dir: at() }));
     let absent = dir.path().join("absent");
-    assert_eq!(
-        Store::open(&absent).err(),
-        Some(OpenError::NoStore { dir: absent.clone() })
-    );
+    assert_eq!(Store::open(&absent).err(), Some(OpenError::NoStore { dir: absent.clone() }));
     assert!(!absent.exists());
 
     let store = create(dir.path(), &blocks[0]);
@@ -52,11 +49,7 @@ fn another_format_is_named_even_where_it_has_other_families() {
         }
         drop(raw);
         let error = Store::open(dir.path()).err().unwrap();
-        let expected = OpenError::Format {
-            dir: dir.path().to_owned(),
-            found: 7,
-            known: 5,
-        };
+        let expected = OpenError::Format { dir: dir.path().to_owned(), found: 7, known: 5 };
         assert_eq!(error, expected);
         assert!(error.to_string().contains("format 7, this program reads format 5"));
         let scratch = tempfile::tempdir().unwrap();

@@ -63,37 +63,15 @@ fn outcome() -> impl Strategy<Value = Outcome> {
 
 /// Bytes of one record of each kind.
 fn valid() -> impl Strategy<Value = Vec<Vec<u8>>> {
-    let key = (
-        state_key(),
-        version(),
-        proptest::collection::vec(any::<u8>(), 0..99),
-        hash(),
-    );
+    let key = (state_key(), version(), proptest::collection::vec(any::<u8>(), 0..99), hash());
     let rest = (any::<(u64, u32, bool)>(), proptest::collection::vec(outcome(), 0..9));
     (key, rest).prop_map(|((key, version, bytes, hash), ((number, small, flag), outcomes))| {
-        let executed = ExecutionCommitment {
-            height: Height(number),
-            state_digest: hash,
-            ..ExecutionCommitment::default()
-        };
-        let entry = ReplayKey {
-            expires_at: TimeMs(number),
-            id: TransactionId(hash),
-        };
-        let accepted = BlockId {
-            height: Height(number),
-            term: Term(number),
-            hash,
-        };
-        let stored = StoredValue {
-            version,
-            value: bytes.clone(),
-        };
-        let header = HeaderRecord {
-            hash,
-            signature: None,
-            header: bytes,
-        };
+        let executed =
+            ExecutionCommitment { height: Height(number), state_digest: hash, ..ExecutionCommitment::default() };
+        let entry = ReplayKey { expires_at: TimeMs(number), id: TransactionId(hash) };
+        let accepted = BlockId { height: Height(number), term: Term(number), hash };
+        let stored = StoredValue { version, value: bytes.clone() };
+        let header = HeaderRecord { hash, signature: None, header: bytes };
         let results = ResultsRecord { executed, outcomes };
         vec![
             key.as_bytes().to_vec(),
@@ -101,21 +79,12 @@ fn valid() -> impl Strategy<Value = Vec<Vec<u8>>> {
             schema::encode_state_value(stored.as_ref()),
             codec::encode(&header),
             codec::encode(&results),
-            codec::encode(&HistoryRecord {
-                deleted: flag,
-                operation: small,
-            }),
+            codec::encode(&HistoryRecord { deleted: flag, operation: small }),
             schema::encode_position(version),
             schema::recent_key(&entry).to_vec(),
             schema::peer_watermark_key(Slot(small)),
-            codec::encode(&VoteRecord {
-                term: Term(number),
-                voted_for: flag.then_some(Slot(small)),
-            }),
-            codec::encode(&SignedRecord {
-                view: Term(number),
-                block: accepted,
-            }),
+            codec::encode(&VoteRecord { term: Term(number), voted_for: flag.then_some(Slot(small)) }),
+            codec::encode(&SignedRecord { view: Term(number), block: accepted }),
             codec::encode(&PeerWatermarkRecord {
                 start: number,
                 vote: Term(number),
@@ -173,23 +142,13 @@ proptest! {
 fn the_longest_records_are_within_their_caps() {
     let failed = Outcome::Failed(Reason::RequirementFailed { operation: u32::MAX });
     let hash = Hash::from_bytes([255; 32]);
-    let executed = ExecutionCommitment {
-        height: Height::MAX,
-        state_digest: hash,
-        results_chain: hash,
-        state_root: hash,
-    };
+    let executed =
+        ExecutionCommitment { height: Height::MAX, state_digest: hash, results_chain: hash, state_root: hash };
     let outcomes = vec![failed; quipu_ledger::limits::MAX_BLOCK_TRANSACTIONS];
     let results = ResultsRecord { executed, outcomes };
     assert_eq!(schema::decode_results_record(&codec::encode(&results)), Ok(results));
-    let version = Version {
-        height: Height::MAX,
-        position: u32::MAX,
-    };
+    let version = Version { height: Height::MAX, position: u32::MAX };
     assert_eq!(schema::decode_position(&schema::encode_position(version)), Ok(version));
-    let history = HistoryRecord {
-        deleted: true,
-        operation: u32::MAX,
-    };
+    let history = HistoryRecord { deleted: true, operation: u32::MAX };
     assert_eq!(schema::decode_history_record(&codec::encode(&history)), Ok(history));
 }

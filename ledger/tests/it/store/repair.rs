@@ -88,11 +88,7 @@ fn a_block_is_written_back_whatever_of_it_is_damaged() {
     };
     assert_eq!(restored(both), [3]);
     let neighbours = |database: &DB| (3..=6).for_each(|height| header(height)(database));
-    assert_eq!(
-        restored(neighbours),
-        [6, 5, 4, 3],
-        "from above: each names the one below"
-    );
+    assert_eq!(restored(neighbours), [6, 5, 4, 3], "from above: each names the one below");
 }
 
 #[test]
@@ -119,10 +115,7 @@ fn a_sound_block_that_does_not_belong_there_is_written_over() {
     drop(database);
     let store = open(dir.path());
     // Sound by itself; the block above tells.
-    let found = StoreError::DamagedBlock {
-        height: Height(6),
-        damage: BlockCorruption::Chain,
-    };
+    let found = StoreError::DamagedBlock { height: Height(6), damage: BlockCorruption::Chain };
     assert_eq!(store.block(Height(5)), Err(found));
     assert_eq!(store.to_restore(Height(5)), Some((Height(5), blocks[5].hash())));
     assert_eq!(store.to_restore(Height(6)), Some((Height(5), blocks[5].hash())));
@@ -145,13 +138,8 @@ fn only_the_block_that_the_chain_names_is_written_back() {
         assert_eq!(kept.hash(), blocks[height.get() as usize].hash());
     }
     let dir = stored(&blocks[..5]);
-    let error = open(dir.path())
-        .write_log(&[LogChange::Restore(blocks[5].clone())], true)
-        .unwrap_err();
-    assert!(
-        matches!(error, StoreError::NotRestorable { .. }),
-        "above the tip: {error}"
-    );
+    let error = open(dir.path()).write_log(&[LogChange::Restore(blocks[5].clone())], true).unwrap_err();
+    assert!(matches!(error, StoreError::NotRestorable { .. }), "above the tip: {error}");
 }
 
 #[test]
@@ -163,10 +151,7 @@ fn block_0_is_written_back_for_its_network_where_no_header_names_it() {
     drop(database);
     let other = fixture::genesis(8, fixture::membership(3));
     let refused = open(dir.path()).write_log(&[LogChange::Restore(other)], true);
-    assert!(
-        matches!(refused, Err(StoreError::NotRestorable { .. })),
-        "another network's: {refused:?}"
-    );
+    assert!(matches!(refused, Err(StoreError::NotRestorable { .. })), "another network's: {refused:?}");
     let store = open(dir.path());
     store.write_log(&[LogChange::Restore(blocks[0].clone())], true).unwrap();
     assert_eq!(restore_all(&store, &blocks), [2, 1]);
@@ -227,11 +212,7 @@ fn corruption_behind_the_caches_is_found_on_the_disk() {
     assert_eq!(all_blocks(&store).unwrap(), blocks);
     edit(&file, |bytes| bytes[200] ^= 1);
     assert_eq!(all_blocks(&store).unwrap(), blocks, "from the cache");
-    assert!(
-        looked()
-            .iter()
-            .any(|found| matches!(found, Err(StoreError::DamagedBlock { .. })))
-    );
+    assert!(looked().iter().any(|found| matches!(found, Err(StoreError::DamagedBlock { .. }))));
     // What was written back lies in memory; once it is in tables the disk is sound again.
     store.write_log(&restoring(&blocks), true).unwrap();
     store.flush().unwrap();

@@ -58,12 +58,7 @@ pub struct BundlePart<'a> {
 impl RequestBundle {
     /// The requests, in the order in which they are sent.
     pub fn parts(&self) -> impl Iterator<Item = BundlePart<'_>> {
-        let part = |hash, network, expires_at, approvals| BundlePart {
-            hash,
-            network,
-            expires_at,
-            approvals,
-        };
+        let part = |hash, network, expires_at, approvals| BundlePart { hash, network, expires_at, approvals };
         let upgrade = self.upgrade.as_ref().map(|Approved { request, approvals }| {
             part(request.hash(), request.network, request.expires_at, approvals)
         });
@@ -114,10 +109,7 @@ impl RequestBundle {
 
 impl From<SignedRequest> for RequestBundle {
     fn from(change: SignedRequest) -> Self {
-        Self {
-            change: Some(change),
-            ..Self::default()
-        }
+        Self { change: Some(change), ..Self::default() }
     }
 }
 
@@ -131,11 +123,7 @@ impl RequestFile<RequestBundle> {
         let block = (before.header().height, before.hash());
         let is_consistent = signed.parts().all(|part| (part.network, part.expires_at) == shared)
             && signed.change.as_ref().is_none_or(|change| change.expected() == block);
-        is_consistent.then_some(Self {
-            before,
-            membership,
-            signed,
-        })
+        is_consistent.then_some(Self { before, membership, signed })
     }
 
     /// Reads the file of a bundle, or of a membership change alone. Signatures are not verified.
@@ -197,27 +185,12 @@ mod tests {
     fn file() -> RequestFile<RequestBundle> {
         let (block, administrator) = (genesis(), SecretKey::from_seed([2; 32]));
         let (network, expires_at) = (block.header().network, TimeMs(5));
-        let upgrade = Upgrade {
-            network,
-            level: Level::POLICIES,
-            expires_at,
-        };
+        let upgrade = Upgrade { network, level: Level::POLICIES, expires_at };
         let action = GovernanceAction::SetPolicy(Namespace::new("a").unwrap(), Policy::Owned);
-        let policy = GovernanceRequest {
-            network,
-            sequence: 0,
-            expires_at,
-            action,
-        };
+        let policy = GovernanceRequest { network, sequence: 0, expires_at, action };
         let mut bundle = RequestBundle {
-            upgrade: Some(Approved {
-                request: upgrade,
-                approvals: Vec::new(),
-            }),
-            policy: Some(Approved {
-                request: policy,
-                approvals: Vec::new(),
-            }),
+            upgrade: Some(Approved { request: upgrade, approvals: Vec::new() }),
+            policy: Some(Approved { request: policy, approvals: Vec::new() }),
             ..RequestBundle::default()
         };
         bundle.approve("development", &administrator);
@@ -232,12 +205,8 @@ mod tests {
             RequestFile::parse_bundle(&file.bundle_text(&[])).is_ok()
         };
         assert!(is_read(|_| ()));
-        assert!(!is_read(
-            |bundle| bundle.upgrade.as_mut().unwrap().request.expires_at = TimeMs(6)
-        ));
-        assert!(!is_read(
-            |bundle| bundle.policy.as_mut().unwrap().request.network = NetworkId::default()
-        ));
+        assert!(!is_read(|bundle| bundle.upgrade.as_mut().unwrap().request.expires_at = TimeMs(6)));
+        assert!(!is_read(|bundle| bundle.policy.as_mut().unwrap().request.network = NetworkId::default()));
         assert!(!is_read(|bundle| *bundle = RequestBundle::default()));
     }
 

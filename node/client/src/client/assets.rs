@@ -86,10 +86,7 @@ impl Asset {
             Some(assets) => assets.later_issuer(&self.name, None).await?,
             None => None,
         };
-        Ok(Self {
-            later_issuer,
-            ..self.clone()
-        })
+        Ok(Self { later_issuer, ..self.clone() })
     }
 
     /// The first issuer, the decimal places and the cap.
@@ -193,10 +190,7 @@ impl Assets {
         options: &ReadOptions<Vec<u8>>,
     ) -> Result<Listing<(InstructionId, Instruction), Vec<u8>>, ReadError> {
         let prefix = owner.encode();
-        let Listing { items, next, height } = self
-            .client
-            .scan(&self.namespace, &prefix, options, self.timeout)
-            .await?;
+        let Listing { items, next, height } = self.client.scan(&self.namespace, &prefix, options, self.timeout).await?;
         let items = items.iter().filter(|entry| entry.version.height > self.since);
         let items = items.map(|entry| Ok((decode(&entry.key)?, decode(&entry.value)?)));
         let items = items.collect::<Result<_, ReadError>>()?;
@@ -321,12 +315,7 @@ impl Assets {
     /// Whether issuers may freeze accounts and order transfers in this namespace.
     pub async fn has_controls(&self) -> Result<bool, ReadError> {
         let (system, key) = (system_namespace(), controls_key(&self.namespace));
-        Ok(self
-            .client
-            .read_entry(&system, key.key(), None, self.timeout)
-            .await?
-            .0
-            .is_some())
+        Ok(self.client.read_entry(&system, key.key(), None, self.timeout).await?.0.is_some())
     }
 
     /// Reads the issuer's balance, and returns the action with which the nominee `to` takes it on. `None` if the asset
@@ -338,12 +327,7 @@ impl Assets {
         let (from, limit) = (found.issuer().clone(), found.definition.cap.unwrap_or(Amount::MAX));
         let balance = self.balance(&from, asset, None).await?.ok_or(ReadError::Mismatch)?;
         let issued = Amount::new(balance.value.available.unsigned_abs()).ok();
-        Ok(Some(AssetAction::TakeOver {
-            from,
-            to,
-            issued,
-            limit,
-        }))
+        Ok(Some(AssetAction::TakeOver { from, to, issued, limit }))
     }
 
     async fn value<T: Serialize + DeserializeOwned>(
@@ -365,11 +349,7 @@ impl Assets {
         let Some(entry) = entry.filter(|entry| entry.version.height > self.since) else {
             return Ok(None);
         };
-        Ok(Some(Found {
-            value: decode(&entry.value)?,
-            version: entry.version,
-            height,
-        }))
+        Ok(Some(Found { value: decode(&entry.value)?, version: entry.version, height }))
     }
 
     async fn list<V: Serialize + DeserializeOwned, T>(

@@ -79,11 +79,7 @@ impl ClaimError {
         match self {
             Self::NoOwnedNamespace => format!("{option} applies only to puts into a namespace with the policy `owned`"),
             Self::InvalidOwner(text, error) => format!("{option} {}: {error}", quoted(text)),
-            Self::ForeignOwner {
-                owner,
-                member,
-                organisation,
-            } => {
+            Self::ForeignOwner { owner, member, organisation } => {
                 let (member, organisation) = (quoted(member), quoted(organisation));
                 format!("{option}: {owner} is neither the sender {member} nor its organisation {organisation}")
             }
@@ -104,10 +100,7 @@ impl ClaimError {
             Self::NoOwnedNamespace => "nothing was sent; `quipu namespace list` shows the policies".to_owned(),
             Self::ForeignOwner { .. } => "put the key first, then hand it over with `quipu owner transfer`".to_owned(),
             Self::TooManyOperations { .. } => {
-                format!(
-                    "nothing was sent; put at most {} new keys in one transaction",
-                    MAX_OPERATIONS / 3
-                )
+                format!("nothing was sent; put at most {} new keys in one transaction", MAX_OPERATIONS / 3)
             }
             _ => String::new(),
         }
@@ -119,12 +112,7 @@ impl Client {
     /// organisation in the notation of [`Owner::parse`]. `timeout` applies to each read.
     #[must_use]
     pub const fn claims<'a>(&'a self, sender: PublicKey, owner: Option<&'a str>, timeout: Duration) -> Claims<'a> {
-        Claims {
-            client: self,
-            sender,
-            owner,
-            timeout,
-        }
+        Claims { client: self, sender, owner, timeout }
     }
 
     /// For each of `keys` in an owned namespace, whether it has an owner.
@@ -179,20 +167,14 @@ impl Claims<'_> {
         let membership = self.client.membership(self.timeout).await?;
         let sender = membership.member(&self.sender).ok_or(ClaimError::NotAMember)?;
         let Some(text) = self.owner else {
-            return Ok(Owner::Member(
-                Name::new(sender.name.as_str()).map_err(|_| ReadError::Mismatch)?,
-            ));
+            return Ok(Owner::Member(Name::new(sender.name.as_str()).map_err(|_| ReadError::Mismatch)?));
         };
         let owner = parse_owner(text, &membership)?;
         if owner.is_represented_by(sender) {
             return Ok(owner);
         }
         let (member, organisation) = (sender.name.clone(), sender.organisation.clone());
-        Err(ClaimError::ForeignOwner {
-            owner,
-            member,
-            organisation,
-        })
+        Err(ClaimError::ForeignOwner { owner, member, organisation })
     }
 }
 
@@ -200,10 +182,7 @@ impl Claimed {
     /// The operations as they are.
     #[must_use]
     pub fn none(operations: &[Operation]) -> Self {
-        Self {
-            operations: operations.to_vec(),
-            added: 0,
-        }
+        Self { operations: operations.to_vec(), added: 0 }
     }
 
     /// Claims for `owner` every key that `operations` put into `namespace`. It reads nothing, so it suits offline signing.
@@ -233,9 +212,7 @@ fn keys_to_claim(operations: &[Operation]) -> BTreeMap<&Namespace, Vec<&[u8]>> {
         let Operation::Put { namespace, key, .. } = operation else {
             continue;
         };
-        let is_claimed = Policy::Owned
-            .companion(namespace)
-            .is_some_and(|owners| seen.contains(&(owners, key)));
+        let is_claimed = Policy::Owned.companion(namespace).is_some_and(|owners| seen.contains(&(owners, key)));
         if seen.insert((namespace.clone(), key)) && !is_claimed {
             keys.entry(namespace).or_default().push(key.as_slice());
         }
@@ -271,14 +248,7 @@ mod tests {
 
     #[test]
     fn a_key_is_claimed_once_and_not_after_the_transaction_has_set_its_owner() {
-        let operations = [
-            put("a", 1),
-            put("a", 1),
-            put("a.owner", 2),
-            put("a", 2),
-            put("a", 3),
-            put("a.owner", 3),
-        ];
+        let operations = [put("a", 1), put("a", 1), put("a.owner", 2), put("a", 2), put("a", 3), put("a.owner", 3)];
         let keys = keys_to_claim(&operations);
         assert_eq!(keys[&Namespace::new("a").unwrap()], [b"1", b"3"]);
     }

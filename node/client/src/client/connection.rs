@@ -158,24 +158,13 @@ impl NodeConnection {
         };
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let (sender, mut response) = oneshot::channel();
-        self.in_flight
-            .responders
-            .lock()
-            .as_mut()
-            .ok_or(NodeConnectionError::Closed)?
-            .insert(number, sender);
-        let _guard = InFlightGuard {
-            in_flight: &self.in_flight,
-            number,
-        };
+        self.in_flight.responders.lock().as_mut().ok_or(NodeConnectionError::Closed)?.insert(number, sender);
+        let _guard = InFlightGuard { in_flight: &self.in_flight, number };
         // The canonical encoding of a request is its number followed by its body.
         let mut frame = codec::encode(&number);
         frame.extend_from_slice(body);
         sent.store(true, Ordering::Relaxed);
-        self.outgoing
-            .send(frame.into())
-            .await
-            .map_err(|_| NodeConnectionError::Closed)?;
+        self.outgoing.send(frame.into()).await.map_err(|_| NodeConnectionError::Closed)?;
         let Some(mut timeout) = timeout else {
             return response.await.map_err(|_| NodeConnectionError::Closed);
         };
@@ -221,11 +210,7 @@ impl InFlightRequests {
             return;
         }
         self.on_progress();
-        let caller = self
-            .responders
-            .lock()
-            .as_mut()
-            .and_then(|calls| calls.remove(&response.number));
+        let caller = self.responders.lock().as_mut().and_then(|calls| calls.remove(&response.number));
         if let Some(caller) = caller {
             // The caller may have just given up.
             let _ = caller.send(response.answer);
@@ -234,8 +219,7 @@ impl InFlightRequests {
 
     /// Records that a response, or a part of one, has arrived.
     fn on_progress(&self) {
-        self.last_progress_tick
-            .store(self.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.last_progress_tick.store(self.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     /// How long no response data has arrived, counted from tick `sent_tick` at the earliest.
@@ -309,16 +293,9 @@ impl LivenessMonitor {
             let stats = self.connection.stats();
             // Frames that need an acknowledgement: requests, and QUIC's pings for loss detection and keep-alive.
             let frames_sent = stats.frame_tx.stream.saturating_add(stats.frame_tx.ping);
-            let has_pending = self
-                .in_flight
-                .responders
-                .lock()
-                .as_ref()
-                .is_some_and(|calls| !calls.is_empty());
+            let has_pending = self.in_flight.responders.lock().as_ref().is_some_and(|calls| !calls.is_empty());
             if stats.udp_rx.datagrams != datagrams_seen {
-                grace_ticks = unacked_ticks
-                    .saturating_mul(SAFETY_FACTOR)
-                    .max(grace_ticks.saturating_sub(1));
+                grace_ticks = unacked_ticks.saturating_mul(SAFETY_FACTOR).max(grace_ticks.saturating_sub(1));
                 (datagrams_seen, frames_at_last_packet) = (stats.udp_rx.datagrams, frames_sent);
                 (quiet_ticks, unacked_ticks) = (0, 0);
                 continue;

@@ -54,11 +54,8 @@ impl Client {
             let (router, next_round) = (self.router(), instant_after(SUBMISSION_TIMEOUT));
             for node in router.nodes.iter().skip(router.trusted_with_submissions()) {
                 let _permit = self.0.copies.acquire().await;
-                let response = timeout_at(
-                    instant_after(SUBMISSION_TIMEOUT),
-                    node.call(&router.dialler, &request, sent),
-                )
-                .await;
+                let response =
+                    timeout_at(instant_after(SUBMISSION_TIMEOUT), node.call(&router.dialler, &request, sent)).await;
                 if let Ok(Ok(ResponseBody::Executed(status))) = response
                     && let Ok(receipt) = self.receipt(id, SUBMISSION_TIMEOUT).await
                     && (status.id, status.version, status.outcome) == (id, receipt.version, receipt.outcome)

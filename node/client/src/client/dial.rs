@@ -26,10 +26,7 @@ pub(crate) struct Dialler {
 
 impl Dialler {
     pub(crate) fn new(settings: ClientSettings, identity: TlsIdentity) -> Self {
-        Self {
-            settings,
-            connector: Connector::new(identity),
-        }
+        Self { settings, connector: Connector::new(identity) }
     }
 
     /// Connects to the node with `key` at any address of `names`.
@@ -44,22 +41,12 @@ impl Dialler {
         let connection = first_to_connect(addresses, handshake).await.map_err(|failures| {
             // Prefer an error that came from a node: it explains more than an unreachable address.
             let is_unreachable = |failure: &AttemptError| matches!(failure, AttemptError::Unreachable(_));
-            failures
-                .into_iter()
-                .min_by_key(is_unreachable)
-                .unwrap_or_else(timed_out)
+            failures.into_iter().min_by_key(is_unreachable).unwrap_or_else(timed_out)
         })?;
         // A node that does not know the client's key completes the handshake and then closes the connection.
         let opened = timeout(limit.max(connection.rtt().saturating_mul(4)), connection.open_bi()).await;
-        let (send_stream, recv_stream) = opened
-            .map_err(|_| timed_out())?
-            .map_err(|error| to_attempt_error(&error))?;
-        Ok(NodeConnection::new(
-            connection,
-            send_stream,
-            recv_stream,
-            self.settings.silence_timeout,
-        ))
+        let (send_stream, recv_stream) = opened.map_err(|_| timed_out())?.map_err(|error| to_attempt_error(&error))?;
+        Ok(NodeConnection::new(connection, send_stream, recv_stream, self.settings.silence_timeout))
     }
 
     async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, AttemptError> {
@@ -67,10 +54,8 @@ impl Dialler {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
         });
-        let (alpns, limit) = (
-            [CLIENT_ALPN_4, CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN],
-            self.settings.connect_timeout,
-        );
+        let (alpns, limit) =
+            ([CLIENT_ALPN_4, CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN], self.settings.connect_timeout);
         let result = self.connector.connect(address, key, &alpns, transport, limit).await;
         result.map_err(|error| match error {
             HandshakeError::Signer(error) => AttemptError::Signer(error),

@@ -40,8 +40,7 @@ pub(super) struct ExpiryBasis {
 impl ExpiryBasis {
     /// At most half of the network's limit, which leaves a margin for block times that lag behind the local clock.
     fn lifetime_ms(&self, longest_ms: u64) -> u64 {
-        self.limit_ms
-            .map_or(longest_ms, |limit_ms| longest_ms.min(limit_ms / 2))
+        self.limit_ms.map_or(longest_ms, |limit_ms| longest_ms.min(limit_ms / 2))
     }
 
     /// The time of a chain that is ahead may be advancing, so it is read again after a quarter of a lifetime.

@@ -63,10 +63,7 @@ pub(super) enum KeyProofError {
     #[error("the node sent no proof of that key")]
     NoProof,
     #[error("the node's proof of that key is not valid: {fault}{}", restore_hint(cache.as_deref()))]
-    Invalid {
-        fault: InvalidProofReason,
-        cache: Option<PathBuf>,
-    },
+    Invalid { fault: InvalidProofReason, cache: Option<PathBuf> },
     #[error("the node's chain contains no key change")]
     NoKeyChange,
     #[error("the node did not send the membership block that it proved")]
@@ -85,12 +82,7 @@ pub(crate) enum InvalidProofReason {
 }
 
 fn restore_hint(cache: Option<&Path>) -> String {
-    let hint = |file: &Path| {
-        format!(
-            " (if the network was restored from a backup, delete {})",
-            file.display()
-        )
-    };
+    let hint = |file: &Path| format!(" (if the network was restored from a backup, delete {})", file.display());
     cache.map(hint).unwrap_or_default()
 }
 
@@ -198,10 +190,7 @@ impl KnownNetwork {
             NodeSelection::Only(name) => node.name == *name,
             NodeSelection::Without(excluded) => node.incarnation != *excluded,
         };
-        let listed = self
-            .membership
-            .membership()
-            .map_or(&[][..], |membership| &membership.nodes);
+        let listed = self.membership.membership().map_or(&[][..], |membership| &membership.nodes);
         let listed = self.reported.as_deref().unwrap_or(listed);
         let uses_seeds = self.reported.is_none() && !matches!(self.selection, NodeSelection::Only(_));
         let is_seed = |contact: &&SeedNode| {
@@ -234,18 +223,12 @@ impl KnownNetwork {
         let membership = self.membership.membership()?;
         let administered = || membership.organisations.iter().find(|listed| listed.key == *key);
         let of_member = membership.member(key).map(|member| &member.organisation);
-        of_member
-            .or_else(|| Some(&administered()?.name))
-            .or_else(|| Some(&membership.node_by_key(key)?.organisation))
+        of_member.or_else(|| Some(&administered()?.name)).or_else(|| Some(&membership.node_by_key(key)?.organisation))
     }
 
     /// The request for a proof of the newest certified block, starting from the known membership.
     pub(super) fn proof_request(&self) -> RequestBody {
-        RequestBody::Prove {
-            id: MEMBERSHIP_PROOF,
-            newest: true,
-            since: self.trusted_height(),
-        }
+        RequestBody::Prove { id: MEMBERSHIP_PROOF, newest: true, since: self.trusted_height() }
     }
 
     /// The height from which a proof must start. `None` for the genesis.
@@ -281,16 +264,12 @@ impl KnownNetwork {
         let proof: Certification = codec::decode(receipt, MAX_RECEIPT_BYTES)
             .map_err(|error| self.invalid_proof(InvalidProofReason::Decode(error)))?;
         let (genesis, policy) = self.trust_for(&proof).map_err(|fault| self.invalid_proof(fault))?;
-        proof
-            .verify(genesis, policy.trust)
-            .map_err(|error| self.invalid_proof(InvalidProofReason::Verify(error)))
+        proof.verify(genesis, policy.trust).map_err(|error| self.invalid_proof(InvalidProofReason::Verify(error)))
     }
 
     /// Whether the network produces commit certificates.
     pub(super) fn has_certificates(&self) -> bool {
-        self.membership
-            .membership()
-            .is_some_and(|membership| membership.parameters.certificates)
+        self.membership.membership().is_some_and(|membership| membership.parameters.certificates)
     }
 
     /// Asks `unverified`, a node with an unexpected key, to prove a later membership, and adopts that membership.
@@ -298,9 +277,7 @@ impl KnownNetwork {
     /// # Errors
     /// Why the membership was not updated. The text becomes part of the error of a request that fails.
     pub(super) async fn update_membership(&mut self, unverified: &RequestRouter) -> Result<(), KeyProofError> {
-        let in_force = self
-            .verify(&request_from(unverified, self.proof_request(), PROOF_TIMEOUT).await?)?
-            .in_force;
+        let in_force = self.verify(&request_from(unverified, self.proof_request(), PROOF_TIMEOUT).await?)?.in_force;
         let had_report = self.reported.take().is_some();
         if in_force.height <= self.membership.header().height {
             return had_report.then_some(()).ok_or(KeyProofError::NoKeyChange);
@@ -346,10 +323,6 @@ fn read_block(file: &Path) -> Option<Block> {
 fn write_block(file: &Path, block: &Block) -> io::Result<()> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
     let temporary = file.with_extension(format!("{}.new", std::process::id()));
-    let options = WriteOptions {
-        durability: SyncMode::None,
-        temporary: Some(&temporary),
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { durability: SyncMode::None, temporary: Some(&temporary), ..WriteOptions::default() };
     atomic_file::write(file, &block.encode(), options)
 }

@@ -14,16 +14,12 @@ impl Client {
     /// # Errors
     /// [`ReadError`].
     pub async fn node_links(&self, slot: Slot, timeout: Duration) -> Result<LinkTable, ReadError> {
-        match self
-            .read_extended(ExtendedRequestBody::Links, Some(slot), timeout)
-            .await
-        {
+        match self.read_extended(ExtendedRequestBody::Links, Some(slot), timeout).await {
             Ok(ExtendedResponseBody::Links(table)) => Ok(table),
             Ok(_) => Err(ReadError::Mismatch),
-            Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(LinkTable::from_iter([&NodeLinks::unreported(
-                slot,
-                OrderingEngine::Raft,
-            )])),
+            Err(ReadError::Client(ClientError::Protocol { .. })) => {
+                Ok(LinkTable::from_iter([&NodeLinks::unreported(slot, OrderingEngine::Raft)]))
+            }
             Err(error) => Err(error),
         }
     }
@@ -34,10 +30,7 @@ impl Client {
     /// # Errors
     /// [`ReadError`], with [`ClientError::Protocol`] for a node before version 0.4.
     pub async fn node_http_url(&self, slot: Slot, timeout: Duration) -> Result<Option<String>, ReadError> {
-        match self
-            .read_extended(ExtendedRequestBody::HttpUrl, Some(slot), timeout)
-            .await?
-        {
+        match self.read_extended(ExtendedRequestBody::HttpUrl, Some(slot), timeout).await? {
             ExtendedResponseBody::HttpUrl(url) if url.as_deref().is_none_or(is_origin) => Ok(url),
             _ => Err(ReadError::Mismatch),
         }

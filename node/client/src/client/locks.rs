@@ -39,13 +39,8 @@ impl Reader {
     pub(super) async fn lockable_keys(&self, operations: &[Operation]) -> Vec<StateKey> {
         let governance = self.client().governance(self.timeout()).await.ok();
         let policy_of = |namespace: &Namespace| governance.as_ref()?.policy(namespace);
-        let keys = operations
-            .iter()
-            .flat_map(|operation| keys_to_lock(operation, &policy_of));
-        let balances = instructions_in(operations)
-            .into_iter()
-            .filter_map(level_4_balances)
-            .flatten();
+        let keys = operations.iter().flat_map(|operation| keys_to_lock(operation, &policy_of));
+        let balances = instructions_in(operations).into_iter().filter_map(level_4_balances).flatten();
         Vec::from_iter(BTreeSet::from_iter(keys.chain(balances)))
     }
 }

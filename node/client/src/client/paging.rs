@@ -34,12 +34,7 @@ pub struct ReadOptions<C> {
 
 impl<C> Default for ReadOptions<C> {
     fn default() -> Self {
-        Self {
-            after: None,
-            at: None,
-            limit: usize::MAX,
-            consistency: Consistency::Linearizable,
-        }
+        Self { after: None, at: None, limit: usize::MAX, consistency: Consistency::Linearizable }
     }
 }
 
@@ -142,9 +137,7 @@ impl Client {
             let limit = options.page_size(items.len());
             let build_request = |consistency| scan_request(range, after.as_deref(), at, limit, consistency);
             let resumed_at = at.filter(|_| after.is_some());
-            let response = self
-                .read_page(build_request, options.consistency, resumed_at, timeout)
-                .await?;
+            let response = self.read_page(build_request, options.consistency, resumed_at, timeout).await?;
             let (entries, next, height) = match (response, at) {
                 (ResponseBody::Entries { entries, next, height }, _) => (entries, next.map(ByteBuf::into_vec), height),
                 (ResponseBody::NotFound { height: executed }, Some(wanted)) => {
@@ -198,9 +191,7 @@ impl Client {
                 })
             };
             let resumed_at = pinned.filter(|_| after.is_some());
-            let response = self
-                .read_page(build_request, options.consistency, resumed_at, timeout)
-                .await?;
+            let response = self.read_page(build_request, options.consistency, resumed_at, timeout).await?;
             let (mut versions, next, executed) = match response {
                 ResponseBody::Versions { versions, next, height } => (versions, next, height),
                 ResponseBody::Unavailable(cause) => return Err(cause.into()),
@@ -234,18 +225,11 @@ impl Client {
         resumed_at: Option<Height>,
         timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
-        match self
-            .run_request(RoutedRequest::new(&build_request(consistency), None), timeout)
-            .await?
-        {
+        match self.run_request(RoutedRequest::new(&build_request(consistency), None), timeout).await? {
             ResponseBody::NotFound { height } | ResponseBody::Versions { height, .. }
                 if consistency == Consistency::Local && Some(height) < resumed_at =>
             {
-                self.run_request(
-                    RoutedRequest::new(&build_request(Consistency::Linearizable), None),
-                    timeout,
-                )
-                .await
+                self.run_request(RoutedRequest::new(&build_request(Consistency::Linearizable), None), timeout).await
             }
             response => Ok(response),
         }
@@ -262,13 +246,7 @@ fn scan_request(
 ) -> AnyRequestBody {
     let (range, after) = (range.clone(), after.map(ByteBuf::from));
     if range.reverse || range.end.is_some() {
-        return AnyRequestBody::Extended(ExtendedRequestBody::ScanRange {
-            range,
-            after,
-            at,
-            limit,
-            consistency,
-        });
+        return AnyRequestBody::Extended(ExtendedRequestBody::ScanRange { range, after, at, limit, consistency });
     }
     AnyRequestBody::Base(RequestBody::Scan {
         namespace: range.namespace,

@@ -37,10 +37,7 @@ impl Client {
     /// # Errors
     /// [`ReadError`].
     pub async fn node_levels(&self, slot: Slot, timeout: Duration) -> Result<Option<NodeLevels>, ReadError> {
-        match self
-            .read_extended(ExtendedRequestBody::Levels, Some(slot), timeout)
-            .await
-        {
+        match self.read_extended(ExtendedRequestBody::Levels, Some(slot), timeout).await {
             Ok(ExtendedResponseBody::Levels(levels)) => Ok(Some(levels)),
             Ok(_) => Err(ReadError::Mismatch),
             Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
@@ -69,9 +66,7 @@ impl Client {
         };
         // At level 0 the record can be ordinary data, if the membership has listed the system namespace.
         match self.governance(timeout).await {
-            Ok(governance) => Ok(governance
-                .policy(namespace)
-                .map(|policy| (policy, record.version.height))),
+            Ok(governance) => Ok(governance.policy(namespace).map(|policy| (policy, record.version.height))),
             Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
             Err(error) => Err(error),
         }
@@ -101,10 +96,7 @@ impl Client {
             return Ok(None);
         };
         if let Some(at) = at
-            && self
-                .policy_record(namespace, timeout)
-                .await?
-                .is_none_or(|(_, since)| at <= since)
+            && self.policy_record(namespace, timeout).await?.is_none_or(|(_, since)| at <= since)
         {
             return Ok(None);
         }
@@ -138,10 +130,7 @@ impl Client {
         version: Version,
         timeout: Duration,
     ) -> Result<Option<DetailText>, ReadError> {
-        match self
-            .read_extended(ExtendedRequestBody::Detail { version }, None, timeout)
-            .await
-        {
+        match self.read_extended(ExtendedRequestBody::Detail { version }, None, timeout).await {
             Ok(ExtendedResponseBody::Detail(code)) => Ok(code.as_deref().and_then(DetailText::parse)),
             Ok(_) => Err(ReadError::Mismatch),
             Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
@@ -159,8 +148,7 @@ impl Client {
         only: Option<Slot>,
         timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
-        self.run_request(RoutedRequest::new(&AnyRequestBody::Extended(body), only), timeout)
-            .await
+        self.run_request(RoutedRequest::new(&AnyRequestBody::Extended(body), only), timeout).await
     }
 
     pub(crate) async fn read_extended(

@@ -75,12 +75,7 @@ pub(super) struct BlockResponse {
 
 impl BlockResponse {
     fn new(response: ResponseBody, wanted: Option<Height>) -> Result<Self, ReadError> {
-        let ResponseBody::Block {
-            block,
-            outcomes,
-            height: executed,
-        } = response
-        else {
+        let ResponseBody::Block { block, outcomes, height: executed } = response else {
             return Err(ReadError::Mismatch);
         };
         let wanted = wanted.unwrap_or(executed);
@@ -106,11 +101,7 @@ impl Client {
     /// Creates a [`Reader`]. `timeout` is the deadline of each of its requests, including retries.
     #[must_use]
     pub fn reader(&self, timeout: Duration) -> Reader {
-        Reader {
-            client: self.clone(),
-            node: None,
-            timeout,
-        }
+        Reader { client: self.clone(), node: None, timeout }
     }
 }
 
@@ -148,12 +139,7 @@ impl Reader {
         at: Option<Height>,
         consistency: Consistency,
     ) -> Result<(Option<Entry>, Height), ReadError> {
-        let request = RequestBody::Get {
-            namespace: namespace.clone(),
-            key: key.to_vec(),
-            at,
-            consistency,
-        };
+        let request = RequestBody::Get { namespace: namespace.clone(), key: key.to_vec(), at, consistency };
         match self.call(request).await? {
             ResponseBody::Value { entry, height } => Ok((entry, height)),
             _ => Err(ReadError::Mismatch),

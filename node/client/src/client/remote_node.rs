@@ -152,34 +152,24 @@ impl RemoteNode {
         if let Some(oldest) = request.protocols.first()
             && !negotiated_protocol(&connection.connection).is_some_and(|name| request.protocols.contains(&&*name))
         {
-            let detail = format!(
-                "it runs an older release, and this request needs {}",
-                oldest.escape_ascii()
-            );
+            let detail = format!("it runs an older release, and this request needs {}", oldest.escape_ascii());
             return Err(AttemptError::Protocol(detail));
         }
-        let timeout = (!request.is_long_poll).then(|| {
-            dialler
-                .settings
-                .request_timeout
-                .saturating_mul(request.timeout_multiplier)
-        });
-        match connection
-            .call(&request.bytes, request.overload_policy, timeout, sent)
-            .await
-        {
+        let timeout = (!request.is_long_poll)
+            .then(|| dialler.settings.request_timeout.saturating_mul(request.timeout_multiplier));
+        match connection.call(&request.bytes, request.overload_policy, timeout, sent).await {
             Ok(response) => Ok(response),
-            Err(NodeConnectionError::Full) => Ok(ResponseBody::Rejected(Rejection::Busy {
-                retry_after_ms: RETRY_AFTER_MS,
-            })),
+            Err(NodeConnectionError::Full) => {
+                Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms: RETRY_AFTER_MS }))
+            }
             Err(NodeConnectionError::TimedOut(timeout)) => Err(AttemptError::TimedOut(timeout)),
-            Err(NodeConnectionError::Closed) => Err(
-                match (connection.protocol_error(), connection.connection.close_reason()) {
+            Err(NodeConnectionError::Closed) => {
+                Err(match (connection.protocol_error(), connection.connection.close_reason()) {
                     (Some(detail), _) => AttemptError::Protocol(detail),
                     (None, Some(reason)) => to_attempt_error(&reason),
                     (None, None) => AttemptError::Unreachable("the connection was closed".to_owned()),
-                },
-            ),
+                })
+            }
         }
     }
 
@@ -223,8 +213,7 @@ impl RemoteNode {
 
     /// Bytes received on the open connection, or 0 if there is none.
     pub(crate) fn received_bytes(&self) -> u64 {
-        self.open_connection()
-            .map_or(0, |link| link.connection.stats().udp_rx.bytes)
+        self.open_connection().map_or(0, |link| link.connection.stats().udp_rx.bytes)
     }
 
     /// Whether there is an open connection.

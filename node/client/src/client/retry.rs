@@ -110,11 +110,7 @@ impl<'a> RetryState<'a> {
     /// `dns` is the error if the node's name has not been resolved.
     pub(crate) fn on_deadline(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
         self.maybe_accepted |= sent;
-        if self
-            .nodes
-            .get(node)
-            .is_some_and(|(_, state)| *state == NodeAttemptState::Untried)
-        {
+        if self.nodes.get(node).is_some_and(|(_, state)| *state == NodeAttemptState::Untried) {
             let what = if sent { "no response" } else { "no connection" };
             let what = dns.map_or_else(|| format!("{what} before the deadline"), |dns| dns.to_string());
             self.set_node_state(node, NodeAttemptState::Unreachable(what));
@@ -186,10 +182,7 @@ impl<'a> RetryState<'a> {
             }
             ResponseBody::Pending if self.transaction.is_some() => {
                 self.maybe_accepted = true;
-                self.set_node_state(
-                    node,
-                    NodeAttemptState::Unavailable("accepted, not executed yet".to_owned()),
-                );
+                self.set_node_state(node, NodeAttemptState::Unavailable("accepted, not executed yet".to_owned()));
                 self.last_response = Some(response);
                 RetryAction::TryNextNode
             }
@@ -210,11 +203,7 @@ impl<'a> RetryState<'a> {
             )
         };
         let has_failed = |state: &NodeAttemptState| {
-            has_refused(state)
-                || matches!(
-                    state,
-                    NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_)
-                )
+            has_refused(state) || matches!(state, NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_))
         };
         let states = || self.nodes.iter().take(count).map(|(_, state)| state);
         states().all(has_failed) && states().any(has_refused)
@@ -227,23 +216,12 @@ impl<'a> RetryState<'a> {
         {
             return match self.last_response {
                 Some(ResponseBody::Pending) => Ok(ResponseBody::Pending),
-                _ => Err(ClientError::Unresolved {
-                    id,
-                    rejection: self.rejection(),
-                    tried: self.describe_attempts(),
-                }),
+                _ => Err(ClientError::Unresolved { id, rejection: self.rejection(), tried: self.describe_attempts() }),
             };
         }
-        let refused = self
-            .nodes
-            .iter()
-            .find(|(_, state)| *state == NodeAttemptState::UnknownClientKey);
+        let refused = self.nodes.iter().find(|(_, state)| *state == NodeAttemptState::UnknownClientKey);
         if let Some((node, _)) = refused {
-            return Err(ClientError::Refused {
-                node: node.name.clone(),
-                code: CloseCode::Stranger,
-                key,
-            });
+            return Err(ClientError::Refused { node: node.name.clone(), code: CloseCode::Stranger, key });
         }
         if let Some(last) = self.last_response {
             return Ok(last);
@@ -253,15 +231,10 @@ impl<'a> RetryState<'a> {
                 return Err(ClientError::of_signer(error));
             }
             if let NodeAttemptState::Protocol(detail) = state {
-                return Err(ClientError::Protocol {
-                    node: node.name.clone(),
-                    detail: detail.clone(),
-                });
+                return Err(ClientError::Protocol { node: node.name.clone(), detail: detail.clone() });
             }
         }
-        Err(ClientError::Unreachable {
-            tried: self.describe_attempts(),
-        })
+        Err(ClientError::Unreachable { tried: self.describe_attempts() })
     }
 
     fn rejection(&self) -> Option<Box<Rejection>> {

@@ -114,9 +114,7 @@ impl RequestRouter {
         let node = self.nodes.first();
         let node = node.ok_or_else(|| ClientError::Setup("the client has no nodes to connect to".to_owned()))?;
         let mut attempts = RetryState::new(std::iter::once(&node.endpoint), None);
-        let response = self
-            .call_single_node(node, body, &mut attempts, instant_after(timeout), None)
-            .await;
+        let response = self.call_single_node(node, body, &mut attempts, instant_after(timeout), None).await;
         response.or_else(|_| attempts.give_up(self.key))
     }
 
@@ -149,11 +147,7 @@ impl RequestRouter {
         let may_be_censored = self.affinity != Affinity::Leader && request.is_submission;
         // The request goes only to this many of the first nodes.
         let eligible = || {
-            if may_be_censored {
-                self.trusted_with_submissions()
-            } else {
-                self.nodes.len()
-            }
+            if may_be_censored { self.trusted_with_submissions() } else { self.nodes.len() }
         };
         let (mut patience, mut permit) = (SUBMISSION_TIMEOUT, None);
         let mut backoff = INITIAL_BACKOFF;
@@ -313,17 +307,13 @@ impl RequestRouter {
         deadline: Instant,
     ) -> (bool, Option<Result<ResponseBody, AttemptError>>) {
         let sent = AtomicBool::new(false);
-        let result = timeout_at(deadline, node.call(&self.dialler, request, &sent))
-            .await
-            .ok();
+        let result = timeout_at(deadline, node.call(&self.dialler, request, &sent)).await.ok();
         (sent.load(Ordering::Relaxed), result)
     }
 
     /// Makes `to` the preferred node if `from` still is. Of many concurrent failovers, only the first has an effect.
     fn fail_over(&self, from: usize, to: usize) {
-        let moved = self
-            .preferred
-            .compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
+        let moved = self.preferred.compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
         if moved.is_ok() {
             *self.next_search.lock() = Instant::now();
         }
@@ -420,9 +410,7 @@ async fn search_later(router: Weak<RequestRouter>) {
 /// The instant at which `timeout` from now expires.
 pub(super) fn instant_after(timeout: Duration) -> Instant {
     let now = Instant::now();
-    now.checked_add(timeout)
-        .or_else(|| now.checked_add(FAR_FUTURE))
-        .unwrap_or(now)
+    now.checked_add(timeout).or_else(|| now.checked_add(FAR_FUTURE)).unwrap_or(now)
 }
 
 /// Sleeps for `backoff` with jitter, and returns the backoff for the next round. Fails at the deadline if the sleep

@@ -225,11 +225,7 @@ impl Client {
 
     /// The message of a rule that refused a write in the block at `height`.
     pub(crate) async fn rule_message(&self, rule: &RuleRefusal, height: Height, timeout: Duration) -> Option<String> {
-        let read = self.rules_record(
-            rule.namespace.as_ref()?,
-            height.previous(),
-            timeout.min(MESSAGE_TIMEOUT),
-        );
+        let read = self.rules_record(rule.namespace.as_ref()?, height.previous(), timeout.min(MESSAGE_TIMEOUT));
         let list = RuleList::decode(&read.await.ok()??).ok()?;
         Some(list.find(&rule.name)?.message.clone())
     }

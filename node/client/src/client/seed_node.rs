@@ -19,12 +19,7 @@ impl SeedNode {
     /// The endpoint that a client dials. Its slot is a placeholder, and its name is the address.
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
-        Endpoint {
-            slot: Slot::ZERO,
-            name: self.address.clone(),
-            address: self.address.clone(),
-            key: self.key,
-        }
+        Endpoint { slot: Slot::ZERO, name: self.address.clone(), address: self.address.clone(), key: self.key }
     }
 }
 

@@ -127,10 +127,7 @@ impl Client {
         let (mut id, expires_at) = (transaction.id(), transaction.body().expires_at);
         let mut backoff = Backoff::new(timeout);
         loop {
-            let lookup = RequestBody::Lookup {
-                id,
-                expires_at: Some(expires_at),
-            };
+            let lookup = RequestBody::Lookup { id, expires_at: Some(expires_at) };
             match self.call_node(voter, lookup, backoff.remaining()).await {
                 Ok(ResponseBody::Never { .. }) => return Some(FailureCheck::Failed),
                 // An earlier copy could be in blocks that the voter lacks. Looking up an unused id reveals such a gap.
@@ -145,9 +142,7 @@ impl Client {
                 }
                 // It is in none of the blocks that the voter has. The others must be too old to have applied it.
                 Ok(ResponseBody::Unavailable(Unavailable::NotKnownHere { from })) => {
-                    let oldest = self
-                        .call_node(voter, RequestBody::Block { height: Some(from) }, timeout)
-                        .await;
+                    let oldest = self.call_node(voter, RequestBody::Block { height: Some(from) }, timeout).await;
                     if let Ok(ResponseBody::Block { block: Some(bytes), .. }) = oldest {
                         let latest_expiry = Block::decode(&bytes).ok()?.header().time.plus(max_lifetime_ms);
                         return (latest_expiry < expires_at).then_some(FailureCheck::Failed);

@@ -113,10 +113,7 @@ impl Client {
                 Ok(ResponseBody::Rejected(rejection)) => return Err(SendError::Rejected(signed.clone(), rejection)),
                 Ok(other) => return Err(SendError::Unexpected(signed.clone(), Box::new(other))),
                 // The reachable nodes reject it, but one may have accepted it earlier.
-                Err(ClientError::Unresolved {
-                    rejection: Some(rejection),
-                    ..
-                }) => break *rejection,
+                Err(ClientError::Unresolved { rejection: Some(rejection), .. }) => break *rejection,
                 Err(ClientError::Unreachable { .. }) if may_be_accepted => return Err(unresolved(None)),
                 Err(error) if may_be_accepted => return Err(unresolved(Some(Box::new(error)))),
                 Err(error) => return Err(WriteError::Request(error.into()).into()),

@@ -175,11 +175,7 @@ mod tests {
         throttle.on_response(&BUSY, begun);
         assert!((0..INITIAL_CREDITS).all(|_| throttle.try_acquire(begun).is_ok()));
         assert_eq!(throttle.try_acquire(begun), Err(BUSY));
-        assert_eq!(
-            throttle.try_acquire(begun + PROBE_INTERVAL),
-            Ok(()),
-            "one of them finds out"
-        );
+        assert_eq!(throttle.try_acquire(begun + PROBE_INTERVAL), Ok(()), "one of them finds out");
         assert_eq!(throttle.try_acquire(begun + PROBE_INTERVAL), Err(BUSY));
         let later = begun + COOLDOWN;
         assert!((0..1_000).all(|_| throttle.try_acquire(later).is_ok()));

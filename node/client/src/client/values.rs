@@ -61,10 +61,7 @@ impl Client {
         let _in_flight = self.0.reads.in_flight.lock().await;
         let mut batch = std::mem::take(&mut *self.0.reads.waiting.lock());
         let timeout = batch.iter().map(|read| read.timeout).max().unwrap_or_default();
-        let keys = batch
-            .iter_mut()
-            .flat_map(|read| std::mem::take(&mut read.keys))
-            .collect();
+        let keys = batch.iter_mut().flat_map(|read| std::mem::take(&mut read.keys)).collect();
         let result = self.read_values(keys, None, timeout).await.map(Arc::new);
         for read in batch {
             let _cancelled = read.reply.send(result.clone());

@@ -81,8 +81,7 @@ impl Client {
                 _ => Ok(Some(verified)),
             }
         };
-        self.first_verified(RequestBody::Prove { id, newest, since }, timeout, verify)
-            .await
+        self.first_verified(RequestBody::Prove { id, newest, since }, timeout, verify).await
     }
 
     /// Waits until a block at or above `height` is certified, and returns the verified proof of that.
@@ -157,10 +156,7 @@ impl Client {
     /// What the client verifies proofs with.
     pub(crate) async fn verifier(&self) -> Result<KnownNetwork, ProofError> {
         let network = self.0.network.as_ref().ok_or(ProofError::Unsupported)?.lock().await;
-        network
-            .has_certificates()
-            .then(|| network.clone())
-            .ok_or(ProofError::Unsupported)
+        network.has_certificates().then(|| network.clone()).ok_or(ProofError::Unsupported)
     }
 
     /// Warns, once, that a client without the genesis signs again after a failure that it cannot verify.

@@ -84,11 +84,7 @@ pub struct Applied {
 
 impl Applied {
     pub(crate) const fn new(id: TransactionId, version: Version) -> Self {
-        Self {
-            id: Some(id),
-            version,
-            repeated: false,
-        }
+        Self { id: Some(id), version, repeated: false }
     }
 }
 
@@ -153,10 +149,9 @@ pub(crate) fn draw_on_same_account(first: &Instruction, second: &Instruction) ->
 
 fn explain(reason: Reason, detail: Option<Detail>) -> String {
     match detail {
-        Some(Detail::IdUsed) => format!(
-            "{}; look up its instruction, because a new id could pay twice",
-            Detail::IdUsed
-        ),
+        Some(Detail::IdUsed) => {
+            format!("{}; look up its instruction, because a new id could pay twice", Detail::IdUsed)
+        }
         Some(detail) => detail.to_string(),
         None => reason.to_string(),
     }
@@ -253,9 +248,7 @@ impl Writer {
         let instruction = asset.instruction(action);
         let result = self.instruct_once(asset, &id, &instruction).await;
         // The issuer may have changed since the caller read the asset.
-        let outdated = Reason::RequirementFailed {
-            operation: ISSUER_GUARD,
-        };
+        let outdated = Reason::RequirementFailed { operation: ISSUER_GUARD };
         let draws_on_issuer = matches!(&instruction.action, AssetAction::Draw(it) if it.from == *asset.issuer());
         if !draws_on_issuer && matches!(result, Err(WriteError::Failed { reason, .. }) if reason == outdated) {
             let asset = asset.refreshed(&self.client, self.timeout).await?;
@@ -271,11 +264,8 @@ impl Writer {
         };
         let owner = owner.ok_or_else(|| WriteError::Unsigned("the instruction has no acting owner".to_owned()))?;
         let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id: id.clone() });
-        let issuer = asset
-            .issuer_guard()
-            .filter(|_| !matches!(instruction.action, AssetAction::TakeOver { .. }));
-        self.apply(&[&[put][..], asset.guards(), issuer.as_slice()].concat())
-            .await
+        let issuer = asset.issuer_guard().filter(|_| !matches!(instruction.action, AssetAction::TakeOver { .. }));
+        self.apply(&[&[put][..], asset.guards(), issuer.as_slice()].concat()).await
     }
 
     /// Submits `operations` as one atomic transaction, and waits for its outcome.
@@ -336,10 +326,8 @@ impl Writer {
         instruction: &Instruction,
     ) -> Result<Option<Owner>, ReadError> {
         let (client, issuer) = (&self.client, &asset.issuer().owner);
-        let (membership, assets) = tokio::try_join!(
-            client.membership(self.timeout),
-            client.assets(asset.namespace(), self.timeout)
-        )?;
+        let (membership, assets) =
+            tokio::try_join!(client.membership(self.timeout), client.assets(asset.namespace(), self.timeout))?;
         let Some((signer, assets)) = membership.member(&self.key.public()).zip(assets) else {
             return Ok(Some(issuer.clone()));
         };
@@ -366,15 +354,8 @@ impl Writer {
         if to.owner.is_represented_by(signer) {
             return Ok(Some(to.owner.clone()));
         }
-        let is_frozen = assets
-            .status(from, asset.name(), None)
-            .await?
-            .is_some_and(AccountStatus::is_frozen);
-        Ok(if is_frozen && issuer.is_represented_by(signer) {
-            Some(issuer.clone())
-        } else {
-            member
-        })
+        let is_frozen = assets.status(from, asset.name(), None).await?.is_some_and(AccountStatus::is_frozen);
+        Ok(if is_frozen && issuer.is_represented_by(signer) { Some(issuer.clone()) } else { member })
     }
 
     /// Finds the transaction that stored the instructions among `operations`, if it also made all their other writes.
@@ -400,18 +381,12 @@ impl Writer {
         }
         let Some(version) = version else { return Ok(None) };
         let earlier = self.transaction_at(version).await?;
-        let mut writes = operations
-            .iter()
-            .filter(|operation| !matches!(operation, Operation::Require { .. }));
+        let mut writes = operations.iter().filter(|operation| !matches!(operation, Operation::Require { .. }));
         let is_same = match &earlier {
             Some(earlier) => writes.all(|write| earlier.body().operations.contains(write)),
             None => writes.count() == instructions,
         };
-        Ok(is_same.then_some(Applied {
-            id: earlier.as_ref().map(SignedTransaction::id),
-            version,
-            repeated: true,
-        }))
+        Ok(is_same.then_some(Applied { id: earlier.as_ref().map(SignedTransaction::id), version, repeated: true }))
     }
 
     /// Reads an executed transaction. `None` if its block has been pruned.
@@ -421,13 +396,6 @@ impl Writer {
             block => block?,
         };
         let position = usize::try_from(version.position).map_err(|_| ReadError::Mismatch)?;
-        Ok(Some(
-            block
-                .block()
-                .transactions()
-                .get(position)
-                .ok_or(ReadError::Mismatch)?
-                .clone(),
-        ))
+        Ok(Some(block.block().transactions().get(position).ok_or(ReadError::Mismatch)?.clone()))
     }
 }

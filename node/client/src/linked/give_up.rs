@@ -97,9 +97,7 @@ fn plan(
             return refuse(&format!("shard '{other}' is moving buckets to it"));
         }
         if held_buckets(record).any(|bucket| kept.contains(bucket)) {
-            return refuse(&format!(
-                "shard '{other}' was restored too, and either may have the current keys"
-            ));
+            return refuse(&format!("shard '{other}' was restored too, and either may have the current keys"));
         }
         if record.sent > before.received_from(*peer) {
             received.insert(*peer, record.sent);
@@ -142,20 +140,13 @@ mod tests {
     }
 
     fn freezing(record: &ShardRecord, bucket: u16, target: u8) -> ShardRecord {
-        record
-            .after_freeze(network(target), &[bucket.try_into().unwrap()])
-            .unwrap()
+        record.after_freeze(network(target), &[bucket.try_into().unwrap()]).unwrap()
     }
 
     /// The plan for the first of these shards, which are numbered from 0.
     fn plan_for(records: &[&ShardRecord]) -> Result<GiveUp, LinkedError> {
         let records = (0..).zip(records).map(|(number, it)| (network(number), (*it).clone()));
-        plan(
-            &Namespace::new("default").unwrap(),
-            network(0),
-            &records.collect(),
-            |_| String::new(),
-        )
+        plan(&Namespace::new("default").unwrap(), network(0), &records.collect(), |_| String::new())
     }
 
     #[test]
@@ -177,10 +168,7 @@ mod tests {
         assert!(plan_for(&[&restored, &sound]).is_ok());
         for (result, cause) in [
             (plan_for(&[&record(&[1, 2], 3, &[]), &sound]), "remembers all"),
-            (
-                plan_for(&[&restored, &freezing(&sound, 3, 0)]),
-                "is moving buckets to it",
-            ),
+            (plan_for(&[&restored, &freezing(&sound, 3, 0)]), "is moving buckets to it"),
             (plan_for(&[&restored, &sound, &record(&[1], 0, &[])]), "restored too"),
             (plan_for(&[&freezing(&restored, 1, 1), &sound]), "has frozen buckets"),
             (plan_for(&[&record(&[1], 0, &[]), &sound]), "any of its buckets"),

@@ -107,13 +107,10 @@ impl IntentRun<'_> {
     /// The first ledger that has refused the intent, and its reason.
     #[must_use]
     pub fn refusal(&self) -> Option<(NetworkId, Option<Detail>)> {
-        self.progress
-            .statuses
-            .iter()
-            .find_map(|(network, status)| match status {
-                Some(IntentStatus::Refused(code)) => Some((*network, Detail::from_code(code.as_str()))),
-                _ => None,
-            })
+        self.progress.statuses.iter().find_map(|(network, status)| match status {
+            Some(IntentStatus::Refused(code)) => Some((*network, Detail::from_code(code.as_str()))),
+            _ => None,
+        })
     }
 
     /// Leaves out a ledger that is known to be down with the error `cause`. [`Self::run`] then returns as soon as it
@@ -163,12 +160,7 @@ impl IntentRun<'_> {
     /// Reads the intent's state from all its ledgers. Returns why one of them did not respond, if any.
     pub async fn refresh(&mut self) -> Option<&LinkedError> {
         let networks = self.networks();
-        let readings = join_all(
-            networks
-                .iter()
-                .map(|network| self.requester.read(*network, ATTEMPT_TIMEOUT)),
-        )
-        .await;
+        let readings = join_all(networks.iter().map(|network| self.requester.read(*network, ATTEMPT_TIMEOUT))).await;
         self.failure = None;
         for (network, reading) in networks.into_iter().zip(readings) {
             if let Err(error) = self.on_reading(network, reading) {
@@ -282,11 +274,7 @@ impl Requester<'_> {
         }
         let mut ledger = self.ledgers.get(network).await?;
         ledger.timeout = ledger.timeout.min(timeout);
-        let mut peers = if network == intent.home {
-            intent.ledgers()
-        } else {
-            [intent.home].into()
-        };
+        let mut peers = if network == intent.home { intent.ledgers() } else { [intent.home].into() };
         peers.remove(&network);
         let (status_key, decision_key) = (StatusRecord::key(self.id), DecisionRecord::key(self.id));
         let (governance, status, decision, links) = tokio::try_join!(
@@ -320,11 +308,7 @@ impl Requester<'_> {
                 };
                 let proofs = try_join_all(sources.iter().map(prove)).await?;
                 let proofs = sources.iter().copied().zip(proofs).collect();
-                let step = Step::Decide {
-                    intent,
-                    decision,
-                    proofs,
-                };
+                let step = Step::Decide { intent, decision, proofs };
                 (home, step, None, Some(decision))
             }
             Task::Finish(network, decision) => {
@@ -334,11 +318,7 @@ impl Requester<'_> {
                     let key = DecisionRecord::key(self.id);
                     Authority::Proof(self.prove(network, home, &key, decided_at).await?)
                 };
-                let step = Step::Finish {
-                    intent,
-                    decision,
-                    authority,
-                };
+                let step = Step::Finish { intent, decision, authority };
                 (network, step, Some(IntentStatus::after(decision)), None)
             }
         };
@@ -350,9 +330,7 @@ impl Requester<'_> {
         if is_first {
             // A missing link would use up the intent and its signatures, although it can still be added.
             for (verifier, view) in &self.views {
-                view.links
-                    .keys()
-                    .try_for_each(|source| self.link(*verifier, *source).map(drop))?;
+                view.links.keys().try_for_each(|source| self.link(*verifier, *source).map(drop))?;
             }
         }
         let signed = self.signed.clone();
@@ -365,15 +343,11 @@ impl Requester<'_> {
             Ok(height) => return Ok(Effect(Some(status), decision, height)),
             Err(error) => error,
         };
-        let cause = error
-            .detail()
-            .filter(|detail| !matches!(detail, Detail::IntentKnown | Detail::NotSigned));
+        let cause = error.detail().filter(|detail| !matches!(detail, Detail::IntentKnown | Detail::NotSigned));
         let Some(code) = cause.and_then(|detail| Name::new(detail.code()).ok()) else {
             return Err(error);
         };
-        let height = self
-            .send(network, Step::Refuse(self.signed.clone(), code.clone()))
-            .await?;
+        let height = self.send(network, Step::Refuse(self.signed.clone(), code.clone())).await?;
         Ok(Effect(Some(IntentStatus::Refused(code)), None, height))
     }
 

@@ -63,10 +63,7 @@ impl Ledger {
     #[must_use]
     pub fn new_with(genesis: Genesis, client: Client, signer: Arc<dyn KeySigner>, timeout: Duration) -> Self {
         let unused = SecretKey::from_seed(random::bytes().unwrap_or_default());
-        Self {
-            signer: Some(signer),
-            ..Self::new(genesis, client, unused, timeout)
-        }
+        Self { signer: Some(signer), ..Self::new(genesis, client, unused, timeout) }
     }
 
     /// The member's key that signs for this ledger.
@@ -116,11 +113,7 @@ impl Ledger {
     /// [`LinkedError::Read`].
     pub async fn contacts(&self) -> Result<Vec<(NetworkId, Contact)>, LinkedError> {
         let decode = |entry: &Entry| {
-            let id = str::from_utf8(&entry.key)
-                .ok()?
-                .strip_prefix(CONTACT_PREFIX)?
-                .parse()
-                .ok()?;
+            let id = str::from_utf8(&entry.key).ok()?.strip_prefix(CONTACT_PREFIX)?.parse().ok()?;
             Some((NetworkId(id), Contact::decode(&entry.value).ok()?))
         };
         let entries = self.scan(CONTACT_PREFIX.as_bytes()).await?;
@@ -179,11 +172,7 @@ impl Ledger {
     pub async fn deciding_transaction(&self, id: IntentId) -> Result<Option<TransactionId>, LinkedError> {
         let (system, key, options) = (system_namespace(), DecisionRecord::key(id), ReadOptions::default());
         let history = self.client.history(&system, &key, &options, self.timeout).await;
-        Ok(history
-            .map_err(|error| self.error(error))?
-            .items
-            .first()
-            .map(|version| version.id))
+        Ok(history.map_err(|error| self.error(error))?.items.first().map(|version| version.id))
     }
 
     /// The ring that this ledger has approved for `namespace`. `None` if the namespace is not sharded.
@@ -207,10 +196,7 @@ impl Ledger {
     /// # Errors
     /// [`LinkedError::Read`].
     pub async fn governance(&self) -> Result<ChainGovernance, LinkedError> {
-        self.client
-            .governance(self.timeout)
-            .await
-            .map_err(|error| self.error(error))
+        self.client.governance(self.timeout).await.map_err(|error| self.error(error))
     }
 
     pub(super) async fn value<T>(

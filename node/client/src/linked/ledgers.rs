@@ -32,12 +32,7 @@ impl Ledgers {
     /// Starts with one ledger.
     #[must_use]
     pub fn new(first: Ledger) -> Self {
-        Self {
-            known: Arc::new(Mutex::new(vec![first.clone()])),
-            first,
-            keys: BTreeMap::new(),
-            cache: None,
-        }
+        Self { known: Arc::new(Mutex::new(vec![first.clone()])), first, keys: BTreeMap::new(), cache: None }
     }
 
     /// Uses `key` for the ledger that is found through a link with this name.
@@ -85,16 +80,11 @@ impl Ledgers {
     /// The name of a known ledger, and otherwise its network id.
     #[must_use]
     pub fn name(&self, network: NetworkId) -> String {
-        self.find(network)
-            .map_or_else(|| network.to_string(), |ledger| ledger.name)
+        self.find(network).map_or_else(|| network.to_string(), |ledger| ledger.name)
     }
 
     pub(super) fn find(&self, network: NetworkId) -> Option<Ledger> {
-        self.known
-            .lock()
-            .iter()
-            .find(|ledger| ledger.network() == network)
-            .cloned()
+        self.known.lock().iter().find(|ledger| ledger.network() == network).cloned()
     }
 
     /// The ledger with this network id.

@@ -79,44 +79,26 @@ impl Shards {
         let mut states = self.survey_briefly().await;
         let ring = self.ring();
         // A former shard may have handed over its last buckets, and not yet closed that move.
-        if let Some(last) = ring
-            .former
-            .last()
-            .filter(|last| states.iter().all(|(read, _)| read != *last))
-        {
+        if let Some(last) = ring.former.last().filter(|last| states.iter().all(|(read, _)| read != *last)) {
             states.push((*last, self.read_state_briefly(*last).await));
         }
         self.refuse_rolled_back(&states).await?;
-        let responding = Vec::from_iter(
-            states
-                .iter()
-                .filter(|(_, state)| state.is_ok())
-                .map(|(network, _)| *network),
-        );
+        let responding = Vec::from_iter(states.iter().filter(|(_, state)| state.is_ok()).map(|(network, _)| *network));
         let (owners, mut moves, mut failure) = (ring.owners(), Vec::new(), None);
         let mut settled = 0_usize;
         for (network, state) in states {
             let (source, record) = match state {
-                Ok(ShardState {
-                    ledger,
-                    part: Some((_, record)),
-                }) => (ledger, record),
+                Ok(ShardState { ledger, part: Some((_, record)) }) => (ledger, record),
                 Ok(_) => continue,
                 Err(error) => {
                     failure = Some(error);
                     continue;
                 }
             };
-            let served = Bucket::all()
-                .zip(&owners)
-                .filter(|(bucket, _)| record.serving.contains(*bucket));
+            let served = Bucket::all().zip(&owners).filter(|(bucket, _)| record.serving.contains(*bucket));
             let (staying, leaving): (Vec<_>, Vec<_>) = served.partition(|(_, owner)| **owner == network);
             settled = settled.saturating_add(staying.len());
-            let planned = |target, buckets| PlannedMove {
-                source,
-                target,
-                buckets,
-            };
+            let planned = |target, buckets| PlannedMove { source, target, buckets };
             if let Some(Outgoing { target, buckets, .. }) = record.outgoing {
                 moves.insert(0, planned(target, buckets));
             } else if let Some((_, target)) = leaving.iter().copied().find(|(_, owner)| responding.contains(owner)) {
@@ -148,13 +130,7 @@ impl Shards {
             for (target, theirs) in &records {
                 let is_behind = |ours: &ShardRecord| ours.sent < theirs.received_from(source.network());
                 // Read again, because another mover may have taken steps between the two reads.
-                if is_behind(ours)
-                    && source
-                        .shard_record(&self.namespace)
-                        .await?
-                        .as_ref()
-                        .is_some_and(is_behind)
-                {
+                if is_behind(ours) && source.shard_record(&self.namespace).await?.as_ref().is_some_and(is_behind) {
                     return Err(LinkedError::RolledBack(source.name.clone(), target.name.clone()));
                 }
             }
@@ -164,11 +140,8 @@ impl Shards {
 
     /// Like [`Self::read_state`], for a ledger that may have been shut down.
     async fn read_state_briefly(&self, network: NetworkId) -> Result<ShardState, LinkedError> {
-        let read = tokio::time::timeout(
-            Duration::from_secs(2),
-            self.read_state(network, Consistency::Linearizable),
-        )
-        .await;
+        let read =
+            tokio::time::timeout(Duration::from_secs(2), self.read_state(network, Consistency::Linearizable)).await;
         read.unwrap_or(Err(LinkedError::NotServed))
     }
 
@@ -191,15 +164,13 @@ impl Shards {
                 let ring_key = Ring::key(&self.namespace);
                 let (ring, theirs) =
                     tokio::try_join!(source.ring(&self.namespace), target.record(&ring_key, Ring::decode))?;
-                let (_, height) = theirs
-                    .filter(|(theirs, _)| Some(theirs) == ring.as_ref())
-                    .ok_or_else(rings_differ)?;
+                let (_, height) =
+                    theirs.filter(|(theirs, _)| Some(theirs) == ring.as_ref()).ok_or_else(rings_differ)?;
                 // Only here: a move that has begun must end, or its buckets would stay frozen.
                 self.require_same_rules(source, target).await?;
                 let proof = source.proof_from(target, forward, &ring_key, height).await?;
                 let record = ours.after_freeze(to, &planned.buckets);
-                self.send_step(source, (MoveKind::Freeze, to, proof, record), &Batch::default())
-                    .await?;
+                self.send_step(source, (MoveKind::Freeze, to, proof, record), &Batch::default()).await?;
                 continue;
             };
             if outgoing.target != to {
@@ -207,14 +178,10 @@ impl Shards {
                 return Ok(());
             }
             if theirs.received_from(from) < ours.sent {
-                let batch = source
-                    .value(&Batch::key(&self.namespace), Batch::decode)
-                    .await?
-                    .unwrap_or_default();
+                let batch = source.value(&Batch::key(&self.namespace), Batch::decode).await?.unwrap_or_default();
                 let proof = target.proof_from(source, backward, &key, ours_at).await?;
                 let record = theirs.after_receive(to, from, &ours, &batch);
-                self.send_step(target, (MoveKind::Receive, from, proof, record), &batch)
-                    .await?;
+                self.send_step(target, (MoveKind::Receive, from, proof, record), &batch).await?;
                 progress.keys = progress.keys.saturating_add(batch.0.len());
                 continue;
             }
@@ -226,17 +193,14 @@ impl Shards {
                 return Ok(());
             }
             let (proof, batch) = tokio::try_join!(proof, self.next_batch(source, &outgoing.buckets))?;
-            self.send_step(source, (MoveKind::Ship, to, proof, ours.after_ship(&batch)), &batch)
-                .await?;
+            self.send_step(source, (MoveKind::Ship, to, proof, ours.after_ship(&batch)), &batch).await?;
         }
     }
 
     async fn require_same_rules(&self, source: &Ledger, target: &Ledger) -> Result<(), LinkedError> {
         let key = RuleList::key(&self.namespace);
-        let (ours, theirs) = tokio::try_join!(
-            source.value(&key, RuleList::decode),
-            target.value(&key, RuleList::decode)
-        )?;
+        let (ours, theirs) =
+            tokio::try_join!(source.value(&key, RuleList::decode), target.value(&key, RuleList::decode))?;
         if ours.unwrap_or_default() != theirs.unwrap_or_default() {
             return Err(LinkedError::RulesDiffer(source.name.clone(), target.name.clone()));
         }
@@ -301,16 +265,10 @@ impl Shards {
         let prefix = lock_prefix(&self.namespace);
         let is_inside = |lock: &&Entry| {
             let rest = lock.key.get(prefix.len()..).unwrap_or_default();
-            buckets
-                .iter()
-                .any(|bucket| rest.starts_with(hex::encode(bucket.prefix()).as_bytes()))
+            buckets.iter().any(|bucket| rest.starts_with(hex::encode(bucket.prefix()).as_bytes()))
         };
         let locks = source.scan(&prefix).await?;
-        let holders: Vec<&[u8]> = locks
-            .iter()
-            .filter(is_inside)
-            .map(|lock| lock.value.as_slice())
-            .collect();
+        let holders: Vec<&[u8]> = locks.iter().filter(is_inside).map(|lock| lock.value.as_slice()).collect();
         if holders.is_empty() {
             return Ok(());
         }
@@ -319,11 +277,7 @@ impl Shards {
                 let finished = self.ledgers.relay(&signed).run(Phase::Finished, source.timeout).await;
                 // Another of the intent's ledgers may be down. Only the locks on the source hold up the move.
                 if finished.is_err()
-                    && source
-                        .open_intents()
-                        .await?
-                        .iter()
-                        .any(|(open, _)| open.intent == signed.intent)
+                    && source.open_intents().await?.iter().any(|(open, _)| open.intent == signed.intent)
                 {
                     return finished;
                 }

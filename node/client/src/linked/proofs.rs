@@ -92,11 +92,7 @@ impl Ledger {
     /// [`LinkedError::LinkStopped`] after a forced recovery of `source`, or if a request fails.
     pub async fn advance_link(&self, source: &Self) -> Result<bool, LinkedError> {
         let link = self.require_link(source).await?;
-        let request = RequestBody::Prove {
-            id: MEMBERSHIP_PROOF,
-            newest: true,
-            since: trusted_height(&link),
-        };
+        let request = RequestBody::Prove { id: MEMBERSHIP_PROOF, newest: true, since: trusted_height(&link) };
         let certification = match source.call(request).await? {
             ResponseBody::Proof { receipt } => codec::decode(&receipt, MAX_RECEIPT_BYTES).ok(),
             ResponseBody::NotCertified => return Ok(false),

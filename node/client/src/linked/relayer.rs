@@ -59,13 +59,7 @@ impl<'a> Relayer<'a> {
     /// A relayer that leaves an intent to its client for `delay` after first seeing it.
     #[must_use]
     pub fn new(ledgers: &'a Ledgers, delay: Duration) -> Self {
-        Self {
-            ledgers,
-            delay,
-            search: Search::default(),
-            first_seen: BTreeMap::new(),
-            links_advanced_at: None,
-        }
+        Self { ledgers, delay, search: Search::default(), first_seen: BTreeMap::new(), links_advanced_at: None }
     }
 
     /// Finds the intents in doubt, and relays those whose delay has passed. The first pass also advances the links,
@@ -75,11 +69,8 @@ impl<'a> Relayer<'a> {
     /// Only an error of `report`, which ends the pass.
     pub async fn pass<E>(&mut self, mut report: impl FnMut(RelayEvent<'_>) -> Result<(), E>) -> Result<RelayPass, E> {
         let mut open = self.search.run(self.ledgers).await;
-        let mut pass = RelayPass {
-            in_doubt: open.len(),
-            unreachable: self.search.failures.clone(),
-            ..RelayPass::default()
-        };
+        let mut pass =
+            RelayPass { in_doubt: open.len(), unreachable: self.search.failures.clone(), ..RelayPass::default() };
         self.first_seen.retain(|id, _| open.contains_key(id));
         open.retain(|id, _| self.first_seen.entry(*id).or_insert_with(Instant::now).elapsed() >= self.delay);
         let finishing = stream::iter(open.values()).map(|signed| self.finish(signed));

@@ -28,12 +28,7 @@ pub(super) fn held_buckets(record: &ShardRecord) -> impl Iterator<Item = Bucket>
 
 impl Routes {
     pub(super) fn planned_by(ring: Ring) -> Self {
-        Self {
-            owners: ring.owners(),
-            ring,
-            claims: BTreeMap::new(),
-            responding: BTreeSet::new(),
-        }
+        Self { owners: ring.owners(), ring, claims: BTreeMap::new(), responding: BTreeSet::new() }
     }
 
     /// Gives each bucket to the shard with the best claim: one that remembers all its moves, then the newest ring, then
@@ -43,10 +38,7 @@ impl Routes {
         let planned = self.ring.owners();
         let mut best = Vec::from_iter(planned.iter().map(|network| (None, *network)));
         for (network, (epoch, record)) in &self.claims {
-            let remembers = self
-                .claims
-                .values()
-                .all(|(_, other)| other.received_from(*network) <= record.sent);
+            let remembers = self.claims.values().all(|(_, other)| other.received_from(*network) <= record.sent);
             for bucket in held_buckets(record) {
                 let index = usize::from(bucket.number());
                 if let Some((best, planned)) = best.get_mut(index).zip(planned.get(index))
@@ -62,10 +54,7 @@ impl Routes {
 
     /// Whether `network` has frozen `bucket` for a ledger that does not respond.
     pub(super) fn is_stranded(&self, network: NetworkId, bucket: Bucket) -> bool {
-        let outgoing = self
-            .claims
-            .get(&network)
-            .and_then(|(_, record)| record.outgoing.as_ref());
+        let outgoing = self.claims.get(&network).and_then(|(_, record)| record.outgoing.as_ref());
         outgoing.is_some_and(|it| it.buckets.contains(&bucket) && !self.responding.contains(&it.target))
     }
 }
@@ -95,18 +84,10 @@ mod tests {
             };
             assert_eq!(owner(&[(old, 2, true)]), old, "the new shard is lost");
             assert_eq!(owner(&[(old, 1, true), (new, 2, false)]), old, "approval is under way");
-            assert_eq!(
-                owner(&[(old, 1, true), (new, 2, true)]),
-                new,
-                "backup before the approval"
-            );
+            assert_eq!(owner(&[(old, 1, true), (new, 2, true)]), new, "backup before the approval");
             assert_eq!(owner(&[(old, 2, true), (new, 2, true)]), new, "backup before the move");
             assert_eq!(owner(&[(old, 1, true)]), new, "restored, and the new shard is down");
-            assert_eq!(
-                owner(&[(old, 3, true), (new, 2, true)]),
-                new,
-                "restored, and then given a newer ring"
-            );
+            assert_eq!(owner(&[(old, 3, true), (new, 2, true)]), new, "restored, and then given a newer ring");
         }
     }
 }

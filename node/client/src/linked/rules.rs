@@ -34,11 +34,7 @@ impl Ledgers {
     pub(super) async fn declare_by_cached_rules(&self, intent: &mut Intent) -> Result<(), LinkedError> {
         for network in intent.ledgers() {
             let ledger = self.get(network).await?;
-            let legs = Vec::from_iter(
-                intent
-                    .legs_on(network)
-                    .map(|leg| (leg.signer, leg.operations.as_slice())),
-            );
+            let legs = Vec::from_iter(intent.legs_on(network).map(|leg| (leg.signer, leg.operations.as_slice())));
             let run = Box::pin(ledger.client.reads_of_legs(&legs, ledger.timeout)).await;
             if let Some(run) = run.map_err(|error| ledger.rules_error(error))? {
                 for (index, leg) in intent.legs.iter_mut().filter(|leg| leg.network == network).enumerate() {
@@ -92,12 +88,7 @@ impl Ledger {
     /// The rule for which this ledger has refused an intent. `None` if there is none, or no node can name it.
     pub async fn refusing_rule(&self, id: IntentId) -> Option<RuleRefusal> {
         let (client, system, key) = (&self.client, system_namespace(), StatusRecord::key(id));
-        let version = client
-            .read_entry(&system, &key, None, self.timeout)
-            .await
-            .ok()?
-            .0?
-            .version;
+        let version = client.read_entry(&system, &key, None, self.timeout).await.ok()?.0?.version;
         let text = client.detail_text(version, self.timeout).await.ok()??;
         let rule = RuleRefusal::named_by(text, Outcome::Applied, &[])?;
         let message = client.rule_message(&rule, version.height, self.timeout).await;

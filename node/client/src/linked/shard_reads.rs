@@ -45,10 +45,7 @@ impl Shards {
             let (reader, stored) = (ledger.reader(), stored_key(key));
             match reader.get_at(&self.namespace, &stored, at, consistency).await {
                 Ok((entry, height)) => {
-                    let entry = entry.map(|entry| Entry {
-                        key: key.to_vec(),
-                        ..entry
-                    });
+                    let entry = entry.map(|entry| Entry { key: key.to_vec(), ..entry });
                     Ok(Some((entry, ledger, height)))
                 }
                 Err(ReadError::Unavailable(cause)) if cause.is_wrong_shard() && at.is_none() => {
@@ -73,15 +70,9 @@ impl Shards {
         }
         let (stored, mut options) = (stored_key(key), ReadOptions::default());
         (options.limit, options.consistency) = (1, consistency);
-        let listing = ledger
-            .client
-            .scan(&self.namespace, &stored, &options, ledger.timeout)
-            .await;
+        let listing = ledger.client.scan(&self.namespace, &stored, &options, ledger.timeout).await;
         let listing = listing.map_err(|error| ledger.error(error))?;
-        let (found, key) = (
-            listing.items.into_iter().find(|entry| entry.key == stored),
-            key.to_vec(),
-        );
+        let (found, key) = (listing.items.into_iter().find(|entry| entry.key == stored), key.to_vec());
         Ok(found.map(|entry| (Some(Entry { key, ..entry }), ledger, listing.height)))
     }
 
@@ -96,10 +87,7 @@ impl Shards {
         limit: usize,
         consistency: Consistency,
     ) -> Result<ShardListing, LinkedError> {
-        let mut listing = ShardListing {
-            items: Vec::new(),
-            next: after.map(<[u8]>::to_vec),
-        };
+        let mut listing = ShardListing { items: Vec::new(), next: after.map(<[u8]>::to_vec) };
         loop {
             let wanted = u32::try_from(limit.saturating_sub(listing.items.len())).unwrap_or(u32::MAX);
             let page = (listing.next.as_deref(), wanted.clamp(1, MAX_PAGE_ENTRIES));
@@ -121,9 +109,7 @@ impl Shards {
         consistency: Consistency,
     ) -> Result<Vec<(NetworkId, ShardPage)>, LinkedError> {
         let only = Bucket::of_prefix(&range.prefix);
-        let mut missing: BucketSet = Bucket::all()
-            .filter(|bucket| only.is_none_or(|only| only == *bucket))
-            .collect();
+        let mut missing: BucketSet = Bucket::all().filter(|bucket| only.is_none_or(|only| only == *bucket)).collect();
         let (mut pages, mut backoff) = (Vec::new(), self.begin().await);
         loop {
             let mut routed: BTreeMap<NetworkId, BucketSet> = BTreeMap::new();
@@ -159,13 +145,7 @@ impl Shards {
     /// move shows as a deletion on one ledger and a put on the next.
     pub async fn history(&self, key: &[u8], consistency: Consistency) -> Vec<KeyHistory> {
         self.survey_briefly().await;
-        let (stored, options) = (
-            stored_key(key),
-            ReadOptions {
-                consistency,
-                ..ReadOptions::default()
-            },
-        );
+        let (stored, options) = (stored_key(key), ReadOptions { consistency, ..ReadOptions::default() });
         let (is_first_ring, serving) = (self.ring().epoch == 1, self.route(Bucket::of(key)));
         let read = async |network| {
             // No key has moved yet.
@@ -173,10 +153,7 @@ impl Shards {
                 return Ok(Vec::new());
             }
             let ledger = self.ledgers.get(network).await?;
-            let listing = ledger
-                .client
-                .history(&self.namespace, &stored, &options, ledger.timeout)
-                .await;
+            let listing = ledger.client.history(&self.namespace, &stored, &options, ledger.timeout).await;
             Ok(listing.map_err(|error| ledger.error(error))?.items)
         };
         let networks: Vec<NetworkId> = self.ring().all_ledgers().collect();
@@ -213,14 +190,7 @@ impl Shards {
                 ledger.prove(stored, (height, None), limit)
             )?;
             let version = SHARD_PROOF_VERSION;
-            Ok(Some((
-                ShardProof {
-                    version,
-                    ownership,
-                    keys,
-                },
-                ledger,
-            )))
+            Ok(Some((ShardProof { version, ownership, keys }, ledger)))
         };
         self.on_shard(bucket, prove).await.map(Some)
     }
@@ -249,18 +219,15 @@ impl Shards {
 /// The bucket of a query, and the query for its stored keys.
 fn with_bucket(namespace: &Namespace, query: &StateQuery) -> Option<(Bucket, StateQuery)> {
     Some(match query {
-        StateQuery::Key(key) => (
-            Bucket::of(key.key()),
-            StateQuery::Key(StateKey::new(namespace, &stored_key(key.key()))),
-        ),
+        StateQuery::Key(key) => {
+            (Bucket::of(key.key()), StateQuery::Key(StateKey::new(namespace, &stored_key(key.key()))))
+        }
         StateQuery::Prefix { prefix, after, .. } => {
             let bucket = Bucket::of_prefix(prefix)?;
             let stored = StateQuery::Prefix {
                 namespace: namespace.clone(),
                 prefix: stored_key(prefix),
-                after: after
-                    .as_ref()
-                    .map(|after| [&bucket.prefix(), after.as_slice()].concat().into()),
+                after: after.as_ref().map(|after| [&bucket.prefix(), after.as_slice()].concat().into()),
             };
             (bucket, stored)
         }
@@ -270,15 +237,9 @@ fn with_bucket(namespace: &Namespace, query: &StateQuery) -> Option<(Bucket, Sta
 /// Merges pages up to the first key after which one of them was cut off.
 fn merge(range: &KeyRange, pages: Vec<(NetworkId, ShardPage)>, limit: usize) -> ShardListing {
     let order = |left: &[u8], right: &[u8]| {
-        if range.reverse {
-            right.cmp(left)
-        } else {
-            left.cmp(right)
-        }
+        if range.reverse { right.cmp(left) } else { left.cmp(right) }
     };
-    let ends = pages
-        .iter()
-        .filter_map(|(_, page)| page.next.as_ref().map(|next| next.to_vec()));
+    let ends = pages.iter().filter_map(|(_, page)| page.next.as_ref().map(|next| next.to_vec()));
     let mut next = ends.min_by(|left, right| order(left, right));
     let entries = |(network, page): (NetworkId, ShardPage)| page.entries.into_iter().map(move |entry| (network, entry));
     let mut items: Vec<(NetworkId, Entry)> = pages.into_iter().flat_map(entries).collect();

@@ -208,11 +208,7 @@ impl Shards {
         let mut legs = Vec::new();
         for (network, operations) in groups {
             let signer = self.ledger(network).await?.signer().public();
-            legs.push(Leg {
-                network,
-                signer,
-                operations,
-            });
+            legs.push(Leg { network, signer, operations });
         }
         let unsigned = |error| LinkedError::Write(home.name.clone(), WriteError::Unsigned(format!("{error}")));
         let mut intent = Intent {
@@ -232,9 +228,7 @@ impl Shards {
         for leg in &intent.legs {
             keys.insert(leg.signer, self.ledger(leg.network).await?.signer());
         }
-        let (mut signed, unsent) = (SignedIntent::new(intent), |error| {
-            LinkedError::Write(home.name.clone(), error)
-        });
+        let (mut signed, unsent) = (SignedIntent::new(intent), |error| LinkedError::Write(home.name.clone(), error));
         for key in keys.values() {
             let result = run_signer(key, move |key| Ok(signed.sign_with(key).map(|_| signed)?)).await;
             signed = result.map_err(|error| unsent(error.into()))?;

@@ -60,9 +60,7 @@ impl ShardState {
     /// Whether the shard serves a bucket, or is handing one over.
     #[must_use]
     pub fn holds_buckets(&self) -> bool {
-        self.part
-            .as_ref()
-            .is_some_and(|(_, record)| !record.serving.is_empty() || record.outgoing.is_some())
+        self.part.as_ref().is_some_and(|(_, record)| !record.serving.is_empty() || record.outgoing.is_some())
     }
 }
 
@@ -184,8 +182,7 @@ impl Shards {
         if surveyed_at.is_none_or(|at| at.elapsed() >= max_age) {
             // Once two shards have responded, one that is down delays the request less.
             let wait = self.survey_wait();
-            self.survey_within(Some([wait, wait.checked_div(4).unwrap_or(wait)]), Consistency::Local)
-                .await;
+            self.survey_within(Some([wait, wait.checked_div(4).unwrap_or(wait)]), Consistency::Local).await;
             *surveyed_at = Some(now);
         }
         *self.checked_at.lock() = Some(Instant::now());
@@ -216,17 +213,11 @@ impl Shards {
 
     /// Like [`Self::survey`], but does not wait for the whole timeout if a shard is down.
     pub(super) async fn survey_briefly(&self) -> States {
-        self.survey_within(Some([self.survey_wait(); 2]), Consistency::Linearizable)
-            .await
+        self.survey_within(Some([self.survey_wait(); 2]), Consistency::Linearizable).await
     }
 
     fn survey_wait(&self) -> Duration {
-        self.ledgers
-            .first()
-            .timeout
-            .checked_div(15)
-            .unwrap_or_default()
-            .max(MIN_SURVEY_WAIT)
+        self.ledgers.first().timeout.checked_div(15).unwrap_or_default().max(MIN_SURVEY_WAIT)
     }
 
     /// `waits` limit the time until the next response: before two shards have responded, and after that.
@@ -241,10 +232,7 @@ impl Shards {
                 reads.extend(ring.former.iter().copied().rfind(|it| asked.insert(*it)).map(read));
             }
             let responses = states.iter().filter(|(_, state)| state.is_ok()).count();
-            let wait = waits.map_or(
-                Duration::MAX,
-                |[first, later]| if responses < 2 { first } else { later },
-            );
+            let wait = waits.map_or(Duration::MAX, |[first, later]| if responses < 2 { first } else { later });
             match timeout(wait, reads.next()).await {
                 Ok(Some((network, state))) => {
                     if let Some((own, record)) = state.as_ref().ok().and_then(|state| state.part.as_ref()) {
@@ -276,14 +264,10 @@ impl Shards {
             Ok((entry, _)) => Ok(entry),
             Err(error) => Err(ledger.error(error)),
         };
-        let (ring, record) = tokio::try_join!(
-            read(Ring::key(&self.namespace)),
-            read(ShardRecord::key(&self.namespace))
-        )?;
+        let (ring, record) =
+            tokio::try_join!(read(Ring::key(&self.namespace)), read(ShardRecord::key(&self.namespace)))?;
         let part = ring.zip(record).map(|(ring, record)| {
-            let decoded = Ring::decode(&ring.value)
-                .ok()
-                .zip(ShardRecord::decode(&record.value).ok());
+            let decoded = Ring::decode(&ring.value).ok().zip(ShardRecord::decode(&record.value).ok());
             decoded.ok_or_else(|| ledger.error(ReadError::Mismatch))
         });
         let part = part.transpose()?;
@@ -302,9 +286,7 @@ impl Shards {
             };
         }
         // A former shard that was not asked has handed over its last buckets.
-        routes
-            .claims
-            .retain(|network, _| states.iter().any(|(asked, _)| asked == network));
+        routes.claims.retain(|network, _| states.iter().any(|(asked, _)| asked == network));
         routes.ring = ring;
         routes.assign();
     }

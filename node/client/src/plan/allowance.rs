@@ -22,12 +22,7 @@ impl DraftAllowance {
     /// `grant` is the limit and the deadline, and `None` revokes. Without an `account`, it is the signer's own.
     #[must_use]
     pub const fn new(asset: Name, account: Option<String>, spender: String, grant: Option<(String, Deadline)>) -> Self {
-        Self {
-            asset,
-            account,
-            spender,
-            grant,
-        }
+        Self { asset, account, spender, grant }
     }
 
     pub(super) async fn resolve(
@@ -51,11 +46,7 @@ impl DraftAllowance {
                 deadline: deadline.resolve(context).await,
             });
         }
-        Ok(AssetAction::Allow {
-            account,
-            spender,
-            grant,
-        })
+        Ok(AssetAction::Allow { account, spender, grant })
     }
 }
 
@@ -66,18 +57,11 @@ pub(super) async fn check_replaced(
     prepared: &Prepared,
     earlier: &[&Prepared],
 ) -> Result<Option<Operation>, PlanError> {
-    let AssetAction::Allow {
-        account,
-        spender,
-        grant,
-    } = &prepared.instruction.action
-    else {
+    let AssetAction::Allow { account, spender, grant } = &prepared.instruction.action else {
         return Ok(None);
     };
     let (namespace, asset) = (&prepared.namespace, &prepared.instruction.asset);
-    let mut in_asset = earlier
-        .iter()
-        .filter(|it| it.namespace == *namespace && it.instruction.asset == *asset);
+    let mut in_asset = earlier.iter().filter(|it| it.namespace == *namespace && it.instruction.asset == *asset);
     let is_changed_earlier = in_asset.any(|it| changed_allowance(it) == Some((account, spender)));
     // The ledger refuses any other signer, and that is the error to show.
     if context.is_offline() || is_changed_earlier || !context.acts_for(&account.owner) {

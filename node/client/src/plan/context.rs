@@ -185,10 +185,7 @@ impl AssetContext {
     pub(super) fn represented(&self) -> Vec<Owner> {
         let member = self.membership.member(&self.sender);
         let organisation = member.and_then(|it| Name::new(it.organisation.as_str()).ok());
-        self.signer()
-            .into_iter()
-            .chain(organisation.map(Owner::Organisation))
-            .collect()
+        self.signer().into_iter().chain(organisation.map(Owner::Organisation)).collect()
     }
 
     /// Whether the signer is `owner` or belongs to it.

@@ -146,12 +146,7 @@ impl DraftPayment {
     /// A payment with these fields.
     #[must_use]
     pub const fn new(asset: Name, from: Option<String>, to: String, amount: String) -> Self {
-        Self {
-            asset,
-            from,
-            to,
-            amount,
-        }
+        Self { asset, from, to, amount }
     }
 }
 
@@ -185,12 +180,7 @@ impl Draft {
     /// An instruction whose `id` is unique among those of its owner.
     #[must_use]
     pub const fn new(namespace: Namespace, id: Option<Name>, action: DraftAction) -> Self {
-        Self {
-            namespace,
-            id,
-            id_scope: IdScope::Owner,
-            action,
-        }
+        Self { namespace, id, id_scope: IdScope::Owner, action }
     }
 
     /// Looks up what the draft leaves out. `earlier` are the instructions before it in the same transaction.
@@ -235,9 +225,7 @@ impl Draft {
         let mut attempts = self.earlier_attempts(context).await?;
         // Under the other spender's ids, a draw with a changed amount or payee would pay as well.
         if matches!(self.action, DraftAction::Draw(_, None))
-            && let Some((id, _)) = attempts
-                .iter()
-                .find(|(_, made)| draw_on_same_account(made, &prepared.instruction))
+            && let Some((id, _)) = attempts.iter().find(|(_, made)| draw_on_same_account(made, &prepared.instruction))
         {
             prepared.id = id.clone();
         }
@@ -339,10 +327,7 @@ impl Draft {
         };
         let action = assets.take_over(asset, to).await?;
         action.ok_or_else(|| {
-            PlanError::invalid(
-                format!("the transaction that defines {asset} cannot change its issuer"),
-                "",
-            )
+            PlanError::invalid(format!("the transaction that defines {asset} cannot change its issuer"), "")
         })
     }
 
@@ -455,11 +440,7 @@ pub(super) const fn closed_hold(action: &AssetAction) -> Option<(&Name, &Account
 /// The hold that an instruction places, if it is one.
 pub(super) fn hold_of(Instruction { asset, action }: Instruction) -> Option<OpenHold> {
     match action {
-        AssetAction::Hold { payment, deadline } => Some(OpenHold {
-            asset,
-            payment,
-            deadline,
-        }),
+        AssetAction::Hold { payment, deadline } => Some(OpenHold { asset, payment, deadline }),
         _ => None,
     }
 }

@@ -31,24 +31,13 @@ impl<'p> Refusal<'p> {
     /// `height` is that of the block with the refusal. `earlier` are the instructions before it in its transaction.
     #[must_use]
     pub const fn new(refused: &'p Prepared, detail: Detail, height: Height, earlier: &'p [&'p Prepared]) -> Self {
-        Self {
-            refused,
-            detail,
-            forecast: None,
-            height,
-            earlier,
-        }
+        Self { refused, detail, forecast: None, height, earlier }
     }
 
     /// Reads the accounts concerned, and returns the cause and a hint, which may be empty. `None` if a read fails, or
     /// if there is nothing to add to the detail.
     pub async fn explain(&self, context: &mut AssetContext) -> Option<(String, String)> {
-        let Prepared {
-            namespace,
-            id,
-            instruction,
-            ..
-        } = self.refused;
+        let Prepared { namespace, id, instruction, .. } = self.refused;
         let (asset, payment) = (&instruction.asset, self.refused.payment());
         let list = format!("`quipu asset list --namespace {namespace}");
         Some(match (self.detail, &instruction.action) {
@@ -87,36 +76,22 @@ impl<'p> Refusal<'p> {
                 format!("{list} --holds` shows the open holds"),
             ),
             (Detail::DeadlinePassed, AssetAction::Hold { deadline, .. }) => (
-                format!(
-                    "the deadline of the hold {}, {}, has passed",
-                    id.id,
-                    write_time(*deadline)
-                ),
+                format!("the deadline of the hold {}, {}, has passed", id.id, write_time(*deadline)),
                 "give a later deadline".to_owned(),
             ),
             (Detail::DeadlinePassed, AssetAction::Post { hold, .. }) => (
-                format!(
-                    "the hold {hold} expired at {}",
-                    write_time(self.hold(context).await?.deadline)
-                ),
-                format!(
-                    "release it with `quipu asset void {} --namespace {namespace}`",
-                    shell_word(&hold.to_string())
-                ),
+                format!("the hold {hold} expired at {}", write_time(self.hold(context).await?.deadline)),
+                format!("release it with `quipu asset void {} --namespace {namespace}`", shell_word(&hold.to_string())),
             ),
             (Detail::ExceedsHold, AssetAction::Post { hold, payment }) => {
                 let held = self.refused.money(self.hold(context).await?.payment.amount.units());
                 let wanted = self.refused.money(payment.amount.units());
                 let hint = "post at most what is held".to_owned();
-                (
-                    format!("the hold {hold} is for {held}, which is less than {wanted}"),
-                    hint,
-                )
+                (format!("the hold {hold} is for {held}, which is less than {wanted}"), hint)
             }
-            (Detail::AllowancesOff, _) => (
-                format!("namespace '{namespace}' has no rule on `allow`, so it has no allowances"),
-                String::new(),
-            ),
+            (Detail::AllowancesOff, _) => {
+                (format!("namespace '{namespace}' has no rule on `allow`, so it has no allowances"), String::new())
+            }
             (Detail::NoAllowance | Detail::ExceedsAllowance | Detail::DeadlinePassed | Detail::UnknownOwner, _) => {
                 self.allowance_cause(context).await?
             }
@@ -175,26 +150,15 @@ impl<'p> Refusal<'p> {
             (Detail::AccountNotEmpty, AssetAction::Close(account)) => {
                 let balance = balance(account).await.filter(|_| self.earlier.is_empty())?;
                 let [available, held] = [balance.available, balance.held].map(|units| refused.money(units));
-                format!(
-                    "{} still has {available} available and {held} held",
-                    context.show(account)
-                )
+                format!("{} still has {available} available and {held} held", context.show(account))
             }
             (Detail::IssuerMismatch, AssetAction::TakeOver { from, .. }) => match balance(from).await?.held {
-                0 => format!(
-                    "payments from or to {} have changed the amount issued",
-                    context.show(from)
-                ),
+                0 => format!("payments from or to {} have changed the amount issued", context.show(from)),
                 held => format!("the issuer {} has {} on hold", context.show(from), refused.money(held)),
             },
             (Detail::ExceedsPayment, AssetAction::Refund { original, payment }) => {
                 let (_, paid) = assets.instruction(original).await.ok()??.value.action.paid()?;
-                let rest = refund::rest(
-                    original,
-                    paid.amount,
-                    assets.refunded(original).await.ok()?,
-                    self.earlier,
-                );
+                let rest = refund::rest(original, paid.amount, assets.refunded(original).await.ok()?, self.earlier);
                 let [paid, rest, wanted] = [Some(paid.amount), rest, Some(payment.amount)]
                     .map(|amount| refused.money(amount.map_or(0, Amount::units)));
                 let id = &original.id;
@@ -240,10 +204,9 @@ impl<'p> Refusal<'p> {
             AssetAction::Define(_) => (issuer, format!("make {} an issuer", context.show(issuer))),
             AssetAction::Open(account) => (account, format!("open the account {}", context.show(account))),
             AssetAction::Transfer(Payment { from, .. }) if from == issuer => (from, format!("issue {asset}")),
-            AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } => (
-                &payment.from,
-                format!("pay from the account {}", context.show(&payment.from)),
-            ),
+            AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } => {
+                (&payment.from, format!("pay from the account {}", context.show(&payment.from)))
+            }
             AssetAction::Post { hold, payment } => (&payment.to, format!("post the hold {hold}")),
             AssetAction::Void { hold, to, .. } => {
                 let deadline = write_time(self.hold(context).await?.deadline);
@@ -268,10 +231,7 @@ impl<'p> Refusal<'p> {
             AssetAction::TakeOver { to, .. } => (to, format!("make {} the issuer", context.show(to))),
             _ => return None,
         };
-        let (owner, signer) = (
-            context.show_owner(&account.owner),
-            context.show_owner(&context.signer().ok()?),
-        );
+        let (owner, signer) = (context.show_owner(&account.owner), context.show_owner(&context.signer().ok()?));
         let hint = format!("the sender was {signer}; sign with a key of {owner} (--key or QUIPU_KEY)");
         Some((format!("only {owner} can {act}"), hint))
     }
@@ -305,16 +265,10 @@ impl<'p> Refusal<'p> {
             instruction: stored.value,
             ..self.refused.clone()
         };
-        let cause = format!(
-            "{owner} has already used the id {name} for something else: {}",
-            other.words()
-        );
+        let cause = format!("{owner} has already used the id {name} for something else: {}", other.words());
         let payers = id_scope::payer(&other.instruction).zip(id_scope::payer(&self.refused.instruction));
         if payers.is_some_and(|(other, own)| other != own && own.label.is_some()) {
-            return Some((
-                cause,
-                new_id + "; with --id-scope account, each account has its own ids",
-            ));
+            return Some((cause, new_id + "; with --id-scope account, each account has its own ids"));
         }
         Some((cause, new_id))
     }
@@ -322,20 +276,14 @@ impl<'p> Refusal<'p> {
     /// Returns `None` if other payments in the same block have changed the balance so that it no longer explains the
     /// refusal.
     async fn shortfall(&self, context: &mut AssetContext, payment: &Payment) -> Option<Explanation> {
-        let Prepared {
-            namespace, instruction, ..
-        } = self.refused;
+        let Prepared { namespace, instruction, .. } = self.refused;
         let assets = context.assets(namespace).await.ok()?;
         let found = assets.balance(&payment.from, &instruction.asset, Some(self.height));
         let balance = match self.forecast {
             Some(balance) => balance,
             None => found.await.ok()?.map(|found| found.value).unwrap_or_default(),
         };
-        let cap = self
-            .refused
-            .definition
-            .cap
-            .filter(|_| self.detail == Detail::CapExceeded);
+        let cap = self.refused.definition.cap.filter(|_| self.detail == Detail::CapExceeded);
         let funds = (balance.available)
             .checked_add(self.earlier_change(&payment.from))?
             .checked_add(cap.map_or(0, Amount::units))?;

@@ -97,9 +97,7 @@ fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<ch
     let full = error.to_string();
     let problem = full.strip_suffix(&format!(" at line {line} column {column}"));
     let problem: String = problem.unwrap_or(&full).chars().take(MAX_MESSAGE_CHARS).collect();
-    let operation = operation
-        .map(|index| format!("operation {index}, "))
-        .unwrap_or_default();
+    let operation = operation.map(|index| format!("operation {index}, ")).unwrap_or_default();
     let location = format!("{operation}line {line}, column {}", column.max(1));
     let problem = escape_inline(problem.as_bytes());
     if error.classify() == Category::Data {
@@ -194,9 +192,7 @@ impl<'de> Visitor<'de> for OperationSeed<'_, '_> {
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Step, A::Error> {
         let Self(list, index) = self;
         if index >= MAX_OPERATIONS {
-            return Err(Error::custom(format!(
-                "a transaction has at most {MAX_OPERATIONS} operations"
-            )));
+            return Err(Error::custom(format!("a transaction has at most {MAX_OPERATIONS} operations")));
         }
         let fields = Fields::deserialize(MapAccessDeserializer::new(map))?;
         let operation = fields.into_step(list.namespace).map_err(Error::custom)?;
@@ -270,15 +266,11 @@ impl Fields {
                 Step::Instruction(named.draft(namespace)?)
             }
             op if INSTRUCTIONS.contains(&op) || op == "hand-over" => {
-                return Err(format!(
-                    "`{op}` has no `value` and no condition, and only a hand-over has a `key`"
-                ));
+                return Err(format!("`{op}` has no `value` and no condition, and only a hand-over has a `key`"));
             }
             op => {
                 let known = INSTRUCTIONS.join(", ");
-                return Err(format!(
-                    "unknown op `{op}`, expected put, delete, require, hand-over, {known}"
-                ));
+                return Err(format!("unknown op `{op}`, expected put, delete, require, hand-over, {known}"));
             }
         };
         named.finish()?;
@@ -288,10 +280,7 @@ impl Fields {
     fn take_key(&mut self) -> Result<Vec<u8>, String> {
         let Bytes(key) = self.key.take().ok_or("missing field `key`")?;
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
-            return Err(format!(
-                "the key has {} bytes; a key has 1 to {MAX_KEY_BYTES}",
-                key.len()
-            ));
+            return Err(format!("the key has {} bytes; a key has 1 to {MAX_KEY_BYTES}", key.len()));
         }
         Ok(key)
     }
@@ -312,17 +301,13 @@ impl Fields {
             ("require", value) => {
                 let mut conditions = conditions.chain(value.map(Condition::Value));
                 match (conditions.next(), conditions.next()) {
-                    (Some(condition), None) => Ok(Operation::Require {
-                        namespace,
-                        key,
-                        condition,
-                    }),
+                    (Some(condition), None) => Ok(Operation::Require { namespace, key, condition }),
                     _ => Err("a require needs exactly one of `absent`, `present`, `value` and `version`".to_owned()),
                 }
             }
-            (op, _) if conditions.next().is_some() => Err(format!(
-                "a {op} has no condition; write the condition as a require before it"
-            )),
+            (op, _) if conditions.next().is_some() => {
+                Err(format!("a {op} has no condition; write the condition as a require before it"))
+            }
             ("put", Some(value)) => Ok(Operation::Put { namespace, key, value }),
             ("put", None) => Err("a put needs a `value`".to_owned()),
             (_, None) => Ok(Operation::Delete { namespace, key }),

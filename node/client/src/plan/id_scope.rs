@@ -38,11 +38,7 @@ impl IdScope {
     pub(super) fn apply(self, written: &Name, instruction: &Instruction) -> Result<Name, PlanError> {
         let id = self.prefix(instruction) + written.as_str();
         Name::new(id.as_str()).map_err(|_| {
-            let text = format!(
-                "with the account's label, the id {} has {} bytes",
-                quoted(&id),
-                id.len()
-            );
+            let text = format!("with the account's label, the id {} has {} bytes", quoted(&id), id.len());
             PlanError::invalid(text, "shorten the id, so that LABEL:ID has at most 64 bytes")
         })
     }
@@ -68,17 +64,12 @@ pub async fn adopt_used_form(
     let Some(id) = forms.into_iter().flatten().find(|id| *id != prepared.id.id) else {
         return Ok(());
     };
-    let other = InstructionId {
-        id,
-        ..prepared.id.clone()
-    };
+    let other = InstructionId { id, ..prepared.id.clone() };
     let made = async |id: &InstructionId| {
         let stored = assets.instruction(id).await;
         stored.map(|stored| stored.filter(|stored| payer(&stored.value) == payer(&prepared.instruction)))
     };
-    let is_unclaimed = made(&other)
-        .await?
-        .is_some_and(|it| rows.get(&other) != Some(&it.value));
+    let is_unclaimed = made(&other).await?.is_some_and(|it| rows.get(&other) != Some(&it.value));
     if is_unclaimed && made(&prepared.id).await?.is_none() {
         prepared.id = other;
     }

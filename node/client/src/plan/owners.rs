@@ -30,11 +30,7 @@ impl Kinds {
     /// What the text `OWNER[/LABEL]` can mean.
     pub fn of(account: &str) -> Self {
         let owner = account.split('/').next().unwrap_or_default();
-        if owner.contains(':') {
-            Self::Stated
-        } else {
-            Self::Either
-        }
+        if owner.contains(':') { Self::Stated } else { Self::Either }
     }
 
     /// Whether a text that now resolves to `current` can have resolved to `other`.
@@ -93,8 +89,7 @@ impl AssetContext {
             && let Some((client, height)) = self.client.as_ref().zip(past.unread.take())
             && let Ok(earlier) = client.reader(self.timeout).block(height).await
         {
-            past.owners
-                .extend(earlier.block().membership().into_iter().flat_map(owners_in));
+            past.owners.extend(earlier.block().membership().into_iter().flat_map(owners_in));
             past.unread = previous_membership(earlier.block());
         }
         past.owners.contains(owner)
@@ -122,14 +117,8 @@ impl AssetContext {
             let (shown, name, id) = (self.show_owner(&owner), own.owner.name(), own.id.clone());
             let is_used = assets.instruction(&InstructionId { owner, id }).await?.is_some();
             if is_used && assets.instruction(own).await?.is_none() {
-                let text = format!(
-                    "the payer {name} is ambiguous: {shown} has already used the id {}",
-                    own.id
-                );
-                return Err(PlanError::invalid(
-                    text,
-                    format!("write member:{name} or organisation:{name}"),
-                ));
+                let text = format!("the payer {name} is ambiguous: {shown} has already used the id {}", own.id);
+                return Err(PlanError::invalid(text, format!("write member:{name} or organisation:{name}")));
             }
         }
         Ok(())

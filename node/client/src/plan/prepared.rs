@@ -42,14 +42,10 @@ async fn acting_owner(
     if let AssetAction::Draw(Payment { from, .. }) = &instruction.action {
         if context.is_offline() {
             let text = "--offline knows only the members of the genesis, so this draw has no default spender";
-            return context
-                .signer()
-                .map_err(|_| PlanError::invalid(text, "name the spender"));
+            return context.signer().map_err(|_| PlanError::invalid(text, "name the spender"));
         }
         let assets = context.assets(namespace).await?;
-        let spender = assets
-            .first_spender(from, &instruction.asset, context.represented())
-            .await?;
+        let spender = assets.first_spender(from, &instruction.asset, context.represented()).await?;
         return spender.map_or_else(|| context.signer(), Ok);
     }
     let issuer = context.issuer(namespace, &instruction.asset).await?.owner;

@@ -44,14 +44,7 @@ impl DraftRefund {
     /// A refund of what is left of the payment `original`.
     #[must_use]
     pub const fn of(original: Name) -> Self {
-        Self {
-            original,
-            owner: None,
-            asset: None,
-            from: None,
-            to: None,
-            amount: None,
-        }
+        Self { original, owner: None, asset: None, from: None, to: None, amount: None }
     }
 
     /// The asset and the action. `earlier` are the instructions before `draft` in its transaction and namespace.
@@ -72,27 +65,17 @@ impl DraftRefund {
             _ => None,
         });
         let (known_owner, known_amount) = attempt.unzip();
-        let Refundable {
-            id: original,
-            asset,
-            payment: paid,
-        } = self.find(draft, context, earlier, known_owner).await?;
+        let Refundable { id: original, asset, payment: paid } = self.find(draft, context, earlier, known_owner).await?;
         let amount = if let Some(text) = &self.amount {
             let decimals = context.definition(&draft.namespace, &asset).await?.decimals;
             read_amount(text, &asset, decimals)?
         } else {
             let refunded = context.assets(&draft.namespace).await?.refunded(&original).await?;
             // The first attempt has left nothing, so a repetition takes its amount.
-            rest(&original, paid.amount, refunded, earlier)
-                .or(known_amount)
-                .ok_or_else(|| {
-                    let text = format!("the payment {} has already been refunded in full", original.id);
-                    PlanError::refused(
-                        Detail::ExceedsPayment,
-                        text,
-                        "`quipu asset statement` shows the refunds",
-                    )
-                })?
+            rest(&original, paid.amount, refunded, earlier).or(known_amount).ok_or_else(|| {
+                let text = format!("the payment {} has already been refunded in full", original.id);
+                PlanError::refused(Detail::ExceedsPayment, text, "`quipu asset statement` shows the refunds")
+            })?
         };
         let (from, to) = (paid.to, paid.from);
         let payment = Payment { from, to, amount };
@@ -111,19 +94,12 @@ impl DraftRefund {
         context: &mut AssetContext,
     ) -> Result<(Name, AssetAction), PlanError> {
         let (Some(asset), Some(to), Some(amount)) = (&self.asset, &self.to, &self.amount) else {
-            return Err(PlanError::invalid(
-                "--offline cannot read the payment",
-                "give the amount, --to and --asset",
-            ));
+            return Err(PlanError::invalid("--offline cannot read the payment", "give the amount, --to and --asset"));
         };
         let payment = Payment {
             from: context.account(self.from.as_deref())?,
             to: context.account(Some(to))?,
-            amount: read_amount(
-                amount,
-                asset,
-                context.definition(&draft.namespace, asset).await?.decimals,
-            )?,
+            amount: read_amount(amount, asset, context.definition(&draft.namespace, asset).await?.decimals)?,
         };
         let owner = self.stated_owner(context)?.unwrap_or_else(|| payment.to.owner.clone());
         let id = self.original.clone();
@@ -149,10 +125,7 @@ impl DraftRefund {
             (None, None, None) => owners_in(&context.membership).collect(),
         };
         let read = async |owner| {
-            let id = InstructionId {
-                owner,
-                id: name.clone(),
-            };
+            let id = InstructionId { owner, id: name.clone() };
             let stored = assets.instruction(&id).await?.map(|stored| stored.value);
             let pending = || Some(earlier.iter().find(|it| it.id == id)?.instruction.clone());
             Ok::<_, PlanError>(stored.or_else(pending).and_then(|made| refundable(id, made)))
@@ -202,9 +175,6 @@ pub(super) fn rest(
         AssetAction::Refund { original, payment } if original == id => Some(payment.amount),
         _ => None,
     });
-    let rest = pending
-        .chain(refunded)
-        .map(Amount::units)
-        .fold(paid.units(), i128::saturating_sub);
+    let rest = pending.chain(refunded).map(Amount::units).fold(paid.units(), i128::saturating_sub);
     Amount::new(rest.try_into().ok()?).ok()
 }

@@ -45,10 +45,9 @@ pub(super) async fn record_of(context: &mut AssetContext, prepared: &Prepared) -
         {
             (RecordKey::Account(account.clone(), asset.clone()), None)
         }
-        AssetAction::Close(account) if is_closed(account).await? => (
-            RecordKey::Status(account.clone(), asset.clone()),
-            Some(codec::encode(&AccountStatus::Closed)),
-        ),
+        AssetAction::Close(account) if is_closed(account).await? => {
+            (RecordKey::Status(account.clone(), asset.clone()), Some(codec::encode(&AccountStatus::Closed)))
+        }
         AssetAction::TakeOver { to, .. } if assets.later_issuer(asset, None).await?.as_ref() == Some(to) => {
             (RecordKey::Issuer(asset.clone()), Some(codec::encode(to)))
         }

@@ -51,19 +51,14 @@ pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
 pub fn read_version(text: &str) -> Result<Version, String> {
     let read = |text: &str| {
         let (height, position) = text.split_once('.')?;
-        Some(Version {
-            height: height.parse().ok()?,
-            position: position.parse().ok()?,
-        })
+        Some(Version { height: height.parse().ok()?, position: position.parse().ok()? })
     };
     read(text).ok_or_else(|| "a version is HEIGHT.POSITION, like 12.0".to_owned())
 }
 
 /// Parses a duration: `90`, `90s`, `500ms`, `10min`, `2h`, `7d`. A bare number is seconds.
 pub fn read_duration(text: &str) -> Result<Duration, String> {
-    let digits = text
-        .find(|character: char| !character.is_ascii_digit())
-        .unwrap_or(text.len());
+    let digits = text.find(|character: char| !character.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(digits).unwrap_or((text, ""));
     let scale = match unit.trim() {
         "ms" => Some(1),
@@ -133,10 +128,7 @@ mod tests {
     #[test]
     fn a_deadline_needs_a_unit_or_an_offset() {
         assert_eq!(read_deadline("2d"), Ok(Deadline::After(Duration::from_secs(172_800))));
-        assert_eq!(
-            read_deadline("1970-01-01T01:00:01+01:00"),
-            Ok(Deadline::At(TimeMs(1000)))
-        );
+        assert_eq!(read_deadline("1970-01-01T01:00:01+01:00"), Ok(Deadline::At(TimeMs(1000))));
         for text in ["60", "0s", "2030-01-31", "2030-01-31T17:00:00", "1960-01-01T00:00:00Z"] {
             assert!(read_deadline(text).is_err(), "{text}");
         }

@@ -62,13 +62,7 @@ impl PrivateNamespace {
         let (membership, membership_height) = Box::pin(verified_membership(&writer)).await?;
         let member = membership.member(&writer.key.public()).cloned();
         let member = member.ok_or(PrivateError::NotAMember)?;
-        Ok(Self {
-            writer,
-            namespace,
-            member,
-            membership: Arc::new(membership),
-            membership_height,
-        })
+        Ok(Self { writer, namespace, member, membership: Arc::new(membership), membership_height })
     }
 
     /// The member's organisation.
@@ -193,19 +187,13 @@ impl PrivateNamespace {
             prefix: Vec::new(),
             after: after.clone().map(Into::into),
         };
-        let options = ReadOptions {
-            after,
-            limit: MAX_PAGE_ENTRIES as usize,
-            ..ReadOptions::default()
-        };
+        let options = ReadOptions { after, limit: MAX_PAGE_ENTRIES as usize, ..ReadOptions::default() };
         let Writer { client, timeout, .. } = &self.writer;
         let page = client.scan(&self.namespace, &[], &options, *timeout).await?;
-        Ok(
-            match Box::pin(self.prove(&query, None, (&page.items, page.height))).await? {
-                Some(state) => (state.entries.into_iter().map(Entry::from).collect(), state.next),
-                None => (page.items, page.next),
-            },
-        )
+        Ok(match Box::pin(self.prove(&query, None, (&page.items, page.height))).await? {
+            Some(state) => (state.entries.into_iter().map(Entry::from).collect(), state.next),
+            None => (page.items, page.next),
+        })
     }
 
     /// Proves the state after the block `at`, or else the current one, in which an unproven read at the height `executed`
@@ -217,12 +205,7 @@ impl PrivateNamespace {
         (seen, executed): (&[Entry], Height),
     ) -> Result<Option<VerifiedState>> {
         let (Writer { client, timeout, .. }, refusal) = (&self.writer, &Mutex::new(None));
-        let Some(network) = &client
-            .verifier()
-            .await
-            .ok()
-            .filter(crate::KnownNetwork::has_state_proofs)
-        else {
+        let Some(network) = &client.verifier().await.ok().filter(crate::KnownNetwork::has_state_proofs) else {
             return Ok(None);
         };
         let attempt = |at: Option<Height>, delay| async move {

@@ -66,9 +66,7 @@ impl Identity {
     fn load_after(path: &Path, change: impl FnOnce() -> io::Result<()>) -> Result<Self> {
         let name = path.to_string_lossy();
         if name.to_uppercase().contains(SECRET_PREFIX) || redact::has_key(&name) {
-            return Err(PrivateError::Identity(
-                "expected the path of an identity file, not a key".into(),
-            ));
+            return Err(PrivateError::Identity("expected the path of an identity file, not a key".into()));
         }
         let cause = match change().and_then(|()| read_keys(path)) {
             Ok(keys) if keys.is_empty() => "it has no X25519 key; `quipu private init --rotate` adds one".to_owned(),
@@ -79,9 +77,7 @@ impl Identity {
             Err(error) => error.to_string(),
         };
         let name = redact::keys_and_seeds(&name);
-        Err(PrivateError::Identity(format!(
-            "cannot use the identity file {name}: {cause}"
-        )))
+        Err(PrivateError::Identity(format!("cannot use the identity file {name}: {cause}")))
     }
 
     /// The public half of the current key, as `age1...`.
@@ -185,14 +181,9 @@ impl Recipient {
         let recipient = Self(text.parse().ok()?);
         // Any member can publish a point of low order, on which `age` panics. It does not expose the point, so this
         // decodes it again for a trial key agreement.
-        let digits = text
-            .strip_prefix("age1")?
-            .chars()
-            .filter_map(|digit| BECH32_DIGITS.find(digit));
+        let digits = text.strip_prefix("age1")?.chars().filter_map(|digit| BECH32_DIGITS.find(digit));
         let bits = Vec::from_iter(digits.flat_map(|digit| [16, 8, 4, 2, 1].map(|bit| u8::from(digit & bit != 0))));
-        let bytes = bits
-            .chunks(8)
-            .map(|bits| bits.iter().fold(0_u8, |byte, bit| byte << 1 | bit));
+        let bytes = bits.chunks(8).map(|bits| bits.iter().fold(0_u8, |byte, bit| byte << 1 | bit));
         let point = UnparsedPublicKey::new(&X25519, Vec::from_iter(bytes.take(32)));
         let trial = EphemeralPrivateKey::generate(&X25519, &ring::rand::SystemRandom::new()).ok()?;
         agree_ephemeral(trial, &point, |_| ()).ok()?;

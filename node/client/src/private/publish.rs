@@ -48,9 +48,7 @@ impl PrivateNamespace {
     async fn is_replaced(&self, recipient: &str) -> Result<Option<bool>> {
         let (Writer { client, timeout, .. }, key) = (&self.writer, [READER_PREFIX, self.organisation()].concat());
         let (system, all_keys, all_versions) = (system_namespace(), ReadOptions::default(), ReadOptions::default());
-        let lists = client
-            .scan(&system, RULES_PREFIX.as_bytes(), &all_keys, *timeout)
-            .await?;
+        let lists = client.scan(&system, RULES_PREFIX.as_bytes(), &all_keys, *timeout).await?;
         let is_it = |value: &[u8]| Recipient::parse(value).is_some_and(|it| it.text() == recipient);
         let mut published = Vec::new();
         for entry in lists.items {
@@ -70,11 +68,7 @@ impl PrivateNamespace {
                 Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => return Ok(None),
                 history => history?.items,
             };
-            if history
-                .iter()
-                .filter_map(|old| old.value.as_ref())
-                .any(|old| is_it(old))
-            {
+            if history.iter().filter_map(|old| old.value.as_ref()).any(|old| is_it(old)) {
                 return Ok(Some(true));
             }
         }

@@ -70,9 +70,8 @@ impl PrivateNamespace {
         let qualified = self.qualify(key)?;
         let Writer { client, timeout, .. } = &self.writer;
         // This fails early on a new chain, for which no state proof exists yet.
-        let (rules, executed) = client
-            .read_entry(&system_namespace(), &RuleList::key(&self.namespace), None, *timeout)
-            .await?;
+        let (rules, executed) =
+            client.read_entry(&system_namespace(), &RuleList::key(&self.namespace), None, *timeout).await?;
         if rules.is_none() {
             self.check().await?;
         }
@@ -100,12 +99,7 @@ impl PrivateNamespace {
         {
             return Err(error);
         }
-        Ok(PrivateValue {
-            hash: format!("{HASH_PREFIX}{hash}"),
-            version: entry.version,
-            access,
-            opening: loaded?.0,
-        })
+        Ok(PrivateValue { hash: format!("{HASH_PREFIX}{hash}"), version: entry.version, access, opening: loaded?.0 })
     }
 
     /// Reads the value of the version with this `sha256:` hash from the vault alone. It does not show that the put was
@@ -158,10 +152,6 @@ impl PrivateNamespace {
         let (newest, since, transaction) = (false, None, id);
         let request = RequestBody::Prove { id, newest, since };
         let receipt = client.first_verified(request, *timeout, verify).await?;
-        Ok(Disclosure {
-            value,
-            transaction,
-            receipt,
-        })
+        Ok(Disclosure { value, transaction, receipt })
     }
 }

@@ -130,12 +130,7 @@ impl PrivateNamespace {
             checked => checked?,
         }
         let mut offered = Files::list(from).await?;
-        let run = SyncRun {
-            namespace: self,
-            vault,
-            identity,
-            from,
-        };
+        let run = SyncRun { namespace: self, vault, identity, from };
         let checks =
             stream::iter(readable).map(|(key, hash)| run.sync_key(own.take(&key), offered.take(&key), key, hash));
         let mut checks = checks.buffered(CONCURRENCY);
@@ -227,10 +222,7 @@ impl SyncRun<'_> {
     /// This organisation's valid file of one version. `vault` is `None` if its listing lacks the file.
     async fn load(&self, vault: Option<&Vault>, key: &QualifiedKey, hash: &str) -> Result<Vec<u8>> {
         let vault = vault.ok_or_else(|| PrivateError::NotInVault(key.key.clone()))?;
-        Ok(vault
-            .load(key, hash, self.namespace.organisation(), self.identity)
-            .await?
-            .1)
+        Ok(vault.load(key, hash, self.namespace.organisation(), self.identity).await?.1)
     }
 
     /// Whether a node says that the key was erased after the scan. A proof for every key would be too slow.

@@ -38,9 +38,7 @@ impl Vault {
             Some(Location::Directory(dir)) => (Some(dir.clone()), Location::Directory(dir)),
             Some(location @ Location::S3 { .. }) => (None, location),
             _ => {
-                return Err(PrivateError::Invalid(
-                    "a vault is a directory or s3://BUCKET/PREFIX".to_owned(),
-                ));
+                return Err(PrivateError::Invalid("a vault is a directory or s3://BUCKET/PREFIX".to_owned()));
             }
         };
         let backend = location.connect(|| S3Credentials::from_env().map(S3Settings::new));
@@ -51,11 +49,7 @@ impl Vault {
     /// A vault in any storage, such as that of [`Location::connect`] with other S3 settings.
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        Self {
-            backend,
-            directory: None,
-            value_limit: MAX_VALUE_BYTES,
-        }
+        Self { backend, directory: None, value_limit: MAX_VALUE_BYTES }
     }
 
     /// Whether the directory given to [`Self::open`] is missing. Only storing a file creates it.
@@ -120,11 +114,7 @@ impl Vault {
         self.run(move |backend| {
             let hash = sha256(&*opening.bytes);
             for (reader, recipient) in readers.iter() {
-                write_checked(
-                    backend,
-                    &key.file_name(&hash, reader),
-                    &recipient.encrypt(&opening.bytes)?,
-                )?;
+                write_checked(backend, &key.file_name(&hash, reader), &recipient.encrypt(&opening.bytes)?)?;
             }
             Ok(hash)
         })
@@ -157,9 +147,7 @@ impl Vault {
                 Err(error) if error.kind() == ErrorKind::NotSeekable => return Ok(Err(mismatch)),
                 file => file?,
             };
-            let opening = identity
-                .decrypt(&file)
-                .and_then(|plain| Opening::verify(plain, &key, &hash));
+            let opening = identity.decrypt(&file).and_then(|plain| Opening::verify(plain, &key, &hash));
             Ok(match opening {
                 Some(opening) if opening.value().len() <= limit => Ok((opening, file)),
                 None if file.len() < file_limit => Err(mismatch),

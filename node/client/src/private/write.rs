@@ -135,10 +135,7 @@ impl PrivateNamespace {
         }
         for required in [&access.owner].into_iter().chain(readers) {
             let reader = recipients.iter().find(|(name, _)| name == required);
-            self.check_reader(
-                reader.ok_or_else(|| PrivateError::NoRecipient(required.clone()))?,
-                identity,
-            )?;
+            self.check_reader(reader.ok_or_else(|| PrivateError::NoRecipient(required.clone()))?, identity)?;
         }
         let salt = random::bytes().map_err(|error| WriteError::Unsigned(error.to_string()))?;
         let qualified = self.qualify(key)?;
@@ -152,11 +149,7 @@ impl PrivateNamespace {
         let record = self.put_operation(ACCESS_PREFIX, key, access.encode());
         let mut operations = vec![unchanged, record, self.put_operation("", key, hash.as_str())];
         operations.extend(conditions);
-        Ok(PreparedPut {
-            operations,
-            hash,
-            access,
-        })
+        Ok(PreparedPut { operations, hash, access })
     }
 
     /// Deletes the files of the prepared put with this hash. They may be for a replaced recipient, or of a key that
@@ -302,11 +295,7 @@ impl PrivateNamespace {
         let (record, owner) = (self.record(ACCESS_PREFIX, key).await?, self.organisation());
         let access = match &record {
             Some(record) => Access::decode(key, record)?,
-            None => Access {
-                owner: owner.into(),
-                readers: vec![owner.into()],
-                erased: false,
-            },
+            None => Access { owner: owner.into(), readers: vec![owner.into()], erased: false },
         };
         if access.owner != owner {
             return Err(PrivateError::NotOwner(access.owner));
@@ -359,11 +348,9 @@ impl PrivateNamespace {
 
 fn write_error(key: &str, error: WriteError) -> PrivateError {
     match error {
-        WriteError::Failed {
-            reason: Reason::RequirementFailed { .. },
-            detail: None,
-            ..
-        } => PrivateError::Conflict(key.into()),
+        WriteError::Failed { reason: Reason::RequirementFailed { .. }, detail: None, .. } => {
+            PrivateError::Conflict(key.into())
+        }
         error => error.into(),
     }
 }

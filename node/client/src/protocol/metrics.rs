@@ -104,11 +104,8 @@ pub fn bucket_upper_bound(bucket: usize) -> u64 {
     let Some(shift) = (bucket >> SUB_BITS).checked_sub(1) else {
         return bucket;
     };
-    let next = per_octave
-        .saturating_add(bucket & (per_octave.saturating_sub(1)))
-        .saturating_add(1);
-    next.checked_shl(u32::try_from(shift).unwrap_or(u32::MAX))
-        .map_or(u64::MAX, |next| next.saturating_sub(1))
+    let next = per_octave.saturating_add(bucket & (per_octave.saturating_sub(1))).saturating_add(1);
+    next.checked_shl(u32::try_from(shift).unwrap_or(u32::MAX)).map_or(u64::MAX, |next| next.saturating_sub(1))
 }
 
 /// A list of at most `MAX` entries. Deserialisation fails as soon as it reads more.

@@ -32,12 +32,7 @@ fn sign_against(bytes: &[u8]) -> Result<Signature, SignerError> {
             stream.read_exact(&mut [0; 100]).unwrap();
             stream.write_all(bytes).unwrap();
         });
-        AgentKey {
-            agent,
-            public,
-            is_certified: false,
-        }
-        .sign_hash(&Hash::ZERO)
+        AgentKey { agent, public, is_certified: false }.sign_hash(&Hash::ZERO)
     })
 }
 
@@ -78,19 +73,9 @@ fn a_silent_agent_times_out_also_when_its_backlog_is_full() {
 fn no_key_signs_a_hash_as_a_handshake() {
     let dir = tempfile::tempdir().unwrap();
     let (agent, public) = (SshAgent::at(dir.path().join("agent")), secret().public());
-    for key in [
-        &AgentKey {
-            agent,
-            public,
-            is_certified: false,
-        } as &dyn KeySigner,
-        &secret(),
-    ] {
+    for key in [&AgentKey { agent, public, is_certified: false } as &dyn KeySigner, &secret()] {
         for message in [&[b' '; 32][..], &[b' '; 63], &[0; 130]] {
-            assert_eq!(
-                key.sign_handshake(message).unwrap_err().kind(),
-                SignerErrorKind::NotAHandshake
-            );
+            assert_eq!(key.sign_handshake(message).unwrap_err().kind(), SignerErrorKind::NotAHandshake);
         }
     }
 }
@@ -108,11 +93,7 @@ impl Refusing {
         let dir = tempfile::tempdir().unwrap();
         let agent = SshAgent::at(dir.path().join("agent"));
         let (asked, is_locked) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-        let (listener, count, locked) = (
-            UnixListener::bind(&agent.socket).unwrap(),
-            asked.clone(),
-            is_locked.clone(),
-        );
+        let (listener, count, locked) = (UnixListener::bind(&agent.socket).unwrap(), asked.clone(), is_locked.clone());
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let mut length = [0; 4];
@@ -131,12 +112,7 @@ impl Refusing {
                 stream.write_all(&string(&response)).unwrap();
             }
         });
-        Self {
-            agent,
-            asked,
-            is_locked,
-            _dir: dir,
-        }
+        Self { agent, asked, is_locked, _dir: dir }
     }
 }
 
@@ -147,10 +123,7 @@ fn one_of_many_handshakes_reaches_an_agent_that_declines() {
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
-                assert_eq!(
-                    key.sign_handshake(&[b' '; 130]).unwrap_err().kind(),
-                    SignerErrorKind::Refused
-                );
+                assert_eq!(key.sign_handshake(&[b' '; 130]).unwrap_err().kind(), SignerErrorKind::Refused);
             });
         }
     });

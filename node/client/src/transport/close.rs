@@ -6,13 +6,7 @@ use crate::protocol::CloseCode;
 
 impl CloseCode {
     /// Every code.
-    const ALL: [Self; 5] = [
-        Self::Stopping,
-        Self::Stranger,
-        Self::Protocol,
-        Self::Replaced,
-        Self::Full,
-    ];
+    const ALL: [Self; 5] = [Self::Stopping, Self::Stranger, Self::Protocol, Self::Replaced, Self::Full];
 
     /// The error code in QUIC's application close frame.
     pub const fn number(self) -> VarInt {

@@ -85,11 +85,7 @@ impl Connector {
             return Err(HandshakeError::Signer(error));
         }
         let watched = self.identity.external_signer().map(|signer| {
-            Arc::new(WatchedSigner {
-                signer,
-                outstanding: Arc::clone(&self.outstanding),
-                failure: OnceLock::new(),
-            })
+            Arc::new(WatchedSigner { signer, outstanding: Arc::clone(&self.outstanding), failure: OnceLock::new() })
         });
         let identity = match watched.clone() {
             Some(watched) => TlsIdentity::new_with(watched).map_err(setup_error)?,
@@ -108,10 +104,7 @@ impl Connector {
         if let Some(key) = unexpected_key.get() {
             return Err(HandshakeError::KeyMismatch(*key));
         }
-        result.map_err(|_| {
-            self.slow_signer()
-                .map_or(HandshakeError::TimedOut(limit), HandshakeError::Signer)
-        })?
+        result.map_err(|_| self.slow_signer().map_or(HandshakeError::TimedOut(limit), HandshakeError::Signer))?
     }
 
     async fn handshake_on_thread(

@@ -64,11 +64,7 @@ pub struct FrameReader<R> {
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Creates a reader for frames of at most `cap` bytes.
     pub fn new(source: R, cap: usize) -> Self {
-        Self {
-            source,
-            buffer: BytesMut::new(),
-            cap,
-        }
+        Self { source, buffer: BytesMut::new(), cap }
     }
 
     /// The payload of the next frame, or `None` if the stream ended at a frame boundary.
@@ -89,11 +85,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 self.buffer.reserve(READ_BYTES);
             }
             if self.source.read_buf(&mut self.buffer).await? == 0 {
-                return if self.buffer.is_empty() {
-                    Ok(None)
-                } else {
-                    Err(FrameError::Cut)
-                };
+                return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Cut) };
             }
         }
     }

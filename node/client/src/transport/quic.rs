@@ -87,9 +87,7 @@ pub fn accept_config(timeouts: ConnectionTimeouts) -> TransportConfig {
 /// The parameters of connections that this node dials to a peer.
 pub fn dial_config(timeouts: ConnectionTimeouts) -> TransportConfig {
     let mut config = base_config(timeouts);
-    config
-        .receive_window(VarInt::from_u32(PEER_WINDOW))
-        .max_concurrent_uni_streams(VarInt::from(PEER_STREAMS));
+    config.receive_window(VarInt::from_u32(PEER_WINDOW)).max_concurrent_uni_streams(VarInt::from(PEER_STREAMS));
     config
 }
 

@@ -72,11 +72,7 @@ pub async fn resolve(names: &[String], max_wait: Duration) -> Result<Vec<SocketA
 /// Like [`resolve`], but waits as long as a look-up can take, unless each name has failed before.
 pub async fn first_answer(names: &[String]) -> Result<Vec<SocketAddr>, DnsError> {
     let has_failed = |name: &String| matches!(pending_error(name), Some(DnsError::Failed { .. }));
-    let max_wait = if names.iter().all(has_failed) {
-        FRESH_ANSWER_WAIT
-    } else {
-        LONGEST_LOOKUP
-    };
+    let max_wait = if names.iter().all(has_failed) { FRESH_ANSWER_WAIT } else { LONGEST_LOOKUP };
     resolve(names, max_wait).await
 }
 
@@ -109,11 +105,7 @@ impl DnsEntry {
 fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<DnsEntry> {
     if let Some(address) = literal {
         let addresses = vec![address];
-        return watch::channel(DnsEntry {
-            addresses,
-            ..DnsEntry::default()
-        })
-        .1;
+        return watch::channel(DnsEntry { addresses, ..DnsEntry::default() }).1;
     }
     let mut names = NAMES.lock();
     if names.len() >= MAX_NAMES {

@@ -39,11 +39,7 @@ fn verifying(roots: Vec<CertificateDer<'static>>, checks_name: bool) -> Result<C
     store.add_parsable_certificates(roots.clone());
     let provider = Arc::clone(config.crypto_provider());
     let standard = WebPkiServerVerifier::builder_with_provider(store.into(), provider).build()?;
-    let verifier = Arc::new(RootsVerifier {
-        standard,
-        roots,
-        checks_name,
-    });
+    let verifier = Arc::new(RootsVerifier { standard, roots, checks_name });
     config.dangerous().set_certificate_verifier(verifier);
     Ok(config)
 }
@@ -66,10 +62,7 @@ impl ServerCertVerifier for RootsVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verdict = match self
-            .standard
-            .verify_server_cert(certificate, intermediates, name, ocsp, now)
-        {
+        let verdict = match self.standard.verify_server_cert(certificate, intermediates, name, ocsp, now) {
             // rustls has no variant for this error. It is found after the validity period has been checked.
             Err(error) if error.to_string().contains("CaUsedAsEndEntity") => {
                 if !self.roots.contains(certificate) {

@@ -51,11 +51,7 @@ impl TlsIdentity {
         let der = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(secret.to_pkcs8_der().to_vec()));
         let signer = provider.key_provider.load_private_key(der)?;
         let public = CertificateDer::from(secret.public().spki_der().to_vec());
-        Ok(Self {
-            provider,
-            key: Arc::new(CertifiedKey::new(vec![public], signer)),
-            external: None,
-        })
+        Ok(Self { provider, key: Arc::new(CertifiedKey::new(vec![public], signer)), external: None })
     }
 
     /// Like [`Self::new`], with any signer. rustls calls it synchronously, so async code must connect through a
@@ -116,11 +112,8 @@ impl TlsIdentity {
         alpn: &[u8],
         unexpected_key: UnexpectedKey,
     ) -> Result<ClientConfig, Error> {
-        let verifier = PinnedKey {
-            unexpected_key,
-            expected,
-            algorithms: self.provider.signature_verification_algorithms,
-        };
+        let verifier =
+            PinnedKey { unexpected_key, expected, algorithms: self.provider.signature_verification_algorithms };
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
@@ -164,10 +157,7 @@ impl Signer for ExternalKey {
 
 /// The key that the other side of a connection has proven to hold.
 pub fn proven_key(connection: &quinn::Connection) -> Option<PublicKey> {
-    let identity = connection
-        .peer_identity()?
-        .downcast::<Vec<CertificateDer<'static>>>()
-        .ok()?;
+    let identity = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     match identity.as_slice() {
         [only] => PublicKey::from_spki_der(only),
         _ => None,
@@ -269,9 +259,7 @@ impl ServerCertVerifier for PinnedKey {
             Ok(ServerCertVerified::assertion())
         } else {
             self.unexpected_key.get_or_init(|| presented);
-            Err(Error::InvalidCertificate(
-                CertificateError::ApplicationVerificationFailure,
-            ))
+            Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
         }
     }
 

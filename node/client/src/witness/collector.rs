@@ -63,12 +63,7 @@ impl Collector {
         let identity = TlsIdentity::new(&key).map_err(|error| ClientError::Setup(error.to_string()))?;
         let connections = Vec::from_iter(policy.witnesses().iter().map(|witness| {
             let address = witness.address.as_ref()?;
-            Some(WitnessConnection::new(
-                identity.clone(),
-                policy.network(),
-                witness.key,
-                address,
-            ))
+            Some(WitnessConnection::new(identity.clone(), policy.network(), witness.key, address))
         }));
         Ok(Self { policy, connections })
     }
@@ -81,9 +76,7 @@ impl Collector {
     /// Collects cosignatures of the highest head that enough witnesses hold. `timeout` limits each of its two steps.
     pub async fn collect_highest(&self, timeout: Duration) -> Collection {
         let is_enough = |heads: &[Answer<_>]| heads.iter().flatten().count() >= self.policy.threshold();
-        let heads = self
-            .ask(WitnessConnection::head, |_| true, is_enough, timeout, HEAD_GRACE)
-            .await;
+        let heads = self.ask(WitnessConnection::head, |_| true, is_enough, timeout, HEAD_GRACE).await;
         // Any head may be a lie, so all of them are candidates.
         let blocks = BTreeSet::from_iter(heads.iter().flatten().map(|head| (head.height, head.hash)));
         // If too few witnesses respond, this step can still find a conflict between them.
@@ -118,17 +111,7 @@ impl Collector {
             let best = best(answers);
             best.cosignatures.is_some() || (blocks.len() == 1 && best.conflicts.len() > spare)
         };
-        best(
-            &self
-                .ask(
-                    |witness| cosign_each(witness, blocks),
-                    is_final,
-                    is_decided,
-                    timeout,
-                    GRACE,
-                )
-                .await,
-        )
+        best(&self.ask(|witness| cosign_each(witness, blocks), is_final, is_decided, timeout, GRACE).await)
     }
 
     /// Sorts the answers about one block. Each answer has an outcome for each of `blocks`.
@@ -148,10 +131,7 @@ impl Collector {
             let head = heads.get(index)?.as_ref().ok()?;
             let disputes = |outcomes: &Vec<_>| {
                 matches!(outcome(outcomes, (height, hash)), CosignOutcome::Cosigned { .. })
-                    && matches!(
-                        outcome(outcomes, (head.height, head.hash)),
-                        CosignOutcome::Conflict { .. }
-                    )
+                    && matches!(outcome(outcomes, (head.height, head.hash)), CosignOutcome::Conflict { .. })
             };
             let mut all = self.policy.witnesses().iter().zip(answers);
             let (other, _) = all.find(|(_, answer)| answer.as_ref().is_ok_and(disputes))?;
@@ -164,11 +144,7 @@ impl Collector {
                 Ok(CosignOutcome::Conflict { hash }) => Some(format!("{height}: {hash}")),
                 _ => forked_head(index),
             };
-            conflicts.extend(
-                conflict
-                    .as_ref()
-                    .map(|block| format!("{name} has another block {block}")),
-            );
+            conflicts.extend(conflict.as_ref().map(|block| format!("{name} has another block {block}")));
             match answer {
                 Ok(CosignOutcome::Cosigned { time, signature }) => entries.push((witness.key, time, signature)),
                 Ok(CosignOutcome::Conflict { .. }) => {}
@@ -181,12 +157,7 @@ impl Collector {
         }
         let cosignatures = (entries.len() >= self.policy.threshold())
             .then(|| Cosignatures::new(self.policy.network(), height, hash, entries));
-        Collection {
-            cosignatures,
-            conflicts,
-            failures,
-            heads: Vec::new(),
-        }
+        Collection { cosignatures, conflicts, failures, heads: Vec::new() }
     }
 
     /// Sends `request` to each witness until its answer `is_final`, and returns the answers in the order of the policy.
@@ -208,11 +179,7 @@ impl Collector {
         };
         let (mut answers, mut pending) = (Vec::new(), FuturesUnordered::new());
         for (index, witness) in self.connections.iter().enumerate() {
-            let reason = if witness.is_some() {
-                "no response in time"
-            } else {
-                "the policy has no address for it"
-            };
+            let reason = if witness.is_some() { "no response in time" } else { "the policy has no address for it" };
             answers.push(Err(WitnessCallError::Unreachable(reason.to_owned())));
             pending.extend(witness.as_ref().map(|witness| send(index, witness, Duration::ZERO)));
         }
@@ -238,10 +205,7 @@ impl Collector {
             if is_retried {
                 pending.push(send(index, witness, RETRY_INTERVAL));
             }
-            if let Some(end) = Instant::now()
-                .checked_add(grace)
-                .filter(|end| is_ending && *end < timer.deadline())
-            {
+            if let Some(end) = Instant::now().checked_add(grace).filter(|end| is_ending && *end < timer.deadline()) {
                 timer.as_mut().reset(end);
             }
         }

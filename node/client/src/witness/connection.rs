@@ -28,10 +28,8 @@ use crate::transport::tls::TlsIdentity;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The limit for a request to a witness that is alive. It allows for a large batch on a slow link.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-const TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
-    idle: Duration::from_secs(5),
-    keep_alive: Some(Duration::from_secs(1)),
-};
+const TIMEOUTS: ConnectionTimeouts =
+    ConnectionTimeouts { idle: Duration::from_secs(5), keep_alive: Some(Duration::from_secs(1)) };
 
 /// A witness's answer to a request for a cosignature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,13 +122,7 @@ impl WitnessConnection {
     pub async fn cosign(&self, height: Height, hash: Hash) -> Result<CosignOutcome, WitnessCallError> {
         match self.call(&Request::Cosign { height, hash }).await? {
             Response::Cosigned { time, signature } => {
-                let statement = WitnessStatement {
-                    network: self.network,
-                    witness: self.witness,
-                    height,
-                    hash,
-                    time,
-                };
+                let statement = WitnessStatement { network: self.network, witness: self.witness, height, hash, time };
                 statement
                     .is_signed(&signature)
                     .then_some(CosignOutcome::Cosigned { time, signature })
@@ -186,9 +178,7 @@ impl WitnessConnection {
 
     async fn handshake(&self, address: SocketAddr) -> Result<Connection, WitnessCallError> {
         let transport = quic::client_config(TIMEOUTS);
-        let connecting = self
-            .connector
-            .connect(address, self.witness, &[ALPN], transport, CONNECT_TIMEOUT);
+        let connecting = self.connector.connect(address, self.witness, &[ALPN], transport, CONNECT_TIMEOUT);
         connecting.await.map_err(|error| match error {
             HandshakeError::KeyMismatch(key) => WitnessCallError::OtherKey(key),
             HandshakeError::Signer(error) => WitnessCallError::Signer(error),
@@ -205,9 +195,7 @@ async fn exchange(connection: &Connection, request: &Request) -> Result<Response
     match FrameReader::new(receive, MAX_SHORT_FRAME_BYTES).next_value().await {
         Ok(response) => response.ok_or_else(|| unreachable("it ended the stream without a response")),
         Err(error) if error.is_protocol_violation() => Err(WitnessCallError::Protocol(error.to_string())),
-        Err(error) => Err(connection
-            .close_reason()
-            .map_or_else(|| unreachable(error), unreachable)),
+        Err(error) => Err(connection.close_reason().map_or_else(|| unreachable(error), unreachable)),
     }
 }
 

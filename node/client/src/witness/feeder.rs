@@ -198,9 +198,9 @@ impl Feeder {
     async fn status(&self) -> Result<NodeStatus, FeedError> {
         match self.reader().status().await.map_err(node_error)? {
             status if status.role == "joining" => Err(node_error("it is still in state sync")),
-            status if status.role == "retired" => Err(node_error(
-                "it was removed from the network; restart the feeder with another node",
-            )),
+            status if status.role == "retired" => {
+                Err(node_error("it was removed from the network; restart the feeder with another node"))
+            }
             status => Ok(status),
         }
     }

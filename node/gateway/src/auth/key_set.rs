@@ -86,17 +86,11 @@ impl KeyCache {
     /// Begins with the keys of `previous`, if they come from the same place.
     pub(super) fn start(source: KeySource, previous: Option<&Self>) -> Self {
         let previous = previous.filter(|it| it.source.issuer == source.issuer && it.source.jwks_uri == source.jwks_uri);
-        let (publisher, state) = watch::channel(FetchState {
-            attempted_at: None,
-            keys: previous.and_then(|it| it.current(Instant::now())),
-        });
+        let (publisher, state) =
+            watch::channel(FetchState { attempted_at: None, keys: previous.and_then(|it| it.current(Instant::now())) });
         let (requests, receiver) = mpsc::channel(1);
         tokio::spawn(source.clone().keep_current(publisher, receiver));
-        Self {
-            source,
-            state,
-            requests,
-        }
+        Self { source, state, requests }
     }
 
     /// The cached keys, unless they are too old at `now`.
@@ -112,18 +106,14 @@ impl KeyCache {
         let wait = async {
             loop {
                 let is_final = state.borrow_and_update().attempted_at >= Some(now);
-                let keys = self
-                    .current(now)
-                    .filter(|keys| keys.fetched_at >= now || sufficient(keys));
+                let keys = self.current(now).filter(|keys| keys.fetched_at >= now || sufficient(keys));
                 if is_final || keys.is_some() {
                     return keys;
                 }
                 state.changed().await.ok()?;
             }
         };
-        timeout(FETCH_TIMEOUT.saturating_add(MIN_FETCH_INTERVAL), wait)
-            .await
-            .ok()?
+        timeout(FETCH_TIMEOUT.saturating_add(MIN_FETCH_INTERVAL), wait).await.ok()?
     }
 }
 
@@ -143,11 +133,7 @@ impl KeySet {
         if keys.is_empty() {
             problems.insert("the key set has no usable key, so every JWT is refused".to_owned());
         }
-        Self {
-            fetched_at,
-            keys,
-            problems,
-        }
+        Self { fetched_at, keys, problems }
     }
 
     /// What the log must say about this set. Any caller can cause a fetch, so nothing is repeated from `previous`.
@@ -157,12 +143,7 @@ impl KeySet {
             .into_iter()
             .flat_map(|set| &set.keys)
             .filter(|old| !self.keys.iter().any(|key| key.id == old.id))
-            .map(|old| {
-                format!(
-                    "dropped {} from the key set; its tokens are refused",
-                    label(old.id.as_deref())
-                )
-            });
+            .map(|old| format!("dropped {} from the key set; its tokens are refused", label(old.id.as_deref())));
         self.problems.iter().filter(is_new).cloned().chain(withdrawn).collect()
     }
 
@@ -190,9 +171,7 @@ impl IssuerKey {
         let jwk = Jwk::deserialize(&json).map_err(|_| MALFORMED)?;
         let (key, common) = (DecodingKey::from_jwk(&jwk).map_err(|_| MALFORMED)?, jwk.common);
         if !matches!(common.public_key_use, None | Some(PublicKeyUse::Signature))
-            || common
-                .key_operations
-                .is_some_and(|uses| !uses.contains(&KeyOperations::Verify))
+            || common.key_operations.is_some_and(|uses| !uses.contains(&KeyOperations::Verify))
         {
             return Err("it is not for signatures");
         }
@@ -204,11 +183,7 @@ impl IssuerKey {
             Some(Ok(algorithm)) if algorithm.family() == key.family() => Some(algorithm),
             Some(_) => return Err("its `alg` is not a supported signature algorithm for its type"),
         };
-        Ok(Self {
-            id: common.key_id,
-            algorithm,
-            key,
-        })
+        Ok(Self { id: common.key_id, algorithm, key })
     }
 }
 
@@ -264,9 +239,7 @@ impl KeySource {
         let url = secure_url("issuer", &url)?;
         let DiscoveryDocument { issuer, jwks_uri } = get(&url).await?;
         if issuer != self.issuer {
-            return Err(format!(
-                "{url} names the issuer {issuer:.200}, which `issuer` in [oidc] must equal exactly"
-            ));
+            return Err(format!("{url} names the issuer {issuer:.200}, which `issuer` in [oidc] must equal exactly"));
         }
         let keys = secure_url("jwks_uri", &jwks_uri)?;
         if url.scheme() == "https" && keys.scheme() != "https" {
@@ -286,10 +259,8 @@ async fn get<T: DeserializeOwned>(url: &Url) -> Result<T, String> {
 
 async fn download(url: &Url) -> Result<Vec<u8>, FetchError> {
     let _already_installed = rustls::crypto::ring::default_provider().install_default();
-    let mut client = Client::builder()
-        .user_agent("quipu-gateway")
-        .redirect(redirect::Policy::none())
-        .timeout(FETCH_TIMEOUT);
+    let mut client =
+        Client::builder().user_agent("quipu-gateway").redirect(redirect::Policy::none()).timeout(FETCH_TIMEOUT);
     if is_loopback(url) {
         client = client.no_proxy();
     }
@@ -342,10 +313,7 @@ mod tests {
             let set = set_of(&[good.clone(), key_with(field, value)]);
             let warnings = set.warnings(None);
             assert_eq!(warnings.len(), 1, "{warnings:?}");
-            assert!(
-                warnings[0].starts_with(&format!("ignoring the key a: {reason}")),
-                "{warnings:?}"
-            );
+            assert!(warnings[0].starts_with(&format!("ignoring the key a: {reason}")), "{warnings:?}");
             assert!(set.warnings(Some(&set)).is_empty());
         }
         let before = set_of(&[good.clone(), key_with("kid", "old\n")]);

@@ -53,11 +53,7 @@ impl OidcVerifier {
             Some(previous) if previous.keys.source == source => previous.keys.clone(),
             _ => KeyCache::start(source, previous.map(|previous| &previous.keys)),
         };
-        Self {
-            settings,
-            keys,
-            verified: Mutex::default(),
-        }
+        Self { settings, keys, verified: Mutex::default() }
     }
 
     pub(super) async fn identify(&self, token: &str, hash: TokenHash) -> Result<Arc<Identity>, Problem> {
@@ -90,16 +86,8 @@ impl OidcVerifier {
         let header = header.ok_or_else(|| refusal(&ErrorKind::InvalidToken))?;
         // RFC 8725, section 3.11: the issuer's keys also sign JWTs that grant no access.
         let kind = media_type(header.typ.as_deref().unwrap_or("JWT"));
-        if !self
-            .settings
-            .token_types
-            .as_slice()
-            .iter()
-            .any(|it| media_type(it) == kind)
-        {
-            return Err(unauthorized(
-                "has a `typ` that is not among the `token_types` of [oidc]",
-            ));
+        if !self.settings.token_types.as_slice().iter().any(|it| media_type(it) == kind) {
+            return Err(unauthorized("has a `typ` that is not among the `token_types` of [oidc]"));
         }
         // Without a key id, only the signature can show whether the key is known.
         let has_key = |keys: &KeySet| match header.kid {
@@ -120,9 +108,7 @@ impl OidcVerifier {
         if let Some(name) = &self.settings.audience_claim {
             let audiences = self.settings.audience.as_slice();
             if !audiences.iter().any(|audience| has_claim(&claims, name, audience)) {
-                return Err(unauthorized(&format!(
-                    "does not have the audience in its `{name}` claim"
-                )));
+                return Err(unauthorized(&format!("does not have the audience in its `{name}` claim")));
             }
         }
         Ok((claims, keys))
@@ -174,14 +160,8 @@ impl OidcVerifier {
         let id = self.id_of(claims)?;
         let mut callers = self.settings.callers.iter();
         match callers.find(|caller| caller.claims.iter().all(|required| satisfies(claims, required))) {
-            Some(caller) => Ok(Identity {
-                id,
-                grant: caller.grant.clone(),
-            }),
-            None => Err(Problem::new(
-                FORBIDDEN,
-                format!("no entry of [[oidc.callers]] matches {id}"),
-            )),
+            Some(caller) => Ok(Identity { id, grant: caller.grant.clone() }),
+            None => Err(Problem::new(FORBIDDEN, format!("no entry of [[oidc.callers]] matches {id}"))),
         }
     }
 }

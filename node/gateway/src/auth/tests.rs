@@ -10,11 +10,8 @@ use futures_util::FutureExt as _;
 use super::*;
 
 async fn call_with(auth: &Authenticator, values: &[&str]) -> Result<Caller, Problem> {
-    let headers = HeaderMap::from_iter(
-        values
-            .iter()
-            .map(|value| (header::AUTHORIZATION, value.as_bytes().try_into().unwrap())),
-    );
+    let headers =
+        HeaderMap::from_iter(values.iter().map(|value| (header::AUTHORIZATION, value.as_bytes().try_into().unwrap())));
     auth.authenticate(&headers).await
 }
 
@@ -28,11 +25,7 @@ async fn outcome(auth: &Authenticator, token: &str) -> String {
         Ok(caller) => format!("200 {} with {}", caller.id(), caller.key()),
         Err(problem) => {
             let problem = serde_json::to_value(problem).unwrap();
-            assert!(
-                token
-                    .split('.')
-                    .all(|part| part.len() < 16 || !problem.to_string().contains(part))
-            );
+            assert!(token.split('.').all(|part| part.len() < 16 || !problem.to_string().contains(part)));
             format!("{} {}", problem["status"], problem["detail"].as_str().unwrap())
         }
     }
@@ -40,31 +33,22 @@ async fn outcome(auth: &Authenticator, token: &str) -> String {
 
 async fn check(auth: &Authenticator, token: &str, expected: &str) {
     let outcome = outcome(auth, token).await;
-    assert!(
-        outcome.starts_with(expected),
-        "expected {expected}, got {outcome}, for {token}"
-    );
+    assert!(outcome.starts_with(expected), "expected {expected}, got {outcome}, for {token}");
 }
 
 async fn wait_until_revoked(caller: Caller) {
-    tokio::time::timeout(Duration::from_secs(120), caller.revoked())
-        .await
-        .unwrap();
+    tokio::time::timeout(Duration::from_secs(120), caller.revoked()).await.unwrap();
 }
 
 fn add(file: &ConfigFile, name: &str, namespace: &str, access: Access) -> String {
-    file.add_token(name, Grant::new(format!("/{name}.key"), vec![namespace.into()], access))
-        .unwrap()
+    file.add_token(name, Grant::new(format!("/{name}.key"), vec![namespace.into()], access)).unwrap()
 }
 
 #[tokio::test]
 async fn a_token_gives_exactly_its_grant() {
     let dir = tempfile::tempdir().unwrap();
     let file = ConfigFile::in_dir(dir.path());
-    let (token, reader) = (
-        add(&file, "a", "usd", Access::Write),
-        add(&file, "b", "*", Access::Read),
-    );
+    let (token, reader) = (add(&file, "a", "usd", Access::Write), add(&file, "b", "*", Access::Read));
     let auth = Authenticator::open(file, None).unwrap();
     check(&auth, &token, "200 token:a with /a.key").await;
     check(&auth, &reader, "200 token:b with /b.key").await;

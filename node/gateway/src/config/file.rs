@@ -56,19 +56,13 @@ impl ConfigFile {
     /// `gateway.toml` in `dir`. If the file does not exist, it counts as empty.
     #[must_use]
     pub fn in_dir(dir: &Path) -> Self {
-        Self {
-            is_optional: true,
-            ..Self::at(dir.join("gateway.toml"))
-        }
+        Self { is_optional: true, ..Self::at(dir.join("gateway.toml")) }
     }
 
     /// The file at `path`, which must exist, except for [`Self::add_token`].
     #[must_use]
     pub fn at(path: PathBuf) -> Self {
-        Self {
-            path: std::path::absolute(&path).unwrap_or(path),
-            is_optional: false,
-        }
+        Self { path: std::path::absolute(&path).unwrap_or(path), is_optional: false }
     }
 
     /// The file's absolute path.
@@ -114,11 +108,7 @@ impl ConfigFile {
     /// If the name is taken, if the name, the grant or the file is invalid, or if the file cannot be replaced.
     pub fn add_token(&self, name: &str, grant: Grant) -> Result<String, ConfigError> {
         let token = new_token().map_err(|error| self.io(error))?;
-        let entry = StaticToken {
-            name: name.to_owned(),
-            sha256: hash_token(&token),
-            grant,
-        };
+        let entry = StaticToken { name: name.to_owned(), sha256: hash_token(&token), grant };
         entry.validate().map_err(|reason| self.invalid(reason))?;
         let fields = toml::to_string(&entry).map_err(|error| self.invalid(error.to_string()))?;
         fs::create_dir_all(self.folder()).map_err(|error| self.io(error))?;
@@ -161,9 +151,7 @@ impl ConfigFile {
         if !Config::parse(&text).is_ok_and(|edited| edited.tokens == config.tokens) {
             return Err(self.not_editable());
         }
-        check_size(&text)
-            .and_then(|()| replace(&target, &text, 0o644))
-            .map_err(|error| self.io(error))
+        check_size(&text).and_then(|()| replace(&target, &text, 0o644)).map_err(|error| self.io(error))
     }
 
     fn load(&self, is_optional: bool) -> Result<(String, Config), ConfigError> {
@@ -235,9 +223,7 @@ fn read_text(path: &Path) -> io::Result<String> {
 
 fn check_size(text: &str) -> io::Result<()> {
     if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(io::Error::other(format!(
-            "the file is limited to {MAX_FILE_BYTES} bytes"
-        )));
+        return Err(io::Error::other(format!("the file is limited to {MAX_FILE_BYTES} bytes")));
     }
     Ok(())
 }

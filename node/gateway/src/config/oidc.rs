@@ -100,10 +100,7 @@ impl OidcSettings {
             }
         }
         self.audience.validate("audience")?;
-        ensure(
-            self.audience_claim.as_deref() != Some(""),
-            "`audience_claim` cannot be empty",
-        )?;
+        ensure(self.audience_claim.as_deref() != Some(""), "`audience_claim` cannot be empty")?;
         self.subject_claims.validate("subject_claims")?;
         ensure(
             !self.subject_claims.as_slice().iter().any(|name| name.contains('#')),
@@ -120,12 +117,9 @@ impl OidcSettings {
         )?;
         (1..).zip(&self.callers).try_for_each(|(number, caller)| {
             let is_selective = !caller.claims.is_empty() && !caller.claims.iter().any(|claim| claim.value.is_empty());
-            ensure(
-                is_selective,
-                "`claims` needs claims with values, such as { sub = \"billing\" }",
-            )
-            .and(caller.grant.validate())
-            .map_err(|reason| format!("entry {number} of [[oidc.callers]]: {reason}"))
+            ensure(is_selective, "`claims` needs claims with values, such as { sub = \"billing\" }")
+                .and(caller.grant.validate())
+                .map_err(|reason| format!("entry {number} of [[oidc.callers]]: {reason}"))
         })
     }
 }

@@ -29,14 +29,7 @@ fn the_first_format_opens_with_key_paths_relative_to_the_file() {
     assert_eq!(config.tokens[1].grant.requests_per_second, Some(500));
     let billing = dir.path().join("keys/billing.key");
     let keys = Vec::from_iter(config.grants_mut().map(|grant| grant.key.as_str()));
-    assert_eq!(
-        keys,
-        [
-            billing.to_str().unwrap(),
-            "agent:/etc/quipu/auditor.pub",
-            "/etc/quipu/shop.key"
-        ]
-    );
+    assert_eq!(keys, [billing.to_str().unwrap(), "agent:/etc/quipu/auditor.pub", "/etc/quipu/shop.key"]);
     assert!(matches!(ConfigFile::at(billing).read(), Err(ConfigError::Io(..))));
 
     let (dir, file) = file_with(&FIXTURE.replace("agent:/etc/quipu/", "agent:"));
@@ -49,17 +42,9 @@ fn the_first_format_opens_with_key_paths_relative_to_the_file() {
 fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
     let hash = |token| hex::encode(hash_token(token));
     for (from, to, expected) in [
-        (
-            hash("billing-secret").as_str(),
-            "SECRET",
-            "line 4: `sha256` must be the token's SHA-256",
-        ),
+        (hash("billing-secret").as_str(), "SECRET", "line 4: `sha256` must be the token's SHA-256"),
         (&hash("billing-secret"), &hash(""), "an empty token"),
-        (
-            &hash("billing-secret"),
-            &hash("auditor-secret"),
-            "entry 2 of [[tokens]]: an earlier entry",
-        ),
+        (&hash("billing-secret"), &hash("auditor-secret"), "entry 2 of [[tokens]]: an earlier entry"),
         ("requests_per_second = 500", "token = 'SECRET'", "unknown field `token`"),
         ("claims =", "rate = 1\nclaims =", "unknown field `rate`"),
         ("= 500", "= 'SECRET'", "invalid type: string, expected u32"),
@@ -77,11 +62,7 @@ fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
         ("claims =", "claims = { a = 1, b = {} } #", "`claims` must map"),
         ("claims =", "claims = { a = ['SECRET'] } #", "`claims` must map"),
         ("claims =", "claims = { a = 1.5 } #", "`claims` must map"),
-        (
-            "keys/billing.key",
-            &format!("qgw_{}", hash("")),
-            "line 5 contains a token",
-        ),
+        ("keys/billing.key", &format!("qgw_{}", hash("")), "line 5 contains a token"),
         ("payer", "", "`claims` needs"),
         ("https://login.example.org/realms/bank", "", "`issuer` must be a name"),
         ("= 60", "= 60\nother_issuers = ['a?b']", "`other_issuers` must"),
@@ -99,15 +80,8 @@ fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
         ("= 30", "= 301", "`leeway_seconds`"),
         ("#", &"#".repeat(1 << 20), "limited to 1048576 bytes"),
     ] {
-        let error = file_with(&FIXTURE.replacen(from, to, 1))
-            .1
-            .tokens()
-            .expect_err(expected)
-            .to_string();
-        assert!(
-            error.contains(expected) && !error.contains("SECRET"),
-            "{expected}: {error}"
-        );
+        let error = file_with(&FIXTURE.replacen(from, to, 1)).1.tokens().expect_err(expected).to_string();
+        assert!(error.contains(expected) && !error.contains("SECRET"), "{expected}: {error}");
     }
     let insecure = FIXTURE.replacen("https://", "http://", 1);
     assert!(Config::parse(&insecure).is_ok());
@@ -129,12 +103,7 @@ fn edits_keep_comments_links_and_the_mode() {
     let token = file.add_token("new", grant()).unwrap();
     assert!(text().starts_with(FIXTURE) && !text().contains(&token[4..]));
     assert_eq!(file.tokens().unwrap()[2], ("new".into(), grant()));
-    assert!(
-        file.add_token("new", grant())
-            .unwrap_err()
-            .to_string()
-            .contains("exists")
-    );
+    assert!(file.add_token("new", grant()).unwrap_err().to_string().contains("exists"));
     file.revoke_token("auditor").unwrap();
     file.revoke_token("new").unwrap();
     let cut = FIXTURE.rfind("[[tokens]]").unwrap()..FIXTURE.find("# Single").unwrap();
@@ -151,12 +120,7 @@ fn revoking_removes_every_entry_of_the_name_and_no_other() {
 
     let entry = |name| format!("{{name='{name}',sha256='{name:0>64}',key='k',namespaces=['*'],access='read'}}");
     let (_dir, file) = file_with(&format!("tokens = [\n{}, {}\n]", entry("a"), entry("b")));
-    assert!(
-        file.revoke_token("a")
-            .unwrap_err()
-            .to_string()
-            .contains("edit the file yourself")
-    );
+    assert!(file.revoke_token("a").unwrap_err().to_string().contains("edit the file yourself"));
     assert_eq!(file.tokens().unwrap().len(), 2);
 }
 

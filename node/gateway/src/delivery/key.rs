@@ -25,10 +25,7 @@ impl Key {
                 "send one Idempotency-Key of 1 to {MAX_KEY_BYTES} printable ASCII characters, with or without quotes"
             ))
         })?;
-        Ok(Some(Self(blake3::derive_key(
-            "quipu gateway 1 idempotency key",
-            &codec::encode(&(caller, text)),
-        ))))
+        Ok(Some(Self(blake3::derive_key("quipu gateway 1 idempotency key", &codec::encode(&(caller, text))))))
     }
 
     /// The name of this key's marker, and what the marker holds of a request. Neither reveals the key's hash.

@@ -112,28 +112,16 @@ pub(super) struct Slot<'a> {
 impl<'a> Slot<'a> {
     pub(super) fn new(markers: &'a Markers, ledgers: &'a Ledgers, key: Key, fingerprint: Fingerprint) -> Self {
         let (name, request) = key.marker_hashes(fingerprint);
-        Self {
-            markers,
-            ledgers,
-            key: format!("{PREFIX}{}", hex::encode(name)).into_bytes(),
-            request,
-        }
+        Self { markers, ledgers, key: format!("{PREFIX}{}", hex::encode(name)).into_bytes(), request }
     }
 
     fn put(&self, value: Vec<u8>) -> Operation {
-        Operation::Put {
-            namespace: self.markers.namespace.clone(),
-            key: self.key.clone(),
-            value,
-        }
+        Operation::Put { namespace: self.markers.namespace.clone(), key: self.key.clone(), value }
     }
 
     fn operations(&self, outcome: Outcome) -> [Operation; OPERATIONS] {
-        let marker = Marker {
-            request: self.request,
-            expires: now().saturating_add(self.markers.retention).as_secs(),
-            outcome,
-        };
+        let marker =
+            Marker { request: self.request, expires: now().saturating_add(self.markers.retention).as_secs(), outcome };
         let absent = Operation::Require {
             namespace: self.markers.namespace.clone(),
             key: self.key.clone(),
@@ -176,10 +164,8 @@ impl<'a> Slot<'a> {
             return Ok((reply, end));
         }
         let (status, body) = (reply.status, String::from_utf8_lossy(&reply.body).into_owned());
-        let write = Write {
-            operations: self.operations(Outcome::Answered { status, body }).into(),
-            ..Write::default()
-        };
+        let write =
+            Write { operations: self.operations(Outcome::Answered { status, body }).into(), ..Write::default() };
         let (recorded, _) = deliver(caller, None, |reply, _| reply, self.ledgers, write).await?;
         match self.find().await? {
             Some((first, End::Replayed)) if recorded.status == StatusCode::OK => Ok((first, End::Final)),
@@ -220,17 +206,10 @@ impl<'a> Slot<'a> {
             }
         };
         let first = match marker.outcome {
-            Outcome::Answered { status, body } => Reply {
-                status,
-                body: body.into_bytes(),
-            },
+            Outcome::Answered { status, body } => Reply { status, body: body.into_bytes() },
             Outcome::Applied { hash } => Reply::applied(id, version, hash),
         };
-        Ok(Some(if marker.request == self.request {
-            (first, End::Replayed)
-        } else {
-            (reused(&first), End::Open)
-        }))
+        Ok(Some(if marker.request == self.request { (first, End::Replayed) } else { (reused(&first), End::Open) }))
     }
 
     /// A false marker could make the caller try again with a new key, or the gateway delete a private value.

@@ -40,11 +40,7 @@ pub(super) fn now() -> Duration {
 
 impl Record {
     pub(super) fn new(fingerprint: Fingerprint, state: State) -> Self {
-        Self {
-            written_at: now(),
-            fingerprint,
-            state,
-        }
+        Self { written_at: now(), fingerprint, state }
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {

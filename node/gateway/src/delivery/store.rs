@@ -81,10 +81,7 @@ impl Drop for JoinOnDrop {
 impl Store {
     /// It must be called in the Tokio runtime of the requests.
     pub(super) fn open(dir: &Path, network: NetworkId, retention: Duration) -> Result<Self, StoreError> {
-        Self::try_open(dir, network, retention).map_err(|cause| StoreError {
-            dir: dir.to_owned(),
-            cause,
-        })
+        Self::try_open(dir, network, retention).map_err(|cause| StoreError { dir: dir.to_owned(), cause })
     }
 
     fn try_open(dir: &Path, network: NetworkId, retention: Duration) -> Result<Self, OpenError> {
@@ -116,18 +113,9 @@ impl Store {
             is_failing: Arc::clone(&is_failing),
             runtime: Handle::current(),
         };
-        let writer = std::thread::Builder::new()
-            .name("idempotency".to_owned())
-            .spawn(move || group_commit.run(&puts))?;
-        Ok(Self {
-            database,
-            locks,
-            retention,
-            is_failing,
-            queue,
-            _writer: JoinOnDrop(Some(writer)),
-            _lock: lock,
-        })
+        let writer =
+            std::thread::Builder::new().name("idempotency".to_owned()).spawn(move || group_commit.run(&puts))?;
+        Ok(Self { database, locks, retention, is_failing, queue, _writer: JoinOnDrop(Some(writer)), _lock: lock })
     }
 
     pub(super) fn is_failing(&self) -> bool {
@@ -142,16 +130,10 @@ impl Store {
             Ok(value) => value,
             Err(_) => {
                 let database = Arc::clone(&self.database);
-                tokio::task::spawn_blocking(move || database.get(key))
-                    .await?
-                    .map_err(io::Error::other)?
+                tokio::task::spawn_blocking(move || database.get(key)).await?.map_err(io::Error::other)?
             }
         };
-        let record = value
-            .as_deref()
-            .map(Record::decode)
-            .transpose()
-            .map_err(io::Error::other)?;
+        let record = value.as_deref().map(Record::decode).transpose().map_err(io::Error::other)?;
         Ok(record.filter(|record| !record.is_expired(self.retention)))
     }
 

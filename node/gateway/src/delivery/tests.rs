@@ -13,12 +13,8 @@ const NETWORK: NetworkId = NetworkId(Hash::ZERO);
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn headers(values: &[&str]) -> HeaderMap {
-    let header = |value: &&str| {
-        (
-            "idempotency-key".parse().unwrap(),
-            HeaderValue::from_bytes(value.as_bytes()).unwrap(),
-        )
-    };
+    let header =
+        |value: &&str| ("idempotency-key".parse().unwrap(), HeaderValue::from_bytes(value.as_bytes()).unwrap());
     values.iter().map(header).collect()
 }
 
@@ -27,26 +23,12 @@ fn key(caller: &str, value: &str) -> Key {
 }
 
 fn answered() -> State {
-    State::Answered {
-        status: 200,
-        body: vec![7; 100],
-    }
+    State::Answered { status: 200, body: vec![7; 100] }
 }
 
 #[test]
 fn invalid_keys_are_refused() {
-    for value in [
-        "",
-        "\"",
-        "\"\"",
-        "\"a",
-        "\"a\"b\"",
-        r#""a\""#,
-        r#""\a""#,
-        "a\tb",
-        "é",
-        &"a".repeat(256),
-    ] {
+    for value in ["", "\"", "\"\"", "\"a", "\"a\"b\"", r#""a\""#, r#""\a""#, "a\tb", "é", &"a".repeat(256)] {
         assert!(Key::of("caller", &headers(&[value])).is_err(), "{value}");
     }
     assert!(Key::of("caller", &headers(&["a", "a"])).is_err());
@@ -75,22 +57,11 @@ proptest! {
 async fn expired_records_are_ignored_and_then_removed() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path(), NETWORK, HOUR).unwrap();
-    let intent = Intent {
-        nonce: Default::default(),
-        deadline: TimeMs(1),
-        home: NETWORK,
-        legs: Vec::new(),
-    };
-    let signed = State::Signed {
-        write: SignedWrite::Intent(SignedIntent::new(intent)),
-        is_sharded: true,
-    };
-    for (state, hours, is_kept) in [
-        (answered(), 0, true),
-        (answered(), 2, false),
-        (signed.clone(), 23, true),
-        (signed, 25, false),
-    ] {
+    let intent = Intent { nonce: Default::default(), deadline: TimeMs(1), home: NETWORK, legs: Vec::new() };
+    let signed = State::Signed { write: SignedWrite::Intent(SignedIntent::new(intent)), is_sharded: true };
+    for (state, hours, is_kept) in
+        [(answered(), 0, true), (answered(), 2, false), (signed.clone(), 23, true), (signed, 25, false)]
+    {
         let (key, mut record) = (Key([hours; 32]), Record::new([0; 32], state));
         record.written_at -= HOUR * hours.into();
         store.put(key, &record).await.unwrap();
@@ -118,11 +89,7 @@ async fn a_store_that_is_in_use_foreign_or_damaged_is_refused_but_a_torn_write_i
     fs::write(&log, [&intact[..200], b"damage", &intact[206..]].concat()).unwrap();
     assert!(open(NETWORK).unwrap_err().contains("Corruption"));
     fs::write(&log, &intact[..intact.len() - 9]).unwrap();
-    assert!(
-        open(NetworkId(Hash::from_bytes([1; 32])))
-            .unwrap_err()
-            .contains("another network")
-    );
+    assert!(open(NetworkId(Hash::from_bytes([1; 32]))).unwrap_err().contains("another network"));
 
     let store = open(NETWORK).unwrap();
     assert_eq!(store.get(Key([7; 32])).await.unwrap(), Some(record));

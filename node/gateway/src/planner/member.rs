@@ -59,12 +59,7 @@ impl MemberPlanner {
     /// `read_timeout` applies to each read of the membership or of an asset.
     #[must_use]
     pub fn new(ledgers: Ledgers, read_timeout: Duration) -> Self {
-        Self {
-            sender: ledgers.first().signer().public(),
-            ledgers,
-            read_timeout,
-            cache: Mutex::default(),
-        }
+        Self { sender: ledgers.first().signer().public(), ledgers, read_timeout, cache: Mutex::default() }
     }
 
     /// The cache and when it was read, unless this caller should read it again.
@@ -80,11 +75,7 @@ impl MemberPlanner {
             Some(cache) if cache.read_at > read_at => {}
             Some(cache) if cache.read_at == read_at => cache.known = known,
             cache => {
-                *cache = Some(AssetCache {
-                    known,
-                    read_at,
-                    is_refreshing: false,
-                });
+                *cache = Some(AssetCache { known, read_at, is_refreshing: false });
             }
         }
     }
@@ -159,9 +150,7 @@ impl Steps<'_> {
         let mut plan = Plan::new(context);
         for (number, step) in self.steps.iter().enumerate() {
             if step.needs_memo() && !options.has_memo {
-                return Err(PlanError::Invalid(
-                    "a forced transfer needs a reason in `memo`".to_owned(),
-                ));
+                return Err(PlanError::Invalid("a forced transfer needs a reason in `memo`".to_owned()));
             }
             let (mut step, id) = (step.clone(), (options.default_id)(number));
             if let Step::Instruction(draft) = &mut step {

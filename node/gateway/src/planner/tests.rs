@@ -52,11 +52,7 @@ fn administrator() -> SecretKey {
 async fn add_cash(ledger: &Ledger) {
     let approve = |hash| vec![(development::ORGANISATION.to_owned(), administrator().sign(&hash))];
     let (network, expires_at, level) = (ledger.network(), clock::wall().plus(60_000), Level::POLICIES);
-    let request = Upgrade {
-        network,
-        level,
-        expires_at,
-    };
+    let request = Upgrade { network, level, expires_at };
     let (writer, approvals) = (ledger.writer(), approve(request.hash()));
     writer.apply(&[Approved { request, approvals }.to_put()]).await.unwrap();
 
@@ -67,10 +63,7 @@ async fn add_cash(ledger: &Ledger) {
         action: GovernanceAction::SetPolicy(cash(), Policy::Assets),
     };
     let approvals = approve(request.hash());
-    writer
-        .apply(&Approved { request, approvals }.operations())
-        .await
-        .unwrap();
+    writer.apply(&Approved { request, approvals }.operations()).await.unwrap();
 
     let (genesis, mut membership) = (ledger.genesis.block(), ledger.genesis.membership().clone());
     let (name, writers) = (cash(), vec![Grant::Everyone]);
@@ -96,12 +89,8 @@ async fn add_cash(ledger: &Ledger) {
 
 async fn plan(planner: &dyn Planner, operations: &str, owner: Option<&str>) -> Result<Planned, PlanError> {
     let body = format!(r#"{{"operations": [{operations}]}}"#);
-    let options = PlanOptions {
-        owned: Vec::new(),
-        owner: owner.map(str::to_owned),
-        default_id: &|_| None,
-        has_memo: false,
-    };
+    let options =
+        PlanOptions { owned: Vec::new(), owner: owner.map(str::to_owned), default_id: &|_| None, has_memo: false };
     let draft = planner.parse(Source::List(body.as_bytes()), &cash()).unwrap();
     draft.plan(options).await
 }
@@ -133,10 +122,7 @@ async fn pay_and_refuse(ledger: &Ledger) {
     assert!(text.starts_with("Invalid(\"`owner` applies only to puts"), "{text}");
     // The caller's own text is quoted as it was written, even if it looks like an option.
     let text = error(&payment.replace("12.50", "--owner"), None).await;
-    assert!(
-        text.starts_with("Invalid(\"operation 0: the amount '--owner'"),
-        "{text}"
-    );
+    assert!(text.starts_with("Invalid(\"operation 0: the amount '--owner'"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

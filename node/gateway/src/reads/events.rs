@@ -29,14 +29,9 @@ pub(super) fn relay(reader: Reader, source: OpenStream) -> Response {
         }
     };
     let partial = Vec::new();
-    let chunks = stream::unfold(
-        Relay {
-            reader,
-            source,
-            partial,
-        },
-        |mut relay| async move { Some((Ok::<_, Infallible>(relay.next().await?), relay)) },
-    );
+    let chunks = stream::unfold(Relay { reader, source, partial }, |mut relay| async move {
+        Some((Ok::<_, Infallible>(relay.next().await?), relay))
+    });
     let headers = [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
     (headers, Body::from_stream(chunks.take_until(end))).into_response()
 }
@@ -55,10 +50,7 @@ impl Relay {
                 Ok(Ok(Some(chunk))) if self.partial.len() < MAX_EVENT_BYTES => chunk,
                 _ => return self.reopen().await,
             };
-            self.reader
-                .memory
-                .resize(self.partial.len().saturating_add(chunk.len()))
-                .ok()?;
+            self.reader.memory.resize(self.partial.len().saturating_add(chunk.len())).ok()?;
             if let Some(events) = take_whole_events(&mut self.partial, &chunk) {
                 return self.filter(&String::from_utf8_lossy(&events)).await;
             }
@@ -85,10 +77,7 @@ impl Relay {
                 output.extend_from_slice(b":\n\n");
                 continue;
             };
-            let (name, data) = (
-                field("event: ").unwrap_or_default(),
-                field("data: ").unwrap_or_default(),
-            );
+            let (name, data) = (field("event: ").unwrap_or_default(), field("data: ").unwrap_or_default());
             let data = match name {
                 "transaction" => self.reader.visibility.transaction(data.as_bytes()).await.ok()?,
                 "block" => Some(data.into()),

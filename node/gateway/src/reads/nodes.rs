@@ -21,13 +21,7 @@ const WAITING_ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 /// For this long, the nodes are tried again while one of them reports that it has no leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(10);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const RELAYED_HEADERS: [&str; 5] = [
-    "content-type",
-    "retry-after",
-    "quipu-height",
-    "quipu-version",
-    "quipu-in-doubt",
-];
+const RELAYED_HEADERS: [&str; 5] = ["content-type", "retry-after", "quipu-height", "quipu-version", "quipu-in-doubt"];
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -64,10 +58,7 @@ pub(super) struct OpenStream {
 
 impl Nodes {
     pub(super) fn new(network: NetworkId, client: &Client, urls: &[String], section: String) -> Arc<Self> {
-        let node = |url: &String| Node {
-            url: url.clone(),
-            is_identified: AtomicBool::new(false),
-        };
+        let node = |url: &String| Node { url: url.clone(), is_identified: AtomicBool::new(false) };
         Arc::new(Self {
             network,
             client: client.clone(),
@@ -91,19 +82,10 @@ impl Nodes {
     pub(super) async fn fetch(&self, target: &Target, memory: &mut MemoryReservation) -> Result<Answer, Problem> {
         target.check()?;
         let started = Instant::now();
-        let patience = if target.has_parameter("wait") {
-            WAITING_ANSWER_TIMEOUT
-        } else {
-            ANSWER_TIMEOUT
-        };
+        let patience = if target.has_parameter("wait") { WAITING_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
         loop {
             let (mut last, mut lacks_leader, mut causes) = (None, false, Vec::new());
-            let order = self
-                .nodes
-                .iter()
-                .enumerate()
-                .cycle()
-                .skip(self.preferred.load(Ordering::Relaxed));
+            let order = self.nodes.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
             for (index, node) in order.take(self.nodes.len()) {
                 let attempt = timeout(patience, self.ask((index, node), target, memory)).await;
                 match attempt.unwrap_or_else(|_| Err("no answer in time".into())) {
@@ -129,15 +111,8 @@ impl Nodes {
     }
 
     fn unreachable(&self, causes: &[String]) -> Problem {
-        let cause = if causes.is_empty() {
-            "no `urls` are set".to_owned()
-        } else {
-            causes.join("; ")
-        };
-        unavailable(format!(
-            "{cause}; see [{}] in the gateway's configuration, which is read at start",
-            self.section
-        ))
+        let cause = if causes.is_empty() { "no `urls` are set".to_owned() } else { causes.join("; ") };
+        unavailable(format!("{cause}; see [{}] in the gateway's configuration, which is read at start", self.section))
     }
 
     async fn ask(
@@ -158,9 +133,7 @@ impl Nodes {
         }
         if target.may_lag() {
             // Any linearizable read makes the node catch up.
-            let barrier = self
-                .send((index, node), &Target::fixed("/v1/governance"), memory)
-                .await?;
+            let barrier = self.send((index, node), &Target::fixed("/v1/governance"), memory).await?;
             if !barrier.is_final() {
                 return Ok(barrier);
             }
@@ -184,14 +157,8 @@ impl Nodes {
             body: Vec::new(),
             stream: None,
         };
-        let content_type = answer
-            .headers
-            .get(header::CONTENT_TYPE)
-            .and_then(|value| value.to_str().ok());
-        match (
-            answer.status.as_u16(),
-            content_type.and_then(|value| value.split(';').next()),
-        ) {
+        let content_type = answer.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        match (answer.status.as_u16(), content_type.and_then(|value| value.split(';').next())) {
             // These are about the gateway, so the caller must not get them as its own.
             (401 | 403, _) => return Err("it refuses the gateway's `token_file`, or needs one".into()),
             (421, _) => return Err("its `http.hosts` does not list this host name".into()),

@@ -77,9 +77,7 @@ impl Reader {
         names.push(self.own_name().to_owned());
         names.sort();
         let names = names.join(", ");
-        Ok(Problem::invalid(format!(
-            "each shard has its own blocks, so 'shard' must be one of: {names}"
-        )))
+        Ok(Problem::invalid(format!("each shard has its own blocks, so 'shard' must be one of: {names}")))
     }
 
     /// Directs the read to another shard if that has the transaction, so that `wait` is not spent on the wrong ledger.
@@ -122,15 +120,9 @@ impl Reader {
     }
 
     async fn other_shards(&mut self) -> Result<Vec<Shard>, Problem> {
-        let governance = self
-            .nodes
-            .fetch(&Target::fixed("/v1/governance"), &mut self.memory)
-            .await?;
+        let governance = self.nodes.fetch(&Target::fixed("/v1/governance"), &mut self.memory).await?;
         if governance.status != StatusCode::OK {
-            return Err(unavailable(format!(
-                "cannot list the shards: {}",
-                governance.field("detail")
-            )));
+            return Err(unavailable(format!("cannot list the shards: {}", governance.field("detail"))));
         }
         let sharded: Vec<Namespace> = serde_json::from_value(governance.field("sharded")).unwrap_or_default();
         let own = self.visibility.member.ledgers.first();

@@ -64,9 +64,7 @@ impl Upstreams {
             if shard.urls.is_empty() || !shard.shards.is_empty() {
                 return Err(format!("[reads.shards.{name}] needs `urls`, and takes no `shards`"));
             }
-            let client = shard
-                .client(dir)
-                .map_err(|error| format!("[reads.shards.{name}]: {error}"))?;
+            let client = shard.client(dir).map_err(|error| format!("[reads.shards.{name}]: {error}"))?;
             shards.insert(name.clone(), (client, shard.urls.clone()));
         }
         let client = settings.client(dir).map_err(|error| format!("[reads]: {error}"))?;
@@ -90,10 +88,7 @@ impl Upstreams {
     }
 
     pub(super) fn shard(&self, network: NetworkId, link: &Contact) -> Arc<Nodes> {
-        let configured = self
-            .shards
-            .get(&network.to_string())
-            .or(self.shards.get(link.name.as_str()));
+        let configured = self.shards.get(&network.to_string()).or(self.shards.get(link.name.as_str()));
         let (client, urls) = configured.map_or((&self.anonymous, &link.urls), |(client, urls)| (client, urls));
         let mut known = self.shard_nodes.lock();
         known.retain(|other, nodes| *other != network || nodes.urls().eq(urls));
@@ -111,10 +106,7 @@ impl ReadSettings {
         if let Some(file) = &self.token_file {
             // A service mesh may encrypt the connection, so this is no error.
             for url in self.urls.iter().filter(|url| secure_url("urls", url).is_err()) {
-                tracing::warn!(
-                    url,
-                    "the token in `token_file` goes to this node without TLS; use https://"
-                );
+                tracing::warn!(url, "the token in `token_file` goes to this node without TLS; use https://");
             }
             // The path stays out of errors, because it may be a token that was pasted by mistake.
             let value = [b"Bearer ", read(&dir.join(file), "`token_file`")?.trim_ascii()].concat();

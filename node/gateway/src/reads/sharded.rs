@@ -66,16 +66,9 @@ pub(super) async fn scan(shards: &Shards, mut params: Params, reader: Reader) ->
     let limit = usize::try_from(params.take_limit()?).unwrap_or(1).min(MAX_PAGE_ENTRIES);
     let consistency = params.take_consistency()?;
     reject_rest(&mut params, "at")?;
-    let turn = timeout(
-        shards.ledgers().first().timeout,
-        reader.gateway.upstreams.scans.acquire(),
-    )
-    .await;
+    let turn = timeout(shards.ledgers().first().timeout, reader.gateway.upstreams.scans.acquire()).await;
     let _turn = turn.map_err(|_| reply::unavailable("too many scans of sharded namespaces are waiting"))?;
-    let listing = shards
-        .scan(&range, after.as_deref(), limit, consistency)
-        .await
-        .map_err(problem)?;
+    let listing = shards.scan(&range, after.as_deref(), limit, consistency).await.map_err(problem)?;
     let (mut entries, mut next, mut bytes) = (Vec::new(), listing.next, 0_usize);
     for (_, entry) in listing.items {
         entries.push(EntryView::new(shards.namespace().as_str(), &entry));
@@ -96,9 +89,7 @@ pub(super) async fn proof(shards: &Shards, mut params: Params, memory: MemoryRes
     let key = params.segment(3, "key")?;
     // For a longer key, the node would close the connection that all callers of this member share.
     if stored_key(key).len() > MAX_KEY_BYTES {
-        return Err(Problem::invalid(format!(
-            "a key and its bucket have at most {MAX_KEY_BYTES} bytes"
-        )));
+        return Err(Problem::invalid(format!("a key and its bucket have at most {MAX_KEY_BYTES} bytes")));
     }
     let query = StateQuery::Key(StateKey::new(shards.namespace(), key));
     let proven = match shards.prove(&query, at, 1).await {
@@ -129,11 +120,7 @@ pub(super) async fn history(
         return answer.into_response(reader.memory);
     }
     let mut page = parse(&reader.visibility.listing(&answer.body).await?)?;
-    let entries = page
-        .get_mut("entries")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten();
+    let entries = page.get_mut("entries").and_then(Value::as_array_mut).into_iter().flatten();
     for stored in entries.filter_map(|entry| entry.get_mut("key")) {
         *stored = json!(Text::from(key));
     }
@@ -146,9 +133,7 @@ pub(super) async fn history(
 /// Refuses unknown parameters, and `unsupported`, which the route takes for other namespaces.
 fn reject_rest(params: &mut Params, unsupported: &str) -> Result<(), Problem> {
     match params.take_bytes(unsupported)? {
-        Some(_) => Err(Problem::invalid(format!(
-            "this route takes no '{unsupported}' for a sharded namespace"
-        ))),
+        Some(_) => Err(Problem::invalid(format!("this route takes no '{unsupported}' for a sharded namespace"))),
         None => params.reject_unknown(),
     }
 }

@@ -53,12 +53,7 @@ impl Target {
 
     pub(super) fn url(&self, base: &str) -> String {
         let separator = if self.query.is_empty() { "" } else { "?" };
-        format!(
-            "{}{}{separator}{}",
-            base.trim_end_matches('/'),
-            self.path,
-            self.query.join("&")
-        )
+        format!("{}{}{separator}{}", base.trim_end_matches('/'), self.path, self.query.join("&"))
     }
 
     pub(super) fn has_parameter(&self, name: &str) -> bool {

@@ -31,11 +31,7 @@ pub(super) struct Visibility {
 
 impl Visibility {
     pub(super) const fn new(caller: Caller, member: Arc<Member>) -> Self {
-        Self {
-            caller,
-            member,
-            shared: None,
-        }
+        Self { caller, member, shared: None }
     }
 
     pub(super) fn confine_to(&mut self, shared: Option<Vec<Namespace>>) {
@@ -96,11 +92,7 @@ impl Visibility {
             return Ok(Some(json.to_vec()));
         };
         let is_visible = transaction.pointer("/operations/0").is_some();
-        let mut operations = transaction
-            .get("operations")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten();
+        let mut operations = transaction.get("operations").and_then(Value::as_array).into_iter().flatten();
         let only_reads = operations.all(|operation| operation.get("kind").is_none_or(|kind| kind == "require"));
         let Some(fields) = transaction.as_object_mut().filter(|_| is_visible) else {
             return Ok(None);
@@ -206,8 +198,5 @@ pub(super) fn parse(json: &[u8]) -> Result<Value, Problem> {
 }
 
 pub(super) fn foreign_transaction() -> Problem {
-    Problem::new(
-        FORBIDDEN,
-        "the transaction uses a namespace that this token may not read",
-    )
+    Problem::new(FORBIDDEN, "the transaction uses a namespace that this token may not read")
 }

@@ -26,9 +26,7 @@ pub(super) async fn verify(ledgers: &Ledgers, reply: Reply) -> Result<Reply, Pro
     if let Err(cause) = prove(ledgers, &mut answer).await {
         let id = hash(&answer, "id").or_else(|| hash(&answer, "intent"));
         let id = id.map_or_else(|| "an earlier payment".to_owned(), |id| id.to_string());
-        return Err(unknown(format!(
-            "a node has reported the outcome of {id}, but it is not proven: {cause}"
-        )));
+        return Err(unknown(format!("a node has reported the outcome of {id}, but it is not proven: {cause}")));
     }
     Ok(Reply::json(reply.status, &answer))
 }
@@ -46,10 +44,7 @@ async fn prove(ledgers: &Ledgers, answer: &mut Map<String, Value>) -> Result<(),
     let intent = hash(answer, "intent").map(IntentId);
     let id = match (hash(answer, "id"), intent) {
         (Some(id), _) => TransactionId(id),
-        (None, Some(intent)) => ledger
-            .deciding_transaction(intent)
-            .await?
-            .ok_or("no node has the decision")?,
+        (None, Some(intent)) => ledger.deciding_transaction(intent).await?.ok_or("no node has the decision")?,
         (None, None) => return Err("its block is pruned; without wait=certified you get the node's answer".into()),
     };
     let receipt = ledger.client.receipt(id, ledger.timeout).await?;
@@ -69,9 +64,7 @@ async fn prove(ledgers: &Ledgers, answer: &mut Map<String, Value>) -> Result<(),
 
 /// The shard of this name. Its genesis came from a node, so the first ledger must prove its link to it.
 async fn linked_shard(ledgers: &Ledgers, name: &str) -> Result<Ledger, Unproven> {
-    let (first, find) = (ledgers.first(), || {
-        ledgers.known().into_iter().find(|it| it.name == name)
-    });
+    let (first, find) = (ledgers.first(), || ledgers.known().into_iter().find(|it| it.name == name));
     if find().is_none() {
         ledgers.add_linked(first).await?;
     }

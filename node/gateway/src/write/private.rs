@@ -22,14 +22,7 @@ use crate::reply::{Reply, unavailable};
 impl WriteRequest {
     async fn open_private(&self) -> Result<PrivateRequest<'_>, Problem> {
         self.params.reject_unknown()?;
-        PrivateRequest::open(
-            &self.gateway,
-            &self.caller,
-            Access::Write,
-            &self.params,
-            self.received_at,
-        )
-        .await
+        PrivateRequest::open(&self.gateway, &self.caller, Access::Write, &self.params, self.received_at).await
     }
 
     pub(super) async fn put_private(mut self) -> Result<Response, Problem> {
@@ -53,15 +46,10 @@ impl WriteRequest {
             let put = values.prepare_put(vault, identity, key, &value, &readers);
             let put = request.call(put).await?;
             *last_hash.lock() = Some(put.hash.clone());
-            Ok(Write {
-                hash: Some(put.hash),
-                ..write(put.operations)
-            })
+            Ok(Write { hash: Some(put.hash), ..write(put.operations) })
         };
         let public = fingerprint(self.parts.uri.path(), true, &codec::encode(&readers));
-        let (reply, is_replay) = self
-            .deliver(&request.member, &[].into(), public, with_hash, plan)
-            .await?;
+        let (reply, is_replay) = self.deliver(&request.member, &[].into(), public, with_hash, plan).await?;
         let hash = reply.field("hash");
         // Another gateway has put its own ciphertext, or settled the key in another way.
         let has_lost = (is_replay || reply.is_key_reused()) && hash.as_str() != last_hash.lock().as_deref();
@@ -108,9 +96,7 @@ impl WriteRequest {
             })
         };
         let public = fingerprint(self.parts.uri.path(), false, &[]);
-        let (mut reply, is_replay) = self
-            .deliver(&request.member, &[].into(), public, |reply, _| reply, plan)
-            .await?;
+        let (mut reply, is_replay) = self.deliver(&request.member, &[].into(), public, |reply, _| reply, plan).await?;
         // A replay does this too, because the first request may have ended before it.
         if reply.status == StatusCode::OK {
             let deleted = request.call(values.finish_erase(&request.vault, &path.key)).await?;
@@ -131,10 +117,7 @@ impl WriteRequest {
 
 /// No operation has an origin in the request, so a failed condition leads to a new plan.
 fn write(operations: Vec<Operation>) -> Write {
-    Write {
-        operations,
-        ..Write::default()
-    }
+    Write { operations, ..Write::default() }
 }
 
 /// Adds the hash that `operations` have put to the reply.

@@ -159,10 +159,7 @@ impl PutRequest {
     ) -> Result<Envelope<'static>, Problem> {
         let Self { value, memo, owner } = match format {
             BodyFormat::Json => object(body)?,
-            BodyFormat::Bytes => Self {
-                value: json!(Text::from(body)),
-                ..Self::default()
-            },
+            BodyFormat::Bytes => Self { value: json!(Text::from(body)), ..Self::default() },
         };
         Ok(Envelope {
             source: Source::One(json!({"op": "put", "key": Text::from(key), "value": value})),

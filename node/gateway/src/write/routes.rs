@@ -39,9 +39,7 @@ struct Wait {
     ),
 )]
 pub(crate) async fn apply(request: WriteRequest) -> Result<Response, Problem> {
-    request
-        .run(|request, format| ApplyRequest::decode(json_body(request, format)?))
-        .await
+    request.run(|request, format| ApplyRequest::decode(json_body(request, format)?)).await
 }
 
 /// Set the value of a key
@@ -77,9 +75,7 @@ pub(crate) async fn put(request: WriteRequest) -> Result<Response, Problem> {
     ),
 )]
 pub(crate) async fn pay(request: WriteRequest) -> Result<Response, Problem> {
-    request
-        .run(|request, format| PaymentRequest::decode(json_body(request, format)?))
-        .await
+    request.run(|request, format| PaymentRequest::decode(json_body(request, format)?)).await
 }
 
 /// Store a private value

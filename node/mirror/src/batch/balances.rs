@@ -70,16 +70,13 @@ impl BalanceChanges {
             let parse = |text| str::from_utf8(text).ok()?.parse().ok();
             self.add_amounts(key.map(Vec::from), [parse(available)?, parse(held)?]);
         }
-        let rows = self
-            .sums
-            .into_iter()
-            .map(|([ledger, account @ ..], [available, held])| {
-                let mut row = Row::of(&account);
-                for cell in [Cell::Decimal(available), Cell::Decimal(held), Cell::Binary(&ledger)] {
-                    row.push(dialect, cell);
-                }
-                row
-            });
+        let rows = self.sums.into_iter().map(|([ledger, account @ ..], [available, held])| {
+            let mut row = Row::of(&account);
+            for cell in [Cell::Decimal(available), Cell::Decimal(held), Cell::Binary(&ledger)] {
+                row.push(dialect, cell);
+            }
+            row
+        });
         Some(rows.collect())
     }
 

@@ -95,7 +95,5 @@ fn token_length(json: &str) -> Option<usize> {
 fn is_within_limits(number: &str) -> bool {
     let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     digits.bytes().filter(u8::is_ascii_digit).count() <= MAX_DIGITS
-        && exponent
-            .parse()
-            .is_ok_and(|exponent: i32| exponent.unsigned_abs() <= MAX_EXPONENT)
+        && exponent.parse().is_ok_and(|exponent: i32| exponent.unsigned_abs() <= MAX_EXPONENT)
 }

@@ -21,9 +21,7 @@ impl Session {
     pub(super) fn fill_version_2(&self) -> Result<()> {
         let (connection, prefix) = (&self.connection, &self.sql.prefix);
         // This comes first, because it locks out a mirror of an earlier release.
-        connection.execute(&format!(
-            "UPDATE {prefix}quipu_mirror SET schema_version = {SCHEMA_VERSION}"
-        ))?;
+        connection.execute(&format!("UPDATE {prefix}quipu_mirror SET schema_version = {SCHEMA_VERSION}"))?;
         for table in version_2_tables() {
             connection.execute(&format!("DELETE FROM {prefix}{}", table.name))?;
         }
@@ -31,9 +29,8 @@ impl Session {
             // An older SQLite may have computed other entries from escaped field names, which an update would not find.
             connection.execute("REINDEX state")?;
         }
-        let assets = connection.select(&format!(
-            "SELECT ledger, namespace, min(height) FROM {prefix}assets GROUP BY 1, 2"
-        ))?;
+        let assets =
+            connection.select(&format!("SELECT ledger, namespace, min(height) FROM {prefix}assets GROUP BY 1, 2"))?;
         let assets = FirstAssets::from_iter(assets.iter().filter_map(|row| {
             let mut fields = row.fields().flatten();
             Some(([fields.next()?, fields.next()?], number(fields.next()?)?))
@@ -41,15 +38,10 @@ impl Session {
         let writes = chain_table(Table::Writes);
         let (columns, key, input) = (names(&writes.columns), names(&writes.key), self.sql.input(&writes.key));
         let page = |filter| format!("SELECT {columns} FROM {prefix}writes {filter} ORDER BY {key} LIMIT {PAGE_ROWS}");
-        let (mut rows, next) = (
-            connection.select(&page(String::new()))?,
-            page(format!("WHERE ({key}) > ({input})")),
-        );
+        let (mut rows, next) = (connection.select(&page(String::new()))?, page(format!("WHERE ({key}) > ({input})")));
         while let Some(last) = rows.last() {
             rows.iter().try_for_each(|write| self.fill_in(write, &assets))?;
-            let after = Row::of(&Vec::from_iter(
-                writes.key.iter().map(|column| field(last, column.name)),
-            ));
+            let after = Row::of(&Vec::from_iter(writes.key.iter().map(|column| field(last, column.name))));
             rows = connection.query(&next, &writes.key, &[&after])?;
         }
         Ok(())
@@ -86,8 +78,5 @@ impl Session {
 
 /// A field of a row of `writes`. NULL is empty.
 fn field<'r>(write: &'r Row, name: &str) -> &'r [u8] {
-    chain_table(Table::Writes)
-        .field(write, name)
-        .flatten()
-        .unwrap_or_default()
+    chain_table(Table::Writes).field(write, name).flatten().unwrap_or_default()
 }

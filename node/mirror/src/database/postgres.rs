@@ -84,16 +84,10 @@ impl Postgres {
             // Some servers allow no second connection, so each stall gives later statements longer.
             sleep(PROBE_INTERVAL.saturating_mul(1 << self.server.stalls.load(Ordering::Relaxed).min(8))).await;
             let probe = async {
-                let rows = login::to_any_host(&self.server, true)
-                    .await?
-                    .query_typed(RUNNING, &[])
-                    .await;
+                let rows = login::to_any_host(&self.server, true).await?.query_typed(RUNNING, &[]).await;
                 rows.map_err(|error| errors::classify(&error))
             };
-            let silence = format!(
-                "the server has not answered a statement for {} s",
-                started.elapsed().as_secs()
-            );
+            let silence = format!("the server has not answered a statement for {} s", started.elapsed().as_secs());
             match timeout(PROBE_INTERVAL, Box::pin(probe)).await {
                 Ok(Ok(rows)) if !rows.is_empty() => {
                     (self.warn)(format!("{silence}; a trigger or an index may be slow"));
@@ -108,10 +102,7 @@ impl Postgres {
 
     /// Makes the views obey the row-level security of their reader, unless the user has set that option either way.
     fn secure_views(&self, prefix: &str) -> Result<()> {
-        if self
-            .select("SELECT WHERE current_setting('server_version_num')::int >= 150000")?
-            .is_empty()
-        {
+        if self.select("SELECT WHERE current_setting('server_version_num')::int >= 150000")?.is_empty() {
             (self.warn)(format!(
                 "before PostgreSQL 15, the views history, payments and {STATUS_VIEW} bypass row-level security; \
                  revoke them from restricted readers"
@@ -130,11 +121,7 @@ impl Postgres {
     /// Runs a query on the catalogue, in which `own_schema` has the `oid` of the mirror's schema if that exists.
     fn query_catalogue(&self, query: &str) -> Result<Vec<Row>> {
         let statement = format!("WITH own_schema AS (SELECT oid FROM pg_namespace WHERE nspname = ANY($1)) {query}");
-        self.query(
-            &statement,
-            &[Column::new("schema", ColumnType::Text)],
-            &[&Row::of(&[&self.server.schema])],
-        )
+        self.query(&statement, &[Column::new("schema", ColumnType::Text)], &[&Row::of(&[&self.server.schema])])
     }
 
     /// Disconnects a mirror of these tables that has hung in the middle of sending a statement or its rows. None of the
@@ -164,10 +151,7 @@ impl Connection for Postgres {
             let (element_types, array_types): (Vec<_>, Vec<_>) = columns.iter().map(types).unzip();
             let mut arrays = Vec::from_iter(element_types.iter().map(|element| Row::array(element, rows.len())));
             for row in rows {
-                arrays
-                    .iter_mut()
-                    .zip(row.fields())
-                    .for_each(|(array, field)| array.push_field(field));
+                arrays.iter_mut().zip(row.fields()).for_each(|(array, field)| array.push_field(field));
             }
             let parameters = arrays.iter().map(|array| Encoded(array.bytes())).zip(array_types);
             self.wait(async {
@@ -182,11 +166,7 @@ impl Connection for Postgres {
     }
 
     fn append(&self, sql: &Sql, SqlTable { name, columns, .. }: &SqlTable, rows: &[&Row]) -> Result<()> {
-        let statement = format!(
-            "COPY {}{name} ({}) FROM STDIN (FORMAT binary)",
-            sql.prefix,
-            names(columns)
-        );
+        let statement = format!("COPY {}{name} ({}) FROM STDIN (FORMAT binary)", sql.prefix, names(columns));
         let width = i16::try_from(columns.len()).expect("a table has few columns");
         for rows in chunks(rows) {
             let mut data = COPY_HEADER.to_vec();
@@ -232,9 +212,7 @@ impl Connection for Postgres {
 
     fn complete(&self, Sql { prefix, .. }: &Sql, has_new_tables: bool) -> Result<()> {
         if self.identity()?.is_none() {
-            self.execute(&format!(
-                "CREATE POLICY {RESTORED} ON {prefix}quipu_mirror USING (false)"
-            ))?;
+            self.execute(&format!("CREATE POLICY {RESTORED} ON {prefix}quipu_mirror USING (false)"))?;
         }
         let restricted = "SELECT relname FROM pg_class WHERE relnamespace = (TABLE own_schema) AND relrowsecurity";
         let is_ours = |row: &Row| version_1_tables().any(|table| row.first() == Some(table.name.as_bytes()));
@@ -242,9 +220,7 @@ impl Connection for Postgres {
         if has_new_tables && self.query_catalogue(restricted)?.iter().any(is_ours) {
             for SqlTable { name, .. } in version_2_tables() {
                 self.execute(&format!("ALTER TABLE {prefix}{name} ENABLE ROW LEVEL SECURITY"))?;
-                (self.warn)(format!(
-                    "the new table {name} has row-level security too; add a policy for its readers"
-                ));
+                (self.warn)(format!("the new table {name} has row-level security too; add a policy for its readers"));
             }
         }
         if has_new_tables {

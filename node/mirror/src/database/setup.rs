@@ -49,11 +49,7 @@ impl Database {
             ));
         }
         session.connection.prepare()?;
-        let access = if found == Tables::Current {
-            Access::Read
-        } else {
-            Access::Create
-        };
+        let access = if found == Tables::Current { Access::Read } else { Access::Create };
         self.known = Some(session.transaction(access, |session| {
             session.upgrade(self.inspect(session)?).map_err(|error| {
                 let advice = "nothing was changed; remove the cause, or make the mirror's user the owner of the tables";
@@ -123,9 +119,7 @@ impl Session {
 
     fn tables(&self) -> Result<Tables> {
         let rows = self.connection.relations()?;
-        let relations = rows
-            .iter()
-            .map(|row| (row.first(), row.fields().all(|field| field.is_some())));
+        let relations = rows.iter().map(|row| (row.first(), row.fields().all(|field| field.is_some())));
         let relations = BTreeMap::from_iter(relations);
         let is_ours = |name: &str| relations.get(&Some(name.as_bytes())).copied();
         // This comes first, because a later version may have other tables.
@@ -156,12 +150,7 @@ impl Session {
     /// The schema version of the positions, if there is a position. Fails if it is newer than this program's.
     pub(super) fn version(&self) -> Result<Option<u64>> {
         let statement = format!("SELECT max(schema_version) FROM {}quipu_mirror", self.sql.prefix);
-        match self
-            .connection
-            .select(&statement)?
-            .first()
-            .and_then(|row| number(row.first()?))
-        {
+        match self.connection.select(&statement)?.first().and_then(|row| number(row.first()?)) {
             Some(version) if version > SCHEMA_VERSION => Err(MirrorError::NewerSchema(version)),
             version => Ok(version),
         }

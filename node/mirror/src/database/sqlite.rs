@@ -35,16 +35,10 @@ pub(super) fn open(path: &Path, has_had_tables: bool) -> Result<Sqlite> {
     inner.busy_timeout(LOCK_TIMEOUT).map_err(classify)?;
     inner.set_prepared_statement_cache_capacity(32);
     // A reader needs the files `-wal` and `-shm`, and cannot create them without write access to the directory.
-    inner
-        .file_control(Some(MAIN_DB), FileControl::PersistWal(&mut 1))
-        .map_err(classify)?;
+    inner.file_control(Some(MAIN_DB), FileControl::PersistWal(&mut 1)).map_err(classify)?;
     // The log is beside the target of a symbolic link.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    Ok(Sqlite {
-        inner,
-        path,
-        log: Cell::default(),
-    })
+    Ok(Sqlite { inner, path, log: Cell::default() })
 }
 
 impl Sqlite {
@@ -61,9 +55,7 @@ impl Sqlite {
     /// Whether the open file has been deleted, renamed or replaced.
     fn has_moved(&self) -> bool {
         let mut has_moved = 0;
-        let asked = self
-            .inner
-            .file_control(Some(MAIN_DB), FileControl::HasMoved(&mut has_moved));
+        let asked = self.inner.file_control(Some(MAIN_DB), FileControl::HasMoved(&mut has_moved));
         asked.is_ok() && has_moved != 0
     }
 }
@@ -119,18 +111,11 @@ impl Connection for Sqlite {
 
     fn identity(&self) -> Result<Option<Vec<u8>>> {
         self.log.update(|known| known.or_else(|| self.inode("-wal")));
-        Ok(self
-            .inode("")
-            .filter(|_| !self.has_moved())
-            .map(|inode| inode.to_be_bytes().into()))
+        Ok(self.inode("").filter(|_| !self.has_moved()).map(|inode| inode.to_be_bytes().into()))
     }
 
     fn begin(&self, access: Access) -> Result<()> {
-        self.execute(if access == Access::Read {
-            "BEGIN"
-        } else {
-            "BEGIN IMMEDIATE"
-        })
+        self.execute(if access == Access::Read { "BEGIN" } else { "BEGIN IMMEDIATE" })
     }
 
     fn relations(&self) -> Result<Vec<Row>> {
@@ -142,13 +127,8 @@ impl Connection for Sqlite {
 
     fn prepare(&self) -> Result<()> {
         // In a UTF-16 file, text that is cast to a BLOB never equals a key, so the mirror would not find the shards.
-        if self
-            .select("SELECT 1 FROM pragma_encoding WHERE encoding = 'UTF-8'")?
-            .is_empty()
-        {
-            return Err(MirrorError::Refused(
-                "the file's encoding is not UTF-8; use a new file".to_owned(),
-            ));
+        if self.select("SELECT 1 FROM pragma_encoding WHERE encoding = 'UTF-8'")?.is_empty() {
+            return Err(MirrorError::Refused("the file's encoding is not UTF-8; use a new file".to_owned()));
         }
         // A power cut can lose the last transactions, but only whole ones, and the mirror then writes them again.
         // The cache has 32 MiB. A checkpoint follows 64 MiB of log, so it copies a page that several batches wrote once.
@@ -169,9 +149,9 @@ fn bind(statement: &mut Statement<'_>, columns: &[Column], row: &Row) -> Result<
 fn value(kind: ColumnType, field: &[u8]) -> ValueRef<'_> {
     match kind {
         ColumnType::Flag => ValueRef::Integer((field == [1]).into()),
-        ColumnType::Number => field
-            .try_into()
-            .map_or(ValueRef::Null, |bytes| ValueRef::Integer(i64::from_be_bytes(bytes))),
+        ColumnType::Number => {
+            field.try_into().map_or(ValueRef::Null, |bytes| ValueRef::Integer(i64::from_be_bytes(bytes)))
+        }
         ColumnType::Binary => ValueRef::Blob(field),
         ColumnType::Time | ColumnType::Decimal | ColumnType::Text | ColumnType::List => ValueRef::Text(field),
     }

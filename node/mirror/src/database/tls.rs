@@ -22,14 +22,8 @@ pub(super) fn connector(server: &Server, host: &Host) -> Result<MakeRustlsConnec
         }
         None => rustls_native_certs::load_native_certs().certs,
     };
-    let trust = if server.checks_name {
-        trusting
-    } else {
-        trusting_any_name
-    };
+    let trust = if server.checks_name { trusting } else { trusting_any_name };
     trust(roots).map(MakeRustlsConnect::new).map_err(|cause| {
-        MirrorError::Refused(format!(
-            "no usable root certificate: {cause}; name a PEM file with sslrootcert=FILE"
-        ))
+        MirrorError::Refused(format!("no usable root certificate: {cause}; name a PEM file with sslrootcert=FILE"))
     })
 }

@@ -97,16 +97,9 @@ pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) 
             warned_at = Some(Instant::now());
             mirror.warn(network, format_args!("retrying: {error}"));
         }
-        let left = options
-            .timeout
-            .checked_sub(progress_at.elapsed())
-            .filter(|_| !options.follow);
+        let left = options.timeout.checked_sub(progress_at.elapsed()).filter(|_| !options.follow);
         sleep(pause.min(left.unwrap_or(pause))).await;
-        pause = if is_database {
-            pause.saturating_mul(2).min(MAX_RETRY_PAUSE)
-        } else {
-            RETRY_PAUSE
-        };
+        pause = if is_database { pause.saturating_mul(2).min(MAX_RETRY_PAUSE) } else { RETRY_PAUSE };
     };
     nodes.close().await;
     result
@@ -114,10 +107,7 @@ pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) 
 
 impl<'m> Follower<'m> {
     async fn open(mirror: &'m Mirror, ledgers: &Ledgers, network: NetworkId) -> Result<Self, FollowError> {
-        let ledger = ledgers
-            .get(network)
-            .await
-            .map_err(|error| FollowError::Shard(Box::new(error)))?;
+        let ledger = ledgers.get(network).await.map_err(|error| FollowError::Shard(Box::new(error)))?;
         let is_first = network == ledgers.first().network();
         if is_first {
             ledger.genesis.name().clone_into(&mut mirror.status(network).name);
@@ -130,12 +120,7 @@ impl<'m> Follower<'m> {
                 "the network has no certificates, so only the leader's signature vouches for blocks and outcomes",
             );
         }
-        Ok(Self {
-            mirror,
-            network,
-            writer,
-            contacts: if is_first { &mirror.options.contacts } else { &[] },
-        })
+        Ok(Self { mirror, network, writer, contacts: if is_first { &mirror.options.contacts } else { &[] } })
     }
 
     async fn round(&mut self, nodes: &mut Nodes, is_retry: bool) -> Result<Turn, FollowError> {
@@ -143,11 +128,7 @@ impl<'m> Follower<'m> {
         if is_retry {
             nodes.discover(self.writer.ledger()).await;
         }
-        nodes.update(
-            self.writer.ledger(),
-            self.writer.verified().tip().membership(),
-            self.contacts,
-        )?;
+        nodes.update(self.writer.ledger(), self.writer.verified().tip().membership(), self.contacts)?;
         let (heads, mut result) = match nodes.survey(is_retry).await {
             Ok(mut heads) => {
                 self.check_heights(&mut heads, is_retry)?;
@@ -236,17 +217,11 @@ impl<'m> Follower<'m> {
         let mut turn = self.fetch(node, goal).await?;
         let started = Instant::now();
         while head.is_current && turn == Turn::Complete {
-            let (verified, remaining) = (
-                self.writer.verified().height(),
-                ROUND_TIME.saturating_sub(started.elapsed()),
-            );
+            let (verified, remaining) = (self.writer.verified().height(), ROUND_TIME.saturating_sub(started.elapsed()));
             if verified >= goal && (!follows || remaining.is_zero()) {
                 break;
             } else if remaining.is_zero() {
-                return Err(FollowError::Verify(
-                    node.name().to_owned(),
-                    VerifyError::NotCertified(verified.next()),
-                ));
+                return Err(FollowError::Verify(node.name().to_owned(), VerifyError::NotCertified(verified.next())));
             }
             sleep(POLL_INTERVAL).await;
             if verified < self.writer.tip() || node.await_block(verified, remaining).await {
@@ -323,9 +298,6 @@ impl<'m> Follower<'m> {
     }
 
     fn other_chain(&self, node: &Node) -> FollowError {
-        FollowError::Verify(
-            node.name().to_owned(),
-            VerifyError::OtherChain(self.writer.verified().height()),
-        )
+        FollowError::Verify(node.name().to_owned(), VerifyError::OtherChain(self.writer.verified().height()))
     }
 }

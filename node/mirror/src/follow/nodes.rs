@@ -137,17 +137,9 @@ impl Nodes {
         let mut asked = FuturesUnordered::from_iter(self.nodes.iter().map(Node::head));
         let (mut heads, mut tried, mut failure, mut limit) = (Vec::new(), Vec::new(), None, Duration::MAX);
         let half = self.nodes.iter().filter(|node| node.is_voter).count() / 2;
-        let has_majority = |heads: &[Head<'_>]| {
-            heads
-                .iter()
-                .filter(|head| head.is_current && head.node.is_voter)
-                .count()
-                > half
-        };
-        let needs_majority = self
-            .lacked_majority_at
-            .lock()
-            .is_none_or(|at| at.elapsed() >= AVOID_TIME);
+        let has_majority =
+            |heads: &[Head<'_>]| heads.iter().filter(|head| head.is_current && head.node.is_voter).count() > half;
+        let needs_majority = self.lacked_majority_at.lock().is_none_or(|at| at.elapsed() >= AVOID_TIME);
         while let Ok(Some(answer)) = timeout(limit, asked.next()).await {
             match answer {
                 Ok(head) => {
@@ -204,11 +196,7 @@ impl Node {
         if let Ok(height) = current {
             self.first_height.get_or_init(|| height);
         }
-        Ok(Head {
-            node: self,
-            is_current: current.is_ok(),
-            height: current.or(local)?,
-        })
+        Ok(Head { node: self, is_current: current.is_ok(), height: current.or(local)? })
     }
 
     /// The height of the last executed block.
@@ -230,10 +218,7 @@ impl Node {
     pub(super) async fn next_block(&self, blocks: &mut BlockReader) -> Result<Option<RecordedBlock>, FollowError> {
         let (limit, started) = (*self.block_timeout.lock(), Instant::now());
         let result = timeout(limit, blocks.next()).await;
-        *self.block_timeout.lock() = started
-            .elapsed()
-            .saturating_mul(2)
-            .clamp(REQUEST_TIMEOUT, MAX_BLOCK_TIMEOUT);
+        *self.block_timeout.lock() = started.elapsed().saturating_mul(2).clamp(REQUEST_TIMEOUT, MAX_BLOCK_TIMEOUT);
         let tried = || vec![format!("{}: no block within {limit:.0?}", self.name())];
         let result = result.map_err(|_| ReadError::from(ClientError::Unreachable { tried: tried() }))?;
         result.transpose().map_err(|error| match error {

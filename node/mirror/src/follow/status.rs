@@ -108,9 +108,7 @@ impl LedgerStatus {
     pub(super) fn on_position(&mut self, block: Option<BlockId>) {
         self.block = block;
         let (height, source) = (self.height(), self.source_height.unwrap_or_default());
-        let earlier = self
-            .awaited
-            .filter(|(awaited, _)| height < *awaited && *awaited <= source);
+        let earlier = self.awaited.filter(|(awaited, _)| height < *awaited && *awaited <= source);
         self.awaited = earlier.or((height < source).then_some((source, self.reported_at)));
     }
 }

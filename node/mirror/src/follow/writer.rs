@@ -140,9 +140,7 @@ impl<'m> Writer<'m> {
         if is_written && !self.batch.is_empty() {
             let next = Batch::new(self.batch.end().clone());
             let batch = std::mem::replace(&mut self.batch, next);
-            self.committing = Some(Box::pin(
-                self.mirror.in_database(|database| (database.commit(&batch), batch)),
-            ));
+            self.committing = Some(Box::pin(self.mirror.in_database(|database| (database.commit(&batch), batch))));
         }
         Ok(is_written)
     }
@@ -156,10 +154,7 @@ impl<'m> Writer<'m> {
         let is_written = result?;
         let network = self.ledger.network();
         if is_written && !batch.changes.omissions.is_empty() && self.mirror.status(network).json_omissions == 0 {
-            self.mirror.warn(
-                network,
-                "value_json cannot hold some JSON values; the table json_omissions lists them",
-            );
+            self.mirror.warn(network, "value_json cannot hold some JSON values; the table json_omissions lists them");
         }
         self.mirror.status(network).on_commit(&batch, is_written);
         if is_written {
@@ -175,9 +170,7 @@ impl<'m> Writer<'m> {
     async fn publish(&self, position: Position) -> Result<(), MirrorError> {
         let (network, context) = (position.network(), position.context());
         position.name().clone_into(&mut self.mirror.status(network).name);
-        self.mirror
-            .status(network)
-            .on_position(context.map(|context| context.tip().id()));
+        self.mirror.status(network).on_position(context.map(|context| context.tip().id()));
         if context.is_some_and(|context| context.governance().is_shard()) {
             let rings = self.mirror.in_database(move |database| database.rings(&position));
             self.mirror.add_rings(rings.await?);
@@ -188,9 +181,7 @@ impl<'m> Writer<'m> {
 
 async fn read_position(mirror: &Mirror, ledger: &Ledger, shards: Vec<NetworkId>) -> Result<Position, MirrorError> {
     let (name, network) = (ledger.genesis.name().to_owned(), ledger.network());
-    mirror
-        .in_database(move |database| database.position(&name, network, &shards))
-        .await
+    mirror.in_database(move |database| database.position(&name, network, &shards)).await
 }
 
 /// The other shards of the ledger's namespaces according to one of its nodes, if any answers. The list is unverified,
@@ -198,10 +189,7 @@ async fn read_position(mirror: &Mirror, ledger: &Ledger, shards: Vec<NetworkId>)
 async fn reported_shards(ledger: &Ledger) -> Vec<NetworkId> {
     let (system, mut options) = (system_namespace(), ReadOptions::default());
     (options.limit, options.consistency) = (MAX_RINGS, Consistency::Local);
-    let listing = ledger
-        .client
-        .scan(&system, RING_PREFIX.as_bytes(), &options, RINGS_TIMEOUT)
-        .await;
+    let listing = ledger.client.scan(&system, RING_PREFIX.as_bytes(), &options, RINGS_TIMEOUT).await;
     let entries = listing.into_iter().flat_map(|listing| listing.items);
     let rings = entries.filter_map(|entry| Ring::decode(&entry.value).ok());
     rings.flat_map(|ring| [ring.ledgers, ring.former].concat()).collect()

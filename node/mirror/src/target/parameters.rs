@@ -56,23 +56,13 @@ impl<'a> Parameters<'a> {
         let read = |variable| environment(variable).filter(|value| !value.is_empty());
         for (variable, satisfied) in UNSUPPORTED {
             let is_harmless = read(variable).is_none_or(|value| satisfied.iter().any(|known| value == *known));
-            ensure(
-                is_harmless,
-                &format!("the mirror does not support {variable}; unset that variable"),
-            )?;
+            ensure(is_harmless, &format!("the mirror does not support {variable}; unset that variable"))?;
         }
         for (name, variable) in PARAMETERS.into_iter().filter(|(name, _)| !url.contains_key(name)) {
             let Some(value) = read(variable) else { continue };
             let is_valid = |text: &String| text.len() <= MAX_TARGET_BYTES && !text.contains(char::is_control);
-            let invalid = || {
-                usage(&format!(
-                    "{variable} must be one line of UTF-8, with at most 4,096 bytes"
-                ))
-            };
-            variables.insert(
-                name,
-                (variable, value.into_string().ok().filter(is_valid).ok_or_else(invalid)?),
-            );
+            let invalid = || usage(&format!("{variable} must be one line of UTF-8, with at most 4,096 bytes"));
+            variables.insert(name, (variable, value.into_string().ok().filter(is_valid).ok_or_else(invalid)?));
         }
         Ok(Self { url, variables })
     }
@@ -110,19 +100,11 @@ fn url_parameters(url: &str) -> Result<BTreeMap<&str, String>, MirrorError> {
     let (hosts, ports): (Vec<_>, Vec<_>) = address.split(',').map(host_and_port).collect::<Result<_, _>>()?;
     let (hosts, ports, names) = (hosts.join(","), ports.join(","), PARAMETERS.map(|(name, _)| name));
     let parts = [("user", user), ("host", &hosts), ("port", &ports), ("dbname", database)];
-    let query = query
-        .split_terminator('&')
-        .map(|pair| pair.split_once('=').unwrap_or_default());
-    let unknown = format!(
-        "the URL's parameters must be NAME=VALUE, with these names: {}",
-        names.join(", ")
-    );
+    let query = query.split_terminator('&').map(|pair| pair.split_once('=').unwrap_or_default());
+    let unknown = format!("the URL's parameters must be NAME=VALUE, with these names: {}", names.join(", "));
     let decode = |(name, value)| {
         ensure(names.contains(&name), &unknown)?;
-        let value = percent_decode_str(value)
-            .decode_utf8()
-            .ok()
-            .filter(|value| !value.contains(char::is_control));
+        let value = percent_decode_str(value).decode_utf8().ok().filter(|value| !value.contains(char::is_control));
         let value = value.ok_or_else(|| usage("the URL must be UTF-8 without control characters"))?;
         Ok((name, value.into_owned()))
     };
@@ -130,10 +112,7 @@ fn url_parameters(url: &str) -> Result<BTreeMap<&str, String>, MirrorError> {
 }
 
 fn host_and_port(address: &str) -> Result<(&str, &str), MirrorError> {
-    let (host, port) = address
-        .rsplit_once(':')
-        .filter(|_| !address.ends_with(']'))
-        .unwrap_or((address, ""));
+    let (host, port) = address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, ""));
     let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     ensure(
         ipv6.is_some() || !host.contains([':', '[', ']']),

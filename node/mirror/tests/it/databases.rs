@@ -53,19 +53,12 @@ impl Tables<'_> {
     }
 
     fn pick<T>(&self, sqlite: T, postgres: T) -> T {
-        if matches!(self, Self::Sqlite(_)) {
-            sqlite
-        } else {
-            postgres
-        }
+        if matches!(self, Self::Sqlite(_)) { sqlite } else { postgres }
     }
 
     fn execute(&self, statements: &str) {
         match self {
-            Self::Sqlite(path) => rusqlite::Connection::open(path)
-                .unwrap()
-                .execute_batch(statements)
-                .unwrap(),
+            Self::Sqlite(path) => rusqlite::Connection::open(path).unwrap().execute_batch(statements).unwrap(),
             Self::Postgres(_, schema) => {
                 drop(self.rows(&format!("CREATE SCHEMA IF NOT EXISTS {schema}; {statements}")));
             }
@@ -86,11 +79,7 @@ impl Tables<'_> {
                 let mut statement = connection.prepare(query).unwrap();
                 let fields =
                     |row: &rusqlite::Row<'_>| Vec::from_iter((0..).map_while(|index| row.get(index).ok()).map(text));
-                statement
-                    .query_map([], |row| Ok(fields(row).join("|")))
-                    .unwrap()
-                    .map(Result::unwrap)
-                    .collect()
+                statement.query_map([], |row| Ok(fields(row).join("|"))).unwrap().map(Result::unwrap).collect()
             }
             Self::Postgres(server, schema) => {
                 let output = server.sql(&format!("SET search_path = {schema}; {query}")).unwrap();
@@ -133,8 +122,5 @@ fn mirror(database: &mut Database, chain: &[RecordedBlock]) -> Result<(), Mirror
 #[track_caller]
 fn assert_fails<T>(result: Result<T, MirrorError>, variant: &str, detail: &str) {
     let error = result.map(drop).unwrap_err();
-    assert!(
-        format!("{error:?}").starts_with(variant) && error.to_string().contains(detail),
-        "{error:?}"
-    );
+    assert!(format!("{error:?}").starts_with(variant) && error.to_string().contains(detail), "{error:?}");
 }

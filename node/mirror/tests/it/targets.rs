@@ -15,23 +15,11 @@ fn parse(text: &str, schema: Option<&str>) -> Result<String, String> {
 #[test]
 fn urls_and_paths_are_understood() {
     for (text, shown) in [
-        (
-            "postgresql://ann@db.example/books",
-            "postgres://ann@db.example:5432/books",
-        ),
-        (
-            "postgres://ann%40firm@[::1]:6/b%20c?sslmode=require",
-            "postgres://ann@firm@[::1]:6/b c",
-        ),
+        ("postgresql://ann@db.example/books", "postgres://ann@db.example:5432/books"),
+        ("postgres://ann%40firm@[::1]:6/b%20c?sslmode=require", "postgres://ann@firm@[::1]:6/b c"),
         ("postgres://[::1]", "postgres://[::1]:5432/"),
-        (
-            "postgres://ann@/books?host=/sockets&port=6",
-            "postgres://ann@%2Fsockets:6/books",
-        ),
-        (
-            "postgres://%2Fsockets:6?user=ann&dbname=books",
-            "postgres://ann@%2Fsockets:6/books",
-        ),
+        ("postgres://ann@/books?host=/sockets&port=6", "postgres://ann@%2Fsockets:6/books"),
+        ("postgres://%2Fsockets:6?user=ann&dbname=books", "postgres://ann@%2Fsockets:6/books"),
         ("postgres://g:6,[::1]/d", "postgres://g:6,[::1]:5432/d"),
         ("ledger.db", "ledger.db"),
         ("./day=1/12:00.db", "./day=1/12:00.db"),
@@ -70,10 +58,7 @@ fn a_mistake_is_named_and_the_text_is_not_repeated() {
         (&"x".repeat(4097), "4,096"),
     ] {
         let message = parse(text, None).unwrap_err();
-        assert!(
-            message.contains(expected) && !message.contains("secret"),
-            "{text}: {message}"
-        );
+        assert!(message.contains(expected) && !message.contains("secret"), "{text}: {message}");
     }
     for schema in ["", "pg_x", "a\0", &"é".repeat(32)] {
         assert!(parse("postgres://h/d", Some(schema)).unwrap_err().contains("--schema"));
@@ -84,9 +69,7 @@ fn a_mistake_is_named_and_the_text_is_not_repeated() {
 
 fn parse_with(text: &str, variable: &str, value: &str) -> Result<String, String> {
     let target = Target::parse_in(text.as_ref(), None, &|name| (name == variable).then(|| value.into()));
-    target
-        .map(|target| target.to_string())
-        .map_err(|error| error.to_string())
+    target.map(|target| target.to_string()).map_err(|error| error.to_string())
 }
 
 #[test]

@@ -81,11 +81,7 @@ fn a_block_needs_a_commitment_and_a_certificate_of_that_commitment() {
     verifier.certify(&chain.certificate(2)).unwrap();
     assert_eq!(released(&mut verifier), 1);
     let header = chain.tip.header();
-    assert_invalid(&verifier.certify(&fixture::certificate(
-        header,
-        header.term,
-        &[(0, false, fixture::key(99))],
-    )));
+    assert_invalid(&verifier.certify(&fixture::certificate(header, header.term, &[(0, false, fixture::key(99))])));
     assert_eq!(released(&mut verifier), 1);
     verifier.certify(&last).unwrap();
     assert_eq!(released(&mut verifier), 3);
@@ -119,10 +115,7 @@ fn a_fork_is_another_chain_only_if_it_replaces_a_released_block() {
         chain.finish();
         chain.recorded()
     });
-    assert_eq!(
-        after(&ours[..3]).push(theirs[3].clone()),
-        Err(VerifyError::OtherChain(Height(2)))
-    );
+    assert_eq!(after(&ours[..3]).push(theirs[3].clone()), Err(VerifyError::OtherChain(Height(2))));
     assert_invalid(&feed(&mut after(&ours[..2]), &[ours[2].clone(), theirs[3].clone()]));
 }
 
@@ -153,10 +146,7 @@ fn without_certificates_the_signatures_and_the_commitment_still_count() {
     let mut verifier = verifier_of(&chain);
     assert_eq!(released(&mut verifier), 3);
 
-    let mut bytes = chain
-        .sign(ALICE, 1000, vec![put("default", "key", "forged")])
-        .bytes()
-        .to_vec();
+    let mut bytes = chain.sign(ALICE, 1000, vec![put("default", "key", "forged")]).bytes().to_vec();
     *bytes.last_mut().unwrap() ^= 1;
     let body = fixture::transactions_of(vec![SignedTransaction::decode(bytes).unwrap()]);
     assert_invalid(&verifier.push(applied(fixture::next(&chain.tip, body))));
@@ -170,10 +160,7 @@ fn an_unknown_level_is_not_reported_as_damage() {
     let mut chain = ExportedChain::new(2, |_| ());
     let upgrade = chain.sign(CAROL, 1000, vec![chain.upgrade(UNKNOWN_LEVEL).to_put()]);
     let block = fixture::next(&chain.tip, fixture::transactions_of(vec![upgrade]));
-    assert_eq!(
-        verifier_of(&chain).push(applied(block)),
-        Err(VerifyError::UpgradeNeeded(Level(UNKNOWN_LEVEL)))
-    );
+    assert_eq!(verifier_of(&chain).push(applied(block)), Err(VerifyError::UpgradeNeeded(Level(UNKNOWN_LEVEL))));
 }
 
 #[test]

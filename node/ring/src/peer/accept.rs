@@ -24,10 +24,7 @@ pub(super) fn receive(
     frames.set_cap(CHUNK_BYTES);
     while left > 0 {
         let chunk = shared.ring.block_on(within(CHUNK_TIMEOUT, frames.next()));
-        let chunk = chunk
-            .ok()
-            .flatten()
-            .filter(|chunk| chunk.len() == left.min(CHUNK_BYTES));
+        let chunk = chunk.ok().flatten().filter(|chunk| chunk.len() == left.min(CHUNK_BYTES));
         let chunk = chunk.ok_or_else(|| Refusal::Failed("the upload is incomplete".to_owned()))?;
         upload.reserve(chunk.len().try_into().map_err(cannot_store)?)?;
         file.write_all(&chunk).map_err(cannot_store)?;
@@ -46,10 +43,7 @@ fn verify(shared: &Shared, upload: &Upload<'_>) -> Result<Held, VerifyError> {
     let held = Held::of(&segment);
     // A node is trusted for the context, and this peer's shorter copy has been checked. Without the previous segment,
     // repair must still go on.
-    let own = shared
-        .store
-        .held(held.name.first)
-        .and_then(|own| shared.store.segment(own).ok()?);
+    let own = shared.store.held(held.name.first).and_then(|own| shared.store.segment(own).ok()?);
     let context = |segment: &Segment| Some(segment.start().ok()??.digest());
     if !upload.sender.is_node && own.is_none_or(|own| context(&own) != context(&segment)) {
         shared.ring.continues_previous(&segment)?;

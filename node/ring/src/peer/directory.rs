@@ -44,28 +44,21 @@ impl PeerDirectory {
     pub(super) fn open(path: &Path, network: NetworkId) -> Result<Self, PeerError> {
         let failed = || PeerError::io(format!("cannot use the directory {}", path.display()));
         if let Some(file) = FOREIGN_FILES.into_iter().find(|file| path.join(file).exists()) {
-            let text = format!(
-                "{} has a {file}, so it is not a peer's; give --dir a directory of its own",
-                path.display()
-            );
+            let text =
+                format!("{} has a {file}, so it is not a peer's; give --dir a directory of its own", path.display());
             return Err(PeerError::Settings(text));
         }
         fs::create_dir_all(path.join(SEGMENTS_DIR)).map_err(failed())?;
         let lock = File::create(path.join(LOCK_FILE)).map_err(failed())?;
         if lock.try_lock().is_err() {
-            return Err(PeerError::Settings(format!(
-                "{} is in use by another process",
-                path.display()
-            )));
+            return Err(PeerError::Settings(format!("{} is in use by another process", path.display())));
         }
         let length = match Archive::open(directory_backend(&path.join(SEGMENTS_DIR))) {
             Err(ArchiveError::NoArchive(_)) => None,
             Ok(archive) if archive.network() == network => Some(archive.segment_length()),
             Ok(archive) => {
                 let (dir, other) = (path.display(), archive.network());
-                return Err(PeerError::Settings(format!(
-                    "{dir} belongs to network {other}; use another --dir"
-                )));
+                return Err(PeerError::Settings(format!("{dir} belongs to network {other}; use another --dir")));
             }
             // The manifest says nothing that the ring does not, so it is written again.
             Err(ArchiveError::Damaged(finding)) => {
@@ -74,12 +67,7 @@ impl PeerDirectory {
             }
             Err(error) => return Err(PeerError::Settings(format!("{}: {error}", path.display()))),
         };
-        let directory = Self {
-            path: path.to_owned(),
-            network,
-            length,
-            _lock: lock,
-        };
+        let directory = Self { path: path.to_owned(), network, length, _lock: lock };
         fs::create_dir_all(directory.incoming()).map_err(failed())?;
         for entry in fs::read_dir(directory.incoming()).map_err(failed())?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(UPLOAD_PREFIX) {

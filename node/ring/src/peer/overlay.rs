@@ -79,21 +79,14 @@ pub(super) async fn drive(shared: Arc<Shared>) {
             let mut chord = overlay.chord.lock();
             let queries = chord.poll(millis(overlay.started_at.elapsed()));
             let mut current = chord.successors().to_vec();
-            current.extend(
-                chord
-                    .predecessor()
-                    .filter(|before| !chord.successors().contains(before))
-                    .cloned(),
-            );
+            current.extend(chord.predecessor().filter(|before| !chord.successors().contains(before)).cloned());
             (queries, current)
         };
         for query in queries {
             let shared = Arc::clone(&shared);
             tokio::spawn(async move {
                 let response = send(&shared, &query).await;
-                shared
-                    .overlay
-                    .step(|chord, now| chord.on_response(now, query.id, response));
+                shared.overlay.step(|chord, now| chord.on_response(now, query.id, response));
             });
         }
         if current != neighbours {
@@ -123,11 +116,7 @@ async fn send(shared: &Shared, query: &Query<PeerContact>) -> Option<Response<Pe
 
 fn on_new_neighbours(shared: &Shared, neighbours: &[PeerContact]) {
     let successor = neighbours.first().map(ToString::to_string);
-    tracing::info!(
-        successor,
-        neighbours = neighbours.len(),
-        "the neighbours on the ring have changed"
-    );
+    tracing::info!(successor, neighbours = neighbours.len(), "the neighbours on the ring have changed");
     shared.repairs.request_pass();
 }
 
@@ -175,11 +164,7 @@ pub(super) async fn warn_if_unreachable(shared: Arc<Shared>) {
             let chord = shared.overlay.chord.lock();
             chord.predecessor().is_none() && !chord.successors().is_empty()
         };
-        silent_intervals = if is_silent {
-            silent_intervals.saturating_add(1)
-        } else {
-            0
-        };
+        silent_intervals = if is_silent { silent_intervals.saturating_add(1) } else { 0 };
         if silent_intervals == UNREACHABLE_INTERVALS {
             tracing::warn!(address = %shared.own, "this peer reaches the ring, but no peer reaches it; check --address, \
                 and that its UDP port is open");

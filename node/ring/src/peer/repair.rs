@@ -64,8 +64,7 @@ impl RepairQueue {
             if let Some(first) = requests.checks.pop_first() {
                 return Some(first);
             }
-            self.changed
-                .wait_for(&mut requests, pause.saturating_sub(started.elapsed()));
+            self.changed.wait_for(&mut requests, pause.saturating_sub(started.elapsed()));
         }
         None
     }
@@ -87,30 +86,20 @@ pub(super) fn run(shared: &Shared) -> Result<(), PeerError> {
         let (started, before) = (Instant::now(), shared.store.firsts().len());
         let shortfall = pass(shared);
         let was_short = shared.under_replicated.swap(shortfall.segments, Ordering::Relaxed);
-        let reason = shortfall
-            .reason
-            .unwrap_or_else(|| "no further peer has answered".to_owned());
+        let reason = shortfall.reason.unwrap_or_else(|| "no further peer has answered".to_owned());
         if shortfall.segments > was_short && !shared.is_leaving {
             tracing::warn!(segments = shortfall.segments, reason, "segments have too few copies");
         }
         if shared.is_leaving {
             let segments = shared.store.firsts().len();
-            fruitless = if segments < before {
-                0
-            } else {
-                fruitless.saturating_add(1)
-            };
+            fruitless = if segments < before { 0 } else { fruitless.saturating_add(1) };
             match segments {
                 0 => return Ok(()),
                 _ if fruitless >= MAX_FRUITLESS_PASSES => return Err(PeerError::NotHandedOver { segments, reason }),
                 _ => continue,
             }
         }
-        let intervals = if shortfall.segments > 0 {
-            SHORT_PAUSE_INTERVALS
-        } else {
-            PAUSE_INTERVALS
-        };
+        let intervals = if shortfall.segments > 0 { SHORT_PAUSE_INTERVALS } else { PAUSE_INTERVALS };
         let pause = started.elapsed().saturating_mul(PAUSE_FACTOR).min(MAX_PAUSE);
         let (ended, pause) = (Instant::now(), pause.max(shared.interval.saturating_mul(intervals)));
         while let Some(first) = shared.repairs.next_check(ended, pause) {
@@ -173,13 +162,8 @@ fn repair(shared: &Shared, first: Height) -> io::Result<Option<Placement>> {
 
 /// Whether another peer serves its whole copy without a fault. The placement has already checked the copy's index.
 fn reads_back(shared: &Shared, copy: &HeldCopy) -> bool {
-    let read = shared
-        .ring
-        .open_copy(copy)
-        .and_then(|segment| segment.map(read_all).transpose());
-    let read = read
-        .map_err(VerifyError::from)
-        .inspect_err(|error| shared.ring.report_if_invalid(copy, error));
+    let read = shared.ring.open_copy(copy).and_then(|segment| segment.map(read_all).transpose());
+    let read = read.map_err(VerifyError::from).inspect_err(|error| shared.ring.report_if_invalid(copy, error));
     matches!(read, Ok(Some(())))
 }
 

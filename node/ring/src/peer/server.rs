@@ -78,11 +78,7 @@ pub(super) fn start(
         // `[::]` accepts IPv4 too.
         local.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    shared
-        .ring
-        .transport
-        .local
-        .get_or_init(|| (shared.own.address().to_owned(), local));
+    shared.ring.transport.local.get_or_init(|| (shared.own.address().to_owned(), local));
     let accepting = runtime.spawn(accept_connections(Arc::clone(shared), endpoint.clone()));
     Ok((endpoint, accepting))
 }
@@ -99,12 +95,7 @@ async fn accept_connections(shared: Arc<Shared>, endpoint: quinn::Endpoint) {
             let _ = incoming.retry();
             continue;
         }
-        tokio::spawn(serve_connection(
-            Arc::clone(&shared),
-            Arc::clone(&connections),
-            incoming,
-            permit,
-        ));
+        tokio::spawn(serve_connection(Arc::clone(&shared), Arc::clone(&connections), incoming, permit));
     }
 }
 
@@ -119,10 +110,7 @@ async fn serve_connection(
     };
     drop(permit);
     let Some(key) = proven_key(&connection).filter(|key| is_authorised(&shared, key)) else {
-        let (key, from) = (
-            proven_key(&connection).map(|key| key.to_string()),
-            connection.remote_address(),
-        );
+        let (key, from) = (proven_key(&connection).map(|key| key.to_string()), connection.remote_address());
         if shared.stranger_warnings.is_due() {
             tracing::warn!(key, %from, "refused a connection from a key that is not in the membership");
         }
@@ -140,10 +128,7 @@ async fn serve_connection(
         }
         tokio::spawn(serve_request(Arc::clone(&shared), key, send, receive));
     }
-    all.lock()
-        .entry(key)
-        .or_default()
-        .retain(|other| other.stable_id() != connection.stable_id());
+    all.lock().entry(key).or_default().retain(|other| other.stable_id() != connection.stable_id());
 }
 
 /// Members and nodes may read and write. Only members may be peers.
@@ -206,9 +191,7 @@ fn describe(shared: &Shared) -> Description {
         is_leaving: shared.is_leaving,
         used_bytes: shared.store.used_bytes(),
         free_bytes: shared.store.free_bytes(),
-        reports: reports
-            .map(|damage| (damage.peer.record(), damage.segment, damage.reason))
-            .collect(),
+        reports: reports.map(|damage| (damage.peer.record(), damage.segment, damage.reason)).collect(),
     }
 }
 
@@ -222,9 +205,7 @@ fn answer_chord(shared: &Shared, key: PublicKey, from: Option<Sender>, request: 
         return Response::Refused(Refusal::OtherLength(shared.length.get()));
     }
     let from = from.and_then(|Sender { index, address, .. }| shared.ring.locate(ContactRecord { key, index, address }));
-    Response::Chord(Box::new(ChordResponse::new(
-        &shared.overlay.answer(from.as_ref(), request),
-    )))
+    Response::Chord(Box::new(ChordResponse::new(&shared.overlay.answer(from.as_ref(), request))))
 }
 
 async fn send_range(
@@ -275,9 +256,7 @@ async fn store(
     let (ready, is_ready) = oneshot::channel();
     let mut work = spawn_blocking(move || {
         if !name.fits(shared.length) || bytes > MAX_SEGMENT_BYTES {
-            return Err(Refusal::Invalid(
-                "no segment of this ring has such a range or size".to_owned(),
-            ));
+            return Err(Refusal::Invalid("no segment of this ring has such a range or size".to_owned()));
         }
         if shared.is_leaving {
             return Err(Refusal::Leaving);

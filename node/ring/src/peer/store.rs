@@ -134,9 +134,7 @@ impl Store {
                 held: held.unwrap_or(Held { name, bytes, checksum }),
             };
             // A crash can leave a shorter version beside the one that replaces it.
-            store
-                .replace(&mut store.state.lock(), name.first, Some(copy))
-                .map_err(failed())?;
+            store.replace(&mut store.state.lock(), name.first, Some(copy)).map_err(failed())?;
         }
         Ok(store)
     }
@@ -147,9 +145,7 @@ impl Store {
 
     /// The sound copy of the segment that starts at `first`.
     pub(super) fn held(&self, first: Height) -> Option<Held> {
-        self.get(first)
-            .filter(|copy| copy.fault.is_none())
-            .map(|copy| copy.held)
+        self.get(first).filter(|copy| copy.fault.is_none()).map(|copy| copy.held)
     }
 
     /// A page of the sound copies from `from` on.
@@ -185,14 +181,8 @@ impl Store {
         let stats = rustix::fs::statvfs(&self.dir).ok();
         let on_disk = stats.filter(|_| state.copies.len() < MAX_SEGMENTS_PER_PEER);
         let on_disk = on_disk.map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize));
-        let taken = state
-            .uploads
-            .values()
-            .map(|upload| upload.bytes)
-            .fold(state.used_bytes, u64::saturating_add);
-        on_disk
-            .saturating_sub(DISK_RESERVE_BYTES)
-            .min(self.max_bytes.saturating_sub(taken))
+        let taken = state.uploads.values().map(|upload| upload.bytes).fold(state.used_bytes, u64::saturating_add);
+        on_disk.saturating_sub(DISK_RESERVE_BYTES).min(self.max_bytes.saturating_sub(taken))
     }
 
     pub(super) fn file(&self, name: SegmentName) -> io::Result<File> {
@@ -258,9 +248,9 @@ impl Store {
     fn wants(&self, name: SegmentName) -> Result<bool, Refusal> {
         match self.get(name.first) {
             Some(copy) if copy.held.name >= name && copy.fault.is_none() => Ok(false),
-            Some(copy) if copy.held.name > name => Err(Refusal::Failed(
-                "it has a longer copy that is damaged or unreadable".to_owned(),
-            )),
+            Some(copy) if copy.held.name > name => {
+                Err(Refusal::Failed("it has a longer copy that is damaged or unreadable".to_owned()))
+            }
             _ => Ok(true),
         }
     }
@@ -270,17 +260,10 @@ impl Store {
         if !self.wants(name)? {
             return Ok(None);
         }
-        let dir = tempfile::Builder::new()
-            .prefix(UPLOAD_PREFIX)
-            .tempdir_in(&self.incoming_dir);
+        let dir = tempfile::Builder::new().prefix(UPLOAD_PREFIX).tempdir_in(&self.incoming_dir);
         let dir = dir.map_err(cannot_store)?;
         let mut state = self.state.lock();
-        let rivals = || {
-            state
-                .uploads
-                .values()
-                .filter(|other| other.sender.is_node == sender.is_node)
-        };
+        let rivals = || state.uploads.values().filter(|other| other.sender.is_node == sender.is_node);
         if rivals().any(|other| other.first == name.first && other.started_at.elapsed() < EXCLUSIVE_UPLOAD_TIME)
             || rivals().filter(|other| other.sender.key == sender.key).count() >= MAX_UPLOADS_PER_KEY
             || rivals().count() >= MAX_UPLOADS
@@ -291,19 +274,9 @@ impl Store {
         if bytes > free {
             return Err(Refusal::Full { needed: bytes, free });
         }
-        let progress = Progress {
-            first: name.first,
-            sender,
-            started_at: Instant::now(),
-            bytes: 0,
-        };
+        let progress = Progress { first: name.first, sender, started_at: Instant::now(), bytes: 0 };
         state.uploads.insert(dir.path().to_owned(), progress);
-        Ok(Some(Upload {
-            store: self,
-            name,
-            sender,
-            dir,
-        }))
+        Ok(Some(Upload { store: self, name, sender, dir }))
     }
 }
 
@@ -344,8 +317,7 @@ impl Upload<'_> {
             fs::rename(self.path(), self.store.dir.join(self.name.to_string()))?;
             sync_dir_if_possible(&self.store.dir)?;
             let copy = StoredCopy { held, fault: None };
-            self.store
-                .replace(&mut self.store.state.lock(), self.name.first, Some(copy))
+            self.store.replace(&mut self.store.state.lock(), self.name.first, Some(copy))
         };
         commit().map_err(cannot_store)
     }
@@ -422,14 +394,8 @@ mod tests {
         let directory = PeerDirectory::open(dir.path(), NETWORK).unwrap();
         fs::write(directory.segments().join(name(0, 9).to_string()), "damaged").unwrap();
         let store = open(&directory);
-        assert_eq!(
-            (store.counts(), store.used_bytes(), store.inventory(Height::ZERO)),
-            ((0, 1), 7, Vec::new())
-        );
-        assert!(matches!(
-            store.begin(name(0, 8), 1, uploader(1, true)),
-            Err(Refusal::Failed(_))
-        ));
+        assert_eq!((store.counts(), store.used_bytes(), store.inventory(Height::ZERO)), ((0, 1), 7, Vec::new()));
+        assert!(matches!(store.begin(name(0, 8), 1, uploader(1, true)), Err(Refusal::Failed(_))));
         assert!(matches!(store.begin(name(0, 9), 1, uploader(1, true)), Ok(Some(_))));
     }
 }

@@ -122,9 +122,7 @@ impl Health {
     /// The version of the store's format. Until the store is open, it is that of a new store.
     pub(super) fn store_format(&self) -> u32 {
         let current = self.running().and_then(|running| running.store.format_version().ok());
-        current
-            .or(self.0.opened_format.get().copied())
-            .unwrap_or(RUNS_FORMAT_VERSION)
+        current.or(self.0.opened_format.get().copied()).unwrap_or(RUNS_FORMAT_VERSION)
     }
 
     /// The node's handles, or `None` while it is starting.
@@ -161,10 +159,7 @@ impl Health {
         let clock = clock.wrong.then(|| {
             let side = if clock.ahead_ms < 0 { "behind" } else { "ahead of" };
             let seconds = clock.ahead_ms.unsigned_abs() / 1_000;
-            FailedCheck::new(
-                "clock",
-                format!("this node's clock is {seconds} s {side} the other voters'"),
-            )
+            FailedCheck::new("clock", format!("this node's clock is {seconds} s {side} the other voters'"))
         });
         let fork = find_saved_fork(store).map(|file| {
             let text = format!(
@@ -173,21 +168,15 @@ impl Health {
             );
             FailedCheck::new("fork", text)
         });
-        let archive = status
-            .archive
-            .get()
-            .and_then(|archive| archive.writes.error().or_else(|| archive.checks.error()));
+        let archive =
+            status.archive.get().and_then(|archive| archive.writes.error().or_else(|| archive.checks.error()));
         let archive = archive.map(|error| FailedCheck::new("archive", error));
         let tasks = store.tasks().statuses().into_iter().filter_map(|(name, task)| {
             let (error, failures) = (task.error?, task.consecutive_failures);
             let text = format!("{name}: {error} (failed attempts in a row: {failures})");
             Some(FailedCheck::new("task", text))
         });
-        [chain, clock, fork, archive]
-            .into_iter()
-            .flatten()
-            .chain(tasks)
-            .collect()
+        [chain, clock, fork, archive].into_iter().flatten().chain(tasks).collect()
     }
 
     /// The readiness check: whether clients should be sent to this node.
@@ -238,10 +227,7 @@ fn check_status(status: &NodeStatus) -> Result<(), FailedCheck> {
         return Err(FailedCheck::new("disk", text));
     }
     if status.leader.is_none() {
-        let text = format!(
-            "no leader is known in term {}; this node is {}",
-            status.term, status.role
-        );
+        let text = format!("no leader is known in term {}; this node is {}", status.term, status.role);
         return Err(FailedCheck::new("leader", text));
     }
     Ok(())
@@ -251,27 +237,18 @@ fn check_status(status: &NodeStatus) -> Result<(), FailedCheck> {
 async fn check_lag(events: &Sender<LoopEvent>, engine: OrderingEngine) -> Result<(), FailedCheck> {
     let (sender, receiver) = oneshot::channel();
     if events.try_send(LoopEvent::Read(sender)).is_err() {
-        return Err(FailedCheck::new(
-            "loop",
-            "the event loop is not accepting events at the moment",
-        ));
+        return Err(FailedCheck::new("loop", "the event loop is not accepting events at the moment"));
     }
     match tokio::time::timeout(MAX_READY_LAG, receiver).await {
         Ok(Ok(true)) => Ok(()),
-        Ok(Ok(false)) if engine == OrderingEngine::Bft => Err(FailedCheck::new(
-            "leader",
-            "no quorum of voters confirmed this node's commit height",
-        )),
-        Ok(Ok(false)) => Err(FailedCheck::new(
-            "leader",
-            "the leader did not confirm its commit height",
-        )),
+        Ok(Ok(false)) if engine == OrderingEngine::Bft => {
+            Err(FailedCheck::new("leader", "no quorum of voters confirmed this node's commit height"))
+        }
+        Ok(Ok(false)) => Err(FailedCheck::new("leader", "the leader did not confirm its commit height")),
         Ok(Err(_)) => Err(FailedCheck::new("loop", "the node is shutting down")),
         Err(_) => {
-            let text = format!(
-                "blocks committed {} s ago have not been executed on this node yet",
-                MAX_READY_LAG.as_secs()
-            );
+            let text =
+                format!("blocks committed {} s ago have not been executed on this node yet", MAX_READY_LAG.as_secs());
             Err(FailedCheck::new("lag", text))
         }
     }

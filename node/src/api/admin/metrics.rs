@@ -117,10 +117,7 @@ mod tests {
             assert!(name.starts_with("quipu_"), "{name}");
             assert_eq!(name.ends_with("_total"), metric.kind == MetricKind::Counter, "{name}");
             assert!(metric.help.ends_with('.') && !metric.help.contains('\n'), "{name}");
-            assert!(
-                metric.kind != MetricKind::Histogram || name.ends_with("_seconds"),
-                "{name}"
-            );
+            assert!(metric.kind != MetricKind::Histogram || name.ends_with("_seconds"), "{name}");
         }
     }
 }

@@ -198,9 +198,7 @@ impl AssetNamespace {
         (definition, version): (AssetDefinition, Version),
     ) -> Result<AssetView, Problem> {
         let [later, nominee] = [RecordKey::Issuer, RecordKey::Nominee].map(|key| codec::encode(&key(asset.clone())));
-        let later = records
-            .get::<Account>(&self.balances, &later)?
-            .map(|(issuer, _)| issuer);
+        let later = records.get::<Account>(&self.balances, &later)?.map(|(issuer, _)| issuer);
         let nominee: Option<Account> = records.get_deletable(&self.balances, &nominee)?;
         let account = later.as_ref().unwrap_or(&definition.issuer);
         let (issuer, _) = self
@@ -219,9 +217,7 @@ impl AssetNamespace {
             version: version.into(),
             issuer_record: later.map(|issuer| hex::encode(codec::encode(&issuer))),
             nominee: nominee.map(|nominee| nominee.to_text(&self.membership)),
-            controls: records
-                .get::<()>(&system_namespace(), controls_key(&self.name).key())?
-                .is_some(),
+            controls: records.get::<()>(&system_namespace(), controls_key(&self.name).key())?.is_some(),
         })
     }
 

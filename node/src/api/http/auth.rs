@@ -87,10 +87,7 @@ impl AccessControl {
             _ => return Err(Problem::invalid("the request must have exactly one Host header")),
         };
         if !self.is_allowed_host(host) {
-            return Err(Problem::new(
-                WRONG_HOST,
-                format!("'{host}' is not an allowed host name for this node"),
-            ));
+            return Err(Problem::new(WRONG_HOST, format!("'{host}' is not an allowed host name for this node")));
         }
         let Some(origin) = request.headers.get(header::ORIGIN) else {
             return Ok(());
@@ -102,10 +99,7 @@ impl AccessControl {
         if is_static || is_listed || self.is_own_origin(origin, host, &request.headers) {
             return Ok(());
         }
-        Err(Problem::new(
-            FOREIGN_ORIGIN,
-            format!("the origin '{origin}' is not allowed"),
-        ))
+        Err(Problem::new(FOREIGN_ORIGIN, format!("the origin '{origin}' is not allowed")))
     }
 
     /// Whether a page of `origin` was served from the address that it is calling, directly or through a proxy.
@@ -164,8 +158,7 @@ impl AccessControl {
             let text = "without a token, only programs on the node's own machine may change this";
             return Err(Problem::new(UNAUTHORISED, text));
         }
-        self.check_host_and_origin(request)
-            .map(|()| "a program on this machine".to_owned())
+        self.check_host_and_origin(request).map(|()| "a program on this machine".to_owned())
     }
 
     fn find_session(&self, headers: &HeaderMap) -> Option<AccessGrant> {
@@ -188,16 +181,10 @@ impl AccessControl {
         sessions.truncate(MAX_SESSIONS.saturating_sub(1));
         sessions.push_front(LoginSession {
             cookie: fingerprint(secret.as_bytes()),
-            expires: Instant::now()
-                .checked_add(SESSION_LIFETIME)
-                .unwrap_or_else(Instant::now),
+            expires: Instant::now().checked_add(SESSION_LIFETIME).unwrap_or_else(Instant::now),
             grant,
         });
-        Ok(Some(self.set_cookie_value(
-            &secret,
-            SESSION_LIFETIME.as_secs(),
-            headers,
-        )))
+        Ok(Some(self.set_cookie_value(&secret, SESSION_LIFETIME.as_secs(), headers)))
     }
 
     /// Ends the caller's session, and returns the `Set-Cookie` value that deletes its cookie.
@@ -212,11 +199,7 @@ impl AccessControl {
     /// proxy, that is the node's sub-path.
     fn set_cookie_value(&self, secret: &str, max_age_seconds: u64, headers: &HeaderMap) -> String {
         // These headers need not be trusted: forging them only restricts the caller's own cookie.
-        let is_https = |name| {
-            headers
-                .get(name)
-                .is_some_and(|value| value.as_bytes().starts_with(b"https"))
-        };
+        let is_https = |name| headers.get(name).is_some_and(|value| value.as_bytes().starts_with(b"https"));
         let is_secure = self.has_tls || is_https("origin") || is_https("x-forwarded-proto");
         let secure = if is_secure { "; Secure" } else { "" };
         format!("{SESSION_COOKIE}={secret}; Max-Age={max_age_seconds}; HttpOnly; SameSite=Strict{secure}")
@@ -230,10 +213,7 @@ fn bearer_token(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
     };
     match authorization.as_bytes().split_at_checked(7) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => Ok(Some(token)),
-        _ => Err(Problem::new(
-            UNAUTHORISED,
-            "the Authorization header must be `Bearer TOKEN`",
-        )),
+        _ => Err(Problem::new(UNAUTHORISED, "the Authorization header must be `Bearer TOKEN`")),
     }
 }
 
@@ -252,12 +232,7 @@ fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
     let cookies = headers.get_all(header::COOKIE).iter();
     let cookies = cookies.flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'));
     cookies
-        .filter_map(|cookie| {
-            cookie
-                .trim_ascii()
-                .strip_prefix(SESSION_COOKIE.as_bytes())?
-                .strip_prefix(b"=")
-        })
+        .filter_map(|cookie| cookie.trim_ascii().strip_prefix(SESSION_COOKIE.as_bytes())?.strip_prefix(b"="))
         .take(MAX_SESSION_COOKIES)
         .map(fingerprint)
         .collect()
@@ -266,19 +241,13 @@ fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
 /// Middleware for every request: applies the rate limit and the Host and Origin checks, and adds the security headers.
 pub(super) async fn check_request(api: Api, client: ClientAddr, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
-    let checked = api
-        .limits
-        .check_rate(client)
-        .and_then(|()| api.access.check_host_and_origin(&parts));
+    let checked = api.limits.check_rate(client).and_then(|()| api.access.check_host_and_origin(&parts));
     let mut response = match checked {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,
         Err(problem) => problem.into_response(),
     };
     for (name, value) in SECURITY_HEADERS {
-        response
-            .headers_mut()
-            .entry(name)
-            .or_insert(HeaderValue::from_static(value));
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
     response
 }
@@ -305,10 +274,7 @@ mod tests {
         let settings = HttpSettings {
             hosts: vec!["node1.example.org".to_owned()],
             origins: vec!["https://app.example.org".to_owned()],
-            tokens: vec![Token {
-                name: "one".to_owned(),
-                sha256: fingerprint(b"secret"),
-            }],
+            tokens: vec![Token { name: "one".to_owned(), sha256: fingerprint(b"secret") }],
             ..HttpSettings::local(7400)
         };
         AccessControl::new(&settings, Credentials::load(".".as_ref(), &settings).unwrap())
@@ -325,23 +291,10 @@ mod tests {
     #[test]
     fn a_name_that_is_not_allowed_is_refused() {
         let status = |host: &str| guard().check_host_and_origin(&request(&[(header::HOST, host)])).is_ok();
-        for host in [
-            "127.0.0.1:7400",
-            "localhost:1",
-            "[::1]:7400",
-            "LOCALHOST",
-            "Node1.Example.org",
-            "10.0.0.1",
-        ] {
+        for host in ["127.0.0.1:7400", "localhost:1", "[::1]:7400", "LOCALHOST", "Node1.Example.org", "10.0.0.1"] {
             assert!(status(host), "{host}");
         }
-        for host in [
-            "evil.example",
-            "127.0.0.1.evil.example:7400",
-            "localhost.evil:7400",
-            "",
-            "localhost@evil",
-        ] {
+        for host in ["evil.example", "127.0.0.1.evil.example:7400", "localhost.evil:7400", "", "localhost@evil"] {
             assert!(!status(host), "{host}");
         }
         assert!(guard().check_host_and_origin(&request(&[])).is_err());
@@ -357,13 +310,7 @@ mod tests {
         };
         assert!(from("http://localhost:7400") && from("https://app.example.org"));
         assert!(from("https://localhost:7400"), "a proxy has terminated TLS");
-        for origin in [
-            "null",
-            "http://localhost:3000",
-            "https://localhost:3000",
-            "http://127.0.0.1:7400",
-            "",
-        ] {
+        for origin in ["null", "http://localhost:3000", "https://localhost:3000", "http://127.0.0.1:7400", ""] {
             assert!(!from(origin), "{origin}");
         }
     }
@@ -409,10 +356,7 @@ mod tests {
             assert!(named(here, "localhost:7500") && named(here, "127.0.0.1"), "{here}");
         }
         assert!(!named("192.0.2.1", "localhost:7500") && !named("127.0.0.1", "evil.example:7500"));
-        let page = [
-            (header::HOST, "localhost:7500"),
-            (header::ORIGIN, "http://evil.example"),
-        ];
+        let page = [(header::HOST, "localhost:7500"), (header::ORIGIN, "http://evil.example")];
         assert_eq!(who("127.0.0.1", &page), None);
         let shows = |token: &str| who("192.0.2.1", &[(header::AUTHORIZATION, token)]);
         assert_eq!(shows("Bearer secret").as_deref(), Some("one"));

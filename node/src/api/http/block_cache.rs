@@ -249,11 +249,7 @@ impl BlockCache {
         };
         let executed = cached.block.transactions().iter().zip(&cached.outcomes).zip(0..);
         let executed = executed.map(|((transaction, outcome), position)| {
-            (
-                Version { height, position },
-                transaction.body().operations.as_slice(),
-                *outcome,
-            )
+            (Version { height, position }, transaction.body().operations.as_slice(), *outcome)
         });
         cached.explanations = explanation::explain(&self.service, &executed.collect::<Vec<_>>())?;
         Ok(Some(cached))
@@ -296,15 +292,7 @@ impl BlockCache {
 impl CachedBlock {
     fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>, level: Level) -> Self {
         let event_json = block.transactions().iter().map(|_| EventJson::default()).collect();
-        Self {
-            block,
-            outcomes,
-            members,
-            level,
-            explanations: BTreeMap::new(),
-            tree: OnceLock::new(),
-            event_json,
-        }
+        Self { block, outcomes, members, level, explanations: BTreeMap::new(), tree: OnceLock::new(), event_json }
     }
 
     pub(super) fn height(&self) -> Height {
@@ -318,9 +306,7 @@ impl CachedBlock {
     /// The block's transactions as list items, in order.
     pub(super) fn items(&self) -> Vec<Item> {
         let transactions = self.block.transactions().iter().enumerate();
-        transactions
-            .map(|(position, transaction)| self.item(position, transaction))
-            .collect()
+        transactions.map(|(position, transaction)| self.item(position, transaction)).collect()
     }
 
     /// The list item of `transaction`, which is at `position`.
@@ -350,9 +336,7 @@ impl CachedBlock {
     }
 
     fn explanation(&self, position: usize) -> &Explanation {
-        let found = u32::try_from(position)
-            .ok()
-            .and_then(|position| self.explanations.get(&position));
+        let found = u32::try_from(position).ok().and_then(|position| self.explanations.get(&position));
         found.unwrap_or(Explanation::EMPTY)
     }
 
@@ -371,10 +355,7 @@ impl CachedBlock {
         let (body, height) = (transaction.body(), self.height());
         let status = TransactionStatus {
             id: transaction.id(),
-            version: Version {
-                height,
-                position: position.try_into().ok()?,
-            },
+            version: Version { height, position: position.try_into().ok()? },
             outcome: self.outcomes.get(position).copied().unwrap_or(Outcome::Applied),
             block: self.block.hash(),
         };
@@ -396,9 +377,7 @@ impl CachedBlock {
 
     /// Like [`Self::transaction`], with the Merkle path.
     pub(super) fn transaction_with_proof(&self, position: usize, certified: bool) -> Option<Transaction> {
-        let tree = self
-            .tree
-            .get_or_init(|| merkle::Tree::new(self.block.body().items.leaves()));
+        let tree = self.tree.get_or_init(|| merkle::Tree::new(self.block.body().items.leaves()));
         let merkle = tree.prove(position).map(|proof| MerklePath {
             index: proof.index.into(),
             size: proof.count.into(),
@@ -411,11 +390,7 @@ impl CachedBlock {
     /// The event JSON of the transaction at `position`. It is serialised once for all subscribers.
     pub(super) fn event_json(&self, position: usize, certified: bool) -> &[u8] {
         self.event_json.get(position).map_or(&[], |variants| {
-            let json = if certified {
-                &variants.certified
-            } else {
-                &variants.uncertified
-            };
+            let json = if certified { &variants.certified } else { &variants.uncertified };
             json.get_or_init(|| {
                 let transaction = self.transaction(position, certified);
                 serde_json::to_vec(&transaction).unwrap_or_default().into()

@@ -34,10 +34,7 @@ pub(super) fn first_covering(api: &Api, height: Height) -> Result<Option<Certifi
         return Ok(None);
     };
     let electorate = api.blocks.memberships.get(certificate.membership)?.electorate();
-    let voters = certificate
-        .signatures
-        .iter()
-        .filter_map(|entry| electorate.signer(entry));
+    let voters = certificate.signatures.iter().filter_map(|entry| electorate.signer(entry));
     let signers = voters.map(|voter| Signer {
         slot: voter.slot.into(),
         node: voter.name.clone(),

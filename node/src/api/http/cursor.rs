@@ -33,20 +33,12 @@ impl<P> PageCursor<P> {
         let after = params.take_bytes("after")?;
         let after = after.map(|after| parse(&after, parse_position).ok_or_else(invalid));
         let (after, pinned) = after.transpose()?.unzip();
-        Ok(Self {
-            after,
-            at: at.or(pinned.flatten()),
-            has_at_parameter: at.is_some(),
-        })
+        Ok(Self { after, at: at.or(pinned.flatten()), has_at_parameter: at.is_some() })
     }
 
     /// The `next` of a page that was read at `height` and ends at `position`.
     pub(super) fn next(&self, position: impl Display, height: Height) -> String {
-        if self.has_at_parameter {
-            position.to_string()
-        } else {
-            format!("{position}-{height}")
-        }
+        if self.has_at_parameter { position.to_string() } else { format!("{position}-{height}") }
     }
 
     /// The consistency to read with. The previous page may come from a node that is ahead of this one. A linearizable
@@ -81,11 +73,7 @@ impl DescendingPage {
     /// Takes `before`, `limit` and `consistency`, rejects other parameters, and waits until the page can be read.
     pub(super) async fn open(api: &Api, mut params: Params) -> Result<Self, Problem> {
         let invalid = || Problem::invalid("'before' must be the `next` of the previous page, or HEIGHT.POSITION");
-        let parse = |text: Vec<u8>| {
-            parse_version(&text)
-                .filter(|_| !text.contains(&b'+'))
-                .ok_or_else(invalid)
-        };
+        let parse = |text: Vec<u8>| parse_version(&text).filter(|_| !text.contains(&b'+')).ok_or_else(invalid);
         let before = params.take_bytes("before")?.map(parse).transpose()?;
         let (limit, mut consistency) = (params.take_limit()?, params.take_consistency()?);
         params.reject_unknown()?;

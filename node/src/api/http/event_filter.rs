@@ -67,9 +67,7 @@ impl EventFilter {
             match &self.instruction {
                 Some(filter) => instructions.any(|found| found.namespace == *namespace && filter.matches(found)),
                 None => {
-                    body.operations
-                        .iter()
-                        .any(|operation| operation.namespace() == namespace)
+                    body.operations.iter().any(|operation| operation.namespace() == namespace)
                         || instructions.any(|found| balances_of(found).as_ref() == Some(namespace))
                 }
             }
@@ -106,26 +104,16 @@ impl InstructionFilter {
         let membership = api.service.members.now();
         Ok(Some(Self {
             asset: asset.map(|asset| names::name(&asset, "asset")).transpose()?,
-            account: account
-                .map(|account| names::account(&account, &membership))
-                .transpose()?,
+            account: account.map(|account| names::account(&account, &membership)).transpose()?,
             owner: owner.map(|owner| names::owner(&owner, &membership)).transpose()?,
         }))
     }
 
     fn matches(&self, found: &FoundInstruction) -> bool {
         let named = NamedAccounts::of(&found.instruction.action);
-        self.asset
-            .as_ref()
-            .is_none_or(|asset| *asset == found.instruction.asset)
-            && self
-                .account
-                .as_ref()
-                .is_none_or(|wanted| named.any(|account| account == wanted))
-            && self
-                .owner
-                .as_ref()
-                .is_none_or(|owner| named.any(|account| account.owner == *owner))
+        self.asset.as_ref().is_none_or(|asset| *asset == found.instruction.asset)
+            && self.account.as_ref().is_none_or(|wanted| named.any(|account| account == wanted))
+            && self.owner.as_ref().is_none_or(|owner| named.any(|account| account.owner == *owner))
     }
 }
 

@@ -49,11 +49,7 @@ pub(super) struct DetailView {
 }
 
 impl Explanation {
-    pub(super) const EMPTY: &Self = &Self {
-        detail: None,
-        rule: None,
-        instructions: Vec::new(),
-    };
+    pub(super) const EMPTY: &Self = &Self { detail: None, rule: None, instructions: Vec::new() };
 
     pub(super) fn detail_view(&self) -> DetailView {
         DetailView {
@@ -75,10 +71,8 @@ pub(super) fn explain(
     }
     let candidates = transactions.iter().filter_map(|&(version, operations, outcome)| {
         let instructions = asset::instructions_in(operations);
-        let is_refused = matches!(
-            outcome,
-            Outcome::Failed(Reason::NotPermitted { .. } | Reason::RequirementFailed { .. })
-        );
+        let is_refused =
+            matches!(outcome, Outcome::Failed(Reason::NotPermitted { .. } | Reason::RequirementFailed { .. }));
         let refused = is_refused.then_some((outcome, operations));
         (is_refused || !instructions.is_empty()).then_some((version, instructions, refused))
     });
@@ -98,14 +92,7 @@ pub(super) fn explain(
             let cause = refused.map(|refused| read_cause(&reader.view, &mut messages, version, refused));
             let (detail, rule) = cause.transpose()?.unwrap_or_default();
             let instructions = reader.confirm(version, instructions)?;
-            Ok((
-                version.position,
-                Explanation {
-                    detail,
-                    rule,
-                    instructions,
-                },
-            ))
+            Ok((version.position, Explanation { detail, rule, instructions }))
         });
         explained.collect()
     })
@@ -124,11 +111,7 @@ pub(super) fn read_cause(
     };
     let detail = text.as_ref().map(|text| text.detail);
     let rule = text.and_then(|text| RuleRefusal::named_by(text, outcome, operations));
-    Ok((
-        detail,
-        rule.map(|rule| messages.describe(view, rule, version.height))
-            .transpose()?,
-    ))
+    Ok((detail, rule.map(|rule| messages.describe(view, rule, version.height)).transpose()?))
 }
 
 /// The issuer who had taken over the instruction's asset before the transaction at `version`. `None` if there is none,
@@ -179,20 +162,15 @@ impl ExplanationReader<'_> {
                 // A later definition is ignored, so that the answer does not depend on when it is asked for.
                 let definition = known.definition.as_ref().filter(|(_, defined)| *defined <= version);
                 found.definition = definition.map(|(definition, _)| definition.clone());
-                found.later_issuer = match self
-                    .issuers
-                    .entry((found.namespace.clone(), found.instruction.asset.clone()))
-                {
-                    Entry::Occupied(known) => known.get().clone(),
-                    Entry::Vacant(vacant) => vacant.insert(later_issuer(&self.view, &found, version)?).clone(),
-                };
+                found.later_issuer =
+                    match self.issuers.entry((found.namespace.clone(), found.instruction.asset.clone())) {
+                        Entry::Occupied(known) => known.get().clone(),
+                        Entry::Vacant(vacant) => vacant.insert(later_issuer(&self.view, &found, version)?).clone(),
+                    };
                 confirmed.push(found);
             }
         }
-        if confirmed
-            .iter()
-            .any(|found| matches!(found.instruction.action, AssetAction::TakeOver { .. }))
-        {
+        if confirmed.iter().any(|found| matches!(found.instruction.action, AssetAction::TakeOver { .. })) {
             self.issuers.clear();
         }
         Ok(confirmed)
@@ -209,10 +187,7 @@ impl ExplanationReader<'_> {
                 let key = codec::encode(&RecordKey::Asset(asset.clone()));
                 let record = self.view.get(&balances, &key)?;
                 let definition = record.and_then(|record| Some((asset::decode(&record.value).ok()?, record.version)));
-                Some(KnownAsset {
-                    enforced_from,
-                    definition,
-                })
+                Some(KnownAsset { enforced_from, definition })
             }
             _ => None,
         };

@@ -19,9 +19,9 @@ const MAX_AGE_LIMIT: u32 = 31_536_000;
 /// Removes and validates the `max_age` parameter.
 pub(super) fn take_max_age(params: &mut Params) -> Result<Option<u32>, Problem> {
     match params.take_parsed("max_age")? {
-        Some(age) if age > MAX_AGE_LIMIT => Err(Problem::invalid(format!(
-            "'max_age' must be 0 to {MAX_AGE_LIMIT} seconds"
-        ))),
+        Some(age) if age > MAX_AGE_LIMIT => {
+            Err(Problem::invalid(format!("'max_age' must be 0 to {MAX_AGE_LIMIT} seconds")))
+        }
         age => Ok(age),
     }
 }
@@ -40,10 +40,7 @@ impl Api {
             }
             // Looking up a dummy transaction that expires now makes the leader add a block: only a block with a later
             // time proves that such a transaction can no longer be executed.
-            let lookup = RequestBody::Lookup {
-                id: TransactionId(Hash::ZERO),
-                expires_at: Some(now),
-            };
+            let lookup = RequestBody::Lookup { id: TransactionId(Hash::ZERO), expires_at: Some(now) };
             match self.service.handle_request(lookup).await {
                 // A node that lacks old blocks returns this when the new block exists and only its certificate is
                 // missing.

@@ -80,10 +80,7 @@ mod tests {
         let mut run = HashWindow::default();
         run.hashes.extend((0..10).map(|byte| Hash::from_bytes([byte; 32])));
         run.evict_below(4);
-        assert_eq!(
-            (run.first, run.end(), run.hashes[0]),
-            (4, 10, Hash::from_bytes([4; 32]))
-        );
+        assert_eq!((run.first, run.end(), run.hashes[0]), (4, 10, Hash::from_bytes([4; 32])));
         run.evict_below(3);
         assert_eq!((run.first, run.end()), (4, 10), "what is forgotten stays so");
         run.evict_below(500);

@@ -139,10 +139,7 @@ impl InstructionContent {
             }
             AssetAction::Open(_) => ("open", None, None),
             AssetAction::Transfer(payment) | AssetAction::Draw(payment) => ("transfer", Some(payment.amount), None),
-            AssetAction::Hold {
-                payment,
-                deadline: time,
-            } => {
+            AssetAction::Hold { payment, deadline: time } => {
                 deadline = Some((*time).into());
                 ("hold", Some(payment.amount), None)
             }
@@ -175,10 +172,7 @@ impl InstructionContent {
             _ => found.definition.as_ref(),
         };
         let (named, text) = (NamedAccounts::of(action), |account| account_text(account, membership));
-        let (decimals, units) = (
-            definition.map(|definition| definition.decimals),
-            amount.map(Amount::units),
-        );
+        let (decimals, units) = (definition.map(|definition| definition.decimals), amount.map(Amount::units));
         Self {
             namespace: found.namespace.to_string(),
             owner: owner_text(&found.id.owner, membership),
@@ -188,9 +182,7 @@ impl InstructionContent {
             account: named.subject.map(text),
             from: named.from.map(text),
             to: named.to.map(text),
-            amount: decimals
-                .zip(units)
-                .map(|(decimals, units)| Decimal::new(decimals, units)),
+            amount: decimals.zip(units).map(|(decimals, units)| Decimal::new(decimals, units)),
             units: units.map(|units| units.to_string()),
             deadline,
             hold: hold.map(|hold| hold.as_str().to_owned()),
@@ -245,16 +237,9 @@ mod tests {
     fn guarded_payment(namespace: &str, name: &str) -> [Operation; 3] {
         let (namespace, name) = (Namespace::new(namespace).unwrap(), Name::new(name).unwrap());
         let owner = Owner::Member(name.clone());
-        let account = Account {
-            owner: owner.clone(),
-            label: None,
-        };
+        let account = Account { owner: owner.clone(), label: None };
         let (issuer, decimals) = (account.clone(), 2.try_into().unwrap());
-        let definition = AssetDefinition {
-            issuer,
-            decimals,
-            cap: None,
-        };
+        let definition = AssetDefinition { issuer, decimals, cap: None };
         let [policy, definition] = asset::guards(&namespace, &name, &definition).unwrap();
         let (from, to, amount) = (account.clone(), account, Amount::new(1250).unwrap());
         let (asset, action) = (name.clone(), AssetAction::Transfer(Payment { from, to, amount }));

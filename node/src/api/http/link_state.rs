@@ -35,10 +35,7 @@ impl RecordQuery {
     /// Takes the parameters, and fails if the request has others.
     pub(super) fn from_params(params: &mut Params) -> Result<Self, Problem> {
         let after = params.take_bytes("after")?.unwrap_or_default();
-        if !after
-            .iter()
-            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'/'))
-        {
+        if !after.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'/')) {
             return Err(Problem::invalid("'after' must be the `next` of the previous page"));
         }
         let query = Self {
@@ -75,11 +72,7 @@ impl Records<'_> {
         let page = self.read(|_| self.link_records().scan(prefix, Some(&after), limits))?;
         let name = |key: &[u8]| String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned();
         let listed = |entry: &StateEntry| {
-            Ok(Listed {
-                name: name(&entry.key),
-                value: decoded(entry, decode)?,
-                version: entry.version,
-            })
+            Ok(Listed { name: name(&entry.key), value: decoded(entry, decode)?, version: entry.version })
         };
         let records = page.items.iter().map(listed).collect::<Result<_, Problem>>()?;
         Ok((records, page.next.as_deref().map(name)))

@@ -40,8 +40,7 @@ impl NameIndex {
                 for member in &membership.members {
                     self.members.entry(member.name.clone()).or_default().insert(member.key);
                 }
-                self.namespaces
-                    .extend(membership.namespaces.iter().map(|rights| rights.name.clone()));
+                self.namespaces.extend(membership.namespaces.iter().map(|rights| rights.name.clone()));
                 self.pending.extend(memberships.height_before(height)?);
                 self.indexed.insert(height);
                 tokio::task::yield_now().await;

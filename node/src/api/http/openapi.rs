@@ -31,10 +31,7 @@ const COMMON_ERRORS: [(&str, &str); 6] = [
 const BODY_ERRORS: [(&str, &str); 3] = [
     ("408", "The request did not arrive in time"),
     ("413", "The request is too large"),
-    (
-        "415",
-        "The Content-Type is missing or not supported, or the body has a Content-Encoding",
-    ),
+    ("415", "The Content-Type is missing or not supported, or the body has a Content-Encoding"),
 ];
 
 /// Error responses of the routes that require a token.
@@ -80,11 +77,7 @@ impl Modify for SecurityAndErrors {
         for (path, item) in &mut document.paths.paths {
             let auth_errors: &[_] = if path.starts_with("/v1/") { &AUTH_ERRORS } else { &[] };
             for operation in [&mut item.get, &mut item.post].into_iter().flatten() {
-                let body_errors: &[_] = if operation.request_body.is_some() {
-                    &BODY_ERRORS
-                } else {
-                    &[]
-                };
+                let body_errors: &[_] = if operation.request_body.is_some() { &BODY_ERRORS } else { &[] };
                 let responses = &mut operation.responses.responses;
                 for (status, description) in COMMON_ERRORS.iter().chain(auth_errors).chain(body_errors) {
                     let new_response = || RefOr::T(ResponseBuilder::new().description(*description).build());
@@ -92,12 +85,8 @@ impl Modify for SecurityAndErrors {
                 }
                 for (_, response) in responses.iter_mut().filter(|(status, _)| status.as_str() >= "400") {
                     if let RefOr::T(response) = response {
-                        let problem = ContentBuilder::new()
-                            .schema(Some(Ref::from_schema_name("Problem")))
-                            .build();
-                        response
-                            .content
-                            .insert("application/problem+json".to_owned(), RefOr::T(problem));
+                        let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
+                        response.content.insert("application/problem+json".to_owned(), RefOr::T(problem));
                     }
                 }
             }

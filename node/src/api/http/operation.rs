@@ -144,11 +144,7 @@ impl From<&Operation> for OperationView {
     fn from(operation: &Operation) -> Self {
         let KeyView { namespace, key, .. } = operation.into();
         match operation {
-            Operation::Put { value, .. } => Self::Put {
-                namespace,
-                key,
-                value: value.as_slice().into(),
-            },
+            Operation::Put { value, .. } => Self::Put { namespace, key, value: value.as_slice().into() },
             Operation::Delete { .. } => Self::Delete { namespace, key },
             Operation::Require { condition, .. } => Self::Require {
                 namespace,

@@ -179,10 +179,7 @@ impl Params {
 
     /// Removes and parses the `consistency` parameter.
     pub fn take_consistency(&mut self) -> Result<Consistency, Problem> {
-        let choices = [
-            ("linearizable", Consistency::Linearizable),
-            ("local", Consistency::Local),
-        ];
+        let choices = [("linearizable", Consistency::Linearizable), ("local", Consistency::Local)];
         Ok(self.take_choice("consistency", &choices)?.unwrap_or_default())
     }
 
@@ -209,8 +206,7 @@ fn parse_text<T: FromStr<Err: Display>>(value: &[u8], label: &str) -> Result<T, 
     if text.starts_with('+') {
         return Err(Problem::invalid(format!("'{label}' must not begin with a plus")));
     }
-    text.parse()
-        .map_err(|error| Problem::invalid(format!("'{label}': {error}")))
+    text.parse().map_err(|error| Problem::invalid(format!("'{label}': {error}")))
 }
 
 #[cfg(test)]
@@ -255,10 +251,7 @@ mod tests {
         assert_eq!(unknown.take_limit().unwrap(), DEFAULT_PAGE_SIZE);
         assert!(unknown.reject_unknown().is_err());
         for wrong in ["1001", "%2B1", "-1", "1.0", ""] {
-            assert!(
-                asked(&format!("/a?limit={wrong}")).await.unwrap().take_limit().is_err(),
-                "{wrong}"
-            );
+            assert!(asked(&format!("/a?limit={wrong}")).await.unwrap().take_limit().is_err(), "{wrong}");
         }
         assert!(asked("/a?consistency=none").await.unwrap().take_consistency().is_err());
     }

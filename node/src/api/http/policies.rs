@@ -84,10 +84,7 @@ impl Api {
         let record = entry.filter(|entry| entry.value.as_slice() == codec::encode(&policy));
         let record = record.filter(|_| is_upgraded(&self.service.store));
         let Some((record, companion)) = record.zip(policy.companion(namespace)) else {
-            let detail = format!(
-                "there is no namespace '{namespace}' with the policy '{}'",
-                policy.name()
-            );
+            let detail = format!("there is no namespace '{namespace}' with the policy '{}'", policy.name());
             return Err(Problem::new(WRONG_POLICY, detail));
         };
         let since = record.version.height;
@@ -105,12 +102,7 @@ impl Api {
         if height > view.height() {
             return Err(not_executed(view.height()));
         }
-        Ok(Records {
-            api: self,
-            view,
-            height,
-            is_latest: at.is_none(),
-        })
+        Ok(Records { api: self, view, height, is_latest: at.is_none() })
     }
 
     /// Opens the records after the last executed block, once reads have this `consistency`.

@@ -75,10 +75,9 @@ impl RuleListView {
     /// The rules that a transaction with these operations asks to set, if any.
     pub(super) fn requested_by(operations: &[Operation]) -> Option<Self> {
         match GovernanceRequest::of(operations)?.action {
-            GovernanceAction::SetRules(namespace, list) => Some(Self {
-                namespace: namespace.into(),
-                rules: list.0.iter().map(RuleView::from).collect(),
-            }),
+            GovernanceAction::SetRules(namespace, list) => {
+                Some(Self { namespace: namespace.into(), rules: list.0.iter().map(RuleView::from).collect() })
+            }
             _ => None,
         }
     }
@@ -96,11 +95,7 @@ impl RuleMessages {
         rule: RuleRefusal,
         height: Height,
     ) -> Result<RuleRefusalView, StoreError> {
-        let list = match rule
-            .namespace
-            .clone()
-            .map(|namespace| self.0.entry((namespace, height)))
-        {
+        let list = match rule.namespace.clone().map(|namespace| self.0.entry((namespace, height))) {
             None => &None,
             Some(Entry::Occupied(known)) => &*known.into_mut(),
             Some(Entry::Vacant(vacant)) => {
@@ -113,9 +108,7 @@ impl RuleMessages {
             }
         };
         Ok(RuleRefusalView {
-            message: list
-                .as_ref()
-                .and_then(|list| Some(list.find(&rule.name)?.message.clone())),
+            message: list.as_ref().and_then(|list| Some(list.find(&rule.name)?.message.clone())),
             namespace: rule.namespace.map(String::from),
             name: rule.name,
         })

@@ -66,10 +66,7 @@ impl Subscriptions {
     pub(super) fn new(executed: Height) -> Self {
         Self {
             subscribed: Notify::new(),
-            groups: Mutex::new(SubscriberGroups {
-                next: executed.next(),
-                by_sender: HashMap::new(),
-            }),
+            groups: Mutex::new(SubscriberGroups { next: executed.next(), by_sender: HashMap::new() }),
         }
     }
 
@@ -80,13 +77,11 @@ impl Subscriptions {
             groups.next = groups.next.max(executed.next());
         }
         let of_sender = groups.by_sender.entry(filter.member).or_default();
-        let group = of_sender
-            .entry(filter.namespace_key().to_owned())
-            .or_insert_with(|| SubscriberGroup {
-                heights: broadcast::Sender::new(CHANNEL_CAPACITY),
-                subscribers: 0,
-                last_notified: Height::ZERO,
-            });
+        let group = of_sender.entry(filter.namespace_key().to_owned()).or_insert_with(|| SubscriberGroup {
+            heights: broadcast::Sender::new(CHANNEL_CAPACITY),
+            subscribers: 0,
+            last_notified: Height::ZERO,
+        });
         group.subscribers = group.subscribers.saturating_add(1);
         let subscription = Subscription {
             subscriptions: Arc::clone(self),
@@ -188,10 +183,7 @@ fn notify_namespaces(
         }
     };
     operations.iter().map(Operation::namespace).for_each(&mut notify);
-    instructions
-        .iter()
-        .filter_map(balances_of)
-        .for_each(|balances| notify(&balances));
+    instructions.iter().filter_map(balances_of).for_each(|balances| notify(&balances));
 }
 
 impl SubscriberGroup {

@@ -13,23 +13,14 @@ use super::{ClientService, clamp_page_size, invalid};
 impl ClientService {
     /// Like [`Self::handle_request`], for a request of `quipu-client/2`.
     pub(crate) async fn handle_extended_request(&self, request: ExtendedRequestBody) -> ResponseBody {
-        if !matches!(
-            request,
-            ExtendedRequestBody::Levels | ExtendedRequestBody::Links | ExtendedRequestBody::HttpUrl
-        ) && let Some(unavailable) = self.not_a_member_error()
+        if !matches!(request, ExtendedRequestBody::Levels | ExtendedRequestBody::Links | ExtendedRequestBody::HttpUrl)
+            && let Some(unavailable) = self.not_a_member_error()
         {
             return ResponseBody::Unavailable(unavailable);
         }
         match request {
-            ExtendedRequestBody::ScanRange {
-                range,
-                after,
-                at,
-                limit,
-                consistency,
-            } => {
-                self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit))
-                    .await
+            ExtendedRequestBody::ScanRange { range, after, at, limit, consistency } => {
+                self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit)).await
             }
             ExtendedRequestBody::Governance { consistency } => self.serve_read(consistency, || self.governance()).await,
             ExtendedRequestBody::Levels => self.serve_from_store(|| self.levels()),
@@ -37,29 +28,15 @@ impl ClientService {
             ExtendedRequestBody::Detail { version } => {
                 // The client may have the outcome from a node that is ahead of this one.
                 let is_executed = version.height <= *self.status.watch_executed().borrow();
-                let consistency = if is_executed {
-                    Consistency::Local
-                } else {
-                    Consistency::Linearizable
-                };
+                let consistency = if is_executed { Consistency::Local } else { Consistency::Linearizable };
                 self.serve_read(consistency, || self.detail(version)).await
             }
-            ExtendedRequestBody::Statement {
-                namespace,
-                account,
-                asset,
-                after,
-                limit,
-                consistency,
-            } => {
+            ExtendedRequestBody::Statement { namespace, account, asset, after, limit, consistency } => {
                 let read = || {
                     let view = self.store.view()?;
                     let page = view.statement(&namespace, &account, &asset, after, clamp_page_size(limit))?;
-                    let page = page.map(|page| StatementPage {
-                        postings: page.items,
-                        next: page.next,
-                        height: view.height(),
-                    });
+                    let page =
+                        page.map(|page| StatementPage { postings: page.items, next: page.next, height: view.height() });
                     Ok(ExtendedResponseBody::Statement(page).to_response())
                 };
                 self.serve_read(consistency, read).await
@@ -87,25 +64,14 @@ impl ClientService {
                 };
                 self.serve_read(consistency, read).await
             }
-            ExtendedRequestBody::ScanShard {
-                range,
-                buckets,
-                after,
-                limit,
-                consistency,
-            } => {
-                self.serve_read(consistency, || self.scan_shard(&range, &buckets, after.as_ref(), limit))
-                    .await
+            ExtendedRequestBody::ScanShard { range, buckets, after, limit, consistency } => {
+                self.serve_read(consistency, || self.scan_shard(&range, &buckets, after.as_ref(), limit)).await
             }
             ExtendedRequestBody::CountKeys { namespace, after } => {
-                self.serve_read(Consistency::Linearizable, || {
-                    self.count_keys(&namespace, after.as_ref())
-                })
-                .await
+                self.serve_read(Consistency::Linearizable, || self.count_keys(&namespace, after.as_ref())).await
             }
             ExtendedRequestBody::Values { keys, before } => {
-                self.serve_read(Consistency::Linearizable, || self.values(&keys, before))
-                    .await
+                self.serve_read(Consistency::Linearizable, || self.values(&keys, before)).await
             }
             ExtendedRequestBody::TransactionIds(prefix) => {
                 let read = || {

@@ -23,14 +23,10 @@ impl ClientService {
         Ok(match self.store.receipt(id, options)? {
             AssembledReceipt::Receipt(receipt) => match receipt.encode() {
                 receipt if receipt.len() > MAX_RECEIPT_BYTES => invalid(TOO_MANY_CHANGES),
-                receipt => ResponseBody::Proof {
-                    receipt: receipt.into(),
-                },
+                receipt => ResponseBody::Proof { receipt: receipt.into() },
             },
             AssembledReceipt::NotCertified => ResponseBody::NotCertified,
-            AssembledReceipt::Unknown => ResponseBody::NotFound {
-                height: self.store.view()?.height(),
-            },
+            AssembledReceipt::Unknown => ResponseBody::NotFound { height: self.store.view()?.height() },
         })
     }
 
@@ -50,17 +46,15 @@ impl ClientService {
         since: Option<Height>,
         limit: u32,
     ) -> Result<ResponseBody, StoreError> {
-        Ok(
-            match self.store.prove_state(query, at, since, clamp_page_size(limit))? {
-                AssembledProof::Proof(proof) => match proof.encode() {
-                    proof if proof.len() > MAX_PROOF_BYTES => invalid(TOO_MANY_CHANGES),
-                    proof => ResponseBody::StateProof { proof: proof.into() },
-                },
-                AssembledProof::NotCertified => ResponseBody::NotCertified,
-                AssembledProof::NotExecuted(height) => ResponseBody::NotFound { height },
-                AssembledProof::NoJournal => invalid(NO_JOURNAL),
-                AssembledProof::TooLongAgo => invalid(TOO_LONG_AGO),
+        Ok(match self.store.prove_state(query, at, since, clamp_page_size(limit))? {
+            AssembledProof::Proof(proof) => match proof.encode() {
+                proof if proof.len() > MAX_PROOF_BYTES => invalid(TOO_MANY_CHANGES),
+                proof => ResponseBody::StateProof { proof: proof.into() },
             },
-        )
+            AssembledProof::NotCertified => ResponseBody::NotCertified,
+            AssembledProof::NotExecuted(height) => ResponseBody::NotFound { height },
+            AssembledProof::NoJournal => invalid(NO_JOURNAL),
+            AssembledProof::TooLongAgo => invalid(TOO_LONG_AGO),
+        })
     }
 }

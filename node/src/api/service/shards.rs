@@ -21,12 +21,10 @@ pub(crate) fn check_served(
     key: &[u8],
     at: Option<Height>,
 ) -> Result<Option<Unavailable>, StoreError> {
-    Ok(view
-        .shard_record(namespace, at)?
-        .and_then(|record| match Bucket::of_stored(key) {
-            Some(bucket) => (!record.serving.contains(bucket)).then(Unavailable::wrong_shard),
-            None => Some(not_routed()),
-        }))
+    Ok(view.shard_record(namespace, at)?.and_then(|record| match Bucket::of_stored(key) {
+        Some(bucket) => (!record.serving.contains(bucket)).then(Unavailable::wrong_shard),
+        None => Some(not_routed()),
+    }))
 }
 
 /// Whether a stored key of a sharded namespace can begin with `prefix`.
@@ -49,10 +47,7 @@ impl ClientService {
         limit: u32,
     ) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;
-        let serving = view
-            .shard_record(&range.namespace, None)?
-            .map(|record| record.serving)
-            .unwrap_or_default();
+        let serving = view.shard_record(&range.namespace, None)?.map(|record| record.serving).unwrap_or_default();
         let buckets: BucketSet = buckets.iter().filter(|bucket| serving.contains(*bucket)).collect();
         let after = after.map(|after| after.as_slice());
         let page = view.scan_buckets(range, &buckets, after, (clamp_page_size(limit), MAX_PAGE_BYTES))?;

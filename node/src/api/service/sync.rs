@@ -65,11 +65,7 @@ impl ClientService {
     /// Reads blocks from `last` downwards. A peer asks for a single block to learn whether replication can supply it,
     /// so only longer ranges are served from the archive.
     fn backfill_blocks(&self, first: Height, last: Height) -> Result<Vec<BackfillBlock>, StoreError> {
-        match self
-            .store
-            .without_archive()
-            .backfill_blocks(first, last, BLOCK_BATCH_BYTES)
-        {
+        match self.store.without_archive().backfill_blocks(first, last, BLOCK_BATCH_BYTES) {
             Err(StoreError::NotHere { .. }) if first < last && self.store.has_archive() => {}
             local => return local,
         }
@@ -80,9 +76,7 @@ impl ClientService {
                 read => read.ok().and_then(|mut read| read.pop()),
             };
             let Some(block) = block else { break };
-            bytes = bytes
-                .saturating_add(block.block.len())
-                .saturating_add(block.outcomes.len());
+            bytes = bytes.saturating_add(block.block.len()).saturating_add(block.outcomes.len());
             blocks.push(block);
             if bytes >= BLOCK_BATCH_BYTES || started.elapsed() >= ARCHIVE_BATCH_TIME {
                 break;

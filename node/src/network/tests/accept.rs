@@ -157,9 +157,7 @@ async fn no_early_data_for_a_client_that_tries() {
     tls.enable_early_data = true;
     let (endpoint, config) = Raw::parts(tls);
     for _ in 0..2 {
-        let connecting = endpoint
-            .connect_with(config.clone(), node.network.local_addr(), SERVER_NAME)
-            .unwrap();
+        let connecting = endpoint.connect_with(config.clone(), node.network.local_addr(), SERVER_NAME).unwrap();
         let Err(connecting) = connecting.into_0rtt() else {
             panic!("the node gave a ticket for early data");
         };
@@ -182,11 +180,7 @@ async fn requests_beyond_the_cap_are_answered_busy() {
     let (mut sending, receiving) = raw.connection.open_bi().await.unwrap();
     let cap = u64::try_from(quipu_client::protocol::MAX_PENDING_REQUESTS).unwrap();
     for number in 0..cap + 10 {
-        let call = if number % 2 == 0 {
-            RequestBody::Status
-        } else {
-            RequestBody::Submit { transaction: vec![1] }
-        };
+        let call = if number % 2 == 0 { RequestBody::Status } else { RequestBody::Submit { transaction: vec![1] } };
         sending.write_all(&framed(&Request { number, call })).await.unwrap();
     }
     let mut answers = FrameReader::new(receiving, 1000);
@@ -284,10 +278,7 @@ async fn a_bulk_connection_joins_the_session_that_it_names_and_may_be_renewed() 
         assert!(answers.next_value::<Preamble>().await.unwrap().is_some());
         assert_eq!(answers.next_value::<[u8; 32]>().await.unwrap(), Some(tag));
         assert!(node.send(1, session, StreamClass::Bulk, &clock(100 + number)));
-        assert_eq!(
-            answers.next_value::<PeerFrame>().await.unwrap(),
-            Some(clock(100 + number))
-        );
+        assert_eq!(answers.next_value::<PeerFrame>().await.unwrap(), Some(clock(100 + number)));
         // Its streams stay open: a finished one would end it for another reason.
         let old: Option<(Raw, _, _)> = last.replace((bulk, stream, answers));
         if let Some((old, ..)) = old {
@@ -296,11 +287,7 @@ async fn a_bulk_connection_joins_the_session_that_it_names_and_may_be_renewed() 
     }
     main.connection.close(0_u32.into(), b"");
     node.down(session).await;
-    assert_eq!(
-        last.unwrap().0.code().await,
-        Some(CloseCode::Replaced),
-        "it ends with its session"
-    );
+    assert_eq!(last.unwrap().0.code().await, Some(CloseCode::Replaced), "it ends with its session");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

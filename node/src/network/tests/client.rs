@@ -48,12 +48,7 @@ fn patient_node(slot: u32, calls: Arc<dyn RequestHandler>) -> Node {
 
 fn endpoint(node: &Node) -> Endpoint {
     let peer = node.address();
-    Endpoint {
-        slot: peer.slot,
-        name: format!("node{}", peer.slot),
-        address: peer.address,
-        key: peer.key,
-    }
+    Endpoint { slot: peer.slot, name: format!("node{}", peer.slot), address: peer.address, key: peer.key }
 }
 
 fn client(nodes: &[&Node]) -> Client {
@@ -80,10 +75,7 @@ fn patient_client(endpoints: Vec<Endpoint>) -> Client {
 /// The default [`RequestHandler::call_extended`] answers, so the request is not held and uses up no scripted answer.
 async fn connect(client: &Client, first: &Node) {
     let only = Some(first.address().slot);
-    client
-        .call_extended(ExtendedRequestBody::Levels, only, LONG)
-        .await
-        .unwrap();
+    client.call_extended(ExtendedRequestBody::Levels, only, LONG).await.unwrap();
 }
 
 /// Starts `count` tasks. Each gets its number and a clone of `client`.
@@ -148,11 +140,7 @@ async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
     callers.join_all().await;
     println!("100 calls were answered elsewhere after {:?}", begun.elapsed());
     assert!(begun.elapsed() < Duration::from_secs(3));
-    assert_eq!(
-        client.preferred_index(),
-        1,
-        "the next call goes to the good node at once"
-    );
+    assert_eq!(client.preferred_index(), 1, "the next call goes to the good node at once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -200,14 +188,8 @@ async fn a_node_that_swallows_packets_is_left() {
     };
     let client = patient_client(vec![dead, endpoint(&two)]);
     ask_status(&client).await;
-    let error = client
-        .call_node(Slot(1), RequestBody::Status, Duration::from_millis(1500))
-        .await
-        .unwrap_err();
-    assert!(
-        matches!(&error, ClientError::Unreachable { tried } if tried[0].contains("hole")),
-        "{error}"
-    );
+    let error = client.call_node(Slot(1), RequestBody::Status, Duration::from_millis(1500)).await.unwrap_err();
+    assert!(matches!(&error, ClientError::Unreachable { tried } if tried[0].contains("hole")), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -248,15 +230,9 @@ fn a_node_is_not_left_because_this_process_stood_still() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_key_than_named_is_not_spoken_to() {
     let one = node(1, Arc::new(Echo));
-    let wrong = Endpoint {
-        key: key(3).public(),
-        ..endpoint(&one)
-    };
+    let wrong = Endpoint { key: key(3).public(), ..endpoint(&one) };
     let client = client_of(vec![wrong]);
-    let error = client
-        .call(RequestBody::Status, Duration::from_millis(500))
-        .await
-        .unwrap_err();
+    let error = client.call(RequestBody::Status, Duration::from_millis(500)).await.unwrap_err();
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
     assert_eq!(one.network.clients(), 0);
 }
@@ -291,9 +267,7 @@ fn answering(slot: u32, answer: impl Fn(RequestBody) -> ResponseBody + Send + Sy
 /// A node that gives the `answers` in order, and then repeats the last one.
 fn scripted(slot: u32, answers: Vec<ResponseBody>) -> Node {
     let (count, last) = (AtomicUsize::new(0), answers.len() - 1);
-    answering(slot, move |_| {
-        answers[count.fetch_add(1, Ordering::Relaxed).min(last)].clone()
-    })
+    answering(slot, move |_| answers[count.fetch_add(1, Ordering::Relaxed).min(last)].clone())
 }
 
 fn transaction() -> SignedTransaction {
@@ -304,10 +278,7 @@ fn transaction() -> SignedTransaction {
 fn executed() -> ResponseBody {
     ResponseBody::Executed(TransactionStatus {
         id: transaction().id(),
-        version: Version {
-            height: Height(3),
-            position: 1,
-        },
+        version: Version { height: Height(3), position: 1 },
         outcome: Outcome::Applied,
         block: Hash::from_bytes([3; 32]),
     })
@@ -355,11 +326,7 @@ async fn a_client_returns_to_the_leader_after_a_failover() {
     let client = client(&[&leader, &other]);
     connect(&client, &leader).await;
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
-    let prefers_leader = async || {
-        (client.preferred_index() == 0)
-            .then_some(())
-            .ok_or("it prefers the follower")
-    };
+    let prefers_leader = async || (client.preferred_index() == 0).then_some(()).ok_or("it prefers the follower");
     quipu_testkit::wait_for_async("the client returns to the leader", prefers_leader).await;
 }
 
@@ -378,9 +345,7 @@ async fn a_client_that_only_submits_follows_the_leader_without_a_failover() {
         LEADER.store(slot, Ordering::Relaxed);
         let prefers_leader = async || {
             assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
-            (client.preferred_index() == index)
-                .then_some(())
-                .ok_or("it prefers the follower")
+            (client.preferred_index() == index).then_some(()).ok_or("it prefers the follower")
         };
         quipu_testkit::wait_for_async("the client follows the leader", prefers_leader).await;
     }
@@ -450,10 +415,9 @@ async fn a_client_prefers_a_distant_leader_to_a_follower_that_connects_first() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_offer_takes_busy_for_an_answer_unless_a_node_may_have_taken_it() {
-    for busy in [
-        ResponseBody::Rejected(Rejection::Busy { retry_after_ms: 30 }),
-        ResponseBody::Unavailable(Unavailable::Busy),
-    ] {
+    for busy in
+        [ResponseBody::Rejected(Rejection::Busy { retry_after_ms: 30 }), ResponseBody::Unavailable(Unavailable::Busy)]
+    {
         let one = scripted(1, vec![busy.clone(), ResponseBody::Pending, busy.clone(), executed()]);
         let client = client(&[&one]);
         assert_eq!(client.offer(&transaction(), LONG).await.unwrap(), busy);
@@ -463,10 +427,7 @@ async fn an_offer_takes_busy_for_an_answer_unless_a_node_may_have_taken_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_is_final_only_where_no_other_node_may_have_taken_it() {
-    let expired = Rejection::Expired {
-        expires_at: TimeMs(1),
-        now: TimeMs(2),
-    };
+    let expired = Rejection::Expired { expires_at: TimeMs(1), now: TimeMs(2) };
     let one = scripted(1, vec![ResponseBody::Rejected(expired.clone())]);
     let answer = client(&[&one]).submit(&transaction(), LONG).await.unwrap();
     assert_eq!(answer, ResponseBody::Rejected(expired.clone()));
@@ -495,10 +456,7 @@ async fn a_transaction_that_was_never_sent_is_not_unresolved() {
     let one = node(1, Arc::new(Echo));
     let client = client(&[&one]);
     one.kill().await;
-    let error = client
-        .submit(&transaction(), Duration::from_millis(300))
-        .await
-        .unwrap_err();
+    let error = client.submit(&transaction(), Duration::from_millis(300)).await.unwrap_err();
     let ClientError::Unreachable { tried } = error else {
         panic!("{error:?}");
     };

@@ -142,20 +142,14 @@ fn frames_come_back_whole_and_in_order() {
 #[test]
 fn a_length_above_the_cap_is_refused_before_its_bytes() {
     let announced = u32::try_from(MAX_PEER_FRAME_BYTES + 1).unwrap().to_be_bytes();
-    assert!(matches!(
-        read(&announced, MAX_PEER_FRAME_BYTES),
-        Err(FrameError::TooLong { .. })
-    ));
+    assert!(matches!(read(&announced, MAX_PEER_FRAME_BYTES), Err(FrameError::TooLong { .. })));
     assert!(matches!(read(&[0, 0, 0, 9, 1], 100), Err(FrameError::Cut)));
 }
 
 #[test]
 fn a_number_and_a_call_make_a_request() {
     // The client encodes a call once and puts the number of each attempt before it.
-    let request = Request {
-        number: 300,
-        call: RequestBody::Status,
-    };
+    let request = Request { number: 300, call: RequestBody::Status };
     let parts = [codec::encode(&request.number), codec::encode(&request.call)].concat();
     assert_eq!(codec::encode(&request), parts);
 }

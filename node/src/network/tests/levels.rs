@@ -28,11 +28,7 @@ pub(super) fn preamble() -> Vec<u8> {
 }
 
 fn refusal() -> ExtendedPeerFrame {
-    let blockers = UpgradeBlockers {
-        level: Level(1),
-        too_old: vec![Slot(3)],
-        disconnected: Vec::new(),
-    };
+    let blockers = UpgradeBlockers { level: Level(1), too_old: vec![Slot(3)], disconnected: Vec::new() };
     ExtendedPeerFrame::UpgradeRefused(TransactionId(Hash::ZERO), blockers)
 }
 
@@ -59,10 +55,7 @@ async fn current_nodes_report_their_level_and_exchange_extended_frames() {
         assert!(peers.send(Slot(2), first, StreamClass::Control, frame));
     }
     assert_eq!(two.frame(second).await, clock(1));
-    assert_eq!(
-        two.network.peers().take_extended_frames(),
-        [(Slot(1), second, refusal())]
-    );
+    assert_eq!(two.network.peers().take_extended_frames(), [(Slot(1), second, refusal())]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -42,10 +42,7 @@ fn job(dir: &Path) -> StateSyncJob {
         threads: 1,
         min_lag: 50,
         has_certificates: true,
-        status: Arc::new(SharedStatus::new(
-            status(Slot(4), ExecutionCommitment::default(), None),
-            TimeMs::ZERO,
-        )),
+        status: Arc::new(SharedStatus::new(status(Slot(4), ExecutionCommitment::default(), None), TimeMs::ZERO)),
         stop: Arc::default(),
         min_free: MIB,
     }
@@ -97,10 +94,7 @@ fn a_node_whose_peers_are_silent_retries_for_a_limited_time() {
 fn a_snapshot_whose_key_index_would_cross_the_floor_is_not_installed() {
     let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
     // The chunks fit on the simulated disk, but the index is measured against the real one.
-    let job = StateSyncJob {
-        min_free: u64::MAX / 2,
-        ..job(dir.path())
-    };
+    let job = StateSyncJob { min_free: u64::MAX / 2, ..job(dir.path()) };
     let own = chain.begun(&job.data, Height::ZERO);
     let mut world = World::new(&chain.store, &job.dir, vec![honest()]);
     world.disk = u64::MAX;
@@ -186,11 +180,7 @@ fn unready<'w>(until: Duration) -> Manner<'w> {
     Box::new(move |_, answer| {
         passed.set(passed.get() + 5 * SECOND);
         let is_ready = passed.get() > until;
-        let answer = if is_ready {
-            answer
-        } else {
-            ResponseBody::Supply(SyncResponse::Later)
-        };
+        let answer = if is_ready { answer } else { ResponseBody::Supply(SyncResponse::Later) };
         (Some(answer), 5 * SECOND)
     })
 }

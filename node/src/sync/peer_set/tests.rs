@@ -101,11 +101,7 @@ impl<'w> World<'w> {
         let RequestBody::Supply(wanted) = call else {
             let leads = self.leaders.contains(&slot);
             let executed = self.store.view().unwrap().executed().unwrap();
-            return Some(ResponseBody::Status(Box::new(status(
-                slot,
-                executed,
-                leads.then_some(slot),
-            ))));
+            return Some(ResponseBody::Status(Box::new(status(slot, executed, leads.then_some(slot)))));
         };
         let manner = &self.peers[usize::try_from(slot.get()).unwrap() - 2];
         let (answer, took) = manner(wanted, self.supply(slot, wanted));

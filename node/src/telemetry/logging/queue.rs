@@ -24,13 +24,8 @@ const FLUSH_LIMIT: u32 = 5;
 /// Pause before a write is repeated, if standard error is non-blocking and full.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-static QUEUE: Mutex<LineQueue> = Mutex::new(LineQueue {
-    lines: VecDeque::new(),
-    bytes: 0,
-    writing: false,
-    dropped: 0,
-    has_writer: false,
-});
+static QUEUE: Mutex<LineQueue> =
+    Mutex::new(LineQueue { lines: VecDeque::new(), bytes: 0, writing: false, dropped: 0, has_writer: false });
 /// Notified when a line is queued.
 static QUEUED: Condvar = Condvar::new();
 /// Notified when the writer has finished with a line.
@@ -110,10 +105,7 @@ fn write_lines() {
             let lines = queue.dropped.saturating_sub(reported);
             reported = queue.dropped;
             drop(queue);
-            tracing::warn!(
-                lines,
-                "log lines were dropped because standard error did not accept them"
-            );
+            tracing::warn!(lines, "log lines were dropped because standard error did not accept them");
             queue = QUEUE.lock();
         }
         queue.writing = false;

@@ -61,10 +61,8 @@ pub(super) fn with_current_paths(filter: &str) -> String {
         let rows = MOVED.iter().filter(|(_, path)| path == current);
         let paths = Vec::from_iter(rows.map(|(former, _)| former).chain([current]));
         let applies = |(target, _): &&(&str, String)| paths.iter().any(|path| path.starts_with(target));
-        let (spans, levels): (Vec<_>, Vec<_>) = directives
-            .iter()
-            .filter(applies)
-            .partition(|(_, rest)| rest.starts_with('['));
+        let (spans, levels): (Vec<_>, Vec<_>) =
+            directives.iter().filter(applies).partition(|(_, rest)| rest.starts_with('['));
         // Always set, or the module would inherit the directive of a parent that it did not have before.
         let level = levels.into_iter().max_by_key(|(target, _)| target.len());
         translated.extend([",", current, level.map_or("=off", |(_, rest)| rest)]);
@@ -115,14 +113,8 @@ mod tests {
             ("info,quipu_node::http=debug", [true, false, false]),
             ("quipu_node::run", [false, true, false]),
             ("debug,quipu_node::client=warn", [true, true, false]),
-            (
-                "quipu_node::http::listener=info,quipu_node::http=debug",
-                [false, false, false],
-            ),
-            (
-                "quipu_node::http::listener=debug,quipu_node::http=off",
-                [true, false, false],
-            ),
+            ("quipu_node::http::listener=info,quipu_node::http=debug", [false, false, false]),
+            ("quipu_node::http::listener=debug,quipu_node::http=off", [true, false, false]),
             // Current paths, alone and against former ones.
             ("info,quipu_node::api=debug", [true, false, false]),
             ("info,quipu_node::server=debug", [true, false, false]),
@@ -144,14 +136,8 @@ mod tests {
     #[test]
     fn every_current_path_is_a_module() {
         for (_, current) in MOVED {
-            let file = current
-                .replace("quipu_node", "src")
-                .replace("quipu_client", "client/src")
-                .replace("::", "/");
-            assert!(
-                Path::new(env!("CARGO_MANIFEST_DIR")).join(file + ".rs").exists(),
-                "{current}"
-            );
+            let file = current.replace("quipu_node", "src").replace("quipu_client", "client/src").replace("::", "/");
+            assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(file + ".rs").exists(), "{current}");
         }
     }
 }

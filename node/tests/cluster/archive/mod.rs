@@ -41,11 +41,7 @@ fn damage(segment: &Path) {
 
 /// Replaces the first segment with a well-formed one in which the block at `height` has the previous block's signature.
 fn forge_signature(place: &Path, height: Height) {
-    let connect = |place: &Path| {
-        Location::Directory(place.to_owned())
-            .connect(|| panic!("not in S3"))
-            .unwrap()
-    };
+    let connect = |place: &Path| Location::Directory(place.to_owned()).connect(|| panic!("not in S3")).unwrap();
     let (sound, scratch) = (Archive::open(connect(place)).unwrap(), tempfile::tempdir().unwrap());
     let forged = Archive::open_or_create(connect(scratch.path()), sound.network(), Some(sound.segment_length()));
     let mut writer = ArchiveWriter::open(forged.unwrap(), scratch.path()).unwrap();
@@ -68,20 +64,14 @@ fn write_old_key(network: &Network) -> [TransactionStatus; 2] {
 }
 
 fn receipt_request(written: &TransactionStatus) -> RequestBody {
-    RequestBody::Prove {
-        id: written.id,
-        newest: false,
-        since: None,
-    }
+    RequestBody::Prove { id: written.id, newest: false, since: None }
 }
 
 /// Checks every kind of read that needs the blocks of [`write_old_key`].
 fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[TransactionStatus; 2]) {
     assert!(network.pruned(node) > second.version.height);
     let (genesis, policy) = (network.processes.genesis.block(), VerifyPolicy::default());
-    let ResponseBody::Proof { receipt } = network.call(node, &receipt_request(first)) else {
-        panic!("no receipt")
-    };
+    let ResponseBody::Proof { receipt } = network.call(node, &receipt_request(first)) else { panic!("no receipt") };
     let verified = Receipt::decode(&receipt).unwrap().verify(&genesis, &policy).unwrap();
     assert_eq!(verified.version, first.version);
     let history = RequestBody::History {
@@ -91,9 +81,7 @@ fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[Tr
         limit: 1,
         consistency: Consistency::Local,
     };
-    let ResponseBody::Versions { versions, .. } = network.call(node, &history) else {
-        panic!("no history")
-    };
+    let ResponseBody::Versions { versions, .. } = network.call(node, &history) else { panic!("no history") };
     assert_eq!(versions[0].value.as_ref().unwrap().as_slice(), b"one");
 
     let (address, height) = (network.http(node), first.version.height);
@@ -108,15 +96,10 @@ fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[Tr
     let proven = StateProof::decode(&proof.body).unwrap().verify(&genesis, &policy);
     assert_eq!(proven.unwrap().entries[0].value, b"one");
 
-    let mut stream = Connection::open(address)
-        .unwrap()
-        .subscribe("/v1/events?from=0&only=blocks", &[]);
+    let mut stream = Connection::open(address).unwrap().subscribe("/v1/events?from=0&only=blocks", &[]);
     let events = stream.events("block");
     let count = network.pruned(node).get() + 1;
-    let heights: Vec<u64> = events
-        .take(count as usize)
-        .map(|event| event.id.parse().unwrap())
-        .collect();
+    let heights: Vec<u64> = events.take(count as usize).map(|event| event.id.parse().unwrap()).collect();
     assert_eq!(heights, Vec::from_iter(0..count));
     assert!(network.metric(node, r#"quipu_archive_reads_total{result="fetched"}"#) > 0);
     assert!(network.metric(node, r#"quipu_archive_reads_total{result="cached"}"#) > 0);
@@ -128,10 +111,7 @@ fn assert_old_reads_fail(network: &Network, node: usize, first: &TransactionStat
         panic!("the receipt was served")
     };
     let message = unavailable.to_string();
-    assert!(
-        message.contains("archive read failed") && message.contains(reason),
-        "{message}"
-    );
+    assert!(message.contains("archive read failed") && message.contains(reason), "{message}");
     let problem = http::get(network.http(node), &format!("/v1/blocks/{}", first.version.height)).expect(500);
     assert!(problem["detail"].as_str().unwrap().contains(reason), "{problem}");
     assert!(network.metric(node, r#"quipu_archive_reads_total{result="failed"}"#) >= 2);
@@ -151,9 +131,7 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     network.write_beyond(beyond.plus(4));
     network.processes.stop_and_skip_replay_window();
     (0..3).for_each(|node| network.restart(node, &sections));
-    network.write_and_wait("all have pruned", || {
-        (0..3).all(|node| network.processes.deleted_below(node) > beyond)
-    });
+    network.write_and_wait("all have pruned", || (0..3).all(|node| network.processes.deleted_below(node) > beyond));
     // These blocks become prunable only when the archive is gone.
     network.write_beyond(beyond.plus(24));
     (0..3).for_each(|node| assert_serves_old_reads(&network, node, &written));
@@ -171,12 +149,7 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     assert_old_reads_fail(&network, 0, &written[0], "the archive is damaged");
     fs::write(place.join(FIRST_SEGMENT), &sound).unwrap();
     forge_signature(&place, written[0].version.height);
-    assert_old_reads_fail(
-        &network,
-        0,
-        &written[0],
-        "does not match this node's header and signature",
-    );
+    assert_old_reads_fail(&network, 0, &written[0], "does not match this node's header and signature");
     fs::write(place.join(FIRST_SEGMENT), sound).unwrap();
 
     // All are stopped, so that no upload is under way when the place vanishes.
@@ -185,9 +158,7 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     (0..3).for_each(|node| network.restart(node, &sections));
     let pruned = network.pruned(0);
     assert_old_reads_fail(&network, 0, &written[0], "there is no archive");
-    network.write_and_wait("archiving has failed repeatedly", || {
-        network.metric(0, WRITE_ERRORS) >= 3
-    });
+    network.write_and_wait("archiving has failed repeatedly", || network.metric(0, WRITE_ERRORS) >= 3);
     assert_eq!((network.pruned(0), place.exists()), (pruned, false));
     assert_eq!(network.metric(0, "quipu_archive_failing"), 1);
     assert!(network.metric(0, "quipu_archive_lag_seconds") > 0);
@@ -216,9 +187,7 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     assert!(network.metric(0, "quipu_archive_written_bytes_total") > 0);
 
     fs::rename(&place, place.with_file_name("lost")).unwrap();
-    wait_until("the archive is written again", || {
-        place.join(FIRST_SEGMENT).exists() && is_archived()
-    });
+    wait_until("the archive is written again", || place.join(FIRST_SEGMENT).exists() && is_archived());
 
     network.processes.stop_and_skip_replay_window();
     forge_signature(&place, written[0].version.height);
@@ -241,23 +210,16 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     network.restart(0, "");
     let new = network.join(&(archive_in(&place) + PRUNING));
     network.wait_for_backfill(new);
-    network.write_and_wait("the new node has pruned", || {
-        network.processes.deleted_below(new) > last
-    });
+    network.write_and_wait("the new node has pruned", || network.processes.deleted_below(new) > last);
     assert_serves_old_reads(&network, new, &written);
 
     // The node has the archive open when it vanishes.
     network.restart(new, &archive_in(&place));
-    wait_until("no upload is under way", || {
-        network.metric(new, "quipu_archive_lag_blocks") == 0
-    });
+    wait_until("no upload is under way", || network.metric(new, "quipu_archive_lag_blocks") == 0);
     http::get(network.http(new), "/v1/blocks/9").expect(200);
     fs::rename(&place, place.with_file_name("unmounted")).unwrap();
     let problem = http::get(network.http(new), "/v1/blocks/1").expect(500);
-    assert!(
-        problem["detail"].as_str().unwrap().contains("there is no archive"),
-        "{problem}"
-    );
+    assert!(problem["detail"].as_str().unwrap().contains("there is no archive"), "{problem}");
 }
 
 #[test]
@@ -265,11 +227,7 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     let Some(server) = S3Server::start() else { return };
     let keys = tempfile::NamedTempFile::new().unwrap();
     let (id, secret) = (S3Server::KEY_ID, S3Server::SECRET);
-    fs::write(
-        &keys,
-        format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}\n"),
-    )
-    .unwrap();
+    fs::write(&keys, format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}\n")).unwrap();
     let sections = format!(
         "{}s3_endpoint = '{}'\ns3_credentials_file = '{}'\n{PRUNING}",
         archive_in(format!("s3://{}/chain", S3Server::BUCKET)),
@@ -307,23 +265,16 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     server.resume();
     network.write_and_wait("pruning has resumed", || network.processes.deleted_below(0) > pruned);
     wait_until("reads have resumed", || {
-        http::get(network.http(0), "/v1/blocks?before=8").json()["blocks"]
-            .as_array()
-            .is_some_and(|all| all.len() == 8)
+        http::get(network.http(0), "/v1/blocks?before=8").json()["blocks"].as_array().is_some_and(|all| all.len() == 8)
     });
     assert_serves_old_reads(&network, 0, &written);
     assert!(!network.processes.logged(0).contains(secret));
 
-    network.write_and_wait("many versions are pruned", || {
-        network.processes.deleted_below(0) > Height(40)
-    });
+    network.write_and_wait("many versions are pruned", || network.processes.deleted_below(0) > Height(40));
     let relay = Relay::delayed(server.port(), Duration::from_millis(150)).unwrap();
     let slow = sections.replace(&server.endpoint(), &relay.endpoint());
     network.restart(0, &slow.replace(PRUNING, "read_timeout_ms = 60000"));
-    for (path, list) in [
-        ("blocks?before=40", "blocks"),
-        ("history/default/filler?consistency=local", "entries"),
-    ] {
+    for (path, list) in [("blocks?before=40", "blocks"), ("history/default/filler?consistency=local", "entries")] {
         let page = http::get(network.http(0), &format!("/v1/{path}")).expect(200);
         let count = page[list].as_array().unwrap().len();
         assert!((1..10).contains(&count) && page["next"].is_string(), "{page}");
@@ -345,13 +296,6 @@ fn config_check_reads_the_credentials_without_contacting_the_archive() {
     let refused = check("AWS_SECRET_ACCESS_KEY=hunter2");
     let message = String::from_utf8(refused.stderr).unwrap();
     assert!(!refused.status.success() && !message.contains("hunter2"), "{message}");
-    assert!(
-        message.contains("s3.key") && message.contains("AWS_ACCESS_KEY_ID"),
-        "{message}"
-    );
-    assert!(
-        check("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=hunter2")
-            .status
-            .success()
-    );
+    assert!(message.contains("s3.key") && message.contains("AWS_ACCESS_KEY_ID"), "{message}");
+    assert!(check("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=hunter2").status.success());
 }

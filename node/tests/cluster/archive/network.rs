@@ -59,8 +59,7 @@ impl Network {
     /// Adds a learner and starts it. Returns its number.
     pub(super) fn join(&mut self, sections: &str) -> usize {
         let (node, file) = (self.nodes.len(), self.processes.join(|_| {}));
-        self.runtime
-            .block_on(snapshot::add(&self.processes, &self.client, &file));
+        self.runtime.block_on(snapshot::add(&self.processes, &self.client, &file));
         self.nodes.push((file, reserve_address()));
         self.restart(node, sections);
         node

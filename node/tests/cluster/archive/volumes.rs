@@ -20,10 +20,7 @@ mod full_tier {
         let root = tempfile::tempdir().unwrap();
         let place = root.path().join("archive");
         fs::write(&place, "not a directory").unwrap();
-        let sections = format!(
-            "{SMALL}{PRUNING}{}",
-            archive_in(&place).replace("segment_blocks = 8\n", "")
-        );
+        let sections = format!("{SMALL}{PRUNING}{}", archive_in(&place).replace("segment_blocks = 8\n", ""));
         let (mut network, disks) = (Network::start(1, &sections), Disks::default());
         network.processes.stop(0);
         disks.move_to_volume(&network.processes.dir(0), 256);
@@ -78,10 +75,7 @@ mod full_tier {
         network.processes.stop(node);
         let whole = quipu_fixtures::fixture::raw::copy_of(&dir.join("data"));
         fs::create_dir(dir.join("data/arrival.complete")).unwrap();
-        for file in quipu_testkit::files::paths(whole.path())
-            .iter()
-            .filter(|path| path.is_file())
-        {
+        for file in quipu_testkit::files::paths(whole.path()).iter().filter(|path| path.is_file()) {
             fs::copy(file, dir.join("data/arrival.complete").join(file.file_name().unwrap())).unwrap();
         }
         fs::remove_file(dir.join("data/CURRENT")).unwrap();

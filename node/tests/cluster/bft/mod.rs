@@ -34,10 +34,7 @@ async fn four_nodes_keep_their_writes_and_locks_through_kills_and_need_three_to_
     wait_for(operations[3], "/readyz", 200, "true");
     for node in 0..4 {
         let answer = client.call_node(slot(node), RequestBody::Change { request: Vec::new() }, WAIT);
-        assert!(
-            matches!(answer.await, Ok(ResponseBody::Refused(_))),
-            "followers examine a change too"
-        );
+        assert!(matches!(answer.await, Ok(ResponseBody::Refused(_))), "followers examine a change too");
     }
     (0..4).for_each(|node| network.kill(node));
     assert!((0..4).filter(|node| has_lock(&network, *node)).count() >= 3);

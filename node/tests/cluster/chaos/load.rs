@@ -84,14 +84,7 @@ impl Load {
             read: AtomicU64::new(0),
             key: lab.processes.client_key.clone(),
             network: lab.processes.genesis.network_id(),
-            nodes: lab
-                .processes
-                .genesis
-                .membership()
-                .nodes
-                .iter()
-                .map(|node| node.slot)
-                .collect(),
+            nodes: lab.processes.genesis.membership().nodes.iter().map(|node| node.slot).collect(),
             habits: *habits,
         });
         let mut workers = Vec::new();
@@ -120,8 +113,7 @@ impl Load {
     pub(crate) fn wait_for_writes(&self, lab: &Lab, count: u64) {
         let acknowledged = || self.shared.acknowledged.load(Ordering::Relaxed);
         let wanted = acknowledged() + count;
-        lab.processes
-            .wait_until("writes make progress", || acknowledged() >= wanted);
+        lab.processes.wait_until("writes make progress", || acknowledged() >= wanted);
     }
 
     /// Stops the workload without resolving open transactions, and returns the history.
@@ -167,8 +159,7 @@ impl Worker {
                 50..60 => self.count().await,
                 60..65 => {
                     let value = self.value();
-                    self.submit(vec![put("pair/one", &value), put("pair/two", &value)])
-                        .await;
+                    self.submit(vec![put("pair/one", &value), put("pair/two", &value)]).await;
                 }
                 65..68 => {
                     let key = self.register();
@@ -257,8 +248,7 @@ impl Worker {
                 (Condition::Value(value), next)
             }
         };
-        self.submit(vec![require("counter", condition), put("counter", &next.to_string())])
-            .await;
+        self.submit(vec![require("counter", condition), put("counter", &next.to_string())]).await;
     }
 
     async fn submit(&mut self, operations: Vec<Operation>) {
@@ -272,22 +262,12 @@ impl Worker {
         let picky = self.random.chance(self.shared.habits.picky_permille / 2);
         let (first, other) = (self.node(), self.node());
         let also = async {
-            if twice {
-                self.client
-                    .call_node(other, submission(&transaction), PATIENCE / 3)
-                    .await
-                    .ok()
-            } else {
-                None
-            }
+            if twice { self.client.call_node(other, submission(&transaction), PATIENCE / 3).await.ok() } else { None }
         };
         let submitted = async {
             // What is asked of one node alone shows who answers that may not.
             if picky {
-                let node = self
-                    .client
-                    .call_node(first, submission(&transaction), PATIENCE / 3)
-                    .await;
+                let node = self.client.call_node(first, submission(&transaction), PATIENCE / 3).await;
                 if let Ok(answer @ ResponseBody::Executed(_)) = node {
                     return Ok(answer);
                 }
@@ -341,15 +321,8 @@ impl Worker {
     /// Looks up one transaction whose response was lost, or all of them if `last` is set.
     async fn look_up(&mut self, last: bool) {
         let asked = if last { self.unresolved.len() } else { 1 };
-        for (begin, id, expires_at) in self
-            .unresolved
-            .drain(..asked.min(self.unresolved.len()))
-            .collect::<Vec<_>>()
-        {
-            let call = RequestBody::Lookup {
-                id,
-                expires_at: Some(expires_at),
-            };
+        for (begin, id, expires_at) in self.unresolved.drain(..asked.min(self.unresolved.len())).collect::<Vec<_>>() {
+            let call = RequestBody::Lookup { id, expires_at: Some(expires_at) };
             let node = self.node();
             let fate = match self.client.call_node(node, call, PATIENCE / 3).await {
                 Ok(ResponseBody::Executed(receipt)) => Fate::Acknowledged(receipt.version, receipt.outcome),
@@ -365,23 +338,15 @@ impl Worker {
 
     /// None where there was no answer.
     async fn get(&mut self, key: &str, fresh: bool) -> Option<Option<(Vec<u8>, Version)>> {
-        let call = RequestBody::Get {
-            namespace: namespace(),
-            key: key.into(),
-            at: None,
-            consistency: consistency(fresh),
-        };
+        let call =
+            RequestBody::Get { namespace: namespace(), key: key.into(), at: None, consistency: consistency(fresh) };
         let (node, begin, answer) = self.ask(call).await;
         let Some(ResponseBody::Value { entry, height }) = answer else {
             return None;
         };
         let found = entry.map(|entry| (entry.key, entry.value, entry.version));
-        let act = Act::Read {
-            wanted: Wanted::Key(key.into()),
-            found: found.clone().into_iter().collect(),
-            height,
-            fresh,
-        };
+        let act =
+            Act::Read { wanted: Wanted::Key(key.into()), found: found.clone().into_iter().collect(), height, fresh };
         self.record(node, begin, act);
         Some(found.map(|(_, value, version)| (value, version)))
     }
@@ -425,28 +390,16 @@ impl Worker {
             self.shared.read.fetch_add(1, Ordering::Relaxed);
         }
         let end = self.shared.now();
-        self.recorded.push(Recorded {
-            client: self.name / WORKERS_A_CLIENT,
-            node,
-            begin,
-            end,
-            act,
-        });
+        self.recorded.push(Recorded { client: self.name / WORKERS_A_CLIENT, node, begin, end, act });
     }
 }
 
 fn consistency(fresh: bool) -> Consistency {
-    if fresh {
-        Consistency::Linearizable
-    } else {
-        Consistency::Local
-    }
+    if fresh { Consistency::Linearizable } else { Consistency::Local }
 }
 
 fn submission(transaction: &SignedTransaction) -> RequestBody {
-    RequestBody::Submit {
-        transaction: transaction.bytes().to_vec(),
-    }
+    RequestBody::Submit { transaction: transaction.bytes().to_vec() }
 }
 
 fn namespace() -> Namespace {

@@ -26,11 +26,7 @@ impl Loopback {
             let house = |node| Ipv4Addr::new(127, 18, street, 10 + u8::try_from(node).unwrap());
             (0..nodes).map(|node| reserve_on(house(node))).collect()
         };
-        Self {
-            own: free(0),
-            public: free(1),
-            doors: (2..).take(CLIENT_SITES + 1).map(free).collect(),
-        }
+        Self { own: free(0), public: free(1), doors: (2..).take(CLIENT_SITES + 1).map(free).collect() }
     }
 
     pub(crate) fn own(&self, node: usize) -> SocketAddr {

@@ -38,10 +38,7 @@ impl Lab {
             }
             membership.outgoing.clear();
             let request = codec::encode(&change_request::request(&in_force, membership, clock::wall()));
-            matches!(
-                client.call(RequestBody::Change { request }, WAIT).await,
-                Ok(ResponseBody::Changing { .. })
-            )
+            matches!(client.call(RequestBody::Change { request }, WAIT).await, Ok(ResponseBody::Changing { .. }))
         })
     }
 

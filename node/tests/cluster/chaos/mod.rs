@@ -68,9 +68,7 @@ impl Clocks {
         faketime::environment()?;
         let folder = tempfile::tempdir().unwrap();
         let clocks = Self {
-            files: (1..=nodes)
-                .map(|node| folder.path().join(format!("clock{node}")))
-                .collect(),
+            files: (1..=nodes).map(|node| folder.path().join(format!("clock{node}"))).collect(),
             _folder: folder,
         };
         (0..nodes).for_each(|node| clocks.set(node, 0));
@@ -193,21 +191,13 @@ impl Lab {
 
     /// Returns the status of each node that responds in time.
     pub(crate) fn statuses(&self, looker: &Client) -> Vec<Option<NodeStatus>> {
-        let asked: Vec<_> = self
-            .processes
-            .genesis
-            .membership()
-            .nodes
-            .iter()
-            .map(|node| (looker.clone(), node.slot))
-            .collect();
+        let asked: Vec<_> =
+            self.processes.genesis.membership().nodes.iter().map(|node| (looker.clone(), node.slot)).collect();
         self.aside(async move {
             let mut calls = tokio::task::JoinSet::new();
             for (index, (looker, slot)) in asked.iter().cloned().enumerate() {
                 calls.spawn(async move {
-                    let answer = looker
-                        .call_node(slot, RequestBody::Status, Duration::from_millis(400))
-                        .await;
+                    let answer = looker.call_node(slot, RequestBody::Status, Duration::from_millis(400)).await;
                     (index, answer)
                 });
             }
@@ -250,18 +240,17 @@ impl Lab {
     /// Waits until all nodes are connected to each other and follow one leader, and returns that leader.
     pub(crate) fn wait_until_settled(&self, looker: &Client) -> usize {
         let mut leader = None;
-        self.processes
-            .wait_until("all nodes are connected and follow one leader", || {
-                let statuses: Vec<NodeStatus> = self.statuses(looker).into_iter().flatten().collect();
-                leader = statuses.iter().position(|status| status.role == "leader");
-                let is_settled = |status: &NodeStatus| {
-                    matches!(status.role.as_str(), "leader" | "follower") && status.leader == statuses[0].leader
-                };
-                leader.is_some()
-                    && statuses.len() == self.nodes()
-                    && statuses.iter().all(is_settled)
-                    && (0..self.nodes()).all(|node| self.sessions(node) >= self.nodes() - 1)
-            });
+        self.processes.wait_until("all nodes are connected and follow one leader", || {
+            let statuses: Vec<NodeStatus> = self.statuses(looker).into_iter().flatten().collect();
+            leader = statuses.iter().position(|status| status.role == "leader");
+            let is_settled = |status: &NodeStatus| {
+                matches!(status.role.as_str(), "leader" | "follower") && status.leader == statuses[0].leader
+            };
+            leader.is_some()
+                && statuses.len() == self.nodes()
+                && statuses.iter().all(is_settled)
+                && (0..self.nodes()).all(|node| self.sessions(node) >= self.nodes() - 1)
+        });
         leader.unwrap()
     }
 
@@ -359,11 +348,7 @@ fn ground(nodes: usize, sites: usize) -> Ground {
 /// process's mounts.
 fn wrong_clock(file: &Path, own_mounts: bool) -> Vec<String> {
     let mounts = "mount -t tmpfs tmpfs /dev/shm && exec env \"$@\"";
-    let begin: &[&str] = if own_mounts {
-        &["sh", "-c", mounts, "sh"]
-    } else {
-        &["env"]
-    };
+    let begin: &[&str] = if own_mounts { &["sh", "-c", mounts, "sh"] } else { &["env"] };
     let set = |name: &str, value: &str| format!("{name}={value}");
     let mut words: Vec<String> = begin.iter().map(|word| (*word).to_owned()).collect();
     words.extend(faketime::environment().unwrap().map(|(name, value)| set(name, &value)));

@@ -65,13 +65,7 @@ const FAULTS: [Fault; 16] = [
     Fault::Members,
 ];
 
-const CUT: Link = Link {
-    cut: true,
-    loss_permille: 0,
-    double_permille: 0,
-    delay_ms: 0,
-    jitter_ms: 0,
-};
+const CUT: Link = Link { cut: true, loss_permille: 0, double_permille: 0, delay_ms: 0, jitter_ms: 0 };
 
 /// Injects random faults into a [`Lab`].
 pub(crate) struct Nemesis<'a> {
@@ -88,15 +82,7 @@ pub(crate) struct Nemesis<'a> {
 
 impl<'a> Nemesis<'a> {
     pub(crate) fn new(lab: &'a mut Lab, acknowledged: &'a AtomicU64, looker: Client, random: SimRng) -> Self {
-        Self {
-            lab,
-            acknowledged,
-            looker,
-            random,
-            done: BTreeMap::new(),
-            healed: Vec::new(),
-            changed: 0,
-        }
+        Self { lab, acknowledged, looker, random, done: BTreeMap::new(), healed: Vec::new(), changed: 0 }
     }
 
     /// Injects faults for `time`, then heals everything and requires progress.
@@ -150,9 +136,7 @@ impl<'a> Nemesis<'a> {
         let hub = (leader + 1 + self.below(nodes - 1)) % nodes;
         self.lab.switch.set_topology(&Topology::full(nodes).without(hub));
         self.demand_progress("with one node cut off");
-        self.lab
-            .switch
-            .set_topology(&Topology::star(nodes, hub).without(leader));
+        self.lab.switch.set_topology(&Topology::star(nodes, hub).without(leader));
         self.demand_progress("in a star around an outdated node");
         self.lab.heal();
         // In a longer line, no node reaches a quorum.
@@ -265,9 +249,7 @@ impl<'a> Nemesis<'a> {
                 if all {
                     switch.set_all(link);
                 } else {
-                    (0..nodes)
-                        .filter(|other| *other != node)
-                        .for_each(|other| switch.set_both(node, other, link));
+                    (0..nodes).filter(|other| *other != node).for_each(|other| switch.set_both(node, other, link));
                 }
             }
         }
@@ -326,11 +308,7 @@ impl<'a> Nemesis<'a> {
     /// A node drawn at random; the leader more often.
     fn victim(&mut self) -> usize {
         let drawn = self.below(self.lab.nodes());
-        if self.random.chance(400) {
-            self.lab.leader(&self.looker).unwrap_or(drawn)
-        } else {
-            drawn
-        }
+        if self.random.chance(400) { self.lab.leader(&self.looker).unwrap_or(drawn) } else { drawn }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -345,16 +323,10 @@ impl<'a> Nemesis<'a> {
     fn demand_progress(&mut self, when: &str) {
         let acknowledged = || self.acknowledged.load(Ordering::Relaxed);
         let (begin, before) = (Instant::now(), acknowledged());
-        self.lab
-            .processes
-            .wait_until(&format!("writes make progress {when}"), || {
-                assert!(
-                    begin.elapsed() < PROGRESS_WITHIN,
-                    "{when}: no progress: {:#?}",
-                    self.lab.statuses(&self.looker)
-                );
-                acknowledged() >= before + PROGRESS
-            });
+        self.lab.processes.wait_until(&format!("writes make progress {when}"), || {
+            assert!(begin.elapsed() < PROGRESS_WITHIN, "{when}: no progress: {:#?}", self.lab.statuses(&self.looker));
+            acknowledged() >= before + PROGRESS
+        });
         self.healed.push(begin.elapsed());
     }
 

@@ -67,10 +67,7 @@ fn sweep() {
     let Ok(listed) = std::fs::read_dir("/run/netns") else {
         return;
     };
-    for name in listed
-        .flatten()
-        .filter_map(|entry| entry.file_name().into_string().ok())
-    {
+    for name in listed.flatten().filter_map(|entry| entry.file_name().into_string().ok()) {
         let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').nth(1));
         if pid.is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
             println!("removing {name}, left by an earlier run");

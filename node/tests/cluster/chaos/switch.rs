@@ -82,11 +82,7 @@ enum Port {
     /// What a site of clients sends to a node, on loopback.
     Door { client_site: usize, node: usize },
     /// What a node sends to a client, on loopback: it stands for the client there.
-    StandIn {
-        node: usize,
-        client_site: usize,
-        client: SocketAddr,
-    },
+    StandIn { node: usize, client_site: usize, client: SocketAddr },
 }
 
 /// The route of a datagram.
@@ -110,11 +106,7 @@ struct Shared {
 
 impl Switch {
     pub(crate) fn start(ground: Ground, nodes: usize, seed: u64) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let shared = Arc::new(Shared {
             ground,
             nodes,
@@ -129,10 +121,7 @@ impl Switch {
                 shared.port(shared.first_port(site, node));
             }
         }
-        Self {
-            shared,
-            _runtime: runtime,
-        }
+        Self { shared, _runtime: runtime }
     }
 
     /// From now on, this happens to what is sent by `from` to `to`.
@@ -159,10 +148,7 @@ impl Switch {
     pub(crate) fn set_topology(&self, topology: &Topology) {
         let nodes = self.shared.nodes;
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
-        let link = |(from, to)| Link {
-            cut: !topology.links(from, to),
-            ..Link::default()
-        };
+        let link = |(from, to)| Link { cut: !topology.links(from, to), ..Link::default() };
         *self.shared.links.write().unwrap() = pairs.map(|pair| (pair, link(pair))).collect();
     }
 
@@ -179,15 +165,9 @@ impl Shared {
     /// The port at which `site` reaches a node.
     fn first_port(&self, site: usize, node: usize) -> Port {
         match &self.ground {
-            Ground::Spaces(_) => Port::Space {
-                site,
-                to: address(node).into(),
-            },
+            Ground::Spaces(_) => Port::Space { site, to: address(node).into() },
             Ground::Loopback(_) if site < self.nodes => Port::Public { node },
-            Ground::Loopback(_) => Port::Door {
-                client_site: site - self.nodes,
-                node,
-            },
+            Ground::Loopback(_) => Port::Door { client_site: site - self.nodes, node },
         }
     }
 
@@ -234,10 +214,7 @@ impl Shared {
         let way = match port {
             Port::Space { site, to } => {
                 let target = site_of(to)?;
-                let out = Port::Space {
-                    site: target,
-                    to: sender,
-                };
+                let out = Port::Space { site: target, to: sender };
                 way(site, target, out, to)
             }
             Port::Public { node } => {
@@ -245,18 +222,12 @@ impl Shared {
                 way(from, node, Port::Public { node: from }, loopback?.own(node))
             }
             Port::Door { client_site, node } => {
-                let out = Port::StandIn {
-                    node,
-                    client_site,
-                    client: sender,
-                };
+                let out = Port::StandIn { node, client_site, client: sender };
                 way(self.nodes + client_site, node, out, loopback?.own(node))
             }
-            Port::StandIn {
-                node,
-                client_site,
-                client,
-            } => way(node, self.nodes + client_site, Port::Door { client_site, node }, client),
+            Port::StandIn { node, client_site, client } => {
+                way(node, self.nodes + client_site, Port::Door { client_site, node }, client)
+            }
         };
         Some(way)
     }

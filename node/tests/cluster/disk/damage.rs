@@ -88,9 +88,7 @@ async fn a_rotten_table_is_found_by_the_scrubber_and_repaired_from_a_peer() {
     let (mut network, client, tip) = with_third_stopped(4).await;
     rot_a_table(&network.dir(2), Family::Bodies);
     network.launch(2);
-    let status = network
-        .status_of(&client, 2, "scrubbed", |status| status.disk.passed.is_some())
-        .await;
+    let status = network.status_of(&client, 2, "scrubbed", |status| status.disk.passed.is_some()).await;
     assert!(status.disk.damaged > 0, "{status:?}");
     // The pass may be over before the peers have answered.
     let all = |status: &quipu_client::protocol::NodeStatus| status.disk.repaired >= status.disk.damaged;
@@ -142,9 +140,7 @@ async fn a_damaged_old_membership_block_is_reported_at_the_start_and_repaired() 
     network.stop(2);
     change(&network.dir(2), Family::Bodies, old);
     network.launch(2);
-    network
-        .status_of(&client, 2, "repaired", |status| status.disk.repaired >= 1)
-        .await;
+    network.status_of(&client, 2, "repaired", |status| status.disk.repaired >= 1).await;
     client.close().await;
 }
 

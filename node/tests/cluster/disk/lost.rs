@@ -45,9 +45,7 @@ async fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(
     network.launch(2);
     network.in_role(&client, 2, "recovering").await;
     // Two of three are a majority, but one of them does not know what it has promised.
-    let alone = network
-        .status_of(&client, 0, "without followers", |status| status.role != "leader")
-        .await;
+    let alone = network.status_of(&client, 0, "without followers", |status| status.role != "leader").await;
     let late = network.put("late", "value");
     let answer = client.submit(&late, Duration::from_secs(by_tier(2, 4))).await;
     assert!(!matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
@@ -63,9 +61,7 @@ async fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(
     network.converged(&client).await;
     // Now it counts again: without it, nothing could be committed.
     let leader = network.converged(&client).await;
-    let other = (0..2)
-        .find(|node| leader[*node].leader != Some(leader[*node].slot))
-        .unwrap();
+    let other = (0..2).find(|node| leader[*node].leader != Some(leader[*node].slot)).unwrap();
     network.kill(other);
     write(&network, &client, "with it", 2).await;
     let third = network.status_of(&client, 2, "there", |_| true).await;
@@ -110,14 +106,7 @@ fn a_hello_of_another_incarnation_than_the_memberships_is_not_passed_on() {
     let tip = Arc::new(ChainTip::genesis(&network.genesis.block()).unwrap());
     let mut inspector = MessageValidator::new(nodes[0].slot, Arc::default(), tip, std::iter::empty());
     let mut greet = |incarnation| {
-        let hello = Hello {
-            incarnation,
-            nonce: 0,
-            start: 1,
-            claimed: false,
-            term: Term(0),
-            tip: BlockId::default(),
-        };
+        let hello = Hello { incarnation, nonce: 0, start: 1, claimed: false, term: Term(0), tip: BlockId::default() };
         inspector.validate(&NoAncestors, nodes[1].slot, Message::Hello(hello))
     };
     assert!(greet(nodes[1].incarnation).is_ok());
@@ -146,11 +135,7 @@ async fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_rec
     network.kill(2);
     cut_the_log(&network.dir(2), 2_000);
     network.launch(2);
-    network
-        .status_of(&client, 2, "following", |status| {
-            status.role == "follower" && status.disk.lost.is_none()
-        })
-        .await;
+    network.status_of(&client, 2, "following", |status| status.role == "follower" && status.disk.lost.is_none()).await;
     write(&network, &client, "after", 2).await;
     network.converged(&client).await;
     client.close().await;
@@ -220,17 +205,12 @@ async fn a_sole_voter_that_refuses_to_start_keeps_the_records_after_a_damaged_on
     flip_in_the_log(&dir);
     for _ in 0..2 {
         let text = network.refused(0);
-        assert!(
-            text.contains("are missing or corrupt") && text.contains("Nothing was changed"),
-            "{text}"
-        );
+        assert!(text.contains("are missing or corrupt") && text.contains("Nothing was changed"), "{text}");
     }
     flip_in_the_log(&dir);
     network.launch(0);
     let last = receipts.last().unwrap().version.height;
-    network
-        .status_of(&client, 0, "whole", |status| status.executed.height >= last)
-        .await;
+    network.status_of(&client, 0, "whole", |status| status.executed.height >= last).await;
     client.close().await;
 }
 

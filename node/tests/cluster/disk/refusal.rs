@@ -7,11 +7,7 @@ use super::{start_written, write};
 
 /// Whether calls can be made to fail here. In CI they must be.
 pub(crate) fn can_refuse() -> bool {
-    can_run(
-        "strace",
-        &["-qq", "-e", "trace=none", "true"],
-        "strace is missing, or may not trace",
-    )
+    can_run("strace", &["-qq", "-e", "trace=none", "true"], "strace is missing, or may not trace")
 }
 
 /// A node that took a failed read for corruption would truncate blocks that it has acknowledged.
@@ -41,13 +37,8 @@ async fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     let log = network.logged(2);
     assert!(!log.contains("truncating the log to fetch it again"), "{log}");
     (0..3).for_each(|node| network.launch(node));
-    let status = network
-        .status_of(&client, 2, "following", |status| status.role != "waiting")
-        .await;
-    assert!(
-        status.tip.height >= tip.height && status.disk.lost.is_none(),
-        "{status:?}, it had {tip}"
-    );
+    let status = network.status_of(&client, 2, "following", |status| status.role != "waiting").await;
+    assert!(status.tip.height >= tip.height && status.disk.lost.is_none(), "{status:?}, it had {tip}");
     client.close().await;
 }
 

@@ -42,20 +42,12 @@ async fn a_leader_with_a_full_disk_hands_over_and_follows_again_once_there_is_ro
     let before = write(&network, &client, "before", 10).await;
     let leader = place(&network.converged(&client).await[0], &network);
     fill(&network.dir(leader), FLOOR_MIB / 2 * MIB);
-    network
-        .status_of(&client, leader, "a full follower", |status| {
-            status.disk.full && status.role != "leader"
-        })
-        .await;
+    network.status_of(&client, leader, "a full follower", |status| status.disk.full && status.role != "leader").await;
     let during = write(&network, &client, "during", 20).await;
-    let full = network
-        .status_of(&client, leader, "full still", |status| status.disk.full)
-        .await;
+    let full = network.status_of(&client, leader, "full still", |status| status.disk.full).await;
     assert!(full.tip.height < during[19].version.height, "it took a block: {full:?}");
     empty(&network.dir(leader));
-    network
-        .status_of(&client, leader, "roomy", |status| !status.disk.full)
-        .await;
+    network.status_of(&client, leader, "roomy", |status| !status.disk.full).await;
     network.converged(&client).await;
     for receipt in before.iter().chain(&during) {
         check(&network, &client, leader, receipt).await;
@@ -73,9 +65,7 @@ async fn everybody_full(network: &Processes, client: &Client) {
     }
     let late = network.put("late", "value");
     let answer = client.submit(&late, Duration::from_secs(4)).await;
-    let Ok(ResponseBody::Unavailable(Unavailable::DiskFull { node })) = &answer else {
-        panic!("{answer:?}")
-    };
+    let Ok(ResponseBody::Unavailable(Unavailable::DiskFull { node })) = &answer else { panic!("{answer:?}") };
     assert!(node.starts_with("node"), "{node}");
     (0..3).for_each(|node| empty(&network.dir(node)));
     write(network, client, "after", 3).await;
@@ -83,10 +73,7 @@ async fn everybody_full(network: &Processes, client: &Client) {
 }
 
 async fn check(network: &Processes, client: &Client, node: usize, receipt: &quipu_client::protocol::TransactionStatus) {
-    let call = quipu_client::protocol::RequestBody::Lookup {
-        id: receipt.id,
-        expires_at: None,
-    };
+    let call = quipu_client::protocol::RequestBody::Lookup { id: receipt.id, expires_at: None };
     let slot = network.genesis.membership().nodes[node].slot;
     let answer = client.call_node(slot, call, Duration::from_secs(5)).await.unwrap();
     assert_eq!(answer, ResponseBody::Executed(*receipt));
@@ -124,10 +111,7 @@ async fn a_write_that_fails_ends_the_process_and_nothing_acknowledged_is_lost() 
     let errors = || log.lines().filter(|line| line.contains(" ERROR "));
     let failures = ["log write failed", "could not be executed", "stopped accepting writes"]
         .map(|failure| errors().filter(|line| line.contains(failure)).count());
-    assert!(
-        matches!(failures, [1, 0, 0] | [0, 1, 0] | [1, 1, 0] | [0, 0, 1]),
-        "each tried once: {log}"
-    );
+    assert!(matches!(failures, [1, 0, 0] | [0, 1, 0] | [1, 1, 0] | [0, 0, 1]), "each tried once: {log}");
     assert!(log.contains("No space left on device") || failures[2] > 0, "{log}");
     empty(&network.dir(0));
     network.launch(0);

@@ -22,24 +22,9 @@ mod full_tier {
         network.stop(0);
         change(&network.dir(0), Family::Headers, Height(8));
         network.launch(0);
-        wait_for(
-            addresses[0],
-            "/metrics",
-            200,
-            r#"quipu_task_failing{task="scrubber"} 1"#,
-        );
-        wait_for(
-            addresses[0],
-            "/readyz",
-            200,
-            "scrubber: the header of block 8 is corrupt",
-        );
-        wait_for(
-            addresses[0],
-            "/metrics",
-            200,
-            r#"quipu_task_failures_total{task="scrubber"} 2"#,
-        );
+        wait_for(addresses[0], "/metrics", 200, r#"quipu_task_failing{task="scrubber"} 1"#);
+        wait_for(addresses[0], "/readyz", 200, "scrubber: the header of block 8 is corrupt");
+        wait_for(addresses[0], "/metrics", 200, r#"quipu_task_failures_total{task="scrubber"} 2"#);
 
         write(&network, &client, "more", 1).await;
         client.close().await;

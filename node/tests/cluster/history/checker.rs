@@ -20,31 +20,17 @@ pub(crate) enum Violation {
     /// The same transaction took effect a second time.
     Doubled(TransactionId),
     /// A result differs from the one that the model computes.
-    Unjustified {
-        at: Version,
-        recorded: Outcome,
-        follows: Outcome,
-    },
+    Unjustified { at: Version, recorded: Outcome, follows: Outcome },
     /// A transaction in the chain that no client sent.
     Invented(TransactionId),
     /// Acknowledged, and not in the chain.
     Lost(Recorded),
     /// Acknowledged with a different position or result than the chain has.
-    Misplaced {
-        write: Recorded,
-        placed: (Version, Outcome),
-    },
+    Misplaced { write: Recorded, placed: (Version, Outcome) },
     /// Reported as never to be executed, but present in the chain.
-    CameAfterAll {
-        write: Recorded,
-        placed: (Version, Outcome),
-    },
+    CameAfterAll { write: Recorded, placed: (Version, Outcome) },
     /// A write that began after the operation `known` had observed a height, but is ordered at or before that height.
-    OutOfOrder {
-        write: Recorded,
-        placed: Height,
-        known: Recorded,
-    },
+    OutOfOrder { write: Recorded, placed: Height, known: Recorded },
     /// A read of a state older than the one that `known` had observed before the read began.
     Stale { read: Recorded, known: Recorded },
     /// A read that differs from the state at its height. `truth` is `None` if the chain is shorter than that.
@@ -87,10 +73,8 @@ pub(crate) fn check(chain: &[Placed], tip: Height, history: &[Recorded]) -> Vec<
 
 /// Executes the chain with a model, compares each result, and every read with the state at its height.
 fn replay(chain: &[Placed], tip: Height, history: &[Recorded], found: &mut Vec<Violation>) -> Places {
-    let mut reads: Vec<&Recorded> = history
-        .iter()
-        .filter(|recorded| matches!(recorded.act, Act::Read { .. }))
-        .collect();
+    let mut reads: Vec<&Recorded> =
+        history.iter().filter(|recorded| matches!(recorded.act, Act::Read { .. })).collect();
     reads.sort_by_key(|recorded| height_of(&recorded.act));
     let mut reads = reads.into_iter().peekable();
     let mut state = State::new();
@@ -110,20 +94,13 @@ fn replay(chain: &[Placed], tip: Height, history: &[Recorded], found: &mut Vec<V
         if again && placed.outcome == Outcome::Applied {
             found.push(Violation::Doubled(placed.id));
         } else if placed.outcome != follows {
-            found.push(Violation::Unjustified {
-                at: placed.version,
-                recorded: placed.outcome,
-                follows,
-            });
+            found.push(Violation::Unjustified { at: placed.version, recorded: placed.outcome, follows });
         }
         places.entry(placed.id).or_insert((placed.version, placed.outcome));
     }
     for read in reads {
         if height_of(&read.act) > tip {
-            found.push(Violation::WrongRead {
-                read: read.clone(),
-                truth: None,
-            });
+            found.push(Violation::WrongRead { read: read.clone(), truth: None });
         } else {
             compare(&state, read, found);
         }
@@ -151,9 +128,7 @@ fn execute(state: &mut State, placed: &Placed) -> Outcome {
                     Condition::Value(value) => now.is_some_and(|(present, _)| present == value),
                 };
                 if !holds {
-                    return Outcome::Failed(Reason::RequirementFailed {
-                        operation: index.try_into().unwrap(),
-                    });
+                    return Outcome::Failed(Reason::RequirementFailed { operation: index.try_into().unwrap() });
                 }
             }
         }
@@ -163,26 +138,18 @@ fn execute(state: &mut State, placed: &Placed) -> Outcome {
 }
 
 fn compare(state: &State, read: &Recorded, found: &mut Vec<Violation>) {
-    let Act::Read {
-        wanted, found: seen, ..
-    } = &read.act
-    else {
+    let Act::Read { wanted, found: seen, .. } = &read.act else {
         return;
     };
     let entry = |(key, (value, version)): (&Vec<u8>, &(Vec<u8>, Version))| (key.clone(), value.clone(), *version);
     let truth: Found = match wanted {
         Wanted::Key(key) => state.get_key_value(key).map(entry).into_iter().collect(),
-        Wanted::Prefix(prefix) => state
-            .range(prefix.clone()..)
-            .take_while(|(key, _)| key.starts_with(prefix))
-            .map(entry)
-            .collect(),
+        Wanted::Prefix(prefix) => {
+            state.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(prefix)).map(entry).collect()
+        }
     };
     if truth != *seen {
-        found.push(Violation::WrongRead {
-            read: read.clone(),
-            truth: Some(truth),
-        });
+        found.push(Violation::WrongRead { read: read.clone(), truth: Some(truth) });
     }
 }
 
@@ -190,10 +157,7 @@ fn compare(state: &State, read: &Recorded, found: &mut Vec<Violation>) {
 pub(super) fn height_of(act: &Act) -> Height {
     match act {
         Act::Read { height, .. } => *height,
-        Act::Write {
-            fate: Fate::Acknowledged(version, _),
-            ..
-        } => version.height,
+        Act::Write { fate: Fate::Acknowledged(version, _), .. } => version.height,
         Act::Write { .. } => Height(0),
     }
 }
@@ -218,12 +182,9 @@ fn order(places: &Places, history: &[Recorded], found: &mut Vec<Violation>) {
         let Some(latest) = latest else { continue };
         let seen = height_of(&latest.act);
         match &recorded.act {
-            Act::Read {
-                height, fresh: true, ..
-            } if *height < seen => found.push(Violation::Stale {
-                read: recorded.clone(),
-                known: latest.clone(),
-            }),
+            Act::Read { height, fresh: true, .. } if *height < seen => {
+                found.push(Violation::Stale { read: recorded.clone(), known: latest.clone() })
+            }
             Act::Write { id, .. } => {
                 if let Some((version, _)) = places.get(id)
                     && version.height <= seen
@@ -262,13 +223,7 @@ mod tests {
     }
 
     fn placed(number: u8, version: Version, operations: Vec<Operation>) -> Placed {
-        Placed {
-            version,
-            id: id(number),
-            operations,
-            expired: false,
-            outcome: Outcome::Applied,
-        }
+        Placed { version, id: id(number), operations, expired: false, outcome: Outcome::Applied }
     }
 
     fn acknowledged(number: u8, times: (u64, u64), version: Version) -> Recorded {
@@ -278,13 +233,7 @@ mod tests {
 
     fn written(number: u8, (begin, end): (u64, u64), fate: Fate) -> Recorded {
         let act = Act::Write { id: id(number), fate };
-        Recorded {
-            client: 0,
-            node: None,
-            begin,
-            end,
-            act,
-        }
+        Recorded { client: 0, node: None, begin, end, act }
     }
 
     fn read((begin, end): (u64, u64), value: &str, version: Version, height: u64) -> Recorded {
@@ -294,21 +243,12 @@ mod tests {
             height: Height(height),
             fresh: true,
         };
-        Recorded {
-            client: 0,
-            node: None,
-            begin,
-            end,
-            act,
-        }
+        Recorded { client: 0, node: None, begin, end, act }
     }
 
     /// Two writes one after the other, in blocks 3 and 5.
     fn two() -> (Vec<Placed>, Vec<Recorded>) {
-        let chain = vec![
-            placed(1, at(3, 0), vec![put("one")]),
-            placed(2, at(5, 1), vec![put("two")]),
-        ];
+        let chain = vec![placed(1, at(3, 0), vec![put("one")]), placed(2, at(5, 1), vec![put("two")])];
         let history = vec![acknowledged(1, (10, 20), at(3, 0)), acknowledged(2, (30, 40), at(5, 1))];
         (chain, history)
     }
@@ -337,10 +277,7 @@ mod tests {
     #[test]
     fn a_stale_read_is_found() {
         let (chain, mut history) = two();
-        let stale = Violation::Stale {
-            read: read((41, 42), "one", at(3, 0), 4),
-            known: history[1].clone(),
-        };
+        let stale = Violation::Stale { read: read((41, 42), "one", at(3, 0), 4), known: history[1].clone() };
         history.push(read((41, 42), "one", at(3, 0), 4));
         assert_eq!(judged(&chain, &history), [stale]);
     }
@@ -354,9 +291,7 @@ mod tests {
         let found = judged(&chain, &history);
         assert!(matches!(found[..], [Violation::Stale { .. }]), "{found:?}");
         history.pop();
-        let Act::Read { fresh, .. } = &mut older.act else {
-            unreachable!()
-        };
+        let Act::Read { fresh, .. } = &mut older.act else { unreachable!() };
         *fresh = false;
         history.push(older);
         assert_eq!(judged(&chain, &history), []);
@@ -369,10 +304,7 @@ mod tests {
         history.push(read((41, 42), "one", at(3, 0), 6));
         history.push(read((41, 42), "two", at(5, 1), 10));
         let truth = vec![(b"key".to_vec(), b"two".to_vec(), at(5, 1))];
-        let wrong = |read: usize, truth| Violation::WrongRead {
-            read: history[read].clone(),
-            truth,
-        };
+        let wrong = |read: usize, truth| Violation::WrongRead { read: history[read].clone(), truth };
         let all = [wrong(2, Some(truth.clone())), wrong(3, Some(truth)), wrong(4, None)];
         assert_eq!(judged(&chain, &history), all);
     }
@@ -406,11 +338,7 @@ mod tests {
         chain[1].operations = vec![require("one"), put("two")];
         chain[1].outcome = failed;
         history[1] = written(2, (30, 40), Fate::Acknowledged(at(5, 1), failed));
-        let unjustified = Violation::Unjustified {
-            at: at(5, 1),
-            recorded: failed,
-            follows: Outcome::Applied,
-        };
+        let unjustified = Violation::Unjustified { at: at(5, 1), recorded: failed, follows: Outcome::Applied };
         assert_eq!(judged(&chain, &history), [unjustified]);
     }
 

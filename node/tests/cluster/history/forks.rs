@@ -21,28 +21,18 @@ pub(crate) fn fork(one: &Copy, other: &Copy, history: &[Recorded]) -> Option<Str
             )
         };
         let (our, their) = (at(ours.get(same)), at(theirs.get(same)));
-        return Some(format!(
-            "the chains part: node {here} has {our}; node {there} has {their}"
-        ));
+        return Some(format!("the chains part: node {here} has {our}; node {there} has {their}"));
     }
     let differs = |height: &u64| one.executed.get(height) != other.executed.get(height);
     let height = Height((1..=both.get()).find(differs)?);
-    let there_stand: Vec<String> = ours
-        .iter()
-        .filter(|placed| placed.version.height == height)
-        .map(|placed| told(placed, history))
-        .collect();
-    Some(format!(
-        "nodes {here} and {there} have different states after height {height}: {}",
-        there_stand.join(", ")
-    ))
+    let there_stand: Vec<String> =
+        ours.iter().filter(|placed| placed.version.height == height).map(|placed| told(placed, history)).collect();
+    Some(format!("nodes {here} and {there} have different states after height {height}: {}", there_stand.join(", ")))
 }
 
 /// The operation as its client saw it.
 fn told(placed: &Placed, history: &[Recorded]) -> String {
-    let seen = history
-        .iter()
-        .find(|recorded| matches!(recorded.act, Act::Write { id, .. } if id == placed.id));
+    let seen = history.iter().find(|recorded| matches!(recorded.act, Act::Write { id, .. } if id == placed.id));
     seen.map_or_else(|| placed.id.to_string(), ToString::to_string)
 }
 
@@ -75,9 +65,7 @@ mod tests {
             node,
             placed: heights.clone().zip(transactions).map(placed).collect(),
             tip: Height(transactions.len() as u64),
-            executed: heights
-                .map(|height| (height, state(height)))
-                .collect::<BTreeMap<_, _>>(),
+            executed: heights.map(|height| (height, state(height))).collect::<BTreeMap<_, _>>(),
         }
     }
 
@@ -86,10 +74,7 @@ mod tests {
         let whole = copy(1, &[1, 2, 3], None);
         assert_eq!(fork(&whole, &copy(2, &[1, 2], None), &[]), None);
         let parted = fork(&whole, &copy(2, &[1, 4], None), &[]).unwrap();
-        assert!(
-            parted.contains("the chains part") && parted.contains("node 2 has"),
-            "{parted}"
-        );
+        assert!(parted.contains("the chains part") && parted.contains("node 2 has"), "{parted}");
         let id = whole.placed[1].id.to_string();
         let parted = fork(&whole, &copy(2, &[1, 2, 3], Some(2)), &[]).unwrap();
         assert!(parted.contains("after height 2") && parted.contains(&id), "{parted}");

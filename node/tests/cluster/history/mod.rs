@@ -110,10 +110,5 @@ pub(crate) fn copy(node: usize, data: &Path) -> Copy {
         }
     }
     let node = node + 1;
-    Copy {
-        node,
-        placed,
-        tip,
-        executed,
-    }
+    Copy { node, placed, tip, executed }
 }

@@ -11,12 +11,7 @@ impl fmt::Display for Recorded {
         write!(f, "client {} ", self.client)?;
         match &self.act {
             Act::Write { id, fate } => write!(f, "wrote {id}: {fate:?}")?,
-            Act::Read {
-                wanted,
-                found,
-                height,
-                fresh,
-            } => {
+            Act::Read { wanted, found, height, fresh } => {
                 let (key, all) = match wanted {
                     Wanted::Key(key) => (key, ""),
                     Wanted::Prefix(prefix) => (prefix, "*"),
@@ -26,9 +21,7 @@ impl fmt::Display for Recorded {
                 write!(f, "{kind} {}{all} at height {height}: {found}", text(key))?;
             }
         }
-        let node = self
-            .node
-            .map_or_else(|| "any node".to_owned(), |node| format!("node {node}"));
+        let node = self.node.map_or_else(|| "any node".to_owned(), |node| format!("node {node}"));
         write!(f, " ({node}, {} to {} ms)", ms(self.begin), ms(self.end))
     }
 }
@@ -52,16 +45,13 @@ impl fmt::Display for Violation {
                 "out of order: {write} stands at height {placed}, but height {} was known before: {known}",
                 height_of(&known.act)
             ),
-            Self::Stale { read, known } => write!(
-                f,
-                "stale: {read}, but height {} was known before: {known}",
-                height_of(&known.act)
-            ),
+            Self::Stale { read, known } => {
+                write!(f, "stale: {read}, but height {} was known before: {known}", height_of(&known.act))
+            }
             Self::WrongRead { read, truth: None } => write!(f, "beyond the chain: {read}"),
-            Self::WrongRead {
-                read,
-                truth: Some(truth),
-            } => write!(f, "wrong: {read}, and the chain makes it {}", told(truth)),
+            Self::WrongRead { read, truth: Some(truth) } => {
+                write!(f, "wrong: {read}, and the chain makes it {}", told(truth))
+            }
         }
     }
 }

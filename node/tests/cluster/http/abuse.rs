@@ -26,19 +26,8 @@ fn nonsense_and_endless_heads_end_their_own_connection() {
     let long = [head.as_slice(), b"X: ", &[b'a'; 1024 * 1024], b"\r\n\r\n"].concat();
     let many = [head.as_slice(), "X: a\r\n".repeat(50_000).as_bytes(), b"\r\n"].concat();
     let path = [b"GET /".as_slice(), &[b'a'; 1024 * 1024], b" HTTP/1.1\r\n\r\n"].concat();
-    let lies = [
-        head.as_slice(),
-        b"Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
-    ]
-    .concat();
-    for nonsense in [
-        &long,
-        &many,
-        &path,
-        &lies,
-        &vec![0xff; 100_000],
-        &b"\x16\x03\x01\x02\x00\x01\x00".repeat(99),
-    ] {
+    let lies = [head.as_slice(), b"Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n"].concat();
+    for nonsense in [&long, &many, &path, &lies, &vec![0xff; 100_000], &b"\x16\x03\x01\x02\x00\x01\x00".repeat(99)] {
         let mut line = Connection::open(served.address).unwrap();
         line.write(nonsense);
         // It may be told why first.
@@ -104,9 +93,7 @@ fn a_client_that_disconnects_frees_its_connection() {
         open.iter_mut().filter_map(|line| line.response().ok()).count()
     };
     // One address gets half of the places, and no more.
-    served
-        .network
-        .wait_until("the connections are free", || answered() == 8);
+    served.network.wait_until("the connections are free", || answered() == 8);
 }
 
 #[test]

@@ -14,10 +14,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 pub(crate) fn token(secret: &str) -> Token {
-    Token {
-        name: secret.to_owned(),
-        sha256: digest(&SHA256, secret.as_bytes()).as_ref().try_into().unwrap(),
-    }
+    Token { name: secret.to_owned(), sha256: digest(&SHA256, secret.as_bytes()).as_ref().try_into().unwrap() }
 }
 
 /// Changes the configuration in a node's directory.
@@ -54,8 +51,7 @@ pub(super) fn request(mut line: Connection, request: &str, headers: &[(&str, &st
 pub(super) fn log_in(mut line: Connection, path: &str, secret: &str, headers: &[(&str, &str)]) -> Response {
     let headers = [headers, &[("Content-Type", "application/json")]].concat();
     let body = format!(r#"{{"token": "{secret}"}}"#);
-    line.request(&format!("POST {path}"), &headers, body.as_bytes())
-        .unwrap()
+    line.request(&format!("POST {path}"), &headers, body.as_bytes()).unwrap()
 }
 
 /// The `Cookie` header for the session that a login has started.

@@ -41,42 +41,22 @@ pub(super) fn pages(bank: &Bank, path: &str, (list, fields): (&str, &str), betwe
 fn balances_holds_and_statements_are_read_at_one_height() {
     let bank = Bank::start(|_| {});
     let governance = bank.read("/v1/governance");
-    assert_eq!(
-        row(&governance, "level highest_level next_sequence"),
-        format!("0 {} 0", Level::HIGHEST.0)
-    );
-    assert_eq!(
-        (&governance["upgradable"], &governance["policies"]),
-        (&json!(true), &json!([]))
-    );
+    assert_eq!(row(&governance, "level highest_level next_sequence"), format!("0 {} 0", Level::HIGHEST.0));
+    assert_eq!((&governance["upgradable"], &governance["policies"]), (&json!(true), &json!([])));
     assert_eq!(bank.read("/v1/network")["level"], "0");
     bank.get("/v1/assets/cash").refused(404, "wrong_policy");
 
     let bank = bank.open();
-    assert_eq!(
-        rows(&bank.read("/v1/governance")["policies"], "namespace policy"),
-        ["cash assets"]
-    );
+    assert_eq!(rows(&bank.read("/v1/governance")["policies"], "namespace policy"), ["cash assets"]);
     let network = bank.read("/v1/network");
     assert_eq!(network["level"], "1");
-    assert_eq!(
-        rows(&network["namespaces"], "name policy"),
-        ["cash assets", "default -"]
-    );
-    for (companion, exists) in [
-        ("cash.balance", true),
-        ("cash.owner", false),
-        ("default.balance", false),
-    ] {
+    assert_eq!(rows(&network["namespaces"], "name policy"), ["cash assets", "default -"]);
+    for (companion, exists) in [("cash.balance", true), ("cash.owner", false), ("default.balance", false)] {
         assert_eq!(bank.read(&format!("/v1/state/{companion}"))["namespace_exists"], exists);
     }
 
     let paid = bank.apply(pay("1", "a", "b", 250));
-    let holds = [
-        hold("h1", "a", "b", 300),
-        hold("h2", "b", "a", 5),
-        hold("h3", "mint", "b", 7),
-    ];
+    let holds = [hold("h1", "a", "b", 300), hold("h2", "b", "a", 5), hold("h3", "mint", "b", 7)];
     let held = bank.apply(holds.concat());
     let (hold, payment) = (name("h1"), payment("a", "b", 100));
     bank.apply(instruct("2", AssetAction::Post { hold, payment }));
@@ -91,18 +71,10 @@ fn balances_holds_and_statements_are_read_at_one_height() {
     let fields = "account owner label available held";
     assert_eq!(row(&bank.read(&a), fields), "client/a client a 6.50 0.00");
     let then = bank.read(&format!("{a}?at={}", text(&held["height"])));
-    assert_eq!(
-        row(&then, "available held height"),
-        format!("4.50 3.00 {}", text(&held["height"]))
-    );
+    assert_eq!(row(&then, "available held height"), format!("4.50 3.00 {}", text(&held["height"])));
     check_proof(&bank, &then, (450, 300));
 
-    let holds = |query: &str| {
-        rows(
-            &bank.read(&format!("{EUR}/holds?{query}"))["holds"],
-            "id from to amount",
-        )
-    };
+    let holds = |query: &str| rows(&bank.read(&format!("{EUR}/holds?{query}"))["holds"], "id from to amount");
     assert_eq!(holds(""), ["h2 client/b client/a 0.05", "h3 client/mint client/b 0.07"]);
     assert_eq!(holds("account=client/a"), ["h2 client/b client/a 0.05"]);
     assert_eq!(holds(&format!("at={}", text(&held["height"]))).len(), 3);
@@ -129,14 +101,9 @@ fn balances_holds_and_statements_are_read_at_one_height() {
     let stored = bank.read("/v1/instructions/cash/client/1");
     let transaction = bank.read(&format!("/v1/transactions/{}", text(&paid["id"])));
     let origin = row(&transaction, "id time");
-    assert_eq!(
-        row(&stored, "kind amount transaction time"),
-        format!("transfer 2.50 {origin}")
-    );
+    assert_eq!(row(&stored, "kind amount transaction time"), format!("transfer 2.50 {origin}"));
     assert_eq!(row(&bank.read(&statement)["postings"][1], "transaction time"), origin);
-    let Operation::Put { value, .. } = &pay("1", "a", "b", 250)[0] else {
-        unreachable!()
-    };
+    let Operation::Put { value, .. } = &pay("1", "a", "b", 250)[0] else { unreachable!() };
     assert_eq!(stored["value"], hex::encode(value));
     check_errors(&bank);
 }
@@ -145,18 +112,10 @@ fn balances_holds_and_statements_are_read_at_one_height() {
 fn check_proof(bank: &Bank, account: &Value, expected: (i128, i128)) {
     let key = hex::decode(text(&account["record_key"])).unwrap();
     let key: Vec<String> = key.iter().map(|byte| format!("%{byte:02x}")).collect();
-    let path = format!(
-        "/v1/proof/cash.balance/{}?at={}",
-        key.concat(),
-        text(&account["height"])
-    );
-    let proof = std::iter::repeat_with(|| bank.get(&path))
-        .take(60)
-        .find(|response| response.status != 409);
+    let path = format!("/v1/proof/cash.balance/{}?at={}", key.concat(), text(&account["height"]));
+    let proof = std::iter::repeat_with(|| bank.get(&path)).take(60).find(|response| response.status != 409);
     let proof = StateProof::decode(&proof.unwrap().body).unwrap();
-    let proven = proof
-        .verify(&bank.served.network.genesis.block(), &Default::default())
-        .unwrap();
+    let proven = proof.verify(&bank.served.network.genesis.block(), &Default::default()).unwrap();
     let balance: Balance = asset::decode(&proven.entries[0].value).unwrap();
     assert_eq!((balance.available, balance.held), expected);
 }
@@ -171,12 +130,8 @@ fn check_errors(bank: &Bank) {
         "assets/cash/EUR/accounts/client/statement",
         "instructions/cash/client/unused",
     ];
-    let wrong_policy = [
-        "assets/default",
-        "assets/cash.balance/EUR",
-        "owners/cash/key",
-        "events?namespace=default&asset=EUR",
-    ];
+    let wrong_policy =
+        ["assets/default", "assets/cash.balance/EUR", "owners/cash/key", "events?namespace=default&asset=EUR"];
     let too_long = format!("assets/cash/{}", "x".repeat(65));
     let invalid = [
         too_long.as_str(),
@@ -189,11 +144,8 @@ fn check_errors(bank: &Bank) {
         "assets/cash/EUR/holds?after=x",
         "events?account=client",
     ];
-    let cases = [
-        (&not_found[..], 404, "not_found"),
-        (&wrong_policy, 404, "wrong_policy"),
-        (&invalid, 400, "invalid_request"),
-    ];
+    let cases =
+        [(&not_found[..], 404, "not_found"), (&wrong_policy, 404, "wrong_policy"), (&invalid, 400, "invalid_request")];
     for (paths, status, code) in cases {
         for path in paths {
             bank.get(&format!("/v1/{path}")).refused(status, code);
@@ -204,72 +156,40 @@ fn check_errors(bank: &Bank) {
 #[test]
 fn any_name_can_be_reached_and_a_filter_reads_a_bounded_part() {
     let bank = Bank::start(|_| {}).open();
-    let capped = AssetDefinition {
-        cap: Amount::new(500).ok(),
-        ..euro()
-    };
+    let capped = AssetDefinition { cap: Amount::new(500).ok(), ..euro() };
     for (asset, segment) in [(".", "=."), ("..", "=.."), ("=.", "%3D."), ("a/b?\n", "a%2Fb%3F%0A")] {
         bank.apply(vec![on(asset, asset, AssetAction::Define(capped.clone()))]);
         let found = bank.read(&format!("/v1/assets/cash/{segment}"));
         assert_eq!(row(&found, "asset cap issued"), format!("{asset} 5.00 0.00"));
-        assert_eq!(
-            bank.read(&format!("/v1/instructions/cash/client/{segment}"))["id"],
-            asset
-        );
+        assert_eq!(bank.read(&format!("/v1/instructions/cash/client/{segment}"))["id"], asset);
     }
     let assets = pages(&bank, "/v1/assets/cash?limit=3", ("assets", "asset"), || {});
     assert_eq!(assets, [&[".", "..", "=."][..], &["EUR", "a/b?\n"]]);
 
     // The organisation's account sorts after the members' accounts, which fill more than one request's share.
-    let open = |number| {
-        on(
-            "..",
-            &format!("o{number}"),
-            AssetAction::Open(account(&format!("x/{number}"))),
-        )
-    };
+    let open = |number| on("..", &format!("o{number}"), AssetAction::Open(account(&format!("x/{number}"))));
     bank.apply((0..1024).map(open).collect());
     let owner = Owner::Organisation(name("development"));
     let (asset, mut id) = (name("EUR"), instruction_id("open"));
     id.owner = owner.clone();
-    let action = AssetAction::Open(Account {
-        owner: owner.clone(),
-        label: None,
-    });
+    let action = AssetAction::Open(Account { owner: owner.clone(), label: None });
     bank.apply(vec![Instruction { asset, action }.to_put(&namespace("cash"), &id)]);
-    let accounts = |query| {
-        pages(
-            &bank,
-            &format!("{EUR}/accounts?{query}"),
-            ("accounts", "account"),
-            || {},
-        )
-    };
-    assert_eq!(
-        accounts("limit=10"),
-        [&["client/a", "client/b", "client/mint"][..], &["development"]]
-    );
+    let accounts = |query| pages(&bank, &format!("{EUR}/accounts?{query}"), ("accounts", "account"), || {});
+    assert_eq!(accounts("limit=10"), [&["client/a", "client/b", "client/mint"][..], &["development"]]);
     assert_eq!(accounts("owner=organisation:development"), [["development"]]);
     assert_eq!(bank.read("/v1/assets/cash/=../accounts/client%2Fx%2F7")["label"], "x/7");
 
     let search = |query: &str| {
         let found = bank.read(&format!("/v1/assets?{query}"));
-        let names = [
-            rows(&found["assets"], "asset"),
-            rows(&found["accounts"], "account asset"),
-        ];
+        let names = [rows(&found["assets"], "asset"), rows(&found["accounts"], "account asset")];
         (names.concat().join(", "), found["more"] == true)
     };
     assert_eq!(search("name=EUR"), ("EUR".to_owned(), false));
     assert_eq!(search("name=client/a&limit=1"), ("client/a EUR".to_owned(), false));
-    assert_eq!(
-        search("name=client&limit=2"),
-        ("client/a EUR, client/b EUR".to_owned(), true)
-    );
+    assert_eq!(search("name=client&limit=2"), ("client/a EUR, client/b EUR".to_owned(), true));
     assert_eq!(search("name=%ff"), (String::new(), false));
 
-    bank.runtime
-        .block_on(bank.governor.add_namespace("land", Policy::Owned));
+    bank.runtime.block_on(bank.governor.add_namespace("land", Policy::Owned));
     let owners = namespace("land.owner");
     let claimed = bank.apply(Owner::Member(name("client")).claim(&owners, b"..").into());
     bank.apply([owner.hand_over(&owners, b".."), owner.claim(&owners, b"a/b")].concat());
@@ -287,12 +207,7 @@ fn an_upgrade_that_a_node_is_not_ready_for_is_refused_and_not_left_pending() {
     let governor = Governor::new(&served.network, served.network.client());
     let upgrade = governor.sign(vec![governor.upgrade(Level::POLICIES)]);
     let kind = [("Content-Type", "application/octet-stream")];
-    let problem = http::request(served.address, "POST /v1/transactions", &kind, upgrade.bytes())
-        .unwrap()
-        .expect(409);
+    let problem = http::request(served.address, "POST /v1/transactions", &kind, upgrade.bytes()).unwrap().expect(409);
     assert_eq!(problem["code"], "nodes_not_ready");
-    assert!(
-        text(&problem["detail"]).ends_with("(start or remove): node3"),
-        "{problem}"
-    );
+    assert!(text(&problem["detail"]).ends_with("(start or remove): node3"), "{problem}");
 }

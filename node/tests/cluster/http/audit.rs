@@ -30,34 +30,18 @@ fn follow(address: SocketAddr, path: &str, field: &str, mut between: impl FnMut(
 }
 
 fn history(address: SocketAddr, limit: u32) -> Value {
-    follow(
-        address,
-        &format!("/v1/governance/history?limit={limit}"),
-        "entries",
-        || {},
-    )
+    follow(address, &format!("/v1/governance/history?limit={limit}"), "entries", || {})
 }
 
 fn listed(bank: &Bank, query: &str) -> Vec<String> {
-    rows(
-        &follow(
-            bank.served.address,
-            &format!("/v1/activity?{query}"),
-            "transactions",
-            || {},
-        ),
-        "id",
-    )
+    rows(&follow(bank.served.address, &format!("/v1/activity?{query}"), "transactions", || {}), "id")
 }
 
 #[test]
 fn filters_follow_a_member_through_rotation_and_revocation() {
     let mut bank = Bank::start(|_| {}).open();
     let refused = row(&bank.send(pay("too much", "a", "b", 9999)), "id");
-    let (client, keys) = (
-        bank.governor.key.clone(),
-        [71, 72].map(|seed| SecretKey::from_seed([seed; 32])),
-    );
+    let (client, keys) = (bank.governor.key.clone(), [71, 72].map(|seed| SecretKey::from_seed([seed; 32])));
     let mut sent = Vec::new();
     // The second key passes to another name.
     for (name, key) in [("clerk", &keys[0]), ("clerk", &keys[1]), ("heir", &keys[1])] {
@@ -110,29 +94,16 @@ fn pages_are_bounded_and_have_no_gaps_or_repeats_while_blocks_arrive() {
         results.iter().any(|result| result["position"] == "2")
     });
     results.sort_by_key(|result| ["height", "position"].map(|field| -text(&result[field]).parse::<i64>().unwrap()));
-    let paged = follow(
-        bank.served.address,
-        "/v1/activity?namespace=default&limit=2",
-        "transactions",
-        || drop(write(1)),
-    );
-    assert_eq!(
-        rows(&paged, "height position id"),
-        rows(&results.into(), "height position id")
-    );
+    let paged =
+        follow(bank.served.address, "/v1/activity?namespace=default&limit=2", "transactions", || drop(write(1)));
+    assert_eq!(rows(&paged, "height position id"), rows(&results.into(), "height position id"));
     assert_eq!(
         listed(&bank, ""),
-        rows(
-            &bank.read(&format!("/v1/activity?limit=1000&before={}.9", u64::MAX))["transactions"],
-            "id"
-        )
+        rows(&bank.read(&format!("/v1/activity?limit=1000&before={}.9", u64::MAX))["transactions"], "id")
     );
 
     (0..36).for_each(|_| drop(write(250_000)));
-    assert_eq!(
-        bank.read("/v1/activity?namespace=quipu.system")["transactions"],
-        json!([])
-    );
+    assert_eq!(bank.read("/v1/activity?namespace=quipu.system")["transactions"], json!([]));
     assert_eq!(listed(&bank, "namespace=quipu.system"), [rare]);
 }
 
@@ -142,10 +113,7 @@ fn blocks_and_the_history_say_what_changed_and_who_approved() {
     bank.runtime.block_on(bank.governor.allow_controls());
     let entries = history(bank.served.address, 100);
     assert_eq!(entries, history(bank.served.address, 1));
-    assert_eq!(
-        rows(&entries, "kind"),
-        ["request", "upgrade", "final", "request", "upgrade", "genesis"]
-    );
+    assert_eq!(rows(&entries, "kind"), ["request", "upgrade", "final", "request", "upgrade", "genesis"]);
     assert_eq!(entries[1]["changes"], json!(["upgrades the chain to protocol level 4"]));
     assert!(text(&entries[2]["changes"][0]).starts_with("adds namespace cash for "));
     let organisations = rows(&bank.read("/v1/network")["organisations"], "name key");
@@ -173,11 +141,7 @@ mod full_tier {
             config.http = Some(HttpSettings::local(address.port()));
         });
         network.launch(0);
-        let Bank {
-            governor,
-            mut served,
-            runtime,
-        } = Bank::on(Served { network, address });
+        let Bank { governor, mut served, runtime } = Bank::on(Served { network, address });
         let network = &mut served.network;
         runtime.block_on(governor.add_namespace("land", Policy::Owned));
         let file = network.join(|config| {
@@ -195,9 +159,7 @@ mod full_tier {
             let mut body = body(&governor.key, governor.network, "k", "v");
             body.expires_at = network.now().plus(SHORT_LIFETIME_MS - 1000);
             let signed = SignedTransaction::sign(body, &governor.key).unwrap();
-            runtime
-                .block_on(governor.client.submit(&signed, crate::governed::WAIT))
-                .unwrap();
+            runtime.block_on(governor.client.submit(&signed, crate::governed::WAIT)).unwrap();
         };
         (0..10).for_each(|_| write(network));
         network.wait_until("the node has pruned", || network.deleted_below(0) > old.version.height);
@@ -205,9 +167,7 @@ mod full_tier {
 
         runtime.block_on(crate::snapshot::add(network, &governor.client, &file));
         network.launch(1);
-        network.wait_until("the node has joined", || {
-            network.logged(1).contains("state sync complete")
-        });
+        network.wait_until("the node has joined", || network.logged(1).contains("state sync complete"));
         write(network);
         network.wait_until("the node serves reads", || {
             quipu_testkit::http::request(joiner, "GET /v1/governance", &[], b"")

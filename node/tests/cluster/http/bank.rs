@@ -25,11 +25,7 @@ impl Bank {
     pub(super) fn on(served: Served) -> Self {
         let runtime = Runtime::new().unwrap();
         let governor = runtime.block_on(async { Governor::new(&served.network, served.network.client()) });
-        Self {
-            governor,
-            served,
-            runtime,
-        }
+        Self { governor, served, runtime }
     }
 
     /// Upgrades the chain, and issues 10.00 to each account.

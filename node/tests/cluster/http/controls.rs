@@ -14,8 +14,7 @@ fn statuses_refunds_issuers_and_references_are_shown() {
     let bank = Bank::start(|_| {}).open();
     let mut body = bank.governor.sign(pay("invoice", "a", "b", 250)).body().clone();
     body.memo = "=March".into();
-    bank.served
-        .submit(&SignedTransaction::sign(body, &bank.governor.key).unwrap());
+    bank.served.submit(&SignedTransaction::sign(body, &bank.governor.key).unwrap());
     let freeze = AssetAction::Freeze(account("a"), Some(FreezeScope::Debits));
     assert_eq!(bank.send(instruct("early", freeze.clone()))["detail"], "malformed");
     assert_eq!(bank.read(EUR)["controls"], false);
@@ -31,52 +30,20 @@ fn statuses_refunds_issuers_and_references_are_shown() {
     };
     let frozen = apply("freeze", freeze, "freeze a debits_frozen - - - - mint");
     assert_eq!(bank.send(pay("stopped", "a", "b", 1))["detail"], "account_frozen");
-    apply(
-        "order",
-        AssetAction::Order(payment("a", "b", 7)),
-        "order - - a b 0.07 - mint",
-    );
-    apply(
-        "thaw",
-        AssetAction::Freeze(account("a"), None),
-        "unfreeze a active - - - - mint",
-    );
-    let nominated = apply(
-        "offer",
-        AssetAction::Nominate(Some(account("a"))),
-        "nominate a - - - - - mint",
-    );
+    apply("order", AssetAction::Order(payment("a", "b", 7)), "order - - a b 0.07 - mint");
+    apply("thaw", AssetAction::Freeze(account("a"), None), "unfreeze a active - - - - mint");
+    let nominated = apply("offer", AssetAction::Nominate(Some(account("a"))), "nominate a - - - - - mint");
     let (from, to, issued, limit) = (account("mint"), account("a"), Amount::new(2000).ok(), Amount::MAX);
-    apply(
-        "accept",
-        AssetAction::TakeOver {
-            from,
-            to,
-            issued,
-            limit,
-        },
-        "takeover - - a mint 20.00 - mint",
-    );
-    apply(
-        "close",
-        AssetAction::Close(account("mint")),
-        "close mint closed - - - - a",
-    );
+    apply("accept", AssetAction::TakeOver { from, to, issued, limit }, "takeover - - a mint 20.00 - mint");
+    apply("close", AssetAction::Close(account("mint")), "close mint closed - - - - a");
     let (original, payment) = (instruction_id("invoice"), payment("b", "a", 50));
-    apply(
-        "refund",
-        AssetAction::Refund { original, payment },
-        "refund - - b a 0.50 invoice a",
-    );
+    apply("refund", AssetAction::Refund { original, payment }, "refund - - b a 0.50 invoice a");
 
     let statuses = |at: &str| rows(&bank.read(&format!("{EUR}/accounts?{at}"))["accounts"], "status");
     assert_eq!(statuses(&frozen), ["debits_frozen", "active", "active"]);
     assert_eq!(statuses(""), ["active", "active", "closed"]);
     let issuer = |at: &str| row(&bank.read(&format!("{EUR}?{at}")), "issuer nominee issued");
-    assert_eq!(
-        [issuer(&nominated), issuer("")],
-        ["client/mint client/a 20.00", "client/a - 12.07"]
-    );
+    assert_eq!([issuer(&nominated), issuer("")], ["client/mint client/a 20.00", "client/a - 12.07"]);
     let invoice = bank.read("/v1/instructions/cash/client/invoice");
     assert_eq!(row(&invoice, "memo refunded issuer"), "=March 0.50 client/mint");
     check_statement(&bank);
@@ -84,10 +51,7 @@ fn statuses_refunds_issuers_and_references_are_shown() {
 }
 
 fn check_statement(bank: &Bank) {
-    let (path, fields) = (
-        format!("{EUR}/accounts/client%2Fa/statement"),
-        "kind amount memo original",
-    );
+    let (path, fields) = (format!("{EUR}/accounts/client%2Fa/statement"), "kind amount memo original");
     let all = bank.read(&path)["postings"].take();
     let mut expected = [
         "transfer 10.00 - -",
@@ -105,16 +69,7 @@ fn check_statement(bank: &Bank) {
 
     expected.reverse();
     let write = || drop(bank.apply(pay("meanwhile", "a", "b", 1)));
-    assert_eq!(
-        pages(
-            bank,
-            &format!("{path}?reverse=true&limit=2"),
-            ("postings", fields),
-            write
-        )
-        .concat(),
-        expected
-    );
+    assert_eq!(pages(bank, &format!("{path}?reverse=true&limit=2"), ("postings", fields), write).concat(), expected);
     for invalid in ["since=2026-01-01", "until=-1", "reverse=yes"] {
         bank.get(&format!("{path}?{invalid}")).expect(400);
     }

@@ -19,19 +19,12 @@ impl Reader {
     fn open(address: SocketAddr, query: &'static str) -> Self {
         let line = Self::connect(address, query, "");
         let last = String::new();
-        Self {
-            address,
-            query,
-            last,
-            line,
-        }
+        Self { address, query, last, line }
     }
 
     fn connect(address: SocketAddr, query: &str, last: &str) -> Connection {
         let headers = &[("Last-Event-ID", last)][usize::from(last.is_empty())..];
-        Connection::open(address)
-            .unwrap()
-            .subscribe(&format!("/v1/events?{query}"), headers)
+        Connection::open(address).unwrap().subscribe(&format!("/v1/events?{query}"), headers)
     }
 
     fn next(&mut self) -> Event {
@@ -92,17 +85,10 @@ fn nothing_is_missed_and_nothing_comes_twice_however_often_the_line_breaks() {
     let (submitted, read) = follow(&served, &mut reader, 60);
     assert_eq!(read, submitted);
     let mut late = Reader::open(served.address, "from=0&only=transactions");
-    let again: Vec<_> = submitted
-        .iter()
-        .map(|_| late.told().data["id"].as_str().unwrap().to_owned())
-        .collect();
+    let again: Vec<_> = submitted.iter().map(|_| late.told().data["id"].as_str().unwrap().to_owned()).collect();
     assert_eq!(again, submitted, "the past is told as the present is");
     let mut blocks = Reader::open(served.address, "from=0&only=blocks");
-    let newest: u64 = get(served.address, "/v1/status").expect(200)["executed"]
-        .as_str()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let newest: u64 = get(served.address, "/v1/status").expect(200)["executed"].as_str().unwrap().parse().unwrap();
     for height in 0..=newest {
         assert_eq!(blocks.told().id, height.to_string());
     }

@@ -52,13 +52,8 @@ fn every_answer_is_one_that_the_description_has() {
         return;
     }
     let bank = Bank::start(|http| http.requests_per_second = 0).open();
-    bank.runtime
-        .block_on(bank.governor.add_namespace("land", Policy::Owned));
-    bank.apply(
-        Owner::Member(name("client"))
-            .claim(&namespace("land.owner"), b"key")
-            .into(),
-    );
+    bank.runtime.block_on(bank.governor.add_namespace("land", Policy::Owned));
+    bank.apply(Owner::Member(name("client")).claim(&namespace("land.owner"), b"key").into());
     let (payment, deadline) = (payment("a", "b", 1), clock::wall().plus(600_000));
     bank.apply(instruct("hold", AssetAction::Hold { payment, deadline }));
     let (known, served) = (bank.send(pay("refused", "a", "b", 9999)), &bank.served);
@@ -67,10 +62,9 @@ fn every_answer_is_one_that_the_description_has() {
     // Requests must not wait for transactions that do not exist.
     let patience = "[parameters]\ntimeout = 0\n".to_owned();
     // What is made up is seldom there: so once more with names of what is.
-    let names = format!(
-        "\"path.id\" = \"{}\"\n\"path.namespace\" = \"default\"\n\"path.key\" = \"key\"\n",
-        text(&known["id"])
-    ) + NAMES_BY_ROUTE;
+    let names =
+        format!("\"path.id\" = \"{}\"\n\"path.namespace\" = \"default\"\n\"path.key\" = \"key\"\n", text(&known["id"]))
+            + NAMES_BY_ROUTE;
     let all = [
         "--phases",
         // The coverage phase takes most of the time. It tries the boundary values of every parameter.
@@ -78,38 +72,20 @@ fn every_answer_is_one_that_the_description_has() {
         "--max-examples",
         by_tier("2", "25"),
     ];
-    let there = [
-        "--phases",
-        "fuzzing",
-        "--mode",
-        "positive",
-        "--max-examples",
-        by_tier("2", "10"),
-    ];
+    let there = ["--phases", "fuzzing", "--mode", "positive", "--max-examples", by_tier("2", "10")];
     let seed = quipu_testkit::first_seed().to_string();
     for (config, phases) in [(patience.clone(), all.as_slice()), (patience + &names, &there)] {
         std::fs::write(folder.path().join("config.toml"), config).unwrap();
         let url = format!("http://{}/openapi.json", served.address);
         let mut words = vec!["--config-file", "config.toml", "run", &url, "--checks", CHECKS];
         // A stream does not end.
-        words.extend([
-            "--exclude-path",
-            "/v1/events",
-            "--seed",
-            &seed,
-            "--generation-database",
-            "none",
-        ]);
+        words.extend(["--exclude-path", "/v1/events", "--seed", &seed, "--generation-database", "none"]);
         // The generator discards values that cannot be a path segment, and with three segments that is most examples.
         words.extend(["--suppress-health-check", "filter_too_much"]);
         words.extend(["--no-color", "--continue-on-failure"]);
         let found = python(&[&words, phases].concat());
         let text = String::from_utf8_lossy(&found.stdout);
-        assert!(
-            found.status.success(),
-            "{text}\n{}",
-            String::from_utf8_lossy(&found.stderr)
-        );
+        assert!(found.status.success(), "{text}\n{}", String::from_utf8_lossy(&found.stderr));
         assert!(text.contains(" passed"), "{text}");
     }
 }

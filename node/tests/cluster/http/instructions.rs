@@ -54,31 +54,20 @@ fn a_node_explains_transactions_by_its_state_and_not_by_their_claims() {
     let unguarded = vec![transfer("cash", "EUR", "3")];
     assert_eq!(rows(&instructions_json(&unguarded, None), "amount units"), ["- 5"]);
     assert_eq!(amounts(&bank.apply(unguarded)), ["0.05 5"]);
-    let whole = AssetDefinition {
-        decimals: 0.try_into().unwrap(),
-        ..euro()
-    };
+    let whole = AssetDefinition { decimals: 0.try_into().unwrap(), ..euro() };
     let false_guards = asset::guards(&namespace("cash"), &name("EUR"), &whole).unwrap();
     let misguarded = bank.send([&[transfer("cash", "EUR", "4")], &false_guards[..]].concat());
     assert_eq!(amounts(&misguarded), ["0.05 5"]);
     assert_eq!(row(&misguarded, "reason detail"), "requirement_failed -");
     let early = bank.send(vec![transfer("cash", "USD", "5")]);
     let (asset, action) = (name("USD"), AssetAction::Define(whole));
-    let defined = bank.apply(vec![
-        Instruction { asset, action }.to_put(&namespace("cash"), &instruction_id("6")),
-    ]);
-    assert_eq!(
-        rows(&defined["instructions"], "kind account decimals"),
-        ["define client/mint 0"]
-    );
+    let defined = bank.apply(vec![Instruction { asset, action }.to_put(&namespace("cash"), &instruction_id("6"))]);
+    assert_eq!(rows(&defined["instructions"], "kind account decimals"), ["define client/mint 0"]);
     assert_eq!(amounts(&early), ["- 5"]);
 
     let many = bank.apply((0..5).map(|id| transfer("cash", "EUR", &format!("m{id}"))).collect());
     let [transaction, item] = look_up(address, &many);
-    assert_eq!(
-        rows(&transaction["instructions"], "operation"),
-        ["0", "1", "2", "3", "4"]
-    );
+    assert_eq!(rows(&transaction["instructions"], "operation"), ["0", "1", "2", "3", "4"]);
     assert_eq!(rows(&item["instructions"], "id"), ["m0", "m1", "m2"]);
     assert_eq!(item["instruction_count"], "5");
 
@@ -87,19 +76,11 @@ fn a_node_explains_transactions_by_its_state_and_not_by_their_claims() {
         let (name, writers) = (namespace("later"), vec![Grant::Everyone]);
         membership.namespaces.push(NamespaceRights { name, writers });
     }));
-    let (put, key) = (
-        transfer("later", "EUR", "7"),
-        transfer("later", "EUR", "7").key().to_vec(),
-    );
-    let delete = Operation::Delete {
-        namespace: namespace("later"),
-        key,
-    };
+    let (put, key) = (transfer("later", "EUR", "7"), transfer("later", "EUR", "7").key().to_vec());
+    let delete = Operation::Delete { namespace: namespace("later"), key };
     let data = bank.apply(vec![transfer("default", "EUR", "7"), put, delete]);
     bank.runtime.block_on(async {
-        bank.governor
-            .change_membership(|membership| drop(membership.namespaces.pop()))
-            .await;
+        bank.governor.change_membership(|membership| drop(membership.namespaces.pop())).await;
         bank.governor.add_namespace("later", Policy::Assets).await;
     });
     for view in look_up(address, &data).iter().chain([&data]) {
@@ -118,24 +99,16 @@ fn a_stream_follows_an_account_and_resumes() {
     let bank = Bank::start(|_| {}).open();
     let address = bank.served.address;
     let filters: [(&str, &[&str]); 6] = [
-        (
-            "namespace=cash&asset=EUR&account=client/b&status=applied",
-            &["in", "unguarded", "out", "last"],
-        ),
+        ("namespace=cash&asset=EUR&account=client/b&status=applied", &["in", "unguarded", "out", "last"]),
         ("namespace=cash&account=client/b&status=failed", &["refused", "dollars"]),
         ("namespace=cash&asset=USD", &["dollars"]),
         ("namespace=cash&owner=client&member=client", &["in", "other", "refused"]),
-        (
-            "namespace=cash.balance",
-            &["in", "other", "refused", "dollars", "unguarded"],
-        ),
+        ("namespace=cash.balance", &["in", "other", "refused", "dollars", "unguarded"]),
         ("status=applied", &["-", "in", "other", "unguarded"]),
     ];
     let from = text(&bank.read("/v1/governance")["height"]).parse::<u64>().unwrap() + 1;
     let open = |query: &str, headers: &[(&str, &str)]| {
-        Connection::open(address)
-            .unwrap()
-            .subscribe(&format!("/v1/events?from={from}&{query}"), headers)
+        Connection::open(address).unwrap().subscribe(&format!("/v1/events?from={from}&{query}"), headers)
     };
     let mut streams = filters.map(|(query, _)| open(query, &[]));
     let transactions = [
@@ -148,9 +121,7 @@ fn a_stream_follows_an_account_and_resumes() {
         pay("out", "b", "a", 1),
         pay("last", "mint", "b", 1),
     ];
-    transactions
-        .into_iter()
-        .for_each(|operations| drop(bank.send(operations)));
+    transactions.into_iter().for_each(|operations| drop(bank.send(operations)));
     for (stream, (query, expected)) in streams.iter_mut().zip(filters) {
         let events: Vec<_> = expected.iter().map(|_| next_instruction(stream)).collect();
         assert_eq!(Vec::from_iter(events.iter().map(|(_, id)| id)), expected, "{query}");
@@ -182,15 +153,11 @@ fn a_node_that_joined_from_a_snapshot_omits_only_what_it_has_not_executed() {
     let is_ready = || {
         let log = bank.served.network.logged(1);
         let (_, since_sync) = log.split_once("state sync complete")?;
-        std::net::TcpStream::connect(address)
-            .ok()
-            .filter(|_| since_sync.contains("node started"))?;
+        std::net::TcpStream::connect(address).ok().filter(|_| since_sync.contains("node started"))?;
         let paths = [path.as_str(), "/v1/governance"];
         paths.iter().all(|path| get(address, path).status == 200).then_some(())
     };
-    bank.served
-        .network
-        .wait_until("the new node serves the chain", || is_ready().is_some());
+    bank.served.network.wait_until("the new node serves the chain", || is_ready().is_some());
 
     for view in look_up(address, &refused) {
         assert_eq!(row(&view, "reason detail"), "requirement_failed -");
@@ -198,10 +165,7 @@ fn a_node_that_joined_from_a_snapshot_omits_only_what_it_has_not_executed() {
     }
     let account = "/v1/assets/cash/EUR/accounts/client%2Fa";
     assert_eq!(get(address, account).expect(200)["available"], "8.00");
-    assert_eq!(
-        get(address, "/v1/assets/cash").expect(200)["assets"][0]["issued"],
-        "20.00"
-    );
+    assert_eq!(get(address, "/v1/assets/cash").expect(200)["assets"][0]["issued"], "20.00");
     get(address, "/v1/assets/cash/EUR/accounts/unknown").refused(404, "not_found");
     get(address, &format!("{account}/statement")).refused(404, "not_known_here");
     get(address, &format!("{account}?at={}", text(&refused["height"]))).refused(404, "not_known_here");

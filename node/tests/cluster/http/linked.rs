@@ -50,11 +50,7 @@ impl Site {
 
     /// Upgrades the chain, and links `other` under the name `other`.
     fn link(&self, other: &Self, level: Level) {
-        let level = if quipu_testkit::is_bft() {
-            Level::BFT_LINKS
-        } else {
-            level
-        };
+        let level = if quipu_testkit::is_bft() { Level::BFT_LINKS } else { level };
         self.bank.apply(vec![self.bank.governor.upgrade(level)]);
         let genesis = &other.bank.served.network.genesis;
         let contact = Contact {
@@ -97,12 +93,8 @@ impl Site {
 }
 
 fn signed(home: &Site, legs: Vec<Leg>) -> SignedIntent {
-    let mut signed = SignedIntent::new(Intent {
-        nonce: [7; 16],
-        deadline: clock::wall().plus(600_000),
-        home: home.id(),
-        legs,
-    });
+    let mut signed =
+        SignedIntent::new(Intent { nonce: [7; 16], deadline: clock::wall().plus(600_000), home: home.id(), legs });
     assert!(signed.sign(&home.bank.governor.key));
     signed
 }
@@ -116,8 +108,7 @@ fn an_intent_is_in_doubt_with_its_keys_until_it_is_finished() {
     here.expect_metrics(&["quipu_intents_in_doubt 0", "quipu_intent_oldest_age_seconds 0.0"]);
 
     bank.runtime.block_on(bank.governor.open_bank(&["a", "b", "c"], 1000));
-    bank.runtime
-        .block_on(bank.governor.add_namespace("land", Policy::Owned));
+    bank.runtime.block_on(bank.governor.add_namespace("land", Policy::Owned));
     let claim = Owner::Member(name("client")).claim(&namespace("land.owner"), b"plot");
     let written = bank.apply([&claim[..], &[put("default", "old", "1"), put("default", "free", "1")]].concat());
     here.link(&there, Level::LINKS);
@@ -125,10 +116,7 @@ fn an_intent_is_in_doubt_with_its_keys_until_it_is_finished() {
     let links = bank.read("/v1/links");
     let other = there.id().to_string();
     assert_eq!(links["network"], here.id().to_string());
-    assert_eq!(
-        rows(&links["links"], "network name membership_height"),
-        [format!("{other} other 0")]
-    );
+    assert_eq!(rows(&links["links"], "network name membership_height"), [format!("{other} other 0")]);
     assert_eq!(links["links"][0]["urls"], json!([URL]));
     assert_eq!(rows(&links["links"][0]["nodes"], "address"), ["other.example:7400"]);
 
@@ -151,26 +139,14 @@ fn an_intent_is_in_doubt_with_its_keys_until_it_is_finished() {
     relay(&overdraft, Phase::Finished);
 
     let shown = intent(&here, &swap_id);
-    assert_eq!(
-        row(&shown, "home status refusal decision"),
-        format!("{other} prepared - -")
-    );
+    assert_eq!(row(&shown, "home status refusal decision"), format!("{other} prepared - -"));
     let open = &shown["open"];
     assert_eq!(open["deadline"], swap.intent.deadline.get().to_string());
     let block = bank.read(&format!("/v1/blocks/{}", text(&open["prepared"]["height"])));
     assert_eq!(open["prepared_at"], block["time"]);
-    assert_eq!(
-        rows(&open["legs"], "network member"),
-        [format!("{} client", here.id()), format!("{other} -")]
-    );
-    assert_eq!(
-        rows(&open["legs"][0]["instructions"], "kind amount"),
-        ["transfer 2.50", "open -"]
-    );
-    assert_eq!(
-        rows(&open["legs"][1]["operations"], "kind key value"),
-        ["put bond sold"]
-    );
+    assert_eq!(rows(&open["legs"], "network member"), [format!("{} client", here.id()), format!("{other} -")]);
+    assert_eq!(rows(&open["legs"][0]["instructions"], "kind amount"), ["transfer 2.50", "open -"]);
+    assert_eq!(rows(&open["legs"][1]["operations"], "kind key value"), ["put bond sold"]);
     let mut locks = rows(&open["locks"], "namespace account asset");
     locks.sort();
     let accounts = ["a", "b", "new"].map(|label| format!("cash.balance client/{label} EUR"));
@@ -182,18 +158,12 @@ fn an_intent_is_in_doubt_with_its_keys_until_it_is_finished() {
     let rest = bank.read(&format!("/v1/intents?limit=1&after={}", text(&page["next"])));
     let mut ids = [swap_id.clone(), small_id.clone()];
     ids.sort();
-    assert_eq!(
-        [rows(&page["intents"], "id"), rows(&rest["intents"], "id")].concat(),
-        ids
-    );
+    assert_eq!([rows(&page["intents"], "id"), rows(&rest["intents"], "id")].concat(), ids);
     assert_eq!(rest["next"], Value::Null);
     assert!([&page, &rest].iter().any(|page| page["intents"][0] == *open));
     here.expect_metrics(&["quipu_intents_in_doubt 2", "quipu_intent_locks 9"]);
     let metrics = crate::operations::metrics(here.operations).unwrap();
-    assert!(
-        !metrics.contains("\nquipu_intent_oldest_age_seconds 0.0\n"),
-        "{metrics}"
-    );
+    assert!(!metrics.contains("\nquipu_intent_oldest_age_seconds 0.0\n"), "{metrics}");
 
     let accounts = "/v1/assets/cash/EUR/accounts/client%2F";
     let doubt = |path: &str, status| row(&bank.get(path).expect(status), "in_doubt");
@@ -208,21 +178,12 @@ fn an_intent_is_in_doubt_with_its_keys_until_it_is_finished() {
     assert_eq!(doubt(&format!("{accounts}c"), 200), "-");
     let raw = [("Accept", "application/octet-stream")];
     let raw = http::request(bank.served.address, "GET /v1/state/default/old", &raw, b"").unwrap();
-    assert_eq!(
-        (&raw.body[..], raw.header("quipu-in-doubt")),
-        (&b"1"[..], Some(&*swap_id))
-    );
+    assert_eq!((&raw.body[..], raw.header("quipu-in-doubt")), (&b"1"[..], Some(&*swap_id)));
 
     let decided = intent(&there, &small_id);
-    assert_eq!(
-        row(&decided, "home status decision open"),
-        format!("{other} - commit -")
-    );
+    assert_eq!(row(&decided, "home status decision open"), format!("{other} - commit -"));
     assert_eq!(decided["ledgers"], json!([here.id().to_string()]));
-    assert_eq!(
-        row(&intent(&here, &overdraft_id), "status refusal"),
-        "refused insufficient_funds"
-    );
+    assert_eq!(row(&intent(&here, &overdraft_id), "status refusal"), "refused insufficient_funds");
 
     relay(&swap, Phase::Finished);
     relay(&small, Phase::Finished);
@@ -233,10 +194,7 @@ fn an_intent_is_in_doubt_with_its_keys_until_it_is_finished() {
     assert_eq!(bank.read("/v1/intents")["intents"], json!([]));
     here.expect_metrics(&["quipu_intents_in_doubt 0", "quipu_intent_locks 0"]);
     assert_eq!(here.steps(&swap_id), ["prepare - -", "commit commit -"]);
-    assert_eq!(
-        there.steps(&swap_id),
-        ["prepare - -", "decide commit -", "commit commit -"]
-    );
+    assert_eq!(there.steps(&swap_id), ["prepare - -", "decide commit -", "commit commit -"]);
     assert_eq!(here.steps(&overdraft_id), ["refuse - insufficient_funds"]);
     let ordinary = bank.read(&format!("/v1/transactions/{}", text(&written["id"])));
     assert_eq!(ordinary.get("step"), None);
@@ -254,9 +212,7 @@ fn bitmap(buckets: impl IntoIterator<Item = Bucket>) -> String {
 }
 
 fn state_path(key: &str) -> String {
-    let encoded = stored_key(key.as_bytes())
-        .into_iter()
-        .map(|byte| format!("%{byte:02x}"));
+    let encoded = stored_key(key.as_bytes()).into_iter().map(|byte| format!("%{byte:02x}"));
     format!("/v1/state/default/{}", encoded.collect::<Vec<_>>().concat())
 }
 
@@ -288,11 +244,7 @@ fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
     assert_eq!(scan("limit=2")["next"], hex::encode("b/1"));
     assert_eq!(listed(&format!("limit=2&after={}", hex::encode("b/1"))), "b/2 b/3");
     assert_eq!(bank.read(&state_path("c"))["value"], "c");
-    for path in [
-        "/v1/state/default/c",
-        "/v1/state/default?prefix=b/",
-        "/v1/history/default/c",
-    ] {
+    for path in ["/v1/state/default/c", "/v1/state/default?prefix=b/", "/v1/history/default/c"] {
         bank.get(path).refused(400, "not_routed");
     }
     there.bank.get(&state_path("c")).refused(409, "wrong_shard");
@@ -311,10 +263,7 @@ fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
     let applied = bank.apply(freeze.operations(here.id(), &|_| None));
     let step = &bank.read(&format!("/v1/transactions/{}", text(&applied["id"])))["step"];
     let (own, other) = (here.id().to_string(), there.id().to_string());
-    assert_eq!(
-        *step,
-        json!({"kind": "freeze", "ledger": other, "namespace": "default"})
-    );
+    assert_eq!(*step, json!({"kind": "freeze", "ledger": other, "namespace": "default"}));
 
     let mut shards = bank.read("/v1/shards/default");
     assert!(shards["height"].take().is_string());
@@ -332,10 +281,7 @@ fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
     });
     assert_eq!(shards, expected);
     bank.get(&state_path("c")).refused(409, "wrong_shard");
-    assert_eq!(
-        (listed(""), &scan("")["buckets"]),
-        ("a b/1 b/2 b/3".to_owned(), &json!(serving))
-    );
+    assert_eq!((listed(""), &scan("")["buckets"]), ("a b/1 b/2 b/3".to_owned(), &json!(serving)));
     let filter = format!("buckets={}", bitmap([served, frozen]));
     assert_eq!(listed(&filter), "a");
     assert_eq!(scan(&filter)["buckets"], bitmap([served]));
@@ -345,7 +291,6 @@ fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
     ]);
     bank.get("/v1/shards/other").refused(404, "not_sharded");
     for query in ["buckets=ff", "after=6", "at=1"] {
-        bank.get(&format!("/v1/shards/default/keys?{query}"))
-            .refused(400, "invalid_request");
+        bank.get(&format!("/v1/shards/default/keys?{query}")).refused(400, "invalid_request");
     }
 }

@@ -23,19 +23,11 @@ fn both_listeners_serve_ipv6_and_ipv4_mapped_addresses() {
         let operations = |dir: &Path| edit(dir, |config| config.operations.listen = Some((listen, port).into()));
         let served = Served::start_in(1, operations, |http| http.listen.set_ip(listen));
         let api = SocketAddr::new(connect, served.address.port());
-        http::request(api, "GET /v1/status", &[("Origin", &format!("http://{api}"))], b"")
-            .unwrap()
-            .expect(200);
-        http::request(api, "GET /v1/status", &[("Host", "[::1]")], b"")
-            .unwrap()
-            .expect(200);
-        http::request(api, "GET /v1/status", &[("Host", "[::1].example")], b"")
-            .unwrap()
-            .refused(421, "wrong_host");
+        http::request(api, "GET /v1/status", &[("Origin", &format!("http://{api}"))], b"").unwrap().expect(200);
+        http::request(api, "GET /v1/status", &[("Host", "[::1]")], b"").unwrap().expect(200);
+        http::request(api, "GET /v1/status", &[("Host", "[::1].example")], b"").unwrap().refused(421, "wrong_host");
         // Without a token, this is allowed only from a loopback address.
-        http::request(SocketAddr::new(connect, port), "PUT /log", &[], b"warn")
-            .unwrap()
-            .expect(200);
+        http::request(SocketAddr::new(connect, port), "PUT /log", &[], b"warn").unwrap().expect(200);
     }
 }
 
@@ -43,10 +35,7 @@ fn both_listeners_serve_ipv6_and_ipv4_mapped_addresses() {
 pub(super) fn an_upload_may_take_longer_than_any_timeout_while_it_makes_progress(served: &Served) {
     let transaction = served.put("slow", "upload");
     let length = transaction.bytes().len().to_string();
-    let headers = [
-        ("Content-Type", "application/octet-stream"),
-        ("Content-Length", &length),
-    ];
+    let headers = [("Content-Type", "application/octet-stream"), ("Content-Length", &length)];
     let mut line = Connection::open(served.address).unwrap();
     line.send("POST /v1/transactions?timeout=10", &headers, b"");
     let (slow, rest) = transaction.bytes().split_at(11);

@@ -74,8 +74,6 @@ impl Served {
     /// Submits it, and answers with what came of it.
     fn submit(&self, transaction: &SignedTransaction) -> Value {
         let kind = [("Content-Type", "application/octet-stream")];
-        http::request(self.address, "POST /v1/transactions", &kind, transaction.bytes())
-            .unwrap()
-            .expect(200)
+        http::request(self.address, "POST /v1/transactions", &kind, transaction.bytes()).unwrap().expect(200)
     }
 }

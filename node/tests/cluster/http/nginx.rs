@@ -45,11 +45,7 @@ impl Nginx {
         command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(dir.path());
         let process = Process::spawn(command, &dir.path().join("nginx.log"));
         process.wait_until("nginx listens", || TcpStream::connect(address).is_ok());
-        Some(Self {
-            address,
-            _process: process,
-            dir,
-        })
+        Some(Self { address, _process: process, dir })
     }
 
     /// Opens a TLS connection whose requests have this `Host` header.

@@ -43,10 +43,7 @@ fn documented_node(tune: impl Fn(&mut HttpSettings)) -> Served {
         fs::write(dir.join(CONFIG_FILE), format!("{config}\n{sections}")).unwrap();
     };
     Served::start_in(1, append, |http| {
-        *http = HttpSettings {
-            listen: http.listen,
-            ..settings.clone()
-        };
+        *http = HttpSettings { listen: http.listen, ..settings.clone() };
         tune(http);
     })
 }
@@ -54,9 +51,7 @@ fn documented_node(tune: impl Fn(&mut HttpSettings)) -> Served {
 fn submit(served: &Served, mut line: Connection, key: &str) -> String {
     let transaction = served.put(key, "value");
     let headers = [BEARER, ("Content-Type", "application/octet-stream")];
-    line.request("POST /quipu/v1/transactions", &headers, transaction.bytes())
-        .unwrap()
-        .expect(200);
+    line.request("POST /quipu/v1/transactions", &headers, transaction.bytes()).unwrap().expect(200);
     transaction.id().to_string()
 }
 
@@ -102,12 +97,7 @@ fn the_configuration_in_the_manual_serves_everything_under_a_sub_path() {
     let description = request(open(), "GET /quipu/openapi.json", &[]).expect(200);
     assert_eq!(description["servers"][0]["url"], ".");
 
-    let login = log_in(
-        open(),
-        "/quipu/login",
-        "secret",
-        &[("Origin", "https://ledger.example.org")],
-    );
+    let login = log_in(open(), "/quipu/login", "secret", &[("Origin", "https://ledger.example.org")]);
     let session = [("Cookie", cookie(&login))];
     let mut stream = subscribe(open(), "/quipu/v1/events?only=transactions", &session);
     let id = submit(&served, open(), "https://a/../b");
@@ -124,23 +114,14 @@ fn the_configuration_in_the_manual_serves_everything_under_a_sub_path() {
 /// Sends requests until one is refused, and returns the address that the refusal names.
 fn limited_address(mut send: impl FnMut() -> http::Response) -> String {
     let refusal = (0..1000).map(|_| send()).find(|said| said.status == 429).unwrap();
-    refusal.json()["detail"]
-        .as_str()
-        .unwrap()
-        .split(' ')
-        .next()
-        .unwrap()
-        .to_owned()
+    refusal.json()["detail"].as_str().unwrap().split(' ').next().unwrap().to_owned()
 }
 
 #[test]
 fn quotas_apply_to_the_forwarded_address_only_if_the_proxy_is_trusted() {
     let forged = [BEARER, ("X-Forwarded-For", "192.0.2.1")];
     let untrusting = Served::start(1, |http| http.requests_per_second = 1);
-    assert_eq!(
-        limited_address(|| http::request(untrusting.address, "GET /", &forged, b"").unwrap()),
-        "127.0.0.1"
-    );
+    assert_eq!(limited_address(|| http::request(untrusting.address, "GET /", &forged, b"").unwrap()), "127.0.0.1");
 
     let served = documented_node(|http| http.requests_per_second = 1);
     let Some(nginx) = Nginx::start(documented("nginx"), served.address) else {

@@ -22,9 +22,7 @@ fn reload(served: &Served, outcome: &str) -> String {
     let before = served.network.logged(0).len();
     served.network.process(0).signal(Signal::HUP);
     let logged = || served.network.logged(0).split_off(before);
-    served.network.wait_until("the reload is logged", || {
-        [RELOADED, FAILED].iter().any(|text| logged().contains(text))
-    });
+    served.network.wait_until("the reload is logged", || [RELOADED, FAILED].iter().any(|text| logged().contains(text)));
     assert!(logged().contains(outcome), "{}", logged());
     logged()
 }
@@ -41,11 +39,7 @@ fn set_tokens(served: &Served, secrets: &[&str]) {
 fn revoking_a_token_ends_its_logins_and_streams_and_no_others() {
     let served = Served::start(1, |_| {});
     let open = || Connection::open(served.address).unwrap();
-    let status = |header: (&str, &str)| {
-        http::request(served.address, "GET /v1/status", &[header], b"")
-            .unwrap()
-            .status
-    };
+    let status = |header: (&str, &str)| http::request(served.address, "GET /v1/status", &[header], b"").unwrap().status;
     let mut anonymous = subscribe(open(), "/v1/events", &[]);
     set_tokens(&served, &["kept", "revoked"]);
     assert_eq!(get(served.address, "/v1/status").status, 401);
@@ -61,9 +55,7 @@ fn revoking_a_token_ends_its_logins_and_streams_and_no_others() {
 
     let transaction = served.put("a", "1");
     let headers = [kept[0], ("Content-Type", "application/octet-stream")];
-    http::request(served.address, "POST /v1/transactions", &headers, transaction.bytes())
-        .unwrap()
-        .expect(200);
+    http::request(served.address, "POST /v1/transactions", &headers, transaction.bytes()).unwrap().expect(200);
     assert_eq!(next_transaction(&mut anonymous), None);
     for mut stream in revoked_streams {
         assert_eq!(next_transaction(&mut stream), None);
@@ -73,24 +65,13 @@ fn revoking_a_token_ends_its_logins_and_streams_and_no_others() {
     }
 
     set_tokens(&served, &["revoked"]);
-    assert_eq!(
-        revoked.map(status),
-        [200, 401],
-        "an old login does not come back with its token"
-    );
+    assert_eq!(revoked.map(status), [200, 401], "an old login does not come back with its token");
     set_tokens(&served, &[]);
-    assert_eq!(
-        revoked.map(status),
-        [401; 2],
-        "removing the last token does not open the API"
-    );
+    assert_eq!(revoked.map(status), [401; 2], "removing the last token does not open the API");
 }
 
 fn tls() -> Option<Tls> {
-    Some(Tls {
-        certificate: "http.pem".into(),
-        key: "http.key".into(),
-    })
+    Some(Tls { certificate: "http.pem".into(), key: "http.key".into() })
 }
 
 #[test]
@@ -110,12 +91,7 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
     let statuses = |certificate: &_, secret: &str| {
         let bearer = format!("Bearer {secret}");
         [(served.address, "GET /v1/status"), (operations, "PUT /log")].map(|(address, line)| {
-            request(
-                connect_tls(address, certificate, "localhost"),
-                line,
-                &[("Authorization", &bearer)],
-            )
-            .status
+            request(connect_tls(address, certificate, "localhost"), line, &[("Authorization", &bearer)]).status
         })
     };
     let (old_certificate, old_key) = (certificate(&dir), fs::read(dir.join("http.key")).unwrap());
@@ -125,10 +101,7 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
     certify(&new);
     let (new_certificate, new_key) = (certificate(&new), fs::read(new.join("http.key")).unwrap());
     edit(&dir, |config| {
-        config.operations.tls = Some(Tls {
-            certificate: "new/http.pem".into(),
-            key: "new/http.key".into(),
-        });
+        config.operations.tls = Some(Tls { certificate: "new/http.pem".into(), key: "new/http.key".into() });
         config.http.as_mut().unwrap().tls.clone_from(&config.operations.tls);
         config.log = "info,new=debug".to_owned();
         config.max_clients = 7;
@@ -158,29 +131,16 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
     fs::write(new.join("http.key"), [b"\xef\xbb\xbf", &new_key[..], b"\n"].concat()).unwrap();
     fs::set_permissions(new.join("http.key"), fs::Permissions::from_mode(0o440)).unwrap();
     let logged = reload(&served, RELOADED);
-    assert!(
-        logged.contains("at the next start") && !logged.contains("chmod"),
-        "{logged}"
-    );
-    assert!(
-        logged.contains("changing the engine to paxos needs a restart"),
-        "{logged}"
-    );
+    assert!(logged.contains("at the next start") && !logged.contains("chmod"), "{logged}");
+    assert!(logged.contains("changing the engine to paxos needs a restart"), "{logged}");
     assert_eq!(statuses(&new_certificate, "new"), [200, 400]);
     assert_eq!(statuses(&new_certificate, "old"), [401, 401]);
     assert_eq!(filter(&new_certificate), "info,new=debug");
 
     fs::remove_file(new.join("http.key")).unwrap();
     certify(&new);
-    served
-        .network
-        .wait_until("both listeners have the renewed certificate", || {
-            served
-                .network
-                .logged(0)
-                .matches("loaded a changed TLS certificate")
-                .count()
-                == 2
-        });
+    served.network.wait_until("both listeners have the renewed certificate", || {
+        served.network.logged(0).matches("loaded a changed TLS certificate").count() == 2
+    });
     assert_eq!(statuses(&certificate(&new), "new"), [200, 400]);
 }

@@ -28,27 +28,17 @@ fn request_ids_are_sanitised(served: &Served) {
         let head = format!("GET /v1/{path} HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: ");
         connection.write(&[head.as_bytes(), sent, b"\r\n\r\n"].concat());
         assert_eq!(connection.head().unwrap().header("x-request-id"), Some(kept));
-        served
-            .network
-            .wait_for_log(0, &format!("request answered request_id=\"{kept}\""));
+        served.network.wait_for_log(0, &format!("request answered request_id=\"{kept}\""));
     }
     assert!(!served.network.logged(0).contains("hunter2"));
 }
 
 fn only_a_valid_traceparent_counts(served: &Served) {
     let is_echoed = |value: &str, copies| {
-        let response = http::request(
-            served.address,
-            "GET /v1/status",
-            &vec![("TraceParent", value); copies],
-            b"",
-        )
-        .unwrap();
+        let response =
+            http::request(served.address, "GET /v1/status", &vec![("TraceParent", value); copies], b"").unwrap();
         response.expect(200);
-        response
-            .header("traceparent")
-            .inspect(|echo| assert_eq!(*echo, value))
-            .is_some()
+        response.header("traceparent").inspect(|echo| assert_eq!(*echo, value)).is_some()
     };
     let valid = format!("00-{TRACE}-1111111111111111-01");
     assert!(is_echoed(&valid, 1) && !is_echoed(&valid, 2));
@@ -81,11 +71,7 @@ fn a_flood_is_counted(served: &Served) {
     (0..300).for_each(|_| drop(send("flood")));
     served.network.wait_until("a line counts the suppressed ones", || {
         send("later");
-        served
-            .network
-            .logged(0)
-            .lines()
-            .any(|line| line.contains("\"later\"") && !line.ends_with("suppressed=0"))
+        served.network.logged(0).lines().any(|line| line.contains("\"later\"") && !line.ends_with("suppressed=0"))
     });
     assert!(served.network.logged(0).matches("\"flood\"").count() < 200);
 }

@@ -34,46 +34,28 @@ fn a_transaction_is_submitted_found_and_proven() {
     assert_eq!(done["status"], "applied");
     assert_eq!(done["reason"], Value::Null);
     let again = served.submit(&transaction);
-    assert_eq!(
-        (&again["height"], &again["position"]),
-        (&done["height"], &done["position"]),
-        "once and for all"
-    );
+    assert_eq!((&again["height"], &again["position"]), (&done["height"], &done["position"]), "once and for all");
 
     let path = format!("/v1/transactions/{}", transaction.id());
     let found = get(served.address, &format!("{path}?wait=certified")).expect(200);
     assert_eq!(found["certified"], true);
     assert_eq!(found["member"], "client");
-    assert_eq!(
-        found["operations"],
-        json!([{"kind": "put", "namespace": "default", "key": "colour", "value": "blue"}])
-    );
+    assert_eq!(found["operations"], json!([{"kind": "put", "namespace": "default", "key": "colour", "value": "blue"}]));
     assert_eq!(raw(&served, &path).body, transaction.bytes().to_vec());
 
     let block = get(served.address, &format!("/v1/blocks/{}", text(&done["height"]))).expect(200);
     let proof = InclusionProof {
         index: text(&found["merkle"]["index"]).parse().unwrap(),
         count: text(&found["merkle"]["size"]).parse().unwrap(),
-        path: list(&found["merkle"]["path"])
-            .iter()
-            .map(|hash| text(hash).parse().unwrap())
-            .collect(),
+        path: list(&found["merkle"]["path"]).iter().map(|hash| text(hash).parse().unwrap()).collect(),
     };
-    let root = proof
-        .root(merkle::leaf(Context::TransactionLeaf, transaction.bytes()))
-        .unwrap();
+    let root = proof.root(merkle::leaf(Context::TransactionLeaf, transaction.bytes())).unwrap();
     let bound = merkle::bind(Context::BodyRoot, proof.count, root);
-    assert_eq!(
-        bound.to_string(),
-        text(&block["body_root"]),
-        "the path leads to the block"
-    );
+    assert_eq!(bound.to_string(), text(&block["body_root"]), "the path leads to the block");
 
     let receipt = raw(&served, &format!("{path}/receipt"));
     let receipt = Receipt::decode(&receipt.body).unwrap();
-    let proven = receipt
-        .verify(&served.network.genesis.block(), &Default::default())
-        .unwrap();
+    let proven = receipt.verify(&served.network.genesis.block(), &Default::default()).unwrap();
     assert_eq!(proven.transaction.id(), transaction.id());
     let proof = raw(&served, "/v1/proof/default/colour");
     assert!(StateProof::decode(&proof.body).is_ok());
@@ -92,11 +74,7 @@ fn the_state_is_read_by_key_by_page_and_as_it_was() {
     assert_eq!(before["value"], "1");
     let bytes = raw(&served, path);
     assert_eq!(bytes.body, b"2");
-    let version = format!(
-        "{}.{}",
-        text(&now["version"]["height"]),
-        text(&now["version"]["position"])
-    );
+    let version = format!("{}.{}", text(&now["version"]["height"]), text(&now["version"]["position"]));
     assert_eq!(bytes.header("quipu-version"), Some(version.as_str()));
     get(served.address, "/v1/state/default/nothing").refused(404, "not_found");
 
@@ -104,11 +82,7 @@ fn the_state_is_read_by_key_by_page_and_as_it_was() {
     let mut after = String::new();
     loop {
         let page = get(served.address, &format!("/v1/state/default?prefix=k&limit=2{after}")).expect(200);
-        keys.extend(
-            list(&page["entries"])
-                .iter()
-                .map(|entry| text(&entry["key"]).to_owned()),
-        );
+        keys.extend(list(&page["entries"]).iter().map(|entry| text(&entry["key"]).to_owned()));
         let Some(next) = page["next"].as_str() else { break };
         after = format!("&after={next}");
     }
@@ -117,26 +91,17 @@ fn the_state_is_read_by_key_by_page_and_as_it_was() {
     served.submit(&served.put("k1", "changed"));
     let path = "/v1/state/default?prefix=k&limit=1&at=";
     let past = get(served.address, &format!("{path}{}", written[1])).expect(200);
-    assert_eq!(
-        (&past["entries"][0]["value"], text(&past["height"])),
-        (&json!("k1"), written[1].as_str())
-    );
+    assert_eq!((&past["entries"][0]["value"], text(&past["height"])), (&json!("k1"), written[1].as_str()));
     let next = text(&past["next"]);
     let past = get(served.address, &format!("{path}{}&after={next}", written[1])).expect(200);
-    assert_eq!(
-        (&past["entries"][0]["value"], &past["next"]),
-        (&json!("k2"), &Value::Null)
-    );
+    assert_eq!((&past["entries"][0]["value"], &past["next"]), (&json!("k2"), &Value::Null));
     get(served.address, &format!("{path}999999")).refused(400, "invalid_request");
 
     let path = "/v1/history/default/a%2Fb%20c?limit=1";
     let oldest = get(served.address, path).expect(200);
     assert_eq!(oldest["entries"][0]["value"], "1");
     let newer = get(served.address, &format!("{path}&after={}", text(&oldest["next"]))).expect(200);
-    assert_eq!(
-        (&newer["entries"][0]["value"], &newer["next"]),
-        (&json!("2"), &Value::Null)
-    );
+    assert_eq!((&newer["entries"][0]["value"], &newer["next"]), (&json!("2"), &Value::Null));
 }
 
 #[test]
@@ -150,11 +115,7 @@ fn blocks_are_listed_and_found_by_height_and_hash() {
     loop {
         let page = get(served.address, &format!("/v1/blocks?limit=3{before}")).expect(200);
         let blocks = list(&page["blocks"]);
-        heights.extend(
-            blocks
-                .iter()
-                .map(|block| text(&block["height"]).parse::<u64>().unwrap()),
-        );
+        heights.extend(blocks.iter().map(|block| text(&block["height"]).parse::<u64>().unwrap()));
         let Some(next) = page["next"].as_str() else { break };
         before = format!("&before={next}");
     }
@@ -165,17 +126,11 @@ fn blocks_are_listed_and_found_by_height_and_hash() {
     let by_hash = get(served.address, &format!("/v1/blocks/{}", text(&latest["hash"]))).expect(200);
     // A certificate may arrive between the two requests.
     let without_certificate = |mut block: Value| block.as_object_mut().unwrap().remove("certified_by").map(|_| block);
-    assert_eq!(
-        without_certificate(by_hash).unwrap(),
-        without_certificate(latest.clone()).unwrap()
-    );
+    assert_eq!(without_certificate(by_hash).unwrap(), without_certificate(latest.clone()).unwrap());
     let header = hex::decode(text(&latest["header"])).unwrap();
     assert_eq!(Hash::of(Context::Header, &[&header]).to_string(), text(&latest["hash"]));
     let block = raw(&served, &format!("/v1/blocks/{}", text(&latest["height"])));
-    assert_eq!(
-        Block::decode(&block.body).unwrap().hash().to_string(),
-        text(&latest["hash"])
-    );
+    assert_eq!(Block::decode(&block.body).unwrap().hash().to_string(), text(&latest["hash"]));
     get(served.address, "/v1/blocks/999999").refused(404, "not_found");
     get(served.address, &format!("/v1/blocks/{}", "0".repeat(64))).refused(404, "not_found");
     get(served.address, "/v1/blocks/first").refused(400, "invalid_request");
@@ -196,9 +151,7 @@ fn every_node_tells_where_all_of_them_stand() {
     let status = get(served.address, "/v1/status").expect(200);
     assert_eq!(status["name"], "node1");
     served.network.kill(2);
-    served
-        .network
-        .wait_until("the node is unreachable", || nodes(&served)[2]["role"] == "unreachable");
+    served.network.wait_until("the node is unreachable", || nodes(&served)[2]["role"] == "unreachable");
     assert_eq!(nodes(&served)[2]["height"], Value::Null);
 }
 
@@ -241,10 +194,7 @@ fn the_page_and_the_description_are_served_with_what_browsers_must_know() {
     assert_eq!(page.status, 200);
     assert!(page.header("content-type").unwrap().starts_with("text/html"));
     let policy = page.header("content-security-policy").unwrap();
-    assert!(
-        policy.contains("default-src 'none'") && !policy.contains("unsafe"),
-        "{policy}"
-    );
+    assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
     assert_eq!(page.header("x-content-type-options"), Some("nosniff"));
     let described = get(served.address, "/openapi.json").expect(200);
     assert!(text(&described["openapi"]).starts_with("3.1"));

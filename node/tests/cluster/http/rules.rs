@@ -19,10 +19,7 @@ use crate::processes::Processes;
 const SECRET: &str = "a token that only this test knows";
 
 fn token() -> Token {
-    Token {
-        name: "application".to_owned(),
-        ..super::access::token(SECRET)
-    }
+    Token { name: "application".to_owned(), ..super::access::token(SECRET) }
 }
 
 #[test]
@@ -38,10 +35,7 @@ fn no_page_of_another_site_can_use_a_node_on_this_machine() {
         .refused(403, "foreign_origin");
     let friend = with(&[("Origin", "https://app.example.org")]);
     assert_eq!(friend.status, 200);
-    assert_eq!(
-        friend.header("access-control-allow-origin"),
-        Some("https://app.example.org")
-    );
+    assert_eq!(friend.header("access-control-allow-origin"), Some("https://app.example.org"));
 }
 
 #[test]
@@ -59,32 +53,15 @@ fn with_tokens_nothing_of_the_ledger_is_told_without_one() {
     assert_eq!(shown.status, 200);
 
     let json = [("Content-Type", "application/json")];
-    http::request(served.address, "POST /login", &json, br#"{"token": "wrong"}"#)
-        .unwrap()
-        .refused(401, "unauthorized");
+    http::request(served.address, "POST /login", &json, br#"{"token": "wrong"}"#).unwrap().refused(401, "unauthorized");
     let login = format!(r#"{{"token": "{SECRET}"}}"#);
     let login = http::request(served.address, "POST /login", &json, login.as_bytes()).unwrap();
     let cookie = login.header("set-cookie").unwrap();
-    assert!(
-        cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"),
-        "{cookie}"
-    );
+    assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
     let cookie = [("Cookie", cookie.split(';').next().unwrap())];
-    assert_eq!(
-        http::request(served.address, "GET /v1/status", &cookie, b"")
-            .unwrap()
-            .status,
-        200
-    );
-    assert_eq!(
-        http::request(served.address, "POST /logout", &cookie, b"")
-            .unwrap()
-            .status,
-        204
-    );
-    http::request(served.address, "GET /v1/status", &cookie, b"")
-        .unwrap()
-        .refused(401, "unauthorized");
+    assert_eq!(http::request(served.address, "GET /v1/status", &cookie, b"").unwrap().status, 200);
+    assert_eq!(http::request(served.address, "POST /logout", &cookie, b"").unwrap().status, 204);
+    http::request(served.address, "GET /v1/status", &cookie, b"").unwrap().refused(401, "unauthorized");
 }
 
 /// Makes a certificate for `localhost` in a node's directory.
@@ -103,10 +80,7 @@ pub(super) fn certify(dir: &Path) {
 
 #[test]
 fn a_certificate_serves_callers_that_check_it() {
-    let tls = Tls {
-        certificate: "http.pem".into(),
-        key: "http.key".into(),
-    };
+    let tls = Tls { certificate: "http.pem".into(), key: "http.key".into() };
     let served = Served::start_in(1, certify, |http| {
         http.tls = Some(tls.clone());
         http.tokens = vec![token()];
@@ -117,10 +91,7 @@ fn a_certificate_serves_callers_that_check_it() {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let client = |version| {
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[version]);
-        let mut config = config
-            .unwrap()
-            .with_root_certificates(roots.clone())
-            .with_no_client_auth();
+        let mut config = config.unwrap().with_root_certificates(roots.clone()).with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
     };
@@ -129,9 +100,7 @@ fn a_certificate_serves_callers_that_check_it() {
     let refused = client(&TLS12).complete_io(&mut connect()).unwrap_err();
     assert!(refused.to_string().contains("ProtocolVersion"), "{refused}");
     let mut http2 = StreamOwned::new(client(&TLS13), connect());
-    http2
-        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
-        .unwrap();
+    http2.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
     assert_eq!(http2.conn.alpn_protocol(), None);
     let mut answer = Vec::new();
     let _closed = http2.read_to_end(&mut answer);
@@ -145,9 +114,7 @@ fn a_certificate_serves_callers_that_check_it() {
     let stream = StreamOwned::new(client(&TLS13), connect());
     let mut line = Connection::over("localhost", stream);
     let bearer = format!("Bearer {SECRET}");
-    line.request("GET /v1/status", &[("Authorization", &bearer)], b"")
-        .unwrap()
-        .expect(200);
+    line.request("GET /v1/status", &[("Authorization", &bearer)], b"").unwrap().expect(200);
     // A client without TLS gets no answer, and does not disturb the others.
     let mut plain = Connection::open(served.address).unwrap();
     plain.send("GET /v1/status", &[], b"");
@@ -162,15 +129,9 @@ fn a_node_that_others_could_use_without_a_token_does_not_start() {
         |_| {},
         |config| {
             let listen = "0.0.0.0:0".parse().unwrap();
-            config.http = Some(HttpSettings {
-                listen,
-                ..HttpSettings::local(0)
-            });
+            config.http = Some(HttpSettings { listen, ..HttpSettings::local(0) });
         },
     );
     let log = network.refused(0);
-    assert!(
-        log.contains("http.listen: 0.0.0.0:0 can be reached from other machines"),
-        "{log}"
-    );
+    assert!(log.contains("http.listen: 0.0.0.0:0 can be reached from other machines"), "{log}");
 }

@@ -53,9 +53,7 @@ fn a_log_that_cannot_be_written_is_counted_and_the_node_runs() {
         shell.args(["-c", r#"ulimit -f 4000000; exec "$0" "$@""#, &program()]);
         let node = node_logging_to(&network, shell, stderr);
         wait_for(addresses[0], "/readyz", 200, "true");
-        wait_until("lines are counted", || {
-            value(&get(addresses[0], "/metrics").text(), DROPPED) > 0.0
-        });
+        wait_until("lines are counted", || value(&get(addresses[0], "/metrics").text(), DROPPED) > 0.0);
         node.stop();
     }
 }

@@ -51,10 +51,7 @@ pub(crate) fn watched(count: usize) -> (Processes, Vec<SocketAddr>) {
     let next = std::cell::Cell::new(0);
     let tune = |config: &mut ConfigFile| {
         config.operations.listen = Some(addresses[next.replace(next.get() + 1)]);
-        config.operations.tokens = vec![Token {
-            name: "tester".to_owned(),
-            ..token("secret")
-        }];
+        config.operations.tokens = vec![Token { name: "tester".to_owned(), ..token("secret") }];
     };
     let network = Processes::make(count, |_| {}, tune);
     (network, addresses)
@@ -63,9 +60,7 @@ pub(crate) fn watched(count: usize) -> (Processes, Vec<SocketAddr>) {
 /// The value of a metric without labels, or with exactly these.
 pub(crate) fn value(metrics: &str, name: &str) -> f64 {
     let line = metrics.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));
-    line.unwrap_or_else(|| panic!("no {name} in {metrics}"))
-        .parse()
-        .unwrap()
+    line.unwrap_or_else(|| panic!("no {name} in {metrics}")).parse().unwrap()
 }
 
 #[test]
@@ -124,26 +119,17 @@ fn every_metric_is_there_and_says_what_happened() {
     });
     // After an election, the new leader adds a block.
     let before = converged_height();
-    let all: Vec<String> = addresses
-        .iter()
-        .map(|address| get(*address, "/metrics").text())
-        .collect();
+    let all: Vec<String> = addresses.iter().map(|address| get(*address, "/metrics").text()).collect();
     let executed = before.get() as f64..=converged_height().get() as f64;
     for metrics in &all {
         assert!(metrics.ends_with("# EOF\n"));
         let is_optional = |name: &str| {
             name == "quipu_arrival_left"
-                || ["quipu_archive_", "quipu_shard_", "quipu_bft_"]
-                    .iter()
-                    .any(|prefix| name.starts_with(prefix))
+                || ["quipu_archive_", "quipu_shard_", "quipu_bft_"].iter().any(|prefix| name.starts_with(prefix))
         };
         for metric in CATALOGUE.iter().filter(|metric| !is_optional(metric.name)) {
             let family = metric.name.strip_suffix("_total").unwrap_or(metric.name);
-            let described = format!(
-                "# HELP {family} {}\n# TYPE {family} {}\n",
-                metric.help,
-                metric.kind.name()
-            );
+            let described = format!("# HELP {family} {}\n# TYPE {family} {}\n", metric.help, metric.kind.name());
             assert!(metrics.contains(&described), "{family}: {metrics}");
             let samples = metrics.lines().filter(|line| line.starts_with(metric.name)).count();
             assert!(samples > 0, "no value of {}", metric.name);
@@ -153,10 +139,7 @@ fn every_metric_is_there_and_says_what_happened() {
         assert_eq!(value(metrics, r#"quipu_transactions_total{result="applied"}"#), 20.0);
         assert_eq!(value(metrics, r#"quipu_transactions_total{result="failed"}"#), 0.0);
         assert_eq!(value(metrics, r#"quipu_stage_seconds_count{stage="execution"}"#), 20.0);
-        assert_eq!(
-            value(metrics, r#"quipu_stage_seconds_bucket{le="+Inf",stage="execution"}"#),
-            20.0
-        );
+        assert_eq!(value(metrics, r#"quipu_stage_seconds_bucket{le="+Inf",stage="execution"}"#), 20.0);
         assert!(value(metrics, "quipu_store_bytes{in=\"buffers\"}") > 0.0);
         assert!(value(metrics, "quipu_disk_free_bytes") > value(metrics, "quipu_disk_floor_bytes"));
         assert_eq!(metrics.matches("quipu_peer_connected{").count(), 2);
@@ -226,10 +209,7 @@ fn settings_that_would_fail_later_are_reported_before_the_start() {
     };
     let missing = refused(&|config| {
         config.operations.listen = Some(reserve_address());
-        config.operations.tls = Some(Tls {
-            certificate: "missing.pem".into(),
-            key: "missing.key".into(),
-        });
+        config.operations.tls = Some(Tls { certificate: "missing.pem".into(), key: "missing.key".into() });
     });
     assert!(missing.contains("missing.pem"), "{missing}");
     let shared = refused(&|config| {

@@ -24,10 +24,7 @@ fn read(path: &str) -> String {
 fn text(attributes: &[syn::Attribute]) -> String {
     let lines = attributes.iter().filter_map(|attribute| match &attribute.meta {
         syn::Meta::NameValue(meta) if meta.path.is_ident("doc") => match &meta.value {
-            syn::Expr::Lit(syn::ExprLit {
-                lit: syn::Lit::Str(line),
-                ..
-            }) => Some(line.value().trim().to_owned()),
+            syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(line), .. }) => Some(line.value().trim().to_owned()),
             _ => None,
         },
         _ => None,
@@ -83,11 +80,7 @@ fn held<'a>(field: &syn::Field, path: &str, sections: &'a BTreeMap<String, syn::
             _ => {
                 let item = sections.get(&last.ident.to_string())?;
                 let name = field.ident.as_ref().unwrap();
-                let path = if path.is_empty() {
-                    name.to_string()
-                } else {
-                    format!("{path}.{name}")
-                };
+                let path = if path.is_empty() { name.to_string() } else { format!("{path}.{name}") };
                 return Some(Section { path, many, item });
             }
         }
@@ -107,11 +100,7 @@ fn is_required(section: &syn::ItemStruct, field: &syn::Field) -> bool {
 fn describe(page: &mut String, section: &Section, defaults: &toml::Table, known: &BTreeMap<String, syn::ItemStruct>) {
     let Section { path, many, item } = section;
     if !path.is_empty() {
-        let name = if *many {
-            format!("[[{path}]]")
-        } else {
-            format!("[{path}]")
-        };
+        let name = if *many { format!("[[{path}]]") } else { format!("[{path}]") };
         write!(page, "\n## `{name}`\n\n{}\n\n", text(&item.attrs)).unwrap();
     }
     page.push_str("| field | default | meaning |\n| --- | --- | --- |\n");
@@ -138,9 +127,7 @@ fn configuration() -> String {
     let mut known = BTreeMap::new();
     structs(&root().join("node/src"), &mut known);
     let mut file = known.remove("ConfigFile").unwrap();
-    let syn::Fields::Named(fields) = &mut file.fields else {
-        unreachable!()
-    };
+    let syn::Fields::Named(fields) = &mut file.fields else { unreachable!() };
     for mut field in known["ExtraSections"].fields.clone() {
         field.attrs.push(syn::parse_quote!(#[serde(default)]));
         fields.named.push(field);
@@ -157,11 +144,7 @@ fn configuration() -> String {
                     error. Changes take effect at the next start, except those that a\n\
                     [reload](operating.md#reloading) applies. This page is generated from the code.\n\n"
         .to_owned();
-    let whole = Section {
-        path: String::new(),
-        many: false,
-        item: &file,
-    };
+    let whole = Section { path: String::new(), many: false, item: &file };
     describe(&mut page, &whole, &defaults, &known);
     page
 }
@@ -193,14 +176,8 @@ fn metrics() -> String {
 #[test]
 fn the_references_say_what_the_code_does() {
     let advice = "regenerate them: cargo test -p quipu-node --release --test cluster reference -- --ignored";
-    assert!(
-        read("docs/configuration.md") == configuration(),
-        "docs/configuration.md is behind the code; {advice}"
-    );
-    assert!(
-        read("docs/metrics.md") == metrics(),
-        "docs/metrics.md is behind the code; {advice}"
-    );
+    assert!(read("docs/configuration.md") == configuration(), "docs/configuration.md is behind the code; {advice}");
+    assert!(read("docs/metrics.md") == metrics(), "docs/metrics.md is behind the code; {advice}");
 }
 
 #[test]
@@ -216,13 +193,7 @@ fn spoken_of(text: &str) -> BTreeSet<String> {
     // The crate has its name in log filters.
     let names = words.filter(|word| word.starts_with("quipu_") && *word != "quipu_node");
     let parts = ["_bucket", "_count", "_sum"];
-    let whole = |name: &str| {
-        parts
-            .iter()
-            .find_map(|part| name.strip_suffix(part))
-            .unwrap_or(name)
-            .to_owned()
-    };
+    let whole = |name: &str| parts.iter().find_map(|part| name.strip_suffix(part)).unwrap_or(name).to_owned();
     names.map(whole).collect()
 }
 
@@ -255,20 +226,13 @@ fn whatever_metric_is_looked_at_exists() {
 #[test]
 fn the_operators_guide_says_what_to_do_at_every_alert_and_names_no_other() {
     let alerts = read("node/packaging/prometheus/alerts.yml");
-    let raised: Vec<&str> = alerts
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("- alert: "))
-        .collect();
+    let raised: Vec<&str> = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(raised.len() > 10);
     let guide = read("docs/operating.md");
     let rows = guide.lines().filter_map(|line| line.strip_prefix("| `Quipu"));
-    let told: Vec<String> = rows
-        .map(|row| format!("Quipu{}", row.split('`').next().unwrap()))
-        .collect();
+    let told: Vec<String> = rows.map(|row| format!("Quipu{}", row.split('`').next().unwrap())).collect();
     assert_eq!(raised, told, "in the order of the file");
     let tests = read("node/packaging/prometheus/alerts.test.yml");
-    let untested = raised
-        .iter()
-        .filter(|alert| !tests.contains(&format!("alertname: {alert}\n")));
+    let untested = raised.iter().filter(|alert| !tests.contains(&format!("alertname: {alert}\n")));
     assert_eq!(untested.collect::<Vec<_>>(), Vec::<&&str>::new(), "no test raises it");
 }

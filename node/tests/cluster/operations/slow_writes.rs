@@ -13,15 +13,7 @@ use serde_json::Value;
 
 use crate::processes::Processes;
 
-const STAGES: [&str; 7] = [
-    "admission",
-    "queue",
-    "ordering",
-    "disk",
-    "commit",
-    "execution",
-    "response",
-];
+const STAGES: [&str; 7] = ["admission", "queue", "ordering", "disk", "commit", "execution", "response"];
 
 fn make(count: usize) -> Processes {
     Processes::make(
@@ -77,9 +69,7 @@ fn submit(network: &Processes, node: usize, transaction: &SignedTransaction, sec
     let address = ConfigFile::read(&network.dir(node)).unwrap().http.unwrap().listen;
     let headers = [("Content-Type", "application/octet-stream"), ("X-Request-Id", "r1")];
     let line = format!("POST /v1/transactions?timeout={seconds}");
-    http::request(address, &line, &headers, transaction.bytes())
-        .unwrap()
-        .status
+    http::request(address, &line, &headers, transaction.bytes()).unwrap().status
 }
 
 fn slow_line(network: &Processes, node: usize, transaction: &SignedTransaction) -> Value {
@@ -109,42 +99,25 @@ fn check_outage(engine: EngineKind) {
         std::thread::spawn(move || http::request(address, "GET /v1/state/default/0", &[("X-Request-Id", "r2")], b""));
     assert_eq!(submit(&network, node, &writes[0], 1), 202);
     read.join().unwrap().unwrap();
-    assert_eq!(
-        wait_for_line(&network, node, "slow read", ("request_id", "r2"))["outcome"],
-        "no_leader"
-    );
+    assert_eq!(wait_for_line(&network, node, "slow read", ("request_id", "r2"))["outcome"], "no_leader");
     let step_down = wait_for_line(&network, node, "stepped down", ("reason", "no_quorum"));
-    assert!(
-        others
-            .iter()
-            .any(|other| step_down["silent_peers"].as_str().unwrap().contains(&name(*other)))
-    );
+    assert!(others.iter().any(|other| step_down["silent_peers"].as_str().unwrap().contains(&name(*other))));
     others.iter().for_each(|other| network.process(*other).resume());
 
     let line = slow_line(&network, node, &writes[0]);
     assert_eq!(line["outcome"], "applied");
-    assert!(
-        line["slowest_stage"] == "commit" || line["slowest_stage"] == "ordering",
-        "{line}"
-    );
+    assert!(line["slowest_stage"] == "commit" || line["slowest_stage"] == "ordering", "{line}");
     network.wait_for_log(node, "more writes were slow");
     let last = leader(&network);
     network.stop(last);
     wait_for_line(&network, last, "stepped down", ("reason", "shutdown"));
     network.stop(node);
 
-    let (logged, summaries) = (
-        lines(&network, node, "slow write"),
-        lines(&network, node, "more writes"),
-    );
+    let (logged, summaries) = (lines(&network, node, "slow write"), lines(&network, node, "more writes"));
     let ids = BTreeSet::from_iter(logged.iter().map(|line| line["id"].as_str()));
     let suppressed: u64 = summaries.iter().map(|line| line["suppressed"].as_u64().unwrap()).sum();
     assert_eq!([ids.len(), logged.len()], [writes.len() - suppressed as usize; 2]);
-    assert!(
-        others
-            .iter()
-            .all(|other| lines(&network, *other, "slow write").is_empty())
-    );
+    assert!(others.iter().all(|other| lines(&network, *other, "slow write").is_empty()));
 }
 
 #[test]
@@ -175,10 +148,7 @@ mod full_tier {
                 network.stop(node);
             }
             let line = slow_line(&network, node, &write);
-            assert_eq!(
-                [&line["outcome"], &line["reason"], &line["slowest_stage"]],
-                ["unknown", reason, "ordering"]
-            );
+            assert_eq!([&line["outcome"], &line["reason"], &line["slowest_stage"]], ["unknown", reason, "ordering"]);
         }
     }
 

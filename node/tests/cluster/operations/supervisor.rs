@@ -44,15 +44,10 @@ fn a_node_is_called_alive_only_while_its_loop_turns() {
         network.wait_until("the node withholds its pings", || {
             // A full socket would block the node.
             while socket.recv(&mut [0; 1024]).is_ok() {}
-            network
-                .logged(0)
-                .contains("withholding the systemd watchdog keep-alive")
+            network.logged(0).contains("withholding the systemd watchdog keep-alive")
         });
         while socket.recv(&mut [0; 1024]).is_ok() {}
-        assert!(
-            !hears(&socket, "WATCHDOG=1", Duration::from_secs(1)),
-            "its loop is stuck"
-        );
+        assert!(!hears(&socket, "WATCHDOG=1", Duration::from_secs(1)), "its loop is stuck");
         held.kill();
         assert!(hears(&socket, "WATCHDOG=1", long), "it goes on");
     }
@@ -62,30 +57,14 @@ fn a_node_is_called_alive_only_while_its_loop_turns() {
 
 /// Holds every wait of the node's loop, where `strace` may do that, until it is killed.
 fn hold_loop(pid: u32) -> Option<Process> {
-    let tasks = std::fs::read_dir(format!("/proc/{pid}/task"))
-        .unwrap()
-        .map(Result::unwrap);
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(Result::unwrap);
     // Another thread may have exited since it was listed.
     let named =
         |task: &std::fs::DirEntry| std::fs::read(task.path().join("comm")).is_ok_and(|name| name == b"replica\n");
     let thread = { tasks }.find(named).expect("the loop has a thread").file_name();
     let mut strace = Command::new("strace");
-    strace.args([
-        "-qq",
-        "-o",
-        "/dev/null",
-        "-e",
-        "trace=futex",
-        "-e",
-        "inject=futex:delay_enter=60s",
-        "-p",
-    ]);
-    let held = strace
-        .arg(&thread)
-        .stdin(Stdio::null())
-        .spawn()
-        .ok()
-        .map(Process::adopt);
+    strace.args(["-qq", "-o", "/dev/null", "-e", "trace=futex", "-e", "inject=futex:delay_enter=60s", "-p"]);
+    let held = strace.arg(&thread).stdin(Stdio::null()).spawn().ok().map(Process::adopt);
     let status = format!("/proc/{pid}/task/{}/status", thread.display());
     let held = held.filter(|held| {
         wait_until("strace attaches or gives up", || {

@@ -27,10 +27,7 @@ fn a_store_of_another_format_is_refused_with_the_way_to_go_on() {
     ] {
         write(format);
         let said = network.refused(0);
-        assert!(
-            said.contains(&format!("has format {format}")) && said.contains(advice),
-            "{said}"
-        );
+        assert!(said.contains(&format!("has format {format}")) && said.contains(advice), "{said}");
     }
     write(RUNS_FORMAT_VERSION);
     network.launch(0);

@@ -69,11 +69,7 @@ fn a_raft_star_without_a_leader_recovers_when_its_nodes_change_to_paxos() {
     let (_, hub) = network.settle();
     let old_leader = network.leave_behind(hub, 1);
     let star = Topology::star(NODES, hub).without(old_leader);
-    assert_eq!(
-        network.partition(&star, Duration::from_secs(3)),
-        None,
-        "Raft has elected a leader"
-    );
+    assert_eq!(network.partition(&star, Duration::from_secs(3)), None, "Raft has elected a leader");
     let leaves: Vec<usize> = (0..NODES).filter(|node| star.links(hub, *node)).collect();
     for node in leaves.iter().copied().chain([hub]) {
         network.lab.change_engine(node, EngineKind::Paxos);
@@ -110,13 +106,8 @@ fn leadership(network: &Network) -> (usize, Term) {
     let mut latest = None;
     wait_until("a node leads", || {
         let statuses: Vec<_> = network.lab.statuses(&network.looker).into_iter().flatten().collect();
-        let leaders = statuses
-            .iter()
-            .enumerate()
-            .filter(|(_, status)| status.role == "leader");
-        latest = leaders
-            .map(|(node, status)| (node, status.term))
-            .max_by_key(|(_, term)| *term);
+        let leaders = statuses.iter().enumerate().filter(|(_, status)| status.role == "leader");
+        latest = leaders.map(|(node, status)| (node, status.term)).max_by_key(|(_, term)| *term);
         statuses.len() == NODES && latest.is_some()
     });
     latest.unwrap()

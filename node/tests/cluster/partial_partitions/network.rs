@@ -106,9 +106,7 @@ impl Network {
         async move {
             loop {
                 let transaction = put(&key, network, "key", &value).bytes().to_vec();
-                let response = client
-                    .call_node(slot, RequestBody::Submit { transaction }, ATTEMPT)
-                    .await;
+                let response = client.call_node(slot, RequestBody::Submit { transaction }, ATTEMPT).await;
                 if let Ok(ResponseBody::Executed(receipt)) = response {
                     assert_eq!(receipt.outcome, Outcome::Applied);
                     return acknowledged.lock().unwrap().push((receipt.id, receipt.version));

@@ -53,13 +53,7 @@ fn as_told(family: Family, own: Record, theirs: Option<&Record>) -> Record {
 pub(crate) fn verify(network: &Processes) {
     for node in 0..network.count() {
         let block = network.genesis.block();
-        let report = verify::run(
-            &network.dir(node),
-            &block,
-            verify::VerifyOptions::default(),
-            &mut |_| (),
-        )
-        .unwrap();
+        let report = verify::run(&network.dir(node), &block, verify::VerifyOptions::default(), &mut |_| ()).unwrap();
         assert!(report.ok(), "copy of node {node}: {:?}", report.findings);
     }
 }

@@ -9,11 +9,7 @@ pub(crate) fn environment() -> Option<[(&'static str, String); 3]> {
         .map(|machine| format!("/usr/lib/{machine}/faketime/libfaketimeMT.so.1"))
         .into_iter()
         .find(|path| Path::new(path).exists())?;
-    Some([
-        ("LD_PRELOAD", library),
-        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-        ("NO_FAKE_STAT", "1".to_owned()),
-    ])
+    Some([("LD_PRELOAD", library), ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()), ("NO_FAKE_STAT", "1".to_owned())])
 }
 
 /// Removes the shared memory that the library leaves behind, because a node exits without running destructors.

@@ -130,11 +130,7 @@ impl Processes {
         if let Some(lifetime_ms) = lifetime_ms {
             document.membership.parameters.max_lifetime_ms = lifetime_ms;
         }
-        document.format = if quipu_testkit::is_bft() {
-            BFT_HEADER_VERSION
-        } else {
-            HEADER_VERSION
-        };
+        document.format = if quipu_testkit::is_bft() { BFT_HEADER_VERSION } else { HEADER_VERSION };
         let genesis = found(root.path(), document);
         Self {
             genesis,
@@ -200,11 +196,8 @@ impl Processes {
         self.pid(node).into_iter().for_each(faketime::clean_up);
         // Outside the node's directory, which tests replace or fill up.
         let log = self.root.path().join(format!("node{}.log", node + 1));
-        self.nodes[node] = Node {
-            log_start: self.logged(node).len(),
-            process: Some(Process::spawn(command, &log)),
-            is_running: true,
-        };
+        self.nodes[node] =
+            Node { log_start: self.logged(node).len(), process: Some(Process::spawn(command, &log)), is_running: true };
     }
 
     /// The latest process of a node.
@@ -373,10 +366,7 @@ impl Processes {
     /// A client that reaches each node at `address(node, its address for the others)`.
     pub(crate) fn client_to(&self, settings: ClientSettings, address: impl Fn(usize, &str) -> String) -> Client {
         let nodes = self.genesis.membership().nodes.iter().enumerate();
-        let endpoints = nodes.map(|(index, node)| Endpoint {
-            address: address(index, &node.address),
-            ..node.into()
-        });
+        let endpoints = nodes.map(|(index, node)| Endpoint { address: address(index, &node.address), ..node.into() });
         let endpoints = endpoints.collect();
         Client::new(endpoints, &self.client_key, settings).unwrap()
     }
@@ -400,12 +390,7 @@ impl Processes {
 /// Signs `document`, and writes it to the directory of each of its nodes.
 fn found(root: &Path, mut document: GenesisDocument) -> Genesis {
     document.approvals.clear();
-    ceremony::sign(
-        &mut document,
-        development::ORGANISATION,
-        &SecretKey::from_seed([201; 32]),
-    )
-    .unwrap();
+    ceremony::sign(&mut document, development::ORGANISATION, &SecretKey::from_seed([201; 32])).unwrap();
     for node in &document.membership.nodes {
         std::fs::write(root.join(&node.name).join(config::GENESIS_FILE), document.to_toml()).unwrap();
     }
@@ -484,9 +469,7 @@ pub(crate) async fn fetch_block(client: &Client, request: RequestBody, timeout: 
 
 impl Drop for Processes {
     fn drop(&mut self) {
-        (0..self.count())
-            .filter_map(|node| self.pid(node))
-            .for_each(faketime::clean_up);
+        (0..self.count()).filter_map(|node| self.pid(node)).for_each(faketime::clean_up);
         if std::thread::panicking() {
             return;
         }

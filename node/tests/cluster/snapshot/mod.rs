@@ -91,10 +91,7 @@ pub(crate) async fn add(network: &Processes, client: &Client, file: &NodeFile) -
     wait_for_async("the node is added", async || {
         let in_force = fetch_block(client, RequestBody::Membership, WAIT).await?;
         let mut membership = in_force.membership().unwrap().clone();
-        if let Some(node) = membership
-            .node_by_key(&file.key)
-            .filter(|_| membership.outgoing.is_empty())
-        {
+        if let Some(node) = membership.node_by_key(&file.key).filter(|_| membership.outgoing.is_empty()) {
             return Ok(node.slot);
         }
         let slot = membership.next_slot;
@@ -124,12 +121,7 @@ pub(crate) fn learner(membership: &Membership, slot: Slot, file: &NodeFile) -> N
 
 /// How a client reaches a node that is not in the genesis.
 pub(crate) fn endpoint(slot: Slot, file: &NodeFile) -> Endpoint {
-    Endpoint {
-        slot,
-        name: file.name.clone(),
-        address: file.address.clone(),
-        key: file.key,
-    }
+    Endpoint { slot, name: file.name.clone(), address: file.address.clone(), key: file.key }
 }
 
 /// A client of one node.
@@ -140,11 +132,9 @@ pub(crate) fn client_of(network: &Processes, slot: Slot, file: &NodeFile) -> Cli
 
 /// Asks one node, and asks again while an election is under way.
 async fn call_with_leader(client: &Client, slot: Slot, call: &RequestBody) -> ResponseBody {
-    wait_for_async("the node has a leader", async || {
-        match client.call_node(slot, call.clone(), WAIT).await.unwrap() {
-            ResponseBody::Unavailable(reason @ Unavailable::NoLeader) => Err(reason),
-            answer => Ok(answer),
-        }
+    wait_for_async("the node has a leader", async || match client.call_node(slot, call.clone(), WAIT).await.unwrap() {
+        ResponseBody::Unavailable(reason @ Unavailable::NoLeader) => Err(reason),
+        answer => Ok(answer),
     })
     .await
 }
@@ -191,9 +181,7 @@ async fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_en
     network.in_role(&newcomer, 3, "learner").await;
     assert!(network.logged(3).contains("state sync complete"));
     // What it does not know it does not deny.
-    let early = RequestBody::Block {
-        height: Some(Height(3)),
-    };
+    let early = RequestBody::Block { height: Some(Height(3)) };
     let answer = call_with_leader(&newcomer, slot, &early).await;
     let unknown = matches!(answer, ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }));
     assert!(unknown || matches!(answer, ResponseBody::Block { .. }), "{answer:?}");
@@ -212,10 +200,7 @@ async fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_en
         }
     }
     let answer = call_with_leader(&newcomer, slot, &early).await;
-    assert!(
-        matches!(answer, ResponseBody::Block { block: Some(_), .. }),
-        "{answer:?}"
-    );
+    assert!(matches!(answer, ResponseBody::Block { block: Some(_), .. }), "{answer:?}");
     println!("{} writes went on meanwhile", load.end().await);
     let founders = network.genesis.membership().nodes.iter().map(Endpoint::from);
     let endpoints = founders.chain([endpoint(slot, &file)]).collect();
@@ -246,9 +231,7 @@ async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot()
     network.stop_and_skip_replay_window();
     (0..2).for_each(|node| network.launch(node));
     grow(&network, &client, &slots[..2], 1).await;
-    network.wait_until("the others have pruned", || {
-        (0..2).all(|node| network.deleted_below(node) > missed.plus(5))
-    });
+    network.wait_until("the others have pruned", || (0..2).all(|node| network.deleted_below(node) > missed.plus(5)));
     // A leader may still have the blocks in memory.
     network.stop_all();
     let (data, volume) = (network.dir(2).join("data"), tempfile::tempdir().unwrap());
@@ -305,9 +288,7 @@ fn assert_evidence(network: &Processes, lie: Lie) {
         let signed = SignedManifest::decode(&bytes).unwrap();
         let genesis = network.genesis.block();
         let (report, verdict) = verify::verify_snapshot(&network.dir(1), &genesis, signed, &mut |_| ()).unwrap();
-        let SnapshotVerdict::False(guilty) = verdict else {
-            panic!("{verdict:?}, {report:?}")
-        };
+        let SnapshotVerdict::False(guilty) = verdict else { panic!("{verdict:?}, {report:?}") };
         assert_eq!((guilty.slot, guilty.node.node.as_str()), (Slot(1), "node1"));
     }
 }
@@ -357,10 +338,7 @@ async fn a_snapshot_for_which_there_is_no_room_does_not_block_the_start_and_leav
     network.launch(3);
     network.wait_for_log(3, "node started");
     let log = network.logged(3);
-    let reasons = || {
-        log.lines()
-            .filter(|line| line.contains("not enough free disk space for the snapshot"))
-    };
+    let reasons = || log.lines().filter(|line| line.contains("not enough free disk space for the snapshot"));
     assert_eq!(reasons().filter(|line| line.contains("banned")).count(), 3);
     assert_eq!(reasons().filter(|line| line.contains("state sync failed")).count(), 1);
     let chunks = network.dir(3).join("data/arrival/chunks");

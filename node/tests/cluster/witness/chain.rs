@@ -35,10 +35,7 @@ fn key_of(node: &Node) -> &'static SecretKey {
 
 /// The signatures of all voters, including outgoing ones.
 fn sign(membership: &Membership, statement: impl Fn(Slot) -> Hash) -> Vec<SignatureEntry> {
-    let leaving = membership
-        .outgoing
-        .iter()
-        .filter(|node| !membership.nodes.contains(node));
+    let leaving = membership.outgoing.iter().filter(|node| !membership.nodes.contains(node));
     let signers = membership.voters().map(|node| (node, false));
     let signers = signers.chain(leaving.map(|node| (node, true)));
     let mut entries = Vec::from_iter(signers.map(|(node, outgoing)| SignatureEntry {
@@ -59,9 +56,7 @@ pub(super) struct Chain {
 impl Chain {
     /// The genesis, an opening block and one more.
     pub(super) fn new() -> Self {
-        let genesis = ceremony::read_complete(&fixture().join("genesis.toml"))
-            .unwrap()
-            .block();
+        let genesis = ceremony::read_complete(&fixture().join("genesis.toml")).unwrap().block();
         let (tip, blocks) = (ChainTip::genesis(&genesis).unwrap(), vec![genesis]);
         Self { tip, blocks }.elect().grow(1)
     }
@@ -80,9 +75,7 @@ impl Chain {
 
     fn push(mut self, term: Term, items: Items, certificate: Option<Certificate>) -> Self {
         let (parent, body, leader) = (self.tip.header(), Body { items, certificate }, self.leader());
-        let header = self
-            .tip
-            .next(term, parent.time.plus(1), leader.slot, parent.executed, &body);
+        let header = self.tip.next(term, parent.time.plus(1), leader.slot, parent.executed, &body);
         let block = rules::seal(header, body, key_of(leader)).unwrap();
         self.tip = self.tip.extend(&block).unwrap();
         self.blocks.push(block);
@@ -112,15 +105,9 @@ impl Chain {
     pub(super) fn change(self, approver: u8, edit: impl FnOnce(&mut Membership)) -> Self {
         let mut membership = Membership::clone(self.tip.membership());
         edit(&mut membership);
-        let request = ChangeRequest {
-            nonce: Default::default(),
-            ..change_request(&self.tip, TimeMs::MAX, membership)
-        };
+        let request = ChangeRequest { nonce: Default::default(), ..change_request(&self.tip, TimeMs::MAX, membership) };
         let approvals = vec![(development::ORGANISATION.into(), key(approver).sign(&request.hash()))];
-        let (record, joint) = (
-            self.tip.begin_change(SignedRequest { request, approvals }),
-            self.height() + 1,
-        );
+        let (record, joint) = (self.tip.begin_change(SignedRequest { request, approvals }), self.height() + 1);
         let chain = self.push_record(0, record).elect();
         let record = chain.tip.end_change(&chain.batch(joint..=joint).certificate).unwrap();
         chain.push_record(0, record)
@@ -133,14 +120,9 @@ impl Chain {
 
     /// Appends a forced recovery, and the survivor's opening block.
     pub(super) fn recover(self) -> Self {
-        let request = RecoveryRequest {
-            certified: Height(1),
-            ..recovery_request(&self.tip, TimeMs::MAX, self.leader().slot)
-        };
-        let approvals = vec![(
-            development::ORGANISATION.into(),
-            key(ADMINISTRATOR).sign(&request.hash()),
-        )];
+        let request =
+            RecoveryRequest { certified: Height(1), ..recovery_request(&self.tip, TimeMs::MAX, self.leader().slot) };
+        let approvals = vec![(development::ORGANISATION.into(), key(ADMINISTRATOR).sign(&request.hash()))];
         let record = self.tip.recover(SignedRecovery { request, approvals }).unwrap();
         self.push_record(RECOVERY_TERM_JUMP, record).elect()
     }
@@ -154,13 +136,11 @@ impl Chain {
     pub(super) fn batch_certified_under(&self, voters: u64, heights: RangeInclusive<u64>) -> HeaderBatch {
         let last = self.blocks[*heights.end() as usize].header();
         let statement = commit_statement(last, last.term);
-        let links = heights
-            .map(|height| &self.blocks[height as usize])
-            .map(|block| HeaderLink {
-                header: block.header_bytes().to_vec(),
-                signature: block.signature().copied(),
-                body: block.membership().map(|_| block.body_bytes().to_vec().into()),
-            });
+        let links = heights.map(|height| &self.blocks[height as usize]).map(|block| HeaderLink {
+            header: block.header_bytes().to_vec(),
+            signature: block.signature().copied(),
+            body: block.membership().map(|_| block.body_bytes().to_vec().into()),
+        });
         let voters = self.blocks[voters as usize].membership().unwrap();
         HeaderBatch {
             links: links.collect(),

@@ -53,10 +53,7 @@ fn a_kill_or_an_error_at_any_write_step_leaves_one_history() {
             let feeding = RUNTIME.spawn(async move { feeder.extend(batch).await });
             assert_eq!(witness.process().wait_for_exit().code(), exit_code);
             feeding.abort();
-            assert!(
-                !matches!(RUNTIME.block_on(feeding), Ok(Ok(_))),
-                "it acknowledged an unfinished write"
-            );
+            assert!(!matches!(RUNTIME.block_on(feeding), Ok(Ok(_))), "it acknowledged an unfinished write");
 
             witness.restart();
             let is_committed = step == STEPS.len() - 1;
@@ -66,10 +63,7 @@ fn a_kill_or_an_error_at_any_write_step_leaves_one_history() {
             assert_eq!(witness.cosigns(&first, 3), is_committed);
             assert_eq!(witness.feed(&second).is_ok(), !is_committed);
             witness.restart();
-            assert_eq!(
-                [&first, &second].map(|chain| witness.cosigns(chain, 3)),
-                [is_committed, !is_committed]
-            );
+            assert_eq!([&first, &second].map(|chain| witness.cosigns(chain, 3)), [is_committed, !is_committed]);
         }
     }
 }
@@ -82,15 +76,7 @@ fn an_interrupted_init_leaves_no_key_and_can_be_repeated() {
     for nth in 1.. {
         let (mut witness, mut traced) = (Witness::planned(), strace("/^rename", "signal=KILL", nth));
         traced.arg(program());
-        let init = |program| {
-            witness
-                .command(program)
-                .arg("--init")
-                .output()
-                .unwrap()
-                .status
-                .success()
-        };
+        let init = |program| witness.command(program).arg("--init").output().unwrap().status.success();
         if init(traced) {
             assert!(nth > 5, "each file is renamed");
             break;

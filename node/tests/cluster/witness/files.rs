@@ -59,9 +59,7 @@ fn a_witness_with_an_encrypted_key_runs_as_a_service() {
     supervisor.set_nonblocking(true).unwrap();
     let service = || {
         let mut command = Command::new(program());
-        command
-            .env("QUIPU_NODE_PASSPHRASE", "secret")
-            .env("NOTIFY_SOCKET", &notify);
+        command.env("QUIPU_NODE_PASSPHRASE", "secret").env("NOTIFY_SOCKET", &notify);
         command
     };
     let created = witness.command(service()).arg("--init").output().unwrap();
@@ -93,11 +91,7 @@ fn a_second_process_a_second_init_and_wrong_arguments_are_refused() {
     witness.assert_refused(&["--init"], 1, "is not empty");
     witness.assert_refused(&["--feeder", "abc"], 2, "64 hex digits");
     witness.assert_refused(&["--feeder", &"0".repeat(64)], 2, "small");
-    witness.assert_refused(
-        &["--feeder", witness.dir.join(KEY_FILE).to_str().unwrap()],
-        2,
-        "a private key",
-    );
+    witness.assert_refused(&["--feeder", witness.dir.join(KEY_FILE).to_str().unwrap()], 2, "a private key");
     assert_eq!(witness.feed(&Chain::new()), Ok(2));
 
     let mut other = from_fixture();
@@ -145,9 +139,7 @@ fn damage_while_a_witness_runs_stops_it_before_it_signs() {
         if is_read_for_a_batch {
             witness.feed(&chain.clone().recover()).unwrap_err();
         } else {
-            RUNTIME
-                .block_on(witness.connect(STRANGER).cosign(Height(1), changed.hash()))
-                .unwrap_err();
+            RUNTIME.block_on(witness.connect(STRANGER).cosign(Height(1), changed.hash())).unwrap_err();
         }
         assert_eq!(witness.process().wait_for_exit().code(), Some(1));
         witness.process().wait_for_log("headers is damaged");

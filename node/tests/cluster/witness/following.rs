@@ -27,11 +27,8 @@ fn is_witnessed(honest: &[Witness; 3], chain: &Chain, height: Height) -> bool {
         }
     }
     let keys = honest.iter().map(Witness::key).chain([lie.witness]);
-    let listed = keys.zip(1..).map(|(key, number)| witness::Witness {
-        name: format!("witness{number}"),
-        key,
-        address: None,
-    });
+    let listed =
+        keys.zip(1..).map(|(key, number)| witness::Witness { name: format!("witness{number}"), key, address: None });
     let policy = WitnessPolicy::new(*NETWORK, 3, listed.collect()).unwrap();
     let cosignatures = Cosignatures::new(*NETWORK, height, lie.hash, entries);
     cosignatures.verify(&policy, *NETWORK).is_ok()
@@ -103,27 +100,15 @@ fn a_recovery_below_the_head_is_refused_and_reported() {
     let (mut witness, held, recovered) = (Witness::new(), Chain::new().grow(2), Chain::new().recover().grow(3));
     witness.feed(&held).unwrap();
     witness.restart();
-    assert_eq!(
-        witness.cosign(&recovered, 3),
-        CosignOutcome::Conflict { hash: held.hash(3) }
-    );
-    assert_eq!(
-        witness.metric("conflicts_total"),
-        0.0,
-        "a stranger cannot raise the alarm"
-    );
+    assert_eq!(witness.cosign(&recovered, 3), CosignOutcome::Conflict { hash: held.hash(3) });
+    assert_eq!(witness.metric("conflicts_total"), 0.0, "a stranger cannot raise the alarm");
     assert_eq!(witness.extend(recovered.batch(3..=7)), Ok(4));
     assert_invalid(&witness.feed(&recovered), "header 5");
     witness.process().wait_for_log(&format!("locked on {}", held.hash(4)));
-    RUNTIME
-        .block_on(witness.connect(FEEDERS[1]).cosign(Height(3), recovered.hash(3)))
-        .unwrap();
+    RUNTIME.block_on(witness.connect(FEEDERS[1]).cosign(Height(3), recovered.hash(3))).unwrap();
     assert!(witness.cosigns(&held, 4));
     let counters = ["conflicts", "invalid_batches", "refused_cosignatures", "cosignatures"];
-    assert_eq!(
-        counters.map(|name| witness.metric(&format!("{name}_total"))),
-        [2.0, 1.0, 2.0, 1.0]
-    );
+    assert_eq!(counters.map(|name| witness.metric(&format!("{name}_total"))), [2.0, 1.0, 2.0, 1.0]);
     assert_eq!(witness.feed(&held.grow(1)), Ok(5));
     assert_eq!(witness.metric("height"), 5.0);
 }

@@ -31,18 +31,14 @@ fn open(witness: &Witness, caller: u8, host: u8, count: usize, bytes: &[u8]) -> 
 
 fn closed(connections: &[(Connection, quinn::SendStream)], code: CloseCode) -> usize {
     let reasons = connections.iter().filter_map(|(open, _)| open.close_reason());
-    reasons
-        .filter(|reason| CloseCode::from_error(reason) == Some(code))
-        .count()
+    reasons.filter(|reason| CloseCode::from_error(reason) == Some(code)).count()
 }
 
 #[test]
 fn stalled_callers_displace_only_each_other() {
     let (witness, chain, half_a_frame) = (Witness::new(), Chain::new(), [0, 0, 0, 9, 2]);
     let malformed = open(&witness, STRANGER, 1, 1, &[0, 0, 0, 1, 9]);
-    wait_until("a malformed request is refused", || {
-        closed(&malformed, CloseCode::Protocol) == 1
-    });
+    wait_until("a malformed request is refused", || closed(&malformed, CloseCode::Protocol) == 1);
 
     let feeders = open(&witness, FEEDERS[0], 1, 10, &half_a_frame);
     let elsewhere = open(&witness, STRANGER, 2, 1, &half_a_frame);
@@ -74,11 +70,7 @@ mod full_tier {
             for last in (from + 2000..=from + 100_000).step_by(2000) {
                 assert_eq!(witness.extend(chain.batch(last - 1999..=last)), Ok(last));
             }
-            println!(
-                "100,000 blocks in {:?}, peak {} KiB",
-                start.elapsed(),
-                peak_kib(&witness)
-            );
+            println!("100,000 blocks in {:?}, peak {} KiB", start.elapsed(), peak_kib(&witness));
             peak_kib(&witness)
         });
         witness.restart();

@@ -40,17 +40,8 @@ fn the_wire_format_is_stable() {
     let hash = HASH.to_string();
     let [head, extend, cosign] = REQUESTS.each_ref().map(hex::encode);
     assert_eq!([&head, &extend[..4], &cosign], ["00", "0105", &format!("0205{hash}")]);
-    let expected = format!(
-        "00{}05{hash} 01021b0a 02 0306{} 0405 05{hash}",
-        Hash::ZERO,
-        "08".repeat(64)
-    );
-    assert_eq!(
-        responses()
-            .map(|response| hex::encode(codec::encode(&response)))
-            .join(" "),
-        expected
-    );
+    let expected = format!("00{}05{hash} 01021b0a 02 0306{} 0405 05{hash}", Hash::ZERO, "08".repeat(64));
+    assert_eq!(responses().map(|response| hex::encode(codec::encode(&response))).join(" "), expected);
 }
 
 proptest! {
@@ -103,14 +94,8 @@ fn a_connection_outlasts_a_restart_and_checks_the_key_and_the_network() {
         let connection = WitnessConnection::new(identity(STRANGER), network, key, &witness.address.to_string());
         RUNTIME.block_on(connection.cosign(Height(0), HASH)).unwrap_err()
     };
-    assert_eq!(
-        cosign(*NETWORK, key(1).public()),
-        WitnessCallError::OtherKey(witness.key())
-    );
-    assert_eq!(
-        cosign(NetworkId(HASH), witness.key()),
-        WitnessCallError::OtherNetwork(*NETWORK)
-    );
+    assert_eq!(cosign(*NETWORK, key(1).public()), WitnessCallError::OtherKey(witness.key()));
+    assert_eq!(cosign(NetworkId(HASH), witness.key()), WitnessCallError::OtherNetwork(*NETWORK));
 }
 
 /// Connects to a mock witness that gives `response` to one request.
@@ -133,13 +118,7 @@ async fn false_responses_are_errors() {
         let result = mock(response).cosign(Height(5), HASH).await;
         assert!(matches!(result, Err(WitnessCallError::Protocol(_))), "{result:?}");
     }
-    let error = async |reason: &str| {
-        mock(Response::Invalid(reason.into()))
-            .head()
-            .await
-            .unwrap_err()
-            .to_string()
-    };
+    let error = async |reason: &str| mock(Response::Invalid(reason.into())).head().await.unwrap_err().to_string();
     assert!(error(&"x".repeat(1024)).await.contains("exceeds the limit"));
     let text = error("\x1b[2J\n").await;
     assert!(text.contains("[2J") && !text.contains(char::is_control), "{text:?}");

@@ -69,13 +69,8 @@ impl Witness {
     pub(super) fn command(&self, mut command: Command) -> Command {
         command.args(["witness", "--log", "info", "--dir"]).arg(&self.dir);
         command.arg("--genesis").arg(fixture().join("genesis.toml"));
-        command.args([
-            format!("--listen={}", self.address),
-            format!("--operations={}", self.operations),
-        ]);
-        command
-            .arg("--feeder")
-            .args(FEEDERS.map(|feeder| key(feeder).public().to_string()));
+        command.args([format!("--listen={}", self.address), format!("--operations={}", self.operations)]);
+        command.arg("--feeder").args(FEEDERS.map(|feeder| key(feeder).public().to_string()));
         command
     }
 
@@ -130,9 +125,7 @@ impl Witness {
 
     pub(super) fn cosign(&self, chain: &Chain, height: u64) -> CosignOutcome {
         let connection = self.connect(STRANGER);
-        RUNTIME
-            .block_on(connection.cosign(Height(height), chain.hash(height)))
-            .unwrap()
+        RUNTIME.block_on(connection.cosign(Height(height), chain.hash(height))).unwrap()
     }
 
     pub(super) fn cosigns(&self, chain: &Chain, height: u64) -> bool {
@@ -147,8 +140,5 @@ impl Witness {
 
 #[track_caller]
 pub(super) fn assert_invalid(result: &Result<u64, WitnessCallError>, cause: &str) {
-    assert!(
-        matches!(result, Err(WitnessCallError::Invalid(reason)) if reason.contains(cause)),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(WitnessCallError::Invalid(reason)) if reason.contains(cause)), "{result:?}");
 }

@@ -26,23 +26,12 @@ use crate::genesis::Founding;
 /// A voter's signature for `block`.
 pub(crate) fn signature_frame(block: BlockId, signature: Signature) -> PeerFrame {
     let outgoing = false;
-    PeerFrame::Signed {
-        block,
-        outgoing,
-        signature,
-    }
+    PeerFrame::Signed { block, outgoing, signature }
 }
 
 /// An append of `blocks` after `previous`, which it reports as committed.
 pub(crate) fn append_after(previous: BlockId, term: Term, blocks: Vec<ChainBlock>) -> Append<ChainBlock> {
-    Append {
-        term,
-        previous,
-        blocks,
-        commit: previous,
-        read_token: 0,
-        sign_at: Height::ZERO,
-    }
+    Append { term, previous, blocks, commit: previous, read_token: 0, sign_at: Height::ZERO }
 }
 
 /// The signature of `key` for the block that `tip` ends with, as `signer` sends it.
@@ -52,10 +41,7 @@ fn signed(tip: &ChainTip, key: &SecretKey) -> PeerFrame {
 
 /// A certificate as a node tells of it that has not its block at hand.
 pub(crate) fn certified(certificate: Certificate) -> PeerFrame {
-    PeerFrame::Certified {
-        certificate: Box::new(certificate),
-        header: None,
-    }
+    PeerFrame::Certified { certificate: Box::new(certificate), header: None }
 }
 
 /// A certificate of the block that `tip` ends with, by these nodes of `cluster` with these keys.
@@ -105,10 +91,7 @@ fn a_block_that_comes_alone_is_certified_as_soon_as_it_is_committed() {
     cluster.run(1_000);
     let ticket = cluster.put(leader, "key", "value");
     cluster.run(10);
-    assert_eq!(
-        cluster.certified(leader),
-        cluster.receipt(leader, ticket).version.height
-    );
+    assert_eq!(cluster.certified(leader), cluster.receipt(leader, ticket).version.height);
 }
 
 #[test]
@@ -172,28 +155,16 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
     let own = signed(&tip, cluster.key(one));
     assert!(matches!(cluster.shown(one, leader, own.clone()), FrameRoute::On(_)));
     // Another voter's, a stranger's, and one over another block.
-    assert!(matches!(
-        cluster.shown(other, leader, own.clone()),
-        FrameRoute::Faulty(_)
-    ));
+    assert!(matches!(cluster.shown(other, leader, own.clone()), FrameRoute::Faulty(_)));
     let stranger = signed(&tip, &SecretKey::from_seed([99; 32]));
     assert!(matches!(cluster.shown(one, leader, stranger), FrameRoute::Faulty(_)));
-    let PeerFrame::Signed { signature, block, .. } = own else {
-        panic!()
-    };
+    let PeerFrame::Signed { signature, block, .. } = own else { panic!() };
     let of_genesis = signature_frame(cluster.block(leader, Height::ZERO).id(), signature);
     assert!(matches!(cluster.shown(one, leader, of_genesis), FrameRoute::Faulty(_)));
-    let as_outgoing = PeerFrame::Signed {
-        block,
-        outgoing: true,
-        signature,
-    };
+    let as_outgoing = PeerFrame::Signed { block, outgoing: true, signature };
     assert!(matches!(cluster.shown(one, leader, as_outgoing), FrameRoute::Faulty(_)));
     // A signature for an unknown block may be late or early, so its sender is not at fault.
-    let unknown = BlockId {
-        term: Term(99),
-        ..block
-    };
+    let unknown = BlockId { term: Term(99), ..block };
     let unknown = signature_frame(unknown, signature);
     assert!(matches!(cluster.shown(one, leader, unknown), FrameRoute::Left));
 }
@@ -217,11 +188,7 @@ fn one_voter_that_signs_again_and_again_makes_no_majority() {
     assert_eq!(cluster.certified(leader), before);
     let second = signed(&tip, cluster.key(others[1]));
     cluster.told(others[1], leader, second);
-    assert_eq!(
-        cluster.certified(leader),
-        tip.id().height,
-        "with the leader's own they are three"
-    );
+    assert_eq!(cluster.certified(leader), tip.id().height, "with the leader's own they are three");
 }
 
 #[test]
@@ -238,10 +205,7 @@ fn a_false_certificate_is_rejected_whichever_node_sends_it() {
     let forged = certificate_by(&cluster, &tip, &[(leader, &keys[0]), (follower, &stranger)]);
     let mut doubled = few.clone();
     doubled.signatures.extend(few.signatures.clone());
-    let of_another_view = Certificate {
-        view: Term(99),
-        ..good.clone()
-    };
+    let of_another_view = Certificate { view: Term(99), ..good.clone() };
     for wrong in [few, forged, doubled, of_another_view] {
         let shown = cluster.shown(leader, follower, certified(wrong.clone()));
         assert!(matches!(shown, FrameRoute::Faulty(_)), "{wrong:?}");
@@ -276,11 +240,7 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
         let first = appending(&parent, false_one);
         let result = naming_result(&tip, &keys[0]);
         let top = Arc::clone(result.tip().unwrap());
-        [
-            first,
-            appending(&tip, result),
-            carrying(&top, certified(&top), &keys[0]),
-        ]
+        [first, appending(&tip, result), carrying(&top, certified(&top), &keys[0])]
     };
     let stranger = SecretKey::from_seed([99; 32]);
     for liars in [vec![(leader, &keys[0])], vec![(leader, &keys[0]), (other, &stranger)]] {
@@ -294,22 +254,13 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
         cluster.shown(leader, honest, frame);
     }
     let (node, found) = cluster.contradicted.pop().unwrap();
-    assert_eq!(
-        (node, found.held.height, found.shown.header.height),
-        (honest, height, height)
-    );
-    assert_eq!(
-        Some(found.held.hash()),
-        cluster.store(honest).block_id(height).unwrap().map(|id| id.hash)
-    );
+    assert_eq!((node, found.held.height, found.shown.header.height), (honest, height, height));
+    assert_eq!(Some(found.held.hash()), cluster.store(honest).block_id(height).unwrap().map(|id| id.hash));
 
     let why = found.save_evidence(cluster.store(honest));
     let dir = cluster.store(honest).dir().parent().unwrap();
     let kept = std::fs::read(dir.join(format!("contradiction-{height}"))).unwrap();
-    assert!(
-        why.contains(&found.shown.header.hash().to_string()) && why.contains("contradiction-"),
-        "{why}"
-    );
+    assert!(why.contains(&found.shown.header.hash().to_string()) && why.contains("contradiction-"), "{why}");
     // Both liars signed the honest chain as well, each of them as far as its word is at hand.
     assert!(why.contains("has signed two blocks"), "{why}");
     let kept = HaltProof::decode(&kept).unwrap();
@@ -335,10 +286,7 @@ fn a_certificate_speaks_for_all_that_its_block_stands_on() {
     assert_eq!(cluster.contradicted, []);
     cluster.shown(leader, honest, certified(certificate));
     let (node, found) = cluster.contradicted.pop().unwrap();
-    assert_eq!(
-        (node, found.held.height, found.shown.header.height),
-        (honest, height, height)
-    );
+    assert_eq!((node, found.held.height, found.shown.header.height), (honest, height, height));
     assert_eq!(found.above.last(), Some(tip.header()));
     assert_eq!(found.above.len(), 2);
 }
@@ -398,9 +346,5 @@ pub(crate) fn bringing(tip: &ChainTip, body: Body, key: &SecretKey) -> PeerFrame
 }
 
 pub(crate) fn appending(tip: &ChainTip, block: ChainBlock) -> PeerFrame {
-    PeerFrame::Engine(to_wire(Message::Append(append_after(
-        tip.id(),
-        block.id().term,
-        vec![block],
-    ))))
+    PeerFrame::Engine(to_wire(Message::Append(append_after(tip.id(), block.id().term, vec![block]))))
 }

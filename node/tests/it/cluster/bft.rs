@@ -38,28 +38,17 @@ pub(crate) fn decode(frame: &[u8]) -> Option<WireMessage> {
 /// A signature under the membership at `block`. No test here rotates a key.
 fn entry(block: &ChainTip, (slot, signature): (Slot, Signature)) -> SignatureEntry {
     let outgoing = block.membership().voters().all(|voter| voter.slot != slot);
-    SignatureEntry {
-        slot,
-        outgoing,
-        signature,
-    }
+    SignatureEntry { slot, outgoing, signature }
 }
 
 fn voter_signature(block: &ChainTip, (slot, signature): (Slot, Signature)) -> VoterSignature {
     let outgoing = entry(block, (slot, signature)).outgoing;
-    VoterSignature {
-        slot,
-        outgoing,
-        signature,
-    }
+    VoterSignature { slot, outgoing, signature }
 }
 
 /// The signatures of `certificate`, in the form that a block carries.
 pub(crate) fn for_ledger(block: &ChainTip, certificate: &QuorumCertificate) -> Certificate {
-    let entries = certificate
-        .signatures
-        .iter()
-        .map(|each| entry(block, (each.slot, each.signature)));
+    let entries = certificate.signatures.iter().map(|each| entry(block, (each.slot, each.signature)));
     CommitSignature::statement(block).certified_by(entries.collect())
 }
 
@@ -75,19 +64,11 @@ impl Cluster {
                 let votes = self.history.bft.votes.entry((to, vote.term, vote.last.hash));
                 return votes.or_default().extend([(entries[0].slot, entries[0].signature)]);
             }
-            BftMessage::Signed(Signed {
-                phase,
-                block,
-                signatures,
-                ..
-            }) => {
+            BftMessage::Signed(Signed { phase, block, signatures, .. }) => {
                 assert_eq!(self.store(node).block_id(block.height).unwrap(), Some(block));
                 assert!(phase == Phase::Prepare || self.lock(node).height >= block.height);
                 let earlier = self.signed.insert((node, block.term, block.height), block.hash);
-                assert!(
-                    earlier.is_none_or(|hash| hash == block.hash),
-                    "node {node} signs two blocks"
-                );
+                assert!(earlier.is_none_or(|hash| hash == block.hash), "node {node} signs two blocks");
                 (phase, block, signatures)
             }
             BftMessage::Certified(certificate) => (certificate.phase, certificate.block, certificate.signatures),
@@ -140,10 +121,7 @@ impl Cluster {
             tip: status.tip,
             commit: status.commit.height,
             lock: self.lock(node),
-            executed: ExecutionReport {
-                height: executed.height,
-                digest: executed.hash(),
-            },
+            executed: ExecutionReport { height: executed.height, digest: executed.hash() },
         }
     }
 
@@ -204,10 +182,7 @@ impl Cluster {
     pub(crate) fn signatures(&self, phase: Phase, block: &ChainTip) -> QuorumCertificate {
         let overheard = self.history.bft.blocks.get(&(phase, block.id().hash));
         let mut all = overheard.cloned().unwrap_or_default();
-        all.insert(
-            self.liars_slot(),
-            self.liars_signature(phase, block).signatures[0].signature,
-        );
+        all.insert(self.liars_slot(), self.liars_signature(phase, block).signatures[0].signature);
         QuorumCertificate {
             phase,
             block: block.id(),
@@ -251,22 +226,15 @@ impl Cluster {
         let received = self.history.bft.votes.get(&(self.liars_slot(), term, parent.id().hash));
         let mut votes = received.cloned().unwrap_or_default();
         votes.extend([self.sign_vote(self.liars_slot(), term, parent)]);
-        self.build(
-            parent,
-            Items::Votes(votes.into_iter().map(|vote| entry(parent, vote)).collect()),
-            |header| {
-                header.term = term;
-                edit(header);
-            },
-        )
+        self.build(parent, Items::Votes(votes.into_iter().map(|vote| entry(parent, vote)).collect()), |header| {
+            header.term = term;
+            edit(header);
+        })
     }
 
     /// `block`, with its parent's certificate if it opens a term.
     pub(crate) fn proposal(&self, block: &ChainTip) -> Branch<BlockBytes> {
-        let parent = self
-            .ancestry(block.id().hash)
-            .nth(1)
-            .filter(|_| block.header().kind == BlockKind::Opening);
+        let parent = self.ancestry(block.id().hash).nth(1).filter(|_| block.header().kind == BlockKind::Opening);
         Branch {
             blocks: vec![self.history.blocks[&block.id().hash].block().encode().into()],
             certificates: Vec::from_iter(parent.and_then(|parent| self.quorum(Phase::Prepare, parent))),
@@ -295,18 +263,11 @@ impl Cluster {
 
     /// Makes `nodes` download the branch that ends in `block`, with its prepare certificate if there is one.
     pub(crate) fn serve(&mut self, nodes: &[usize], block: &ChainTip) {
-        let mut blocks = Vec::from_iter(
-            self.ancestry(block.id().hash)
-                .take(4)
-                .flat_map(|each| self.proposal(each).blocks),
-        );
+        let mut blocks =
+            Vec::from_iter(self.ancestry(block.id().hash).take(4).flat_map(|each| self.proposal(each).blocks));
         blocks.reverse();
         let certificates = Vec::from_iter(self.quorum(Phase::Prepare, block));
-        let lure = BlockId {
-            term: Term(u64::MAX),
-            height: Height::MAX,
-            ..block.id()
-        };
+        let lure = BlockId { term: Term(u64::MAX), height: Height::MAX, ..block.id() };
         self.lie(nodes, &encode(BftMessage::Proposed(lure)));
         self.lie(nodes, &encode(BftMessage::Blocks(Branch { blocks, certificates })));
     }
@@ -319,8 +280,7 @@ impl Cluster {
         status.wanted = Term((status.term.0 + 1..).find(|term| term % voters == liar as u64).unwrap());
         for &node in nodes.iter().cycle().take(nodes.len() * voters as usize) {
             let session = self.sessions[&(liar.min(node), liar.max(node))];
-            self.wires
-                .push_back((liar, node, session, encode(BftMessage::Status(status))));
+            self.wires.push_back((liar, node, session, encode(BftMessage::Status(status))));
             self.handle(node, Event::Transfer { to: None });
             while let Some((_, to, _, frame)) = self.wires.front() {
                 if *to != liar && matches!(decode(frame), Some(BftMessage::Vote(_) | BftMessage::Fetch(_))) {

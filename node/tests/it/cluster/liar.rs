@@ -37,9 +37,9 @@ pub(crate) struct History {
 impl History {
     pub(super) fn record(&mut self, node: usize, operation: &LogOperation<ChainBlock>) {
         match operation {
-            LogOperation::Append(blocks) => self
-                .blocks
-                .extend(blocks.iter().map(|block| (block.id().hash, block.clone()))),
+            LogOperation::Append(blocks) => {
+                self.blocks.extend(blocks.iter().map(|block| (block.id().hash, block.clone())))
+            }
             LogOperation::Signed { block, .. } => self.signers.entry(block.hash).or_default().extend([node]),
             _ => {}
         }
@@ -91,18 +91,12 @@ impl Cluster {
             read_token: 0,
             sign_at: blocks.last().map_or(Height::ZERO, |last| last.id().height),
         };
-        self.lie(
-            nodes,
-            &encode_frame(&PeerFrame::Engine(to_wire(Message::Append(append)))),
-        );
+        self.lie(nodes, &encode_frame(&PeerFrame::Engine(to_wire(Message::Append(append)))));
     }
 
     /// Sends a certificate with the header of its block.
     pub(crate) fn show_certificate(&mut self, nodes: &[usize], block: &ChainBlock, certificate: &Certificate) {
-        let (certificate, header) = (
-            Box::new(certificate.clone()),
-            SignedHeader::of(block.block()).map(Box::new),
-        );
+        let (certificate, header) = (Box::new(certificate.clone()), SignedHeader::of(block.block()).map(Box::new));
         self.lie(nodes, &encode_frame(&PeerFrame::Certified { certificate, header }));
     }
 
@@ -124,23 +118,12 @@ impl Cluster {
     /// Asks `voters` to elect the liar, and returns its opening block if a quorum does.
     pub(crate) fn elect_liar(&mut self, voters: &[usize], term: Term, parent: &ChainTip) -> Option<ChainBlock> {
         let (last, slot) = (parent.id(), self.slot(self.liar.as_ref()?.node));
-        let request = VoteRequest {
-            term,
-            round: 0,
-            last,
-            membership: parent.membership_height(),
-            transfer: true,
-        };
+        let request = VoteRequest { term, round: 0, last, membership: parent.membership_height(), transfer: true };
         self.lie(voters, &encode_frame(&PeerFrame::Engine(Message::RequestVote(request))));
-        let statement = VoteStatement {
-            last,
-            ..vote_statement(parent, term, slot, slot)
-        };
+        let statement = VoteStatement { last, ..vote_statement(parent, term, slot, slot) };
         let votes = self.collect_signatures(parent, statement.hash(), |_, frame| match frame {
             PeerFrame::Engine(Message::VoteAnswer(vote)) if vote.granted && (vote.term, vote.last) == (term, last) => {
-                codec::decode::<Vec<_>>(&vote.signature.0, VoteSignature::MAX_BYTES)
-                    .unwrap()
-                    .pop()
+                codec::decode::<Vec<_>>(&vote.signature.0, VoteSignature::MAX_BYTES).unwrap().pop()
             }
             _ => None,
         });
@@ -153,21 +136,13 @@ impl Cluster {
         let tip = block.tip().unwrap();
         let statement = CommitSignature::statement(tip);
         let signatures = self.collect_signatures(tip, statement.digest(), |slot, frame| match *frame {
-            PeerFrame::Signed {
-                block,
-                outgoing,
-                signature,
-            } if block == tip.id() => Some(SignatureEntry {
-                slot,
-                outgoing,
-                signature,
-            }),
+            PeerFrame::Signed { block, outgoing, signature } if block == tip.id() => {
+                Some(SignatureEntry { slot, outgoing, signature })
+            }
             _ => None,
         });
         let certificate = statement.certified_by(signatures);
-        certificate::verify(&certificate, tip.header(), tip.membership())
-            .ok()
-            .map(|()| certificate)
+        certificate::verify(&certificate, tip.header(), tip.membership()).ok().map(|()| certificate)
     }
 
     /// The liar's own signature of `hash`, and those that `find` picks from the frames that it has received.

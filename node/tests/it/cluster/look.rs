@@ -14,10 +14,7 @@ impl Cluster {
     }
 
     pub(crate) fn receipt(&self, node: usize, ticket: Ticket) -> TransactionStatus {
-        *self.members[node]
-            .receipts
-            .get(&ticket)
-            .expect("the transaction was answered")
+        *self.members[node].receipts.get(&ticket).expect("the transaction was answered")
     }
 
     pub(crate) fn rejection(&self, node: usize, ticket: Ticket) -> Option<&Rejection> {
@@ -27,12 +24,7 @@ impl Cluster {
     pub(crate) fn value(&self, node: usize, key: &str) -> Option<Vec<u8>> {
         let store = &self.members[node].running.as_ref().unwrap().store;
         let namespace = Namespace::new("default").unwrap();
-        store
-            .view()
-            .unwrap()
-            .get(&namespace, key.as_bytes())
-            .unwrap()
-            .map(|entry| entry.value)
+        store.view().unwrap().get(&namespace, key.as_bytes()).unwrap().map(|entry| entry.value)
     }
 
     pub(crate) fn tip(&self, node: usize) -> Height {
@@ -44,14 +36,7 @@ impl Cluster {
     }
 
     pub(crate) fn header(&self, node: usize, height: Height) -> Header {
-        self.members[node]
-            .running
-            .as_ref()
-            .unwrap()
-            .store
-            .header(height)
-            .unwrap()
-            .unwrap()
+        self.members[node].running.as_ref().unwrap().store.header(height).unwrap().unwrap()
     }
 
     /// Asserts that all running nodes have the same chain and execution commitment.
@@ -88,12 +73,6 @@ impl Cluster {
     pub(crate) fn chain_tip(&self, node: usize) -> ChainTip {
         let store = self.store(node);
         let header = store.header(store.tip().height).unwrap().unwrap();
-        ChainTip::restore(
-            header,
-            store.tip().hash,
-            store.frontier().unwrap(),
-            &self.genesis.block(),
-        )
-        .unwrap()
+        ChainTip::restore(header, store.tip().hash, store.frontier().unwrap(), &self.genesis.block()).unwrap()
     }
 }

@@ -62,10 +62,7 @@ struct Seeded(u64);
 
 impl Entropy for Seeded {
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33).checked_rem(bound).unwrap_or(0)
     }
 }
@@ -252,12 +249,7 @@ impl Cluster {
         };
         let executor = Executor::open(&store).unwrap();
         let keys = Keyring::new(self.members[node].key.clone(), None);
-        let start = load::LoadOptions {
-            node: &member,
-            keys: &keys,
-            settings: self.engines.settings,
-            watermark: None,
-        };
+        let start = load::LoadOptions { node: &member, keys: &keys, settings: self.engines.settings, watermark: None };
         let (kind, now) = (self.engines.kind, Tick(self.now));
         let restart =
             load::read_with_engine(kind, &store, executor.executed(), &start, now, &mut self.entropy).unwrap();
@@ -290,13 +282,7 @@ impl Cluster {
                 self.sessions.insert((node.min(other), node.max(other)), session);
                 self.report_level(node, other, session);
                 self.report_level(other, node, session);
-                self.handle(
-                    node,
-                    Event::PeerUp {
-                        peer: self.slot(other),
-                        session,
-                    },
-                );
+                self.handle(node, Event::PeerUp { peer: self.slot(other), session });
                 self.handle(other, Event::PeerUp { peer: slot, session });
             }
         }
@@ -376,12 +362,7 @@ impl Cluster {
 
     /// The disk of a node stands still until [`Self::resume_disk`]. A crash loses the writes that wait for it.
     pub(crate) fn stall_disk(&mut self, node: usize) {
-        self.members[node]
-            .running
-            .as_mut()
-            .unwrap()
-            .unwritten
-            .get_or_insert_default();
+        self.members[node].running.as_mut().unwrap().unwritten.get_or_insert_default();
     }
 
     /// The disk of a node performs at most `count` of the waiting writes, and stands still again if any are left.
@@ -405,13 +386,7 @@ impl Cluster {
         let slot = self.slot(node);
         for n in 0..=CACHED_BLOCKS as u64 {
             let body = votes_of(Vec::new());
-            let header = genesis.next(
-                Term(1),
-                TimeMs(BEGIN_MS + n),
-                slot,
-                ExecutionCommitment::genesis(),
-                &body,
-            );
+            let header = genesis.next(Term(1), TimeMs(BEGIN_MS + n), slot, ExecutionCommitment::genesis(), &body);
             let block = rules::seal(header, body, &self.members[node].key).unwrap();
             let tip = Arc::new(genesis.extend(&block).unwrap());
             let running = self.members[node].running.as_mut().unwrap();
@@ -460,10 +435,7 @@ impl Cluster {
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&self.tickets.to_le_bytes());
         let (network, expires_at) = (self.genesis.network_id(), TimeMs(BEGIN_MS + self.now + lifetime_ms));
-        let body = TransactionBody {
-            nonce,
-            ..fixture::body_of(&self.client, network, expires_at, vec![operation])
-        };
+        let body = TransactionBody { nonce, ..fixture::body_of(&self.client, network, expires_at, vec![operation]) };
         SignedTransaction::sign(body, &self.client).unwrap()
     }
 
@@ -471,16 +443,7 @@ impl Cluster {
     fn submit(&mut self, node: usize, operation: Operation) -> Ticket {
         let transaction = self.sign(operation).verify().unwrap();
         let ticket = Ticket(self.tickets);
-        self.handle(
-            node,
-            Event::Submit {
-                origin: Origin::Client {
-                    key: self.client.public(),
-                    ticket,
-                },
-                transaction,
-            },
-        );
+        self.handle(node, Event::Submit { origin: Origin::Client { key: self.client.public(), ticket }, transaction });
         ticket
     }
 
@@ -488,12 +451,8 @@ impl Cluster {
     /// meant for an earlier process that used the same request numbers.
     pub(crate) fn answer_reads_of_an_earlier_process(&mut self, node: usize, peer: usize) {
         for number in 0..10 {
-            let answer = Event::ReadHeight {
-                from: self.slot(peer),
-                session: SessionId(0),
-                number,
-                height: Some(Height::ZERO),
-            };
+            let answer =
+                Event::ReadHeight { from: self.slot(peer), session: SessionId(0), number, height: Some(Height::ZERO) };
             self.handle(node, answer);
         }
     }
@@ -539,11 +498,7 @@ impl Cluster {
         let wall = TimeMs(self.time().get().saturating_add_signed(ahead));
         while let Some(running) = self.members[node].running.as_mut() {
             let mut actions = Vec::new();
-            let mut moment = StepContext {
-                now: Tick(self.now),
-                wall,
-                entropy: &mut self.entropy,
-            };
+            let mut moment = StepContext { now: Tick(self.now), wall, entropy: &mut self.entropy };
             match (input.take(), events.pop_front()) {
                 (Some(input), _) => input(&mut running.replica, &mut moment, &mut actions),
                 (None, Some(event)) => running.replica.handle(&mut moment, event, &mut actions),
@@ -565,9 +520,7 @@ impl Cluster {
                 self.history.record(node, operation);
                 if let LogOperation::Append(blocks) = operation {
                     blocks.iter().for_each(|block| {
-                        running
-                            .inspector
-                            .on_tip_update(TipUpdate::Ends(ValidatedBlock::of(block).unwrap()));
+                        running.inspector.on_tip_update(TipUpdate::Ends(ValidatedBlock::of(block).unwrap()));
                     });
                 }
             }
@@ -585,30 +538,16 @@ impl Cluster {
             Action::Persist { seq, operations, sync } => {
                 let changes: Vec<LogChange> = operations.into_iter().flat_map(log_writer::to_log_changes).collect();
                 let lock = running.locks.remove(&seq).map(|lock| codec::encode(&lock));
-                running
-                    .store
-                    .write_log_with_lock(&changes, lock.as_deref(), sync)
-                    .unwrap();
+                running.store.write_log_with_lock(&changes, lock.as_deref(), sync).unwrap();
                 running.durable = Some(seq);
                 events.push_back(Event::Persisted { seq });
-                let due: Vec<_> = running
-                    .gated
-                    .iter()
-                    .take_while(|gated| gated.0 <= seq)
-                    .cloned()
-                    .collect();
+                let due: Vec<_> = running.gated.iter().take_while(|gated| gated.0 <= seq).cloned().collect();
                 running.gated.drain(..due.len());
                 for (_, to, session, frame) in due {
                     self.send(node, to, session, frame);
                 }
             }
-            Action::Send {
-                to,
-                session,
-                frame,
-                after,
-                ..
-            } => match after {
+            Action::Send { to, session, frame, after, .. } => match after {
                 Some(after) if running.durable.is_none_or(|durable| durable < after) => {
                     running.gated.push_back((after, to, session, frame));
                 }
@@ -633,26 +572,15 @@ impl Cluster {
                     results: done.results,
                 }));
             }
-            Action::Fetch {
-                fetch,
-                first,
-                last,
-                max_bytes,
-            } => {
-                events.push_back(running.fetch(FetchRequest {
-                    fetch,
-                    first,
-                    last,
-                    max_bytes,
-                }));
+            Action::Fetch { fetch, first, last, max_bytes } => {
+                events.push_back(running.fetch(FetchRequest { fetch, first, last, max_bytes }));
             }
             Action::Answer { ticket, receipt } => {
                 assert!(member.receipts.insert(ticket, receipt).is_none(), "answered twice");
             }
             Action::AnswerFromIndex { ticket, id } => {
-                let receipt = quipu_node::mempool::admission::find_transaction_status(&running.store, id)
-                    .unwrap()
-                    .unwrap();
+                let receipt =
+                    quipu_node::mempool::admission::find_transaction_status(&running.store, id).unwrap().unwrap();
                 member.receipts.insert(ticket, receipt);
             }
             Action::Reject { ticket, rejection } => {
@@ -664,24 +592,19 @@ impl Cluster {
                 member.reads.insert(ticket, confirmed);
             }
             Action::Members { .. } => {}
-            Action::Changed {
-                ticket,
-                outcome: Err(ChangeRejection::Invalid(reason)),
-            } if self.upgrades.contains(&ticket) => assert_eq!(self.refusals.insert(ticket, reason), None),
+            Action::Changed { ticket, outcome: Err(ChangeRejection::Invalid(reason)) }
+                if self.upgrades.contains(&ticket) =>
+            {
+                assert_eq!(self.refusals.insert(ticket, reason), None)
+            }
             Action::Changed { outcome, .. } if self.genesis.is_bft() => self.change_outcome = Some(outcome),
             Action::Changed { outcome, .. } => assert!(outcome.is_ok(), "the change does not begin: {outcome:?}"),
             Action::Certify(certificate) => {
-                running
-                    .store
-                    .write_log(&[LogChange::Certify(certificate)], false)
-                    .unwrap();
+                running.store.write_log(&[LogChange::Certify(certificate)], false).unwrap();
             }
             Action::Evidence(evidence) => assert!(self.lies, "{evidence:?}"),
             Action::Contradicted(found) if found.report(&running.store).is_none() => {
-                let saved = running
-                    .store
-                    .dir()
-                    .with_file_name(format!("contradiction-{}", found.held.height));
+                let saved = running.store.dir().with_file_name(format!("contradiction-{}", found.held.height));
                 assert!(saved.exists() || saved.with_extension("txt").exists());
                 assert!(self.lies, "{found:?}");
                 self.warned_of_fork.push(node);
@@ -720,10 +643,7 @@ impl Cluster {
             let store = self.store(node);
             assert_eq!(store.block_id(block.height).unwrap(), Some(block), "it is stored");
             assert_eq!(store.signed().unwrap().map(|signed| signed.block), Some(block));
-            let first = *self
-                .signed
-                .entry((node, block.term, block.height))
-                .or_insert(block.hash);
+            let first = *self.signed.entry((node, block.term, block.height)).or_insert(block.hash);
             assert_eq!(first, block.hash, "node {node} signs two blocks at {}", block.height);
         }
         let to = self.index(to);
@@ -740,10 +660,7 @@ impl Cluster {
     }
 
     fn suspect(&mut self, node: usize, suspicion: EvidenceCandidate) {
-        assert!(
-            self.lies || !self.wrong.is_empty(),
-            "node {node} suspects: {suspicion:?}"
-        );
+        assert!(self.lies || !self.wrong.is_empty(), "node {node} suspects: {suspicion:?}");
         let running = self.members[node].running.as_mut().unwrap();
         let guilty = running.evidence.examine(suspicion).unwrap();
         self.accused.extend(guilty.map(|guilty| (node, guilty)));
@@ -757,15 +674,8 @@ impl Cluster {
     }
 
     fn hear_of_lies(&mut self, node: usize) {
-        let suspicions = self.members[node]
-            .running
-            .as_mut()
-            .unwrap()
-            .inspector
-            .take_evidence_candidates();
-        suspicions
-            .into_iter()
-            .for_each(|suspicion| self.suspect(node, suspicion));
+        let suspicions = self.members[node].running.as_mut().unwrap().inspector.take_evidence_candidates();
+        suspicions.into_iter().for_each(|suspicion| self.suspect(node, suspicion));
         let running = self.members[node].running.as_mut().unwrap();
         if let Some(found) = running.inspector.take_fork() {
             self.handle(node, Event::Contradicted(Box::new(found)));
@@ -806,9 +716,7 @@ impl Cluster {
         }
         if let Some(frame) = ExtendedPeerFrame::decode(&bytes) {
             let mut actions = Vec::new();
-            running
-                .replica
-                .on_extended_frame(from, session, frame.unwrap(), &mut actions);
+            running.replica.on_extended_frame(from, session, frame.unwrap(), &mut actions);
             for action in actions {
                 self.perform(to, action, &mut VecDeque::new());
             }

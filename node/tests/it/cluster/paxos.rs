@@ -25,13 +25,7 @@ pub(crate) struct Engines {
 
 impl Engines {
     pub(crate) fn new(kind: EngineKind, settings: EngineSettings) -> Self {
-        Self {
-            kind,
-            settings,
-            tamper: None,
-            delivered: Vec::new(),
-            faulty: Vec::new(),
-        }
+        Self { kind, settings, tamper: None, delivered: Vec::new(), faulty: Vec::new() }
     }
 }
 
@@ -60,21 +54,13 @@ impl Cluster {
     /// Tells `node` that its link to `peer` is still transmitting a backlog.
     pub(crate) fn report_busy_link(&mut self, node: usize, peer: usize) {
         let (now, peer) = (Tick(self.now), self.slot(peer));
-        self.members[node]
-            .running
-            .as_mut()
-            .unwrap()
-            .replica
-            .link_is_busy(now, peer);
+        self.members[node].running.as_mut().unwrap().replica.link_is_busy(now, peer);
     }
 
     /// Stops a node, and verifies its copy with the genesis alone.
     pub(crate) fn stop_and_verify(&mut self, node: usize) {
         self.kill(node);
-        let (dir, options) = (
-            self.members[node].dir.path().join("data"),
-            verify::VerifyOptions::default(),
-        );
+        let (dir, options) = (self.members[node].dir.path().join("data"), verify::VerifyOptions::default());
         let report = verify::run(&dir, &self.genesis.block(), options, &mut |_| ()).unwrap();
         assert!(report.ok(), "{:?}", report.findings);
     }

@@ -66,10 +66,7 @@ fn reply_with_commit(cluster: &mut Cluster, to: usize, commit: BlockId) {
 
 /// Makes a Paxos node download `block` from the liar, which calls it committed.
 fn offer_as_suffix(cluster: &mut Cluster, to: usize, previous: BlockId, block: &ChainBlock) {
-    let target = BlockId {
-        height: block.id().height.next(),
-        ..block.id()
-    };
+    let target = BlockId { height: block.id().height.next(), ..block.id() };
     reply_with_commit(cluster, to, target);
     let mut delivered = cluster.engines.delivered.iter();
     assert!(
@@ -96,22 +93,14 @@ fn a_future_block_called_committed_is_refused() {
             cluster.run(1_000);
             offer_as_suffix(&mut cluster, honest[0], tip.id(), &last);
         }
-        assert!(
-            honest.iter().all(|node| cluster.tip(*node) == tip.id().height),
-            "{engine}"
-        );
+        assert!(honest.iter().all(|node| cluster.tip(*node) == tip.id().height), "{engine}");
         assert!(cluster.goes_on_without_liar(&honest));
     }
 }
 
 #[test]
 fn an_unelected_peer_commits_nothing() {
-    let ways = [
-        (ENGINES[0], "append"),
-        (ENGINES[1], "append"),
-        (ENGINES[1], "reply"),
-        (ENGINES[1], "suffix"),
-    ];
+    let ways = [(ENGINES[0], "append"), (ENGINES[1], "append"), (ENGINES[1], "reply"), (ENGINES[1], "suffix")];
     let mut misled = Vec::new();
     for ((engine, way), is_learner) in ways.into_iter().flat_map(|way| [(way, false), (way, true)]) {
         let (mut cluster, victim) = start(Founding::with_learner(3), engine);
@@ -140,13 +129,7 @@ fn an_unelected_peer_commits_nothing() {
 #[test]
 fn a_follower_that_is_many_terms_behind_catches_up() {
     for (engine, certificates) in [(ENGINES[0], false), (ENGINES[1], true)] {
-        let engines = Engines::new(
-            engine,
-            EngineSettings {
-                append_bytes: 1,
-                ..ENGINE_SETTINGS
-            },
-        );
+        let engines = Engines::new(engine, EngineSettings { append_bytes: 1, ..ENGINE_SETTINGS });
         let mut cluster = Cluster::with_engines(Founding::with(3, certificates), engines);
         cluster.run_until_leader();
         cluster.kill(2);
@@ -199,16 +182,10 @@ fn a_withheld_certificate_halts_no_node() {
         let (mut cluster, honest, tip) = lying_leader(Founding::new(4), engine);
         let (early, late, withheld) = two_openings(&mut cluster, &honest, &tip);
         let opening = switch_to(&mut cluster, &honest, late.id().term.next(), tip.id(), &early).unwrap();
-        assert!(
-            cluster.liars_certificate(&opening).is_some(),
-            "two certificates conflict"
-        );
+        assert!(cluster.liars_certificate(&opening).is_some(), "two certificates conflict");
         cluster.show_certificate(&honest, &late, &withheld);
         assert_eq!((cluster.contradicted.len(), &cluster.warned_of_fork), (0, &honest));
-        assert!(
-            cluster.accused.is_empty(),
-            "this fork leaves no evidence against its author"
-        );
+        assert!(cluster.accused.is_empty(), "this fork leaves no evidence against its author");
         assert!(cluster.goes_on_without_liar(&honest));
         cluster.stop_and_verify(honest[0]);
     }

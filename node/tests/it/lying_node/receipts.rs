@@ -35,12 +35,7 @@ fn certify(cluster: &mut Cluster, nodes: &[usize], parent: &ChainBlock) -> Optio
 /// Has `nodes` execute a new transaction on `parent`. Returns its receipt, if enough of them sign.
 fn receipt_on(cluster: &mut Cluster, nodes: &[usize], parent: &ChainBlock) -> Option<VerifiedReceipt> {
     let transaction = cluster.sign(put_operation("paid", "once"));
-    let block = extend(
-        cluster,
-        nodes,
-        parent.tip()?,
-        Items::Transactions(vec![transaction.clone()]),
-    );
+    let block = extend(cluster, nodes, parent.tip()?, Items::Transactions(vec![transaction.clone()]));
     certify(cluster, nodes, &block)?;
     let store = cluster.store(*nodes.last()?);
     let AssembledReceipt::Receipt(receipt) = store.receipt(transaction.id(), ReceiptOptions::default()).unwrap() else {
@@ -78,11 +73,7 @@ fn four_voters_give_no_conflicting_receipts() {
     for (engine, restarts) in ENGINES.into_iter().flat_map(|engine| [(engine, false), (engine, true)]) {
         for voters in quipu_testkit::by_tier(3..=4, 2..=7) {
             let conflict = obtains_conflicting_receipts(voters, engine, restarts);
-            assert_eq!(
-                conflict,
-                voters % 2 == 1,
-                "{voters} voters, {engine}, restarts: {restarts}"
-            );
+            assert_eq!(conflict, voters % 2 == 1, "{voters} voters, {engine}, restarts: {restarts}");
         }
     }
 }
@@ -98,23 +89,11 @@ fn a_request_to_replace_one_of_four_voters_allows_conflicting_receipts() {
         let request = change_request::request(&genesis(&cluster), membership, cluster.time());
 
         let (early, late, _) = two_openings(&mut cluster, &[a, b], &tip);
-        let joint = cluster.forge(
-            late.tip().unwrap(),
-            Items::Membership(Box::new(tip.begin_change(request))),
-            |_| (),
-        );
+        let joint = cluster.forge(late.tip().unwrap(), Items::Membership(Box::new(tip.begin_change(request))), |_| ());
         cluster.lie_append(&[a, b, joining], late.id().term, tip.id(), &[&late, &joint], tip.id());
-        let record = joint
-            .tip()
-            .unwrap()
-            .end_change(&cluster.liars_certificate(&joint).unwrap());
+        let record = joint.tip().unwrap().end_change(&cluster.liars_certificate(&joint).unwrap());
         let (new, old) = ([a, joining], [b, leaving]);
-        let changed = extend(
-            &mut cluster,
-            &new,
-            joint.tip().unwrap(),
-            Items::Membership(Box::new(record.unwrap())),
-        );
+        let changed = extend(&mut cluster, &new, joint.tip().unwrap(), Items::Membership(Box::new(record.unwrap())));
         let one = receipt_on(&mut cluster, &new, &changed).unwrap();
 
         let opening = switch_to(&mut cluster, &old, late.id().term.next(), tip.id(), &early).unwrap();
@@ -129,13 +108,7 @@ fn state_proofs_at_an_empty_block_can_conflict_with_four_voters() {
         let (mut cluster, honest, tip) = lying_leader(Founding::new(4), engine);
         let (signers, misled) = honest.split_at(2);
         let (term, executed) = (tip.id().term.next(), cluster.executed(misled[0]));
-        let votes = cluster
-            .elect_liar(signers, term, &tip)
-            .unwrap()
-            .block()
-            .body()
-            .items
-            .clone();
+        let votes = cluster.elect_liar(signers, term, &tip).unwrap().block().body().items.clone();
         let empty = cluster.forge(&tip, votes, |header| (header.term, header.executed) = (term, executed));
         cluster.lie_append(signers, term, tip.id(), &[&empty], tip.id());
         cluster.lie_append(misled, term, tip.id(), &[&empty], empty.id());
@@ -149,9 +122,7 @@ fn state_proofs_at_an_empty_block_can_conflict_with_four_voters() {
         let values = [misled[0], signers[0]].map(|node| {
             let query = StateQuery::Key(StateKey::new(&Namespace::new("default").unwrap(), b"key"));
             let proof = cluster.store(node).prove_state(query, Some(empty.id().height), None, 1);
-            let AssembledProof::Proof(proof) = proof.unwrap() else {
-                panic!("node {node} has no proof")
-            };
+            let AssembledProof::Proof(proof) = proof.unwrap() else { panic!("node {node} has no proof") };
             let mut state = proof.verify(&genesis(&cluster), &VerifyPolicy::default()).unwrap();
             String::from_utf8(state.entries.remove(0).value).unwrap()
         });

@@ -22,9 +22,7 @@ fn requests_for_blocks_are_served_at_a_limited_rate() {
     let request = PeerFrameV3::Paxos(PaxosMessage::SuffixRequest(SuffixRequest { target, after })).encode();
     let pieces = |cluster: &Cluster| {
         let delivered = cluster.engines.delivered.iter();
-        delivered
-            .filter(|(.., message)| matches!(message, PaxosMessage::Suffix(_)))
-            .count()
+        delivered.filter(|(.., message)| matches!(message, PaxosMessage::Suffix(_))).count()
     };
     (0..200).for_each(|_| cluster.lie(&[leader], &request));
     assert_eq!(pieces(&cluster), 64);

@@ -89,23 +89,9 @@ impl Run {
     fn step(&mut self) {
         let Self { cluster, random, .. } = self;
         let node = pick(random, &self.honest);
-        let some = Vec::from_iter(
-            self.honest
-                .iter()
-                .copied()
-                .filter(|other| *other == node || random.chance(600)),
-        );
+        let some = Vec::from_iter(self.honest.iter().copied().filter(|other| *other == node || random.chance(600)));
         let (tip, term) = (cluster.chain_tip(node), cluster.replica(node).status().term);
-        let commit = pick(
-            random,
-            &[
-                committed(cluster, node),
-                BlockId {
-                    height: Height::MAX,
-                    ..tip.id()
-                },
-            ],
-        );
+        let commit = pick(random, &[committed(cluster, node), BlockId { height: Height::MAX, ..tip.id() }]);
         let recent = &self.forged[self.forged.len().saturating_sub(4)..];
         match random.between(0, if self.may_lead { 15 } else { 6 }) {
             0 | 1 => cluster.run(random.between(10, 700)),
@@ -133,8 +119,7 @@ impl Run {
                     return;
                 };
                 if self.random.chance(800) {
-                    self.cluster
-                        .lie_append(&some, block.id().term, tip.id(), &[&block], commit);
+                    self.cluster.lie_append(&some, block.id().term, tip.id(), &[&block], commit);
                 }
                 self.forged.push((tip.id(), block));
             }
@@ -166,9 +151,7 @@ impl Run {
 
     fn are_in_one_chain(&self, blocks: &[BlockId]) -> bool {
         let highest = blocks.iter().max_by_key(|block| block.height).unwrap();
-        blocks
-            .iter()
-            .all(|block| self.branch(highest.hash).any(|other| other == *block))
+        blocks.iter().all(|block| self.branch(highest.hash).any(|other| other == *block))
     }
 
     /// Checks every block for which the liar could make a certificate, even if it has not. Returns those blocks, and the
@@ -182,10 +165,7 @@ impl Run {
             }
             let header = block.block().header();
             let is_computed = |node: &usize| history.computed.contains(&(*node, header.executed));
-            assert!(
-                header.executed.height == Height::ZERO || self.honest.iter().any(is_computed),
-                "a false result"
-            );
+            assert!(header.executed.height == Height::ZERO || self.honest.iter().any(is_computed), "a false result");
             certified.push(block.id());
             executed.extend(self.branch(*hash).find(|id| id.height == header.executed.height));
         }
@@ -194,16 +174,10 @@ impl Run {
 
     fn describe(&self) -> String {
         let lines = self.honest.iter().map(|node| {
-            let (status, executed) = (
-                self.cluster.replica(*node).status(),
-                self.cluster.executed(*node).height,
-            );
+            let (status, executed) = (self.cluster.replica(*node).status(), self.cluster.executed(*node).height);
             let chain = Vec::from_iter(self.branch(status.tip.hash).map(|id| format!("{:.9}", id.to_string())));
             let (role, term, commit) = (status.role, status.term, status.commit.height);
-            format!(
-                "{node}: {role:?} in term {term}, committed {commit}, executed {executed}, {}",
-                chain.join(" ")
-            )
+            format!("{node}: {role:?} in term {term}, committed {commit}, executed {executed}, {}", chain.join(" "))
         });
         Vec::from_iter(lines).join("\n")
     }
@@ -212,16 +186,9 @@ impl Run {
     /// have another block of the same height and term.
     fn compatible_nodes(&self) -> Vec<usize> {
         let log = |node: &usize| Vec::from_iter(self.branch(self.cluster.store(*node).tip().hash));
-        let best = self
-            .honest
-            .iter()
-            .map(log)
-            .max_by_key(|log| (log[0].term, log[0].height))
-            .unwrap();
-        let is_rival = |id: &BlockId| {
-            best.iter()
-                .any(|other| (other.term, other.height) == (id.term, id.height) && other != id)
-        };
+        let best = self.honest.iter().map(log).max_by_key(|log| (log[0].term, log[0].height)).unwrap();
+        let is_rival =
+            |id: &BlockId| best.iter().any(|other| (other.term, other.height) == (id.term, id.height) && other != id);
         let can_follow =
             |node: &usize| best.contains(&committed(&self.cluster, *node)) && !log(node).iter().any(is_rival);
         self.honest.iter().copied().filter(can_follow).collect()
@@ -242,31 +209,18 @@ fn run_seed(seed: u64) -> Vec<&'static str> {
     let mut random = SimRng::new(seed);
     let (voters, may_lead) = (pick(&mut random, &[3, 4, 4, 5]), random.chance(700));
     let is_learner = !may_lead && random.chance(400);
-    let founding = if is_learner {
-        Founding::with_learner(voters)
-    } else {
-        Founding::new(voters)
-    };
+    let founding = if is_learner { Founding::with_learner(voters) } else { Founding::new(voters) };
     let (mut cluster, leader) = start(founding, pick(&mut random, &ENGINES));
     let voter = (leader + usize::from(!may_lead || random.chance(500))) % usize::from(voters);
     let honest = cluster.take_over(if is_learner { voters.into() } else { voter });
     let mut lies = random.split();
     cluster.liar().rewrite = Box::new(move |frame| falsify(&mut lies, frame, may_lead));
-    let mut run = Run {
-        cluster,
-        random,
-        honest,
-        may_lead,
-        forged: Vec::new(),
-    };
+    let mut run = Run { cluster, random, honest, may_lead, forged: Vec::new() };
     for _ in 0..run.random.between(10, 40) {
         run.step();
         for node in &run.honest {
             let time = run.cluster.header(*node, run.cluster.tip(*node)).time;
-            assert!(
-                time.since(run.cluster.time()) <= MAX_TIME_AHEAD_MS,
-                "a block from the future"
-            );
+            assert!(time.since(run.cluster.time()) <= MAX_TIME_AHEAD_MS, "a block from the future");
         }
     }
     let goes_on = run.cluster.goes_on_without_liar(&run.honest);
@@ -278,23 +232,10 @@ fn run_seed(seed: u64) -> Vec<&'static str> {
     let halts = |node: &usize| {
         cluster.contradicted.iter().any(|(by, _)| by == node) || cluster.diverged.iter().any(|(by, _)| by == node)
     };
-    assert!(
-        voters % 2 == 1 || run.are_in_one_chain(&executed),
-        "conflicting receipts"
-    );
-    assert!(
-        may_lead || goes_on && !is_misled,
-        "an unelected peer has done lasting harm"
-    );
-    assert!(
-        is_misled || !run.honest.iter().any(halts),
-        "a node halts although none was misled"
-    );
-    assert!(
-        quorum_goes_on || !has_quorum,
-        "seed {seed}: writes do not go on\n{}",
-        run.describe()
-    );
+    assert!(voters % 2 == 1 || run.are_in_one_chain(&executed), "conflicting receipts");
+    assert!(may_lead || goes_on && !is_misled, "an unelected peer has done lasting harm");
+    assert!(is_misled || !run.honest.iter().any(halts), "a node halts although none was misled");
+    assert!(quorum_goes_on || !has_quorum, "seed {seed}: writes do not go on\n{}", run.describe());
     let facts = [
         ("writes went on at every node", goes_on),
         ("too few voters were left for a quorum", !has_quorum),
@@ -302,10 +243,7 @@ fn run_seed(seed: u64) -> Vec<&'static str> {
         ("conflicting certificates", !run.are_in_one_chain(&certified)),
         ("conflicting receipts", !run.are_in_one_chain(&executed)),
     ];
-    facts
-        .into_iter()
-        .filter_map(|(name, holds)| holds.then_some(name))
-        .collect()
+    facts.into_iter().filter_map(|(name, holds)| holds.then_some(name)).collect()
 }
 
 #[test]

@@ -12,13 +12,7 @@ impl Host {
         for action in std::mem::take(&mut self.actions) {
             match action {
                 Action::Persist { seq, operations, sync } => self.persist(seq, operations, sync, effects)?,
-                Action::Send {
-                    to,
-                    session,
-                    frame,
-                    after,
-                    ..
-                } => {
+                Action::Send { to, session, frame, after, .. } => {
                     let frame = match PeerFrameV3::decode(&frame) {
                         Some(frame) => AnyFrame::V3(frame.unwrap()),
                         None => AnyFrame::V1(decode_frame(&frame).unwrap()),
@@ -28,28 +22,15 @@ impl Host {
                     effects.push(SimEffect::Send {
                         to,
                         session,
-                        message: Frame {
-                            frame: Rc::new(frame),
-                            claim,
-                        },
+                        message: Frame { frame: Rc::new(frame), claim },
                         after: waits.map(|writing| writing.number),
                     });
                 }
                 Action::Recall(end) => self.chain_news.push_back(TipUpdate::Meets(end)),
                 Action::Execute { height, block } => self.executing.push((height, block)),
-                Action::Fetch {
-                    fetch,
-                    first,
-                    last,
-                    max_bytes,
-                } => {
+                Action::Fetch { fetch, first, last, max_bytes } => {
                     effects.push(SimEffect::See(CoverageMark::Fetched));
-                    self.fetching.push(Fetch {
-                        fetch,
-                        first,
-                        last,
-                        max_bytes,
-                    });
+                    self.fetching.push(Fetch { fetch, first, last, max_bytes });
                 }
                 Action::Certify(certificate) => {
                     self.believe(disk, &certificate)?;
@@ -139,10 +120,7 @@ impl Host {
         // Whose majority it is later on, the rules say.
         let founded = header.membership == Height::ZERO;
         if names > executed || (founded && !majority) {
-            let detail = format!(
-                "{slot} takes {}, which names {names}; it has executed {executed}",
-                header.height
-            );
+            let detail = format!("{slot} takes {}, which names {names}; it has executed {executed}", header.height);
             return violation("named", detail);
         }
         Ok(())
@@ -158,10 +136,7 @@ impl Host {
                 self.answer(ticket.0, &ResponseBody::Executed(receipt))
             }
             Action::AnswerFromIndex { ticket, id } => {
-                let answer = self
-                    .derived
-                    .find(id)
-                    .map_or(ResponseBody::Pending, ResponseBody::Executed);
+                let answer = self.derived.find(id).map_or(ResponseBody::Pending, ResponseBody::Executed);
                 self.answer(ticket.0, &answer)
             }
             Action::Reject { ticket, rejection } => {

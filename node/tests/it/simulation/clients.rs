@@ -91,11 +91,7 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn new(founding: Rc<Founding>, random: SimRng) -> Self {
-        let slots = founding
-            .keys
-            .iter()
-            .map(|key| slot_of(&founding.genesis, key))
-            .collect();
+        let slots = founding.keys.iter().map(|key| slot_of(&founding.genesis, key)).collect();
         Self {
             founding,
             now: 0,
@@ -137,17 +133,7 @@ impl Clients {
     pub(crate) fn wish(&mut self, request: u64, slot: Slot) {
         let (transaction, bytes, wish) = self.sign(request);
         let again_at = self.now + self.random.between(300, 3_000);
-        self.requests.insert(
-            request,
-            Request {
-                bytes,
-                transaction,
-                wish,
-                calls: 0,
-                again_at,
-                settled: false,
-            },
-        );
+        self.requests.insert(request, Request { bytes, transaction, wish, calls: 0, again_at, settled: false });
         let first = if self.random.chance(500) { slot } else { self.any_slot() };
         self.send(request, first);
         while self.random.chance(120) {
@@ -170,12 +156,8 @@ impl Clients {
         }
         self.looked = now;
         let due = |request: &Request| now >= request.again_at;
-        let again: Vec<u64> = self
-            .requests
-            .iter()
-            .filter(|(_, request)| due(request))
-            .map(|(number, _)| *number)
-            .collect();
+        let again: Vec<u64> =
+            self.requests.iter().filter(|(_, request)| due(request)).map(|(number, _)| *number).collect();
         for number in again {
             let wait = self.random.between(500, 4_000);
             let Some(request) = self.requests.get_mut(&number) else {
@@ -197,10 +179,7 @@ impl Clients {
     /// A call is answered.
     pub(crate) fn answer(&mut self, slot: Slot, call: u64, answer: &ResponseBody) -> InvariantResult {
         let Some(request) = self.calls.get(&call).and_then(|call| call.request) else {
-            return violation(
-                "answer",
-                format!("{slot} answers call {call}, which is not pending: {answer:?}"),
-            );
+            return violation("answer", format!("{slot} answers call {call}, which is not pending: {answer:?}"));
         };
         self.end(call);
         let again_at = self.now + self.random.between(30, 400);
@@ -234,9 +213,7 @@ impl Clients {
     /// A replica tells a client that its transaction can never run any more.
     pub(crate) fn refused_for_ever(&mut self, slot: Slot, call: u64) -> InvariantResult {
         let request = self.calls.get(&call).and_then(|call| call.request);
-        let id = request
-            .and_then(|request| self.requests.get(&request))
-            .map(|request| request.transaction.id());
+        let id = request.and_then(|request| self.requests.get(&request)).map(|request| request.transaction.id());
         id.map_or(Ok(()), |id| self.record.refused_for_ever(slot, id))
     }
 
@@ -261,18 +238,12 @@ impl Clients {
         for (number, call) in &self.calls {
             if lives(&call.slot) && call.since + patience_ms < self.now {
                 let (slot, since, what) = (call.slot, call.since, call.request);
-                return violation(
-                    "answer",
-                    format!("call {number} ({what:?}) waits at {slot} since {since}"),
-                );
+                return violation("answer", format!("call {number} ({what:?}) waits at {slot} since {since}"));
             }
         }
         let (named, transactions) = (self.record.named, self.record.transactions);
         if named.plus(NAMED_WITHIN) < transactions {
-            return violation(
-                "named",
-                format!("{transactions} has transactions, only {named} is named as executed"),
-            );
+            return violation("named", format!("{transactions} has transactions, only {named} is named as executed"));
         }
         let executed = |slot: &Slot| self.record.executed.get(slot).copied().unwrap_or_default();
         let most = self.slots.iter().map(executed).max().unwrap_or_default();
@@ -280,11 +251,7 @@ impl Clients {
         if !self.forgetful && certified.plus(CERTIFIED_WITHIN) < most {
             return violation("certified", format!("{most} is executed, only {certified} certified"));
         }
-        match self
-            .slots
-            .iter()
-            .find(|slot| lives(slot) && executed(slot).plus(5) < most)
-        {
+        match self.slots.iter().find(|slot| lives(slot) && executed(slot).plus(5) < most) {
             Some(slot) => violation("L2", format!("{slot} has executed {}, another {most}", executed(slot))),
             None => Ok(()),
         }
@@ -349,10 +316,7 @@ impl Clients {
                 put(&key, value.clone()),
                 put(&self.key(), value),
             ],
-            72..80 => vec![Operation::Delete {
-                namespace: namespace(),
-                key,
-            }],
+            72..80 => vec![Operation::Delete { namespace: namespace(), key }],
             _ => vec![put(&key, value), put(&self.key(), vec![1])],
         };
         let now = BEGIN_MS + self.now;
@@ -367,23 +331,14 @@ impl Clients {
         nonce[..8].copy_from_slice(&request.to_le_bytes());
         let body = TransactionBody {
             nonce,
-            ..body_of(
-                sender,
-                self.founding.genesis.network_id(),
-                TimeMs(expires_at),
-                operations,
-            )
+            ..body_of(sender, self.founding.genesis.network_id(), TimeMs(expires_at), operations)
         };
         let transaction = SignedTransaction::sign(body, sender).unwrap();
         let mut bytes = transaction.bytes().to_vec();
         if kind == 91 {
             *bytes.last_mut().unwrap() ^= 1;
         }
-        let wish = if kind == 90 || kind == 91 {
-            Wish::Unsound
-        } else {
-            Wish::Sound
-        };
+        let wish = if kind == 90 || kind == 91 { Wish::Unsound } else { Wish::Sound };
         (transaction, bytes, wish)
     }
 

@@ -82,10 +82,7 @@ impl Derived {
         let entry = |position: u32| {
             let transaction = &block.transactions()[position as usize];
             let outcome = effects.results[position as usize].outcome;
-            (
-                ReplayKey::of(transaction),
-                receipt(id, position, transaction.id(), outcome),
-            )
+            (ReplayKey::of(transaction), receipt(id, position, transaction.id(), outcome))
         };
         for (entry, receipt) in effects.first.iter().map(|position| entry(*position)) {
             self.index.insert(entry.id, receipt);
@@ -94,11 +91,8 @@ impl Derived {
         for (entry, receipt) in effects.expired.iter().map(|position| entry(*position)) {
             self.index.entry(entry.id).or_insert(receipt);
         }
-        let changes: Vec<(StateKey, Option<StoredValue>)> = effects
-            .changes
-            .iter()
-            .map(|change| (change.key.clone(), change.after.map(owned)))
-            .collect();
+        let changes: Vec<(StateKey, Option<StoredValue>)> =
+            effects.changes.iter().map(|change| (change.key.clone(), change.after.map(owned))).collect();
         let results = effects.results;
         for (key, value) in changes {
             match value {
@@ -134,22 +128,11 @@ impl Derived {
 }
 
 fn owned(stored: state::StoredRef<'_>) -> StoredValue {
-    StoredValue {
-        version: stored.version,
-        value: stored.value.to_vec(),
-    }
+    StoredValue { version: stored.version, value: stored.value.to_vec() }
 }
 
 fn receipt(block: BlockId, position: u32, id: TransactionId, outcome: Outcome) -> TransactionStatus {
-    TransactionStatus {
-        id,
-        version: Version {
-            height: block.height,
-            position,
-        },
-        outcome,
-        block: block.hash,
-    }
+    TransactionStatus { id, version: Version { height: block.height, position }, outcome, block: block.hash }
 }
 
 impl StateView for Derived {

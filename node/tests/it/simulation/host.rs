@@ -116,22 +116,14 @@ impl fmt::Debug for Frame {
         match &*self.frame {
             AnyFrame::V1(PeerFrame::Engine(Message::Append(append))) => {
                 let (from, commit, count) = (append.previous.height, append.commit.height, append.blocks.len());
-                write!(
-                    f,
-                    "Append term {} after {from} {count} blocks commit {commit}",
-                    append.term
-                )
+                write!(f, "Append term {} after {from} {count} blocks commit {commit}", append.term)
             }
             AnyFrame::V1(PeerFrame::Forward(transactions)) => write!(f, "Forward {}", transactions.len()),
             AnyFrame::V1(PeerFrame::Engine(message)) => message.fmt(f),
             AnyFrame::V1(other) => other.fmt(f),
             AnyFrame::V3(PeerFrameV3::Paxos(PaxosMessage::Suffix(piece))) => {
                 let (from, commit, count) = (piece.previous.height, piece.commit.height, piece.blocks.len());
-                write!(
-                    f,
-                    "Suffix of {} after {from} {count} blocks commit {commit}",
-                    piece.target
-                )
+                write!(f, "Suffix of {} after {from} {count} blocks commit {commit}", piece.target)
             }
             AnyFrame::V3(other) => other.fmt(f),
         }
@@ -243,12 +235,8 @@ impl SimProcess for Host {
         image.cut_unreadable_end();
         let keys = Keyring::new(key_of(&setup.founding, slot), None);
         let node = setup.founding.genesis.membership().node(slot).unwrap().clone();
-        let begins = load::LoadOptions {
-            node: &node,
-            keys: &keys,
-            settings: setup.settings,
-            watermark: image.watermark,
-        };
+        let begins =
+            load::LoadOptions { node: &node, keys: &keys, settings: setup.settings, watermark: image.watermark };
         let derived = Derived::clone(&image.derived);
         let engine = setup.engines.pick(entropy);
         let restart = load::read_with_engine(engine, image, derived.executed(), &begins, now, entropy).unwrap();
@@ -393,17 +381,11 @@ impl Host {
         for delivery in self.setup.clients.borrow_mut().deliveries(self.node.slot) {
             self.door.push_back(Admission {
                 bytes: delivery.bytes,
-                origin: Origin::Client {
-                    key: self.setup.founding.client.public(),
-                    ticket: Ticket(delivery.call),
-                },
+                origin: Origin::Client { key: self.setup.founding.client.public(), ticket: Ticket(delivery.call) },
             });
         }
         self.work(entropy, disk, lets_flow, effects)?;
-        if self
-            .stops_at
-            .is_some_and(|until| self.now >= until || !self.replica.can_transfer_leadership())
-        {
+        if self.stops_at.is_some_and(|until| self.now >= until || !self.replica.can_transfer_leadership()) {
             effects.push(SimEffect::Restart(1 + entropy.below(1_500)));
         }
         Ok(())
@@ -439,21 +421,14 @@ impl Host {
     /// Checks that reads time out: a read that is overdue at one tick must be gone at the next.
     fn look_for_overdue(&mut self) -> InvariantResult {
         let late = |since: u64| self.now.saturating_sub(since) >= READ_WAIT_MS;
-        let late: BTreeSet<u64> = self
-            .reads
-            .iter()
-            .filter(|(_, (_, since))| late(*since))
-            .map(|(call, _)| *call)
-            .collect();
+        let late: BTreeSet<u64> =
+            self.reads.iter().filter(|(_, (_, since))| late(*since)).map(|(call, _)| *call).collect();
         let before = std::mem::replace(&mut self.overdue, late);
         match self.overdue.intersection(&before).next() {
             Some(call) => {
                 let since = self.reads[call].1;
                 let (slot, now) = (self.node.slot, self.now);
-                violation(
-                    "answer",
-                    format!("read {call} waits at {slot} since {since}, it is {now}"),
-                )
+                violation("answer", format!("read {call} waits at {slot} since {since}, it is {now}"))
             }
             None => Ok(()),
         }
@@ -461,11 +436,7 @@ impl Host {
 
     /// Looks at one stored block.
     fn scrub(&mut self, entropy: &mut dyn Entropy, disk: &Image, effects: &mut Effects) {
-        self.scrub = if self.scrub < self.tip {
-            self.scrub.next()
-        } else {
-            Height::ZERO
-        };
+        self.scrub = if self.scrub < self.tip { self.scrub.next() } else { Height::ZERO };
         self.report(entropy, disk, self.scrub, effects);
     }
 
@@ -519,11 +490,7 @@ impl Host {
     }
 
     fn moment<'a>(&'a mut self, entropy: &'a mut dyn Entropy) -> (&'a mut Replica, StepContext<'a>) {
-        let moment = StepContext {
-            now: Tick(self.now),
-            wall: self.wall.now(),
-            entropy,
-        };
+        let moment = StepContext { now: Tick(self.now), wall: self.wall.now(), entropy };
         (&mut self.replica, moment)
     }
 
@@ -574,10 +541,7 @@ impl Host {
 
     /// Writes the derived data, like a memtable flush.
     fn flush(&mut self, effects: &mut Effects) {
-        assert!(
-            self.derived.digest_is_right(),
-            "I19: the state digest is not that of the state"
-        );
+        assert!(self.derived.digest_is_right(), "I19: the state digest is not that of the state");
         let write = Write::Derived(Rc::new(self.derived.clone()));
         self.write(None, write, true, effects);
     }
@@ -587,24 +551,17 @@ impl Host {
         let number = PersistSeq(self.written);
         let tip = self.tip;
         self.writes.push_back(Writing { number, seq, tip });
-        effects.push(SimEffect::Write {
-            seq: number,
-            write,
-            sync,
-        });
+        effects.push(SimEffect::Write { seq: number, write, sync });
     }
 }
 
 fn key_of(founding: &Founding, slot: Slot) -> SecretKey {
     let mut keys = founding.keys.iter();
-    keys.find(|key| slot_of(&founding.genesis, key) == slot)
-        .unwrap()
-        .clone()
+    keys.find(|key| slot_of(&founding.genesis, key) == slot).unwrap().clone()
 }
 
 /// What a panic says.
 pub(crate) fn text_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
-    text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-        .unwrap_or_default()
+    text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }

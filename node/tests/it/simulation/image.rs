@@ -120,11 +120,7 @@ impl Image {
         }
         let executed = self.derived.last;
         let there = self.links.get(place(executed.height)).map(|link| link.id);
-        assert_eq!(
-            there,
-            Some(executed),
-            "P6: derived is of a chain that is not on the disk"
-        );
+        assert_eq!(there, Some(executed), "P6: derived is of a chain that is not on the disk");
     }
 
     fn change(&mut self, operation: &LogOperation<ChainBlock>) {
@@ -142,11 +138,7 @@ impl Image {
             LogOperation::Signed { view, block } => self.signed = Some((*view, *block)),
             LogOperation::Restore(block) => {
                 let id = block.block().id();
-                assert_eq!(
-                    self.links[place(id.height)].id,
-                    id,
-                    "a block is restored where it stood"
-                );
+                assert_eq!(self.links[place(id.height)].id, id, "a block is restored where it stood");
                 self.rotten.remove(&id.height);
                 self.unreadable = self.unreadable.filter(|at| *at != id.height);
             }
@@ -224,12 +216,7 @@ impl Image {
             Items::Membership(record) if header.height > Height::ZERO => Some(to_configuration(record.membership())),
             _ => None,
         };
-        self.links.push(ChainLink {
-            id: block.id(),
-            previous: header.previous,
-            requests,
-            configuration: membership,
-        });
+        self.links.push(ChainLink { id: block.id(), previous: header.previous, requests, configuration: membership });
         self.blocks.push(block.clone());
     }
 

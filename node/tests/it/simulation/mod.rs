@@ -32,12 +32,8 @@ const PAXOS_SEEDS: u64 = 100;
 
 /// Coverage marks that this simulation cannot reach: no single block fills the window, conflicting blocks need a
 /// Byzantine node, and a removed voter stays as a learner.
-const IMPOSSIBLE_SIGHTS: &[CoverageMark] = &[
-    CoverageMark::Evidence,
-    CoverageMark::LargeBlock,
-    CoverageMark::Left,
-    CoverageMark::LeaderLeft,
-];
+const IMPOSSIBLE_SIGHTS: &[CoverageMark] =
+    &[CoverageMark::Evidence, CoverageMark::LargeBlock, CoverageMark::Left, CoverageMark::LeaderLeft];
 
 /// How long a run is, simulated ms.
 const RUN_MS: u64 = 24_000;
@@ -48,10 +44,7 @@ const PAXOS: EngineChoice = EngineChoice::All(EngineKind::Paxos);
 /// Runs a seed as `cargo xtask simulate` does: half of the seeds have partial topologies, unless all nodes run Raft.
 fn simulate(engines: EngineChoice, seed: u64, trace: bool) -> Outcome {
     let topologies = engines != RAFT && has_topologies(seed, 2);
-    simulate_for(seed, RUN_MS, engines, topologies, |options| RunOptions {
-        trace,
-        ..options
-    })
+    simulate_for(seed, RUN_MS, engines, topologies, |options| RunOptions { trace, ..options })
 }
 
 /// Runs `count` seeds, and fails with the trace of the first that breaks an invariant. `name` is the value of
@@ -95,10 +88,7 @@ fn no_seed_breaks_an_invariant_with_paxos() {
     let (paxos, checked) = (totals.paxos, [totals.checked_l6, totals.checked_l7]);
     let counts = [paxos.adoptions, paxos.catch_ups, paxos.takeovers];
     let has_met_all = !counts.contains(&0) && !checked.contains(&0);
-    assert!(
-        totals.seeds < PAXOS_SEEDS || has_met_all,
-        "{paxos:?}, L6 and L7: {checked:?}"
-    );
+    assert!(totals.seeds < PAXOS_SEEDS || has_met_all, "{paxos:?}, L6 and L7: {checked:?}");
 }
 
 #[test]
@@ -109,9 +99,8 @@ fn no_seed_breaks_an_invariant_with_mixed_engines() {
 /// Seeds that found bugs. The first three: a follower stopped catching up. The next two: a leader resent the same
 /// blocks endlessly. Then a stale read, and twice the election of a node with a wrong clock. Then twice a
 /// clock that jumped and moved the chain's time, and a corrected clock that delayed an election.
-const ONCE_BROKEN: [u64; 11] = [
-    800_026, 800_101, 800_137, 800_331, 801_119, 1_001_075, 1_001_305, 1_005_732, 6, 24, 52,
-];
+const ONCE_BROKEN: [u64; 11] =
+    [800_026, 800_101, 800_137, 800_331, 801_119, 1_001_075, 1_001_305, 1_005_732, 6, 24, 52];
 
 #[test]
 fn seeds_that_once_broke_an_invariant_hold() {
@@ -145,16 +134,9 @@ fn seeds_that_a_check_once_misjudged_hold() {
 fn one_seed_is_one_run() {
     // Over the content of every event and effect.
     let run = |seed, trace| {
-        let chosen = |options| RunOptions {
-            trace,
-            thorough: true,
-            ..options
-        };
+        let chosen = |options| RunOptions { trace, thorough: true, ..options };
         let engines = if seed == 2 { EngineChoice::Mixed } else { RAFT };
-        simulate_for(seed, RUN_MS, engines, engines != RAFT, chosen)
-            .report
-            .run
-            .hash
+        simulate_for(seed, RUN_MS, engines, engines != RAFT, chosen).report.run.hash
     };
     let mut hashes = BTreeSet::new();
     for seed in 1..=by_tier(2, 10) {

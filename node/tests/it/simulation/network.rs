@@ -93,20 +93,10 @@ pub(crate) fn simulate_for(
     let settings = if random.chance(500) { ENGINE_SETTINGS } else { SMALL };
     let clients = Rc::new(RefCell::new(Clients::new(Rc::clone(&founding), random.split())));
     let configuration = Configuration {
-        voters: founding
-            .keys
-            .iter()
-            .map(|key| slot_of(&founding.genesis, key))
-            .collect(),
+        voters: founding.keys.iter().map(|key| slot_of(&founding.genesis, key)).collect(),
         ..Configuration::default()
     };
-    let setup = Setup {
-        founding,
-        settings,
-        engines,
-        dose: dose(&mut random, seed),
-        clients: Rc::clone(&clients),
-    };
+    let setup = Setup { founding, settings, engines, dose: dose(&mut random, seed), clients: Rc::clone(&clients) };
     clients.borrow_mut().forgetful = setup.dose.remembered < CACHED_BLOCKS;
     let first = clients.borrow().slots[0];
     clients.borrow_mut().record.wrong_clock = Some((first, setup.dose.wrong_ms));
@@ -119,27 +109,16 @@ pub(crate) fn simulate_for(
         report.run.violation = report.run.violation.or_else(|| clients.at_the_end().err());
         report.run.acknowledged = clients.answers;
         report.run.simulated_ms = clients.now;
-        return Outcome {
-            report,
-            refusals: clients.refusals,
-            compared: clients.record.compared,
-        };
+        return Outcome { report, refusals: clients.refusals, compared: clients.record.compared };
     }
-    Outcome {
-        report,
-        refusals: 0,
-        compared: 0,
-    }
+    Outcome { report, refusals: 0, compared: 0 }
 }
 
 /// Turns a panic in the disk image's consistency checks into a report.
 fn panicked(seed: u64, panic: &(dyn Any + Send)) -> RunReport {
     RunReport {
         seed,
-        violation: Some(Violation {
-            invariant: "panic",
-            detail: text_of(panic),
-        }),
+        violation: Some(Violation { invariant: "panic", detail: text_of(panic) }),
         ..RunReport::default()
     }
 }

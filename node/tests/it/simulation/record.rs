@@ -93,25 +93,14 @@ impl Record {
             self.compared += 1;
             let (state, same) = (found.executed == executed, found.fingerprint == fingerprint);
             if found.id != id || !state || !same || found.results != results {
-                let detail = format!(
-                    "{slot} executed {id}: {executed:?}, another {}: {:?}",
-                    found.id, found.executed
-                );
+                let detail = format!("{slot} executed {id}: {executed:?}, another {}: {:?}", found.id, found.executed);
                 return violation("I19", detail);
             }
             return Ok(());
         }
         for (position, result) in (0..).zip(results) {
-            let version = Version {
-                height: id.height,
-                position,
-            };
-            let receipt = TransactionStatus {
-                id: result.id,
-                version,
-                outcome: result.outcome,
-                block: id.hash,
-            };
+            let version = Version { height: id.height, position };
+            let receipt = TransactionStatus { id: result.id, version, outcome: result.outcome, block: id.hash };
             self.first.entry(result.id).or_insert(receipt);
             if matches!(result.outcome, Outcome::Failed(Reason::Duplicate | Reason::Expired)) {
                 continue;
@@ -120,18 +109,10 @@ impl Record {
                 return violation("I14", format!("{} ran at {before} and at {version}", result.id));
             }
             if self.never.contains(&result.id) {
-                return violation(
-                    "I13",
-                    format!("{} ran at {version}, its client was told never", result.id),
-                );
+                return violation("I13", format!("{} ran at {version}, its client was told never", result.id));
             }
         }
-        let found = Found {
-            id,
-            executed,
-            fingerprint,
-            results: results.to_vec(),
-        };
+        let found = Found { id, executed, fingerprint, results: results.to_vec() };
         self.heights.insert(id.height, found);
         Ok(())
     }
@@ -139,8 +120,7 @@ impl Record {
     /// Whether the only voter's clock was behind. No voter confirms its correction, so the chain's time lags for a
     /// while.
     pub(crate) fn has_slow_sole_voter(&self) -> bool {
-        self.wrong_clock
-            .is_some_and(|(slot, ms)| ms < 0 && self.sole_voter == Some(slot))
+        self.wrong_clock.is_some_and(|(slot, ms)| ms < 0 && self.sole_voter == Some(slot))
     }
 
     /// Checks that the next block of the chain does not move its time far past the true time `now`.

@@ -91,11 +91,7 @@ impl Host {
 
     /// Samples the completion time of work that begins now.
     fn until(&self, entropy: &mut dyn Entropy, longest: u64, effects: &mut Effects) -> u64 {
-        let longest = if self.setup.clients.borrow().healed {
-            longest.min(HEALED_DELAY_MS)
-        } else {
-            longest
-        };
+        let longest = if self.setup.clients.borrow().healed { longest.min(HEALED_DELAY_MS) } else { longest };
         let wait = entropy.below(longest + 1);
         if wait > 0 {
             effects.push(SimEffect::Wake(wait));
@@ -104,19 +100,15 @@ impl Host {
     }
 
     fn inspect(&mut self, disk: &Image, from: Slot, item: FromPeer) -> Result<Option<Validated>, Violation> {
-        self.chain_news
-            .drain(..)
-            .for_each(|news| self.inspector.on_tip_update(news));
+        self.chain_news.drain(..).for_each(|news| self.inspector.on_tip_update(news));
         let (session, frame) = match item {
             FromPeer::Up(session) => return Ok(Some(Validated::Event(Event::PeerUp { peer: from, session }))),
             FromPeer::Down(session) => return Ok(Some(Validated::Event(Event::PeerDown { peer: from, session }))),
             FromPeer::Frame(session, frame) => (session, Rc::unwrap_or_clone(frame)),
         };
         let slot = self.node.slot;
-        let faulty = |finding| Violation {
-            invariant: "honest",
-            detail: format!("{slot} calls {from} faulty: {finding}"),
-        };
+        let faulty =
+            |finding| Violation { invariant: "honest", detail: format!("{slot} calls {from} faulty: {finding}") };
         let frame = match frame {
             AnyFrame::V1(frame) => frame,
             AnyFrame::V3(frame) => {
@@ -157,15 +149,10 @@ impl Host {
             }
         }
         let verdicts = self.verified.verify_all(transactions);
-        outcome.extend(
-            origins
-                .into_iter()
-                .zip(verdicts)
-                .map(|(origin, verdict)| match verdict {
-                    Ok(transaction) => Admitted::In(origin, transaction),
-                    Err(_) => Admitted::Out(origin, ResponseBody::Rejected(Rejection::BadSignature)),
-                }),
-        );
+        outcome.extend(origins.into_iter().zip(verdicts).map(|(origin, verdict)| match verdict {
+            Ok(transaction) => Admitted::In(origin, transaction),
+            Err(_) => Admitted::Out(origin, ResponseBody::Rejected(Rejection::BadSignature)),
+        }));
         outcome
     }
 
@@ -175,26 +162,14 @@ impl Host {
         if height > committed || height > self.durable {
             let durable = self.durable;
             let detail = format!("{slot} executes {height}, committed {committed}, durable {durable}");
-            return Err(Violation {
-                invariant: "P6",
-                detail,
-            });
+            return Err(Violation { invariant: "P6", detail });
         }
         let block = block.unwrap_or_else(|| disk.read(height, height, 0).1[0].clone());
-        assert_eq!(
-            disk.links[place(height)].id,
-            block.id(),
-            "the block that is executed is the stored one"
-        );
+        assert_eq!(disk.links[place(height)].id, block.id(), "the block that is executed is the stored one");
         let results = self.derived.execute(&block, self.setup.founding.genesis.membership());
         let mut clients = self.setup.clients.borrow_mut();
         let now = clients.now;
         clients.record.executed(slot, &block, &results, &self.derived, now)?;
-        Ok(ExecutedBlock {
-            id: block.id(),
-            time: block.header().time,
-            executed: self.derived.executed(),
-            results,
-        })
+        Ok(ExecutedBlock { id: block.id(), time: block.header().time, executed: self.derived.executed(), results })
     }
 }

@@ -47,11 +47,7 @@ impl WallClock {
             now += DAY_MS;
         }
         let off = u64::from(slot.get()) * 7_919 % (setup.dose.wall_ms + 1);
-        self.reading = TimeMs(if slot.get().is_multiple_of(2) {
-            now + off
-        } else {
-            now - off
-        });
+        self.reading = TimeMs(if slot.get().is_multiple_of(2) { now + off } else { now - off });
     }
 
     pub(crate) const fn now(&self) -> TimeMs {

@@ -14,10 +14,7 @@ pub(crate) struct Worker<I, O> {
 
 impl<I, O> Worker<I, O> {
     pub(crate) fn new() -> Self {
-        Self {
-            waiting: VecDeque::new(),
-            busy: None,
-        }
+        Self { waiting: VecDeque::new(), busy: None }
     }
 
     pub(crate) fn push(&mut self, item: I) {

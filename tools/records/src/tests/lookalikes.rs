@@ -44,21 +44,12 @@ fn a_record_that_looks_like_a_header_is_imported() {
 
 #[test]
 fn a_repeated_sep_line_is_not_a_record() {
-    warns(
-        "sep=;\nid;n\n1;a\nsep=;\nid;n\n2;b",
-        &["1", "2"],
-        "line 4 is a sep= line",
-    );
+    warns("sep=;\nid;n\n1;a\nsep=;\nid;n\n2;b", &["1", "2"], "line 4 is a sep= line");
 }
 
 #[test]
 fn a_record_is_not_taken_for_the_header() {
-    for above in [
-        "code\nIA\n",
-        "code,name\nIA,Iowa\n",
-        "#code,name",
-        "code,name,\nIA,Iowa,",
-    ] {
+    for above in ["code\nIA\n", "code,name\nIA,Iowa\n", "#code,name", "code,name,\nIA,Iowa,"] {
         let more = ",x".repeat(above.lines().next().unwrap().matches(',').count());
         refuses(format!("{above}\nID{more}\nIL{more}"), "", "but may be data");
     }

@@ -84,9 +84,8 @@ impl Verify {
                 CliError::new(ExitKind::Usage, "needs_copy", text).hint("pass a copy of the chain with --copy DIR")
             );
         };
-        let (report, verdict) = with_progress(output, |progress| {
-            verify::verify_snapshot(copy, genesis, manifest, progress)
-        })?;
+        let (report, verdict) =
+            with_progress(output, |progress| verify::verify_snapshot(copy, genesis, manifest, progress))?;
         require_no_findings(&report)?;
         match verdict {
             SnapshotVerdict::False(misbehaviour) => Ok(*misbehaviour),

@@ -90,10 +90,7 @@ impl Audit {
         if let Some(dir) = &self.scratch {
             fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
         }
-        let options = VerifyOptions {
-            scratch: self.scratch.clone(),
-            ..self.trust.options()
-        };
+        let options = VerifyOptions { scratch: self.scratch.clone(), ..self.trust.options() };
         raise_open_file_limit();
         let job = Job::new(archives.connect(&self.archive)?, genesis, options);
         let mut job = job.map_err(|error| self.open_error(error))?;
@@ -147,10 +144,9 @@ impl From<AuditError> for CliError {
             AuditError::Archive(error) => return error.into(),
             AuditError::Genesis(error) => return error.into(),
             AuditError::Scratch(_) => ("scratch", "give --scratch a writable directory with enough free space"),
-            AuditError::Transfer(_) | AuditError::Packets(_) => (
-                "packets",
-                "--stage is for `quipu-spark`, which needs the same version of quipu on every machine",
-            ),
+            AuditError::Transfer(_) | AuditError::Packets(_) => {
+                ("packets", "--stage is for `quipu-spark`, which needs the same version of quipu on every machine")
+            }
             AuditError::Changed(_) => (
                 "changed",
                 "make sure that nothing replaces segments, and audit again; if this recurs, check the storage",

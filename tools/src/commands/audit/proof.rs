@@ -102,18 +102,12 @@ impl Verify {
         if bytes.first() == Some(&BALANCE_PROOF_VERSION) {
             let proven = balance::verify(bytes, genesis, &self.demanded.policy(), &source)?;
             let json = with_fields(state_json(&proven.state), [("balance", proven.json())]);
-            return Ok((
-                json,
-                proven.text() + &certification::text_lines(&proven.state.certified),
-            ));
+            return Ok((json, proven.text() + &certification::text_lines(&proven.state.certified)));
         }
         if bytes.first() == Some(&SHARD_PROOF_VERSION) {
             let proven = sharded::verify(bytes, genesis, &self.demanded.policy(), &source)?;
             let network = genesis.header().network.to_string();
-            let text = format!(
-                "{}\nshard         network {network}, which had the bucket",
-                state_text(&proven)
-            );
+            let text = format!("{}\nshard         network {network}, which had the bucket", state_text(&proven));
             return Ok((with_fields(state_json(&proven), [("network", json!(network))]), text));
         }
         let proof = StateProof::decode(bytes).map_err(|error| not_a_proof(&source, error))?;
@@ -152,13 +146,9 @@ impl ProofArgs {
             StateQuery::Key(_) => &read_args.namespace,
             StateQuery::Prefix { namespace, .. } => namespace,
         };
-        let (sharding, _) = self
-            .fetch_shard_record(session, consistency, namespace, state.height)
-            .await?;
+        let (sharding, _) = self.fetch_shard_record(session, consistency, namespace, state.height).await?;
         if sharding.entries.iter().any(|it| ShardRecord::decode(&it.value).is_ok()) {
-            return Err(invalid_response(
-                "the namespace is sharded, but the node did not say so",
-            ));
+            return Err(invalid_response("the namespace is sharded, but the node did not say so"));
         }
         Ok(self.unsaved(state, bytes))
     }
@@ -173,13 +163,8 @@ impl ProofArgs {
         height: Height,
     ) -> Result<(VerifiedState, Vec<u8>), CliError> {
         let record = StateQuery::Key(system_key(&ShardRecord::key(namespace)));
-        let any_age = Self {
-            max_age: None,
-            ..self.clone()
-        };
-        any_age
-            .fetch_unsaved(session, consistency, &record, Some(height), 1)
-            .await
+        let any_age = Self { max_age: None, ..self.clone() };
+        any_age.fetch_unsaved(session, consistency, &record, Some(height), 1).await
     }
 
     /// Like [`Self::fetch_proof`], but returns only what is proven and the proof's bytes.
@@ -220,21 +205,13 @@ impl ProofArgs {
     }
 
     fn unsaved(&self, state: VerifiedState, bytes: Vec<u8>) -> ProvenRead {
-        ProvenRead {
-            state,
-            shard: None,
-            file: self.out.clone(),
-            bytes,
-        }
+        ProvenRead { state, shard: None, file: self.out.clone(), bytes }
     }
 
     fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<ProofResult<(VerifiedState, Vec<u8>)>, CliError> {
         let proof = StateProof::decode(&bytes)
             .map_err(|error| invalid_response(&format!("it is not a state proof: {error}")))?;
-        let verdict = proof.verify(
-            &session.genesis.block(),
-            &certification::verify_policy(self.trust, self.max_age),
-        );
+        let verdict = proof.verify(&session.genesis.block(), &certification::verify_policy(self.trust, self.max_age));
         Ok(verdict.map(|state| (state, bytes)))
     }
 }
@@ -257,10 +234,7 @@ impl ProvenRead {
         let height = json!({"height": self.state.height.to_string(), "bytes": self.bytes.len().to_string()});
         let height = certification::with_shard_network(height, self.shard.as_ref());
         let file = self.file.as_ref().map(|file| file.display().to_string());
-        with_fields(
-            with_fields(height, [("file", json!(file))]),
-            certification::json_fields(&self.state.certified),
-        )
+        with_fields(with_fields(height, [("file", json!(file))]), certification::json_fields(&self.state.certified))
     }
 
     /// The note on standard error that says what was proven.
@@ -271,10 +245,7 @@ impl ProvenRead {
 
     /// The line that names the saved proof, after a line break. Empty if it was not saved.
     pub(crate) fn file_line(&self) -> String {
-        let written = self
-            .file
-            .as_ref()
-            .map(|file| format!("\nproof         {}", file.display()));
+        let written = self.file.as_ref().map(|file| format!("\nproof         {}", file.display()));
         written.unwrap_or_default()
     }
 }
@@ -295,16 +266,9 @@ fn invalid_response(text: &str) -> CliError {
 fn state_json(proven: &VerifiedState) -> Value {
     let (namespace, query) = match &proven.question {
         StateQuery::Key(key) => (key.namespace(), json!({"key": bytes_json(key.key())})),
-        StateQuery::Prefix {
-            namespace,
-            prefix,
-            after,
-        } => {
+        StateQuery::Prefix { namespace, prefix, after } => {
             let after = after.as_ref().map(|after| bytes_json(after));
-            (
-                namespace.as_str(),
-                json!({"prefix": bytes_json(prefix), "after": after}),
-            )
+            (namespace.as_str(), json!({"prefix": bytes_json(prefix), "after": after}))
         }
     };
     let entries = proven.entries.iter().cloned().map(Entry::from);

@@ -36,10 +36,7 @@ pub(crate) fn require_one_ledger(source: &Path, hint: impl FnOnce(&[PathBuf]) ->
 /// The hint of a command that reads a node's data.
 pub(crate) fn each_node_hint(dirs: &[PathBuf]) -> String {
     let nodes = Vec::from_iter(dirs.iter().map(|dir| dir.join("node1").display().to_string()));
-    format!(
-        "run the command once for each shard, with the sources {}",
-        nodes.join(", ")
-    )
+    format!("run the command once for each shard, with the sources {}", nodes.join(", "))
 }
 
 /// The hint of a command that reads an archive.
@@ -57,10 +54,7 @@ pub(super) fn linked_hint(dirs: &[PathBuf]) -> String {
             _ => format!(" --linked {} {}", copy.display(), genesis.display()),
         }
     });
-    format!(
-        "stop the network, and verify all shards together: quipu verify {}",
-        String::from_iter(sources)
-    )
+    format!("stop the network, and verify all shards together: quipu verify {}", String::from_iter(sources))
 }
 
 /// Whether `transaction`, if it is applied, makes its ledger a shard.

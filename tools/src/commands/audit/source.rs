@@ -181,9 +181,7 @@ fn archive_blocks(archive: &Archive, from: Height, last: Height) -> Result<Block
     let name = archive.to_string();
     let in_source =
         move |error: ArchiveError| CliError::from(error).context(format_args!("cannot read the source {name}"));
-    Ok(Box::new(std::iter::from_fn(move || {
-        next().map_err(&in_source).transpose()
-    })))
+    Ok(Box::new(std::iter::from_fn(move || next().map_err(&in_source).transpose())))
 }
 
 fn damaged(error: impl fmt::Display) -> CliError {

@@ -126,11 +126,7 @@ impl Verification {
 
 impl Verify {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let page = self
-            .report
-            .as_deref()
-            .map(|path| ReportPage::begin(path, self))
-            .transpose()?;
+        let page = self.report.as_deref().map(|path| ReportPage::begin(path, self)).transpose()?;
         let result = self.verify(global, output);
         let written = page.map_or(Ok(()), |page| page.finish(result.as_ref()));
         let mut done = result?;
@@ -147,18 +143,13 @@ impl Verify {
     }
 
     fn sources(&self) -> impl Iterator<Item = &String> {
-        [&self.copy]
-            .into_iter()
-            .chain(&self.other)
-            .chain(self.linked.iter().step_by(2))
+        [&self.copy].into_iter().chain(&self.other).chain(self.linked.iter().step_by(2))
     }
 
     fn verify(&self, global: &GlobalArgs, output: Output) -> Result<Verification, CliError> {
         if !self.linked.is_empty() && (self.check.partial || !matches!(self.check.level, LevelArg::Replay)) {
-            return Err(
-                CliError::usage("--linked compares the ledgers' states, so it needs a replay of whole chains")
-                    .hint("omit --level and --partial"),
-            );
+            return Err(CliError::usage("--linked compares the ledgers' states, so it needs a replay of whole chains")
+                .hint("omit --level and --partial"));
         }
         for source in self.sources() {
             require_one_ledger(Path::new(source), linked_hint)?;
@@ -173,10 +164,7 @@ impl Verify {
         if let (ChainLocation::Export(file), Some(_)) = (&location, &self.other)
             && !file.is_file()
         {
-            let text = format!(
-                "{} can be read only once, but a comparison reads it twice",
-                file.display()
-            );
+            let text = format!("{} can be read only once, but a comparison reads it twice", file.display());
             return Err(CliError::usage(text).hint("save it to a file first"));
         }
         if let Some(dir) = &self.evidence {
@@ -200,16 +188,7 @@ impl Verify {
         let comparison = comparison.transpose()?;
         let mut done = self.conclude(&audit, witnessed, comparison.as_ref(), &ledgers);
         let name = ledger_name(Some(&self.check.against.genesis), &genesis);
-        ledgers.insert(
-            0,
-            AuditedLedger {
-                name,
-                genesis,
-                location,
-                audit,
-                activity,
-            },
-        );
+        ledgers.insert(0, AuditedLedger { name, genesis, location, audit, activity });
         if let Some(intents) = intents::IntentReport::of(&ledgers) {
             done.add("intents", intents.json(), &intents.text(), intents.check());
             done.lacks_ledgers |= intents.lacks_ledgers();
@@ -245,10 +224,7 @@ impl Verify {
         if let Some(witnessed) = witnessed.filter(|_| audit.report.ok()) {
             let later = audit.report.height.since(witnessed.block().0);
             done.text += &format!("\n{witnessed}\nnot witnessed {}", counted(later, "later block"));
-            let fields = [
-                ("witnessed", to_json(witnessed)),
-                ("not_witnessed", json!(later.to_string())),
-            ];
+            let fields = [("witnessed", to_json(witnessed)), ("not_witnessed", json!(later.to_string()))];
             done.json = with_fields(done.json, fields);
         }
         if let Some(other) = comparison {
@@ -303,11 +279,7 @@ impl Verify {
         output: Output,
     ) -> Result<ChainAudit, CliError> {
         let (mut check, block) = (self.check.clone(), witnessed.block());
-        let expected = check
-            .against
-            .expect
-            .replace(block)
-            .filter(|expected| *expected != block);
+        let expected = check.against.expect.replace(block).filter(|expected| *expected != block);
         if expected.is_some() && matches!(location, ChainLocation::Export(file) if !file.is_file()) {
             let text = "a pipe can be read only once, but --expect with --witnesses reads it twice";
             return Err(CliError::usage(text).hint("save it to a file first"));
@@ -342,13 +314,7 @@ impl Verify {
             let mut activity = self.report.as_ref().map(|_| Activity::new(&genesis));
             let audit = self.audit(&check, &location, activity.as_mut(), global, output)?;
             let name = ledger_name(Some(&check.against.genesis), &genesis);
-            audits.push(AuditedLedger {
-                name,
-                genesis,
-                location,
-                audit,
-                activity,
-            });
+            audits.push(AuditedLedger { name, genesis, location, audit, activity });
         }
         Ok(audits)
     }

@@ -140,13 +140,7 @@ impl Witnessed {
         output: Output,
     ) -> Result<Self, CliError> {
         let timeout = global.read_timeout();
-        let Collection {
-            cosignatures,
-            conflicts,
-            failures,
-            heads,
-            ..
-        } = block_on(async {
+        let Collection { cosignatures, conflicts, failures, heads, .. } = block_on(async {
             let collector = Collector::new(policy.clone())?;
             Ok(match block {
                 Some(block) => collector.collect(block.height, block.hash, timeout).await,
@@ -175,15 +169,9 @@ impl Witnessed {
                 "{name} is ahead, at block {height}; before a forced recovery, check the survivor with \
                  `quipu verify --expect {height}:{hash}`"
             )),
-            Err(error) => Some(format!(
-                "{name} has not reported its head, and may hold later blocks: {error}"
-            )),
+            Err(error) => Some(format!("{name} has not reported its head, and may hold later blocks: {error}")),
         }));
-        Ok(Self {
-            conflicts,
-            heads: views,
-            ..Self::verify(cosignatures, policy, block).map_err(not_witnessed)?
-        })
+        Ok(Self { conflicts, heads: views, ..Self::verify(cosignatures, policy, block).map_err(not_witnessed)? })
     }
 
     /// Verifies the cosignatures in `file` offline. If `block` is given, they must be of that block.
@@ -199,9 +187,7 @@ impl Witnessed {
         let bytes = input::read(file, MAX_COSIGNATURES_BYTES).map_err(|error| not_witnessed(error.message))?;
         let bytes = bytes.ok_or_else(|| invalid(&"the file is too large for cosignatures"))?;
         let decoded = Cosignatures::decode(&bytes).map_err(CosignatureError::Malformed);
-        decoded
-            .and_then(|decoded| Self::verify(decoded, &policy, block))
-            .map_err(|error| invalid(&error))
+        decoded.and_then(|decoded| Self::verify(decoded, &policy, block)).map_err(|error| invalid(&error))
     }
 
     fn verify(
@@ -243,10 +229,7 @@ impl fmt::Display for Witnessed {
         let (height, listed, needed) = (&self.height, self.listed, &self.threshold);
         let names = Vec::from_iter(self.witnesses.iter().map(|witness| witness.name.as_str()));
         let (count, names) = (names.len(), names.join(", "));
-        write!(
-            f,
-            "witnessed     block {height} by {count} of {listed} witnesses ({needed} needed): {names}"
-        )
+        write!(f, "witnessed     block {height} by {count} of {listed} witnesses ({needed} needed): {names}")
     }
 }
 

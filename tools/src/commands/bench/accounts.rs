@@ -33,9 +33,7 @@ pub(super) async fn preload(client: &Client, plan: &BenchPlan, timeout: Duration
     let entry_bytes = plan.value_bytes.saturating_add(DIGITS).saturating_add(100);
     let batch_size = PRELOAD_BATCH_BYTES.checked_div(entry_bytes).unwrap_or(1).clamp(1, 256);
     let ranks = plan.space.ranks_in_key_order();
-    let batches = ranks
-        .chunks(batch_size)
-        .map(|ranks| (&plan.signer, Ok(initial_puts(plan, ranks))));
+    let batches = ranks.chunks(batch_size).map(|ranks| (&plan.signer, Ok(initial_puts(plan, ranks))));
     apply_batches(client, batches, timeout).await
 }
 
@@ -69,12 +67,7 @@ impl Account {
     pub(super) fn from_entry(entry: Entry) -> Result<Self, CliError> {
         let balance = balance(&entry.value)?;
         let filler = entry.value.get(DIGITS..).unwrap_or_default().to_vec();
-        Ok(Self {
-            key: entry.key,
-            version: entry.version,
-            balance,
-            filler,
-        })
+        Ok(Self { key: entry.key, version: entry.version, balance, filler })
     }
 }
 
@@ -102,9 +95,7 @@ pub(super) fn transfer(plan: &BenchPlan, from: Account, to: Account) -> Vec<Oper
 /// Scans all accounts, and checks that their number and the sum of their balances are unchanged.
 pub(super) async fn check_total_balance(client: &Client, plan: &BenchPlan, timeout: Duration) -> Result<(), CliError> {
     let (prefix, options) = (plan.space.prefix(), ReadOptions::default());
-    let accounts = client
-        .scan(&plan.namespace, prefix.as_bytes(), &options, timeout)
-        .await?;
+    let accounts = client.scan(&plan.namespace, prefix.as_bytes(), &options, timeout).await?;
     let (mut sum, found) = (0_u64, accounts.items.len() as u64);
     for entry in &accounts.items {
         sum = sum.saturating_add(balance(&entry.value)?);
@@ -129,12 +120,9 @@ fn value(balance: u64, filler: &[u8]) -> Vec<u8> {
 
 fn balance(value: &[u8]) -> Result<u64, CliError> {
     let digits = value.get(..DIGITS).and_then(|digits| str::from_utf8(digits).ok());
-    digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| {
-        CliError::general(
-            "internal",
-            "the value of a benchmark account does not start with a balance",
-        )
-    })
+    digits
+        .and_then(|digits| digits.parse().ok())
+        .ok_or_else(|| CliError::general("internal", "the value of a benchmark account does not start with a balance"))
 }
 
 #[cfg(test)]

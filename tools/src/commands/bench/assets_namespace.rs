@@ -48,14 +48,9 @@ pub(super) fn ensure(
                 .hint("choose a writer's key with --key, or grant access with `quipu namespace set-writers`"))
         }
         (None, None | Some(Policy::Assets)) if name.as_str() == DEFAULT_NAME && is_development(global, &membership) => {
-            output.note(format_args!(
-                "adding the assets namespace '{name}' to this development network"
-            ));
+            output.note(format_args!("adding the assets namespace '{name}' to this development network"));
             namespace::add_for_everyone(global, identity, name, Policy::Assets, output.as_notes())?;
-            Ok(NetworkChanges {
-                added_namespace: true,
-                upgraded_chain: governance.level < Level::POLICIES,
-            })
+            Ok(NetworkChanges { added_namespace: true, upgraded_chain: governance.level < Level::POLICIES })
         }
         (None, None | Some(Policy::Assets)) => {
             let text = format!("payments need an assets namespace, and this network has no namespace '{name}'");

@@ -57,11 +57,7 @@ struct BaselineNode<'a> {
 
 impl<'a> BaselineNode<'a> {
     fn new(dir: &Path, puts: &'a [PutSignatures]) -> io::Result<Self> {
-        Ok(Self {
-            socket: socket()?,
-            file: tempfile::tempfile_in(dir)?,
-            puts,
-        })
+        Ok(Self { socket: socket()?, file: tempfile::tempfile_in(dir)?, puts })
     }
 
     fn signed(&self, number: u64) -> io::Result<&PutSignatures> {
@@ -135,11 +131,7 @@ pub(super) fn measure_bare_put(dir: &Path, nodes: usize, transactions: &[SignedT
     let with_block = |transaction: &SignedTransaction| {
         let sender = transaction.signed_hash();
         let hash = Hash::of(Context::Header, &[sender.hash.as_bytes()]);
-        let block = SignedHash {
-            key: key.public(),
-            hash,
-            signature: key.sign(&hash),
-        };
+        let block = SignedHash { key: key.public(), hash, signature: key.sign(&hash) };
         (sender, block)
     };
     let puts: Vec<PutSignatures> = transactions.iter().map(with_block).collect();
@@ -178,8 +170,5 @@ fn send(client: &UdpSocket, leader: SocketAddr) -> io::Result<BarePut> {
     }
     latencies.sort_unstable();
     let percentile = |percent: usize| latencies.get(latencies.len().saturating_mul(percent) / 100).copied();
-    Ok(BarePut {
-        p50: percentile(50).unwrap_or_default(),
-        p99: percentile(99).unwrap_or_default(),
-    })
+    Ok(BarePut { p50: percentile(50).unwrap_or_default(), p99: percentile(99).unwrap_or_default() })
 }

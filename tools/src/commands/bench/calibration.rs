@@ -56,20 +56,13 @@ pub(super) fn measure(
 }
 
 fn measure_verify_rate(transactions: &[SignedTransaction]) -> Result<f64, CliError> {
-    let signatures: Vec<SignedHash> = transactions
-        .iter()
-        .cycle()
-        .take(SIGNATURES_PER_ROUND)
-        .map(SignedTransaction::signed_hash)
-        .collect();
+    let signatures: Vec<SignedHash> =
+        transactions.iter().cycle().take(SIGNATURES_PER_ROUND).map(SignedTransaction::signed_hash).collect();
     let started = Instant::now();
     let mut checked = 0_u64;
     while started.elapsed() < CALIBRATION_TIME {
         if !signatures.par_chunks(BATCH_SIZE).all(verify_batch) {
-            return Err(CliError::general(
-                "internal",
-                "a signature that was just made does not verify",
-            ));
+            return Err(CliError::general("internal", "a signature that was just made does not verify"));
         }
         checked = checked.saturating_add(u64::try_from(signatures.len()).unwrap_or(u64::MAX));
     }
@@ -82,9 +75,7 @@ fn measure_fsync_rate(dir: &Path) -> Result<f64, CliError> {
     let started = Instant::now();
     let mut written = 0_u64;
     while started.elapsed() < CALIBRATION_TIME {
-        file.write_all(&WRITE_PAYLOAD)
-            .and_then(|()| file.sync_data())
-            .map_err(failed)?;
+        file.write_all(&WRITE_PAYLOAD).and_then(|()| file.sync_data()).map_err(failed)?;
         written = written.saturating_add(1);
     }
     Ok(super::per_second(written, started.elapsed()))

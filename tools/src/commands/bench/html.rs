@@ -60,11 +60,7 @@ type Column = (&'static str, &'static str, Option<fn(f64) -> String>);
 
 fn table(columns: &[Column], rows: &[Value]) -> String {
     let mut out = "<div class=\"scroll\"><table><tr>".to_owned();
-    out.extend(
-        columns
-            .iter()
-            .map(|(heading, ..)| format!("<th>{}</th>", escape_html(heading))),
-    );
+    out.extend(columns.iter().map(|(heading, ..)| format!("<th>{}</th>", escape_html(heading))));
     out.push_str("</tr>");
     for row in rows {
         let cells = columns.iter().map(|(_, pointer, format)| {
@@ -107,16 +103,8 @@ fn render_overview(runs: &[Value]) -> String {
         ("p99", "/report/latency_us/p99", Some(format_micros)),
         ("failed", "/report/failed", Some(format_short)),
         ("rejected", "/report/rejected", Some(format_short)),
-        (
-            "bytes/tx, leader",
-            "/leader/written_per_transaction",
-            Some(format_short),
-        ),
-        (
-            "cpu µs/tx, leader",
-            "/leader/cpu_us_per_transaction",
-            Some(format_short),
-        ),
+        ("bytes/tx, leader", "/leader/written_per_transaction", Some(format_short)),
+        ("cpu µs/tx, leader", "/leader/cpu_us_per_transaction", Some(format_short)),
     ];
     table(columns, &Vec::from_iter(runs.iter().map(with_leader)))
 }
@@ -140,11 +128,7 @@ fn render_comparison(rows: Option<&Value>) -> String {
 }
 
 fn render_run(name: &str, report: &Value) -> String {
-    let title = if name.is_empty() {
-        text_at(report, "/workload")
-    } else {
-        escape_html(name)
-    };
+    let title = if name.is_empty() { text_at(report, "/workload") } else { escape_html(name) };
     let workload = describe_workload(report, |pointer| text_at(report, pointer));
     let mut out = format!("<h2>{title}</h2><p>{workload}</p>");
     out.push_str("<div class=\"tiles\">");
@@ -190,9 +174,7 @@ fn render_timeline(report: &Value) -> String {
         return String::new();
     };
     let all = ["committed", "failed", "rejected", "reads"].map(|name| {
-        let counts = seconds
-            .iter()
-            .map(|second| second.get(name).and_then(Value::as_f64).unwrap_or(0.0));
+        let counts = seconds.iter().map(|second| second.get(name).and_then(Value::as_f64).unwrap_or(0.0));
         let points = (0..3_600_u32).map(f64::from).zip(counts).collect();
         Series { name, points }
     });
@@ -217,16 +199,10 @@ fn render_latencies(report: &Value) -> String {
             })
             .collect()
     };
-    let all = [
-        ("transactions", "/latency_curve_us"),
-        ("reads", "/reads/latency_curve_us"),
-    ];
+    let all = [("transactions", "/latency_curve_us"), ("reads", "/reads/latency_curve_us")];
     let all: Vec<Series<'_>> = all
         .into_iter()
-        .map(|(name, pointer)| Series {
-            name,
-            points: curve(pointer),
-        })
+        .map(|(name, pointer)| Series { name, points: curve(pointer) })
         .filter(|series| !series.points.is_empty())
         .collect();
     let values = || y_values(&all).map(|y| 10_f64.powf(y));
@@ -234,16 +210,8 @@ fn render_latencies(report: &Value) -> String {
         return String::new();
     }
     let labels = ["0 %", "90 %", "99 %", "99.9 %", "99.99 %", "100 %"].map(str::to_owned);
-    let x = Axis {
-        low: 0.0,
-        high: 5.0,
-        ticks: (0..6_u8).map(f64::from).zip(labels).collect(),
-    };
-    let y = Axis::logarithmic(
-        values().fold(f64::MAX, f64::min),
-        values().fold(0.0, f64::max),
-        format_micros,
-    );
+    let x = Axis { low: 0.0, high: 5.0, ticks: (0..6_u8).map(f64::from).zip(labels).collect() };
+    let y = Axis::logarithmic(values().fold(f64::MAX, f64::min), values().fold(0.0, f64::max), format_micros);
     titled_chart("Latency by percentile", &x, &y, &all)
 }
 
@@ -261,10 +229,7 @@ fn render_limits(report: &Value) -> String {
         bar("signing", of("/signing/per_s")),
         bar("committed", of("/rate")),
     ];
-    format!(
-        "<h3>Compared with the limits of the machine</h3>{}\n",
-        bar_chart("Limits", &all)
-    )
+    format!("<h3>Compared with the limits of the machine</h3>{}\n", bar_chart("Limits", &all))
 }
 
 /// Renders the resource use of each process, and the time in each pipeline stage of the leader.
@@ -303,11 +268,7 @@ fn render_processes(report: &Value) -> String {
     out.push_str("<h3>Processes</h3>");
     out.push_str(&table(columns, all));
     for process in all {
-        let _ = write!(
-            out,
-            "<details><summary>{} in detail</summary>",
-            text_at(process, "/name")
-        );
+        let _ = write!(out, "<details><summary>{} in detail</summary>", text_at(process, "/name"));
         out.push_str(&render_stages(process));
         out.push_str(&render_threads(process));
         out.push_str("</details>\n");
@@ -393,10 +354,6 @@ mod tests {
         let page = render_page(&document);
         assert!(page.matches("&lt;img").count() > 8);
         assert_eq!(page.matches("<svg").count(), 2, "the course and the latencies");
-        assert_eq!(
-            page.matches("<polyline").count(),
-            4,
-            "committed, failed; transactions, reads"
-        );
+        assert_eq!(page.matches("<polyline").count(), 4, "committed, failed; transactions, reads");
     }
 }

@@ -154,10 +154,7 @@ mod tests {
             // The share of the first rank, from the definition.
             let total: f64 = (1..=1_000).map(|rank| f64::from(rank).powf(-exponent)).sum();
             let share = times[0] as f64 / 200_000.0;
-            assert!(
-                (share * total - 1.0).abs() < 0.05,
-                "exponent {exponent}: a share of {share}"
-            );
+            assert!((share * total - 1.0).abs() < 0.05, "exponent {exponent}: a share of {share}");
         }
     }
 
@@ -183,22 +180,13 @@ mod tests {
     #[test]
     fn uniform_draws_every_rank_about_as_often() {
         let times = drawn(KeyDistribution::Uniform, 100, 0.99, 7);
-        assert!(
-            times.iter().all(|times| (1_700..2_300).contains(times)),
-            "2000 each is what is even: {times:?}"
-        );
+        assert!(times.iter().all(|times| (1_700..2_300).contains(times)), "2000 each is what is even: {times:?}");
     }
 
     #[test]
     fn the_same_seed_draws_the_same_and_no_two_ranks_share_a_key() {
-        assert_eq!(
-            drawn(KeyDistribution::Zipf, 50, 0.99, 1),
-            drawn(KeyDistribution::Zipf, 50, 0.99, 1)
-        );
-        assert_ne!(
-            drawn(KeyDistribution::Zipf, 50, 0.99, 1),
-            drawn(KeyDistribution::Zipf, 50, 0.99, 2)
-        );
+        assert_eq!(drawn(KeyDistribution::Zipf, 50, 0.99, 1), drawn(KeyDistribution::Zipf, 50, 0.99, 1));
+        assert_ne!(drawn(KeyDistribution::Zipf, 50, 0.99, 1), drawn(KeyDistribution::Zipf, 50, 0.99, 2));
         let space = KeySpace::new("bench/".to_owned(), KeyDistribution::Uniform, 10_000, 1.0).unwrap();
         let keys: std::collections::HashSet<_> = (0..10_000).map(|rank| space.key(rank)).collect();
         assert_eq!(keys.len(), 10_000);

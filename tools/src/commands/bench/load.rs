@@ -109,9 +109,7 @@ impl LoadGenerator {
         });
         match schedule {
             None => {
-                let senders: JoinSet<()> = (0..clients)
-                    .map(|_| Arc::clone(&shared).run_closed_loop_client())
-                    .collect();
+                let senders: JoinSet<()> = (0..clients).map(|_| Arc::clone(&shared).run_closed_loop_client()).collect();
                 senders.join_all().await;
             }
             Some(schedule) => Arc::clone(&shared).run_open_loop(schedule, clients).await,
@@ -134,11 +132,7 @@ impl LoadGenerator {
 impl RunState {
     /// Runs one client of a closed loop.
     async fn run_closed_loop_client(self: Arc<Self>) {
-        while self
-            .load
-            .duration
-            .is_none_or(|duration| self.started.elapsed() < duration)
-        {
+        while self.load.duration.is_none_or(|duration| self.started.elapsed() < duration) {
             let (Some(step), Some(client)) = (self.next_step().await, self.next_connection()) else {
                 return;
             };
@@ -314,11 +308,7 @@ impl RunState {
         timeout: Duration,
     ) -> StepOutcome {
         self.update_stats(|stats| stats.resent = stats.resent.saturating_add(1));
-        match client
-            .submit_until_final(transaction, false, timeout)
-            .await
-            .map_err(final_rejection)
-        {
+        match client.submit_until_final(transaction, false, timeout).await.map_err(final_rejection) {
             Ok(status) => self.outcome_of_executed(client, &status).await,
             Err(Ok(rejection)) => StepOutcome::Rejected(rejection.into()),
             Err(Err(error)) => StepOutcome::Unresolved(error),

@@ -98,11 +98,8 @@ impl BenchAsset {
         let name = Name::new(space.prefix().trim_end_matches('/'))?;
         let label = Some(to_name(space.key(space.count.saturating_add(1)))?);
         let owner = owners.first().expect("a run has a sender").clone();
-        let definition = AssetDefinition {
-            issuer: Account { owner, label },
-            decimals: Decimals::try_from(DECIMALS)?,
-            cap: None,
-        };
+        let definition =
+            AssetDefinition { issuer: Account { owner, label }, decimals: Decimals::try_from(DECIMALS)?, cap: None };
         let too_long = || CliError::usage(format!("the name '{namespace}' is too long for an assets namespace"));
         Ok(Self {
             namespace: namespace.clone(),
@@ -128,9 +125,7 @@ impl BenchAsset {
     /// The number of the sender that owns an account, from zero.
     fn sender_of(&self, rank: u64) -> u64 {
         let senders = u64::try_from(self.owners.len()).unwrap_or(u64::MAX);
-        rank.checked_rem(senders)
-            .filter(|_| rank < self.hot_rank())
-            .unwrap_or(0)
+        rank.checked_rem(senders).filter(|_| rank < self.hot_rank()).unwrap_or(0)
     }
 
     /// The number of the sender that must sign a payment.
@@ -139,24 +134,16 @@ impl BenchAsset {
     }
 
     fn owner(&self, rank: u64) -> &Owner {
-        let owner = usize::try_from(self.sender_of(rank))
-            .ok()
-            .and_then(|sender| self.owners.get(sender));
+        let owner = usize::try_from(self.sender_of(rank)).ok().and_then(|sender| self.owners.get(sender));
         owner.expect("a sender's number is below the number of owners")
     }
 
     fn account(&self, rank: u64) -> Result<Account, CliError> {
-        Ok(Account {
-            owner: self.owner(rank).clone(),
-            label: Some(to_name(self.space.key(rank))?),
-        })
+        Ok(Account { owner: self.owner(rank).clone(), label: Some(to_name(self.space.key(rank))?) })
     }
 
     fn instruction(&self, owner: &Owner, id: Vec<u8>, action: AssetAction) -> Result<Operation, CliError> {
-        let id = InstructionId {
-            owner: owner.clone(),
-            id: to_name(id)?,
-        };
+        let id = InstructionId { owner: owner.clone(), id: to_name(id)? };
         let asset = self.name.clone();
         Ok(Instruction { asset, action }.to_put(&self.namespace, &id))
     }
@@ -202,10 +189,7 @@ impl BenchAsset {
     }
 
     fn fund(&self, rank: u64) -> Result<Operation, CliError> {
-        let (issuer, id) = (
-            &self.definition.issuer,
-            [self.space.key(rank).as_slice(), b"/issue"].concat(),
-        );
+        let (issuer, id) = (&self.definition.issuer, [self.space.key(rank).as_slice(), b"/issue"].concat());
         self.instruction(&issuer.owner, id, transfer(issuer.clone(), self.account(rank)?, FUNDS)?)
     }
 
@@ -243,9 +227,7 @@ impl BenchAsset {
     ) -> Result<(), CliError> {
         let (mut options, mut balances) = (ReadOptions::default(), HashMap::new());
         for owner in &self.owners {
-            let listing = client
-                .scan(&self.balances, &self.record_prefix(owner)?, &options, timeout)
-                .await?;
+            let listing = client.scan(&self.balances, &self.record_prefix(owner)?, &options, timeout).await?;
             options.at = Some(listing.height);
             for entry in listing.items {
                 let balance = asset::decode(&entry.value).map_err(|_| quipu_client::ReadError::Mismatch)?;
@@ -267,10 +249,7 @@ impl BenchAsset {
     }
 
     fn record_key(&self, rank: u64) -> Result<Vec<u8>, CliError> {
-        Ok(codec::encode(&RecordKey::Account(
-            self.account(rank)?,
-            self.name.clone(),
-        )))
+        Ok(codec::encode(&RecordKey::Account(self.account(rank)?, self.name.clone())))
     }
 
     fn compare(&self, balances: &HashMap<Vec<u8>, Balance>, paid: Option<&NetAmounts>) -> Result<(), CliError> {
@@ -335,63 +314,35 @@ mod tests {
             assert!(payments.iter().all(|payment| payment.from != payment.to));
             let pays = payments.iter().filter(|payment| payment.from == 2).count();
             let is_paid = payments.iter().filter(|payment| payment.to == 2).count();
-            assert!(
-                each_way.contains(&pays) && each_way.contains(&is_paid),
-                "{percent}: {pays}, {is_paid}"
-            );
+            assert!(each_way.contains(&pays) && each_way.contains(&is_paid), "{percent}: {pays}, {is_paid}");
         }
     }
 
     #[test]
     fn a_payment_has_its_guards_so_that_its_receipt_explains_it() {
-        let payment = RankedPayment {
-            from: 0,
-            to: 1,
-            units: 1_250,
-        };
+        let payment = RankedPayment { from: 0, to: 1, units: 1_250 };
         let operations = asset(2, 0).operations(7, payment).unwrap();
         assert_eq!(operations.len(), 3);
         let words = asset::instructions_in(&operations).remove(0).to_string();
-        assert!(
-            words.starts_with("payment of 12.50 bench/run from client/bench/run/"),
-            "{words}"
-        );
-        assert!(
-            words.contains("(id bench/run/00000007, namespace cash, issuer "),
-            "{words}"
-        );
+        assert!(words.starts_with("payment of 12.50 bench/run from client/bench/run/"), "{words}");
+        assert!(words.contains("(id bench/run/00000007, namespace cash, issuer "), "{words}");
     }
 
     #[test]
     fn created_money_and_lost_or_repeated_payments_are_found() {
         let (asset, funds) = (asset(2, 0), i128::from(FUNDS));
         let mut paid = NetAmounts::default();
-        paid.record(RankedPayment {
-            from: 2,
-            to: 0,
-            units: 5,
-        });
+        paid.record(RankedPayment { from: 2, to: 0, units: 5 });
         let check = |changes: [i128; 3], paid| {
             let amounts = changes.map(|change| funds + change).into_iter().chain([-3 * funds]);
-            let record = |(rank, available)| {
-                (
-                    asset.record_key(rank).unwrap(),
-                    Balance {
-                        available,
-                        ..Balance::default()
-                    },
-                )
-            };
+            let record =
+                |(rank, available)| (asset.record_key(rank).unwrap(), Balance { available, ..Balance::default() });
             let checked = asset.compare(&(0..).zip(amounts).map(record).collect(), paid);
             checked.map_err(|error| error.message)
         };
         assert_eq!(check([5, 0, -5], Some(&paid)), Ok(()));
         for changes in [[0, 0, 0], [10, 0, -10], [5, -5, 0]] {
-            assert!(
-                check(changes, Some(&paid))
-                    .unwrap_err()
-                    .contains("acknowledged payments leave")
-            );
+            assert!(check(changes, Some(&paid)).unwrap_err().contains("acknowledged payments leave"));
             assert_eq!(check(changes, None), Ok(()));
         }
         assert!(check([5, 0, 0], None).unwrap_err().contains("sum to 0.05"));

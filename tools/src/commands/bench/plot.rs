@@ -40,9 +40,7 @@ impl Axis {
         let ten = 10_f64.powf(rough.log10().floor());
         let steps = [1.0, 2.0, 2.5, 5.0, 10.0].map(|step| step * ten);
         let step = steps.into_iter().find(|step| *step >= rough).unwrap_or(rough);
-        let marks = (0..=4_u32)
-            .map(|index| f64::from(index) * step)
-            .filter(|at| *at <= high * 1.001);
+        let marks = (0..=4_u32).map(|index| f64::from(index) * step).filter(|at| *at <= high * 1.001);
         Self {
             low: 0.0,
             high: high * 1.05,
@@ -55,11 +53,7 @@ impl Axis {
     pub(super) fn logarithmic(low: f64, high: f64, text: impl Fn(f64) -> String) -> Self {
         let (low, high) = (low.max(1.0).log10().floor(), high.max(10.0).log10().ceil());
         let decades = (0..12_u32).map(|index| low + f64::from(index)).filter(|at| *at <= high);
-        Self {
-            low,
-            high,
-            ticks: decades.map(|at| (at, text(10_f64.powf(at)))).collect(),
-        }
+        Self { low, high, ticks: decades.map(|at| (at, text(10_f64.powf(at)))).collect() }
     }
 
     /// Returns the position of a value on the axis, from 0 to 1.
@@ -127,10 +121,7 @@ pub(super) struct Bar {
 /// Renders horizontal bars, scaled so that the longest fills the width.
 pub(super) fn bar_chart(title: &str, bars: &[Bar]) -> String {
     let longest = bars.iter().map(|bar| bar.parts.iter().sum::<f64>()).fold(0.0, f64::max);
-    let mut out = format!(
-        "<div class=\"bars\" role=\"img\" aria-label=\"{}\">",
-        escape_html(title)
-    );
+    let mut out = format!("<div class=\"bars\" role=\"img\" aria-label=\"{}\">", escape_html(title));
     for bar in bars {
         let [first, second] = bar.parts.map(|part| 100.0 * part / longest.max(f64::MIN_POSITIVE));
         let _ = write!(
@@ -180,27 +171,13 @@ mod tests {
         let nasty = "<script>alert('x' & \"y\")</script>";
         let safe = "&lt;script&gt;alert(&#39;x&#39; &amp; &quot;y&quot;)&lt;/script&gt;";
         assert_eq!(escape_html(nasty), safe);
-        let axis = || Axis {
-            low: 0.0,
-            high: 1.0,
-            ticks: vec![(0.5, nasty.to_owned())],
-        };
-        let series = [Series {
-            name: nasty,
-            points: vec![(0.0, f64::NAN), (0.1, 0.2), (f64::INFINITY, 0.3)],
-        }];
-        let bar = Bar {
-            name: nasty.to_owned(),
-            parts: [f64::NAN, 1.0],
-            text: nasty.to_owned(),
-        };
+        let axis = || Axis { low: 0.0, high: 1.0, ticks: vec![(0.5, nasty.to_owned())] };
+        let series = [Series { name: nasty, points: vec![(0.0, f64::NAN), (0.1, 0.2), (f64::INFINITY, 0.3)] }];
+        let bar = Bar { name: nasty.to_owned(), parts: [f64::NAN, 1.0], text: nasty.to_owned() };
         let drawn = line_chart(nasty, &axis(), &axis(), &series) + &bar_chart(nasty, &[bar]);
         assert!(!drawn.contains("<script") && !drawn.contains("alert('"), "{drawn}");
         assert_eq!(drawn.matches(safe).count(), 8);
-        assert!(
-            !drawn.contains("inf") && drawn.matches("points=\"").count() == 1,
-            "{drawn}"
-        );
+        assert!(!drawn.contains("inf") && drawn.matches("points=\"").count() == 1, "{drawn}");
     }
 
     #[test]
@@ -215,9 +192,6 @@ mod tests {
         let texts = |axis: &Axis| Vec::from_iter(axis.ticks.iter().map(|(_, label)| label.as_str())).join(" ");
         assert_eq!(texts(&Axis::linear(18_000.0, "/s")), "0/s 5.0k/s 10k/s 15k/s");
         assert_eq!(texts(&Axis::linear(0.0, "")), "0 0.250 0.500 0.750 1");
-        assert_eq!(
-            texts(&Axis::logarithmic(80.0, 20_000.0, format_micros)),
-            "10 µs 100 µs 1 ms 10 ms 100 ms"
-        );
+        assert_eq!(texts(&Axis::logarithmic(80.0, 20_000.0, format_micros)), "10 µs 100 µs 1 ms 10 ms 100 ms");
     }
 }

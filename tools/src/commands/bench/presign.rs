@@ -47,15 +47,8 @@ pub(super) enum BenchStep {
 
 /// A generated step that may still need signing.
 enum UnsignedStep<'p> {
-    Payment {
-        asset: &'p BenchAsset,
-        number: u64,
-        payment: RankedPayment,
-    },
-    Puts {
-        number: u64,
-        puts: Vec<Operation>,
-    },
+    Payment { asset: &'p BenchAsset, number: u64, payment: RankedPayment },
+    Puts { number: u64, puts: Vec<Operation> },
     Ready(BenchStep),
 }
 
@@ -135,9 +128,7 @@ impl BenchPlan {
         let mut rng = BenchRng::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
         let first = chunk.saturating_mul(self.chunk_steps());
         let last = first.saturating_add(self.chunk_steps()).min(self.count);
-        (first..last)
-            .map(|number| self.generate_step(number, &mut rng))
-            .collect()
+        (first..last).map(|number| self.generate_step(number, &mut rng)).collect()
     }
 
     fn generate_step(&self, number: u64, rng: &mut BenchRng) -> UnsignedStep<'_> {
@@ -317,11 +308,9 @@ impl StepQueue {
         let state = self.state.lock();
         match &state.failed {
             Some(error) => Err(error.clone()),
-            None => Ok(SigningStats {
-                presigned: self.presigned,
-                duration: self.signing_time,
-                underruns: state.underruns,
-            }),
+            None => {
+                Ok(SigningStats { presigned: self.presigned, duration: self.signing_time, underruns: state.underruns })
+            }
         }
     }
 }
@@ -344,11 +333,7 @@ pub(super) mod tests {
 
     /// A plan with a network of its own.
     pub(crate) fn plan(workload: Workload, count: u64, value_bytes: usize) -> BenchPlan {
-        let keys = if workload == Workload::Put {
-            KeyDistribution::Fresh
-        } else {
-            KeyDistribution::Zipf
-        };
+        let keys = if workload == Workload::Put { KeyDistribution::Fresh } else { KeyDistribution::Zipf };
         BenchPlan {
             workload,
             space: KeySpace::new("bench/".to_owned(), keys, 100, 0.99).unwrap(),
@@ -379,31 +364,19 @@ pub(super) mod tests {
 
     #[test]
     fn presigned_steps_fit_into_memory() {
-        for (value_bytes, wanted, ahead) in [
-            (200, 300_000, 300_000),
-            (200_000, 300_000, 1_024),
-            (0, 4_000_000, 447_488),
-        ] {
-            assert_eq!(
-                plan(Workload::Put, wanted, value_bytes).presign_limits().0,
-                ahead,
-                "{value_bytes}"
-            );
+        for (value_bytes, wanted, ahead) in
+            [(200, 300_000, 300_000), (200_000, 300_000, 1_024), (0, 4_000_000, 447_488)]
+        {
+            assert_eq!(plan(Workload::Put, wanted, value_bytes).presign_limits().0, ahead, "{value_bytes}");
         }
     }
 
     #[test]
     fn steps_beyond_the_memory_limit_are_signed_during_the_run_and_each_comes_once() {
         let all = plan(Workload::Put, 3 * CHUNK_STEPS + 5, 8);
-        let plan = Arc::new(BenchPlan {
-            memory: 1,
-            ..all.clone()
-        });
+        let plan = Arc::new(BenchPlan { memory: 1, ..all.clone() });
         assert_eq!(plan.presign_limits(), (CHUNK_STEPS, 1), "one chunk at least");
-        let plan = Arc::new(BenchPlan {
-            memory: 2 * CHUNK_STEPS * 616,
-            ..all.clone()
-        });
+        let plan = Arc::new(BenchPlan { memory: 2 * CHUNK_STEPS * 616, ..all.clone() });
         assert_eq!(plan.presign_limits(), (CHUNK_STEPS, 1));
         let supply = StepQueue::prepare(&plan).unwrap();
         assert_eq!(supply.signing_stats().unwrap().presigned, CHUNK_STEPS);
@@ -422,32 +395,20 @@ pub(super) mod tests {
 
     #[test]
     fn large_transactions_stay_within_the_memory_and_repeat_no_key() {
-        let plan = Arc::new(BenchPlan {
-            operations: 100,
-            memory: 2 << 20,
-            ..plan(Workload::Put, 95, 200)
-        });
+        let plan = Arc::new(BenchPlan { operations: 100, memory: 2 << 20, ..plan(Workload::Put, 95, 200) });
         let queue = StepQueue::prepare(&plan).unwrap();
         let presigned = queue.signing_stats().unwrap().presigned;
         let mut keys = Vec::new();
         for step in drain(&queue) {
-            let BenchStep::Put(signed) = step else {
-                panic!("{step:?}")
-            };
+            let BenchStep::Put(signed) = step else { panic!("{step:?}") };
             // A transaction is in memory twice: decoded and encoded.
-            assert!(
-                presigned * 2 * signed.bytes().len() as u64 <= plan.memory,
-                "{presigned}"
-            );
+            assert!(presigned * 2 * signed.bytes().len() as u64 <= plan.memory, "{presigned}");
             keys.extend(signed.body().operations.iter().map(|put| match put {
                 Operation::Put { key, .. } => key.clone(),
                 other => panic!("{other:?}"),
             }));
         }
-        assert!(
-            keys.into_iter()
-                .eq((0..9_500).map(|number| plan.space.fresh_key(number)))
-        );
+        assert!(keys.into_iter().eq((0..9_500).map(|number| plan.space.fresh_key(number))));
     }
 
     #[test]
@@ -461,11 +422,7 @@ pub(super) mod tests {
         });
         assert_eq!(ahead.count(), 10);
         assert!(matches!(supply.take(), NextStep::NotYet));
-        assert_eq!(
-            supply.signing_stats().unwrap().underruns,
-            1,
-            "the second asking is the same dry spell"
-        );
+        assert_eq!(supply.signing_stats().unwrap().underruns, 1, "the second asking is the same dry spell");
         sender.send(Ok(vec![BenchStep::Read(vec![1])])).unwrap();
         assert!(matches!(supply.take(), NextStep::Step(BenchStep::Read(_))));
         assert!(matches!(supply.take(), NextStep::NotYet));
@@ -477,10 +434,7 @@ pub(super) mod tests {
     #[test]
     fn the_next_seed_repeats_no_chunk() {
         let first_value = |(seed, chunk)| {
-            let plan = BenchPlan {
-                seed,
-                ..plan(Workload::Put, 2 * CHUNK_STEPS, 16)
-            };
+            let plan = BenchPlan { seed, ..plan(Workload::Put, 2 * CHUNK_STEPS, 16) };
             match plan.generate_chunk(chunk).remove(0) {
                 UnsignedStep::Puts { mut puts, .. } => match puts.remove(0) {
                     Operation::Put { value, .. } => value,
@@ -499,9 +453,7 @@ pub(super) mod tests {
         let reads = steps.iter().filter(|step| matches!(step, BenchStep::Read(_))).count();
         assert!((2_700..3_300).contains(&reads), "{reads} of 10000, 30 % wanted");
         for step in drain(&StepQueue::prepare(&Arc::new(plan(Workload::Transfer, 5_000, 8))).unwrap()) {
-            let BenchStep::Transfer { from, to } = step else {
-                panic!("{step:?}")
-            };
+            let BenchStep::Transfer { from, to } = step else { panic!("{step:?}") };
             assert!(from != to && from < 100 && to < 100, "{from} to {to}");
         }
     }

@@ -217,10 +217,7 @@ pub(super) fn text(report: &Value) -> String {
             Value::Bool(true) => "and match the acknowledged payments",
             _ => "but unresolved payments prevent comparing them with the acknowledged ones",
         };
-        lines.push(format!(
-            "balances   of {} sum to zero, {verdict}",
-            number("/payments/asset")
-        ));
+        lines.push(format!("balances   of {} sum to zero, {verdict}", number("/payments/asset")));
     }
     if report.pointer("/reads").is_some_and(Value::is_object) {
         lines.push(format!(
@@ -255,10 +252,7 @@ fn format_limits(number: impl Fn(&str) -> String) -> [String; 4] {
             number("/limits/verify_cores"),
             number("/limits/synced_writes_per_s"),
         ),
-        format!(
-            "stolen     {} s of this machine's CPU time, by the hypervisor, during the run",
-            number("/stolen_s")
-        ),
+        format!("stolen     {} s of this machine's CPU time, by the hypervisor, during the run", number("/stolen_s")),
         format!(
             "bare put   p50 {} us, p99 {} us for a minimal replicated write; the run's p50 is {} times that",
             number("/limits/bare_put_us"),
@@ -296,9 +290,7 @@ mod tests {
     #[test]
     fn the_report_has_the_fields_that_stay() {
         let cli = Cli::try_parse_from(["quipu", "bench", "--clients", "4", "--transactions", "1"]).unwrap();
-        let Command::Bench(bench) = cli.command else {
-            panic!("not bench")
-        };
+        let Command::Bench(bench) = cli.command else { panic!("not bench") };
         let mut tally = BenchStats::new().unwrap();
         let ms = Duration::from_millis;
         for _ in 0..2_000 {

@@ -45,10 +45,7 @@ pub(super) async fn sample(client: &Client, nodes: &[Node]) -> ResourceSample {
             readings.push((name.clone(), metrics));
         }
     }
-    ResourceSample {
-        client: ProcessUsage::now(),
-        nodes: readings,
-    }
+    ResourceSample { client: ProcessUsage::now(), nodes: readings }
 }
 
 /// Reports what each process used between two samples.
@@ -192,15 +189,10 @@ pub(super) fn text(processes: &Value, per_put: bool) -> Vec<String> {
 /// Returns the node whose mempool passed on the most transactions, which is taken to be the leader.
 pub(super) fn leader(processes: &[Value]) -> Option<&Value> {
     let pooled = |process: &&Value| {
-        let pool = array(process, "/stages")?
-            .iter()
-            .find(|stage| field(stage, "/name") == "pool")?;
+        let pool = array(process, "/stages")?.iter().find(|stage| field(stage, "/name") == "pool")?;
         pool.pointer("/queue_us/count")?.as_str()?.parse::<u64>().ok()
     };
-    processes
-        .iter()
-        .filter(|process| pooled(process).is_some())
-        .max_by_key(pooled)
+    processes.iter().filter(|process| pooled(process).is_some()).max_by_key(pooled)
 }
 
 #[cfg(test)]
@@ -235,20 +227,11 @@ mod tests {
         stages.pool.queue.record(Duration::from_secs(9), 70);
         let before = ResourceSample {
             client: used(0, 0),
-            nodes: vec![
-                reading(&stages, used(1_000, 5_000), 1),
-                reading(&stages, ProcessUsage::default(), 2),
-            ],
+            nodes: vec![reading(&stages, used(1_000, 5_000), 1), reading(&stages, ProcessUsage::default(), 2)],
         };
         stages.pool.queue.record(Duration::from_millis(2), 10);
-        let after = ResourceSample {
-            client: used(100, 0),
-            nodes: vec![reading(&stages, used(1_500, 8_000), 1)],
-        };
-        let executed = Executed {
-            transactions: 10,
-            puts: Some(40),
-        };
+        let after = ResourceSample { client: used(100, 0), nodes: vec![reading(&stages, used(1_500, 8_000), 1)] };
+        let executed = Executed { transactions: 10, puts: Some(40) };
         let report = report(&before, &after, executed, Duration::from_secs(1));
         let node = &report.as_array().unwrap()[0];
         assert_eq!(node["cpu_us_per_transaction"], json!(100_000.0), "{node}");
@@ -260,11 +243,7 @@ mod tests {
         assert_eq!(pool["queue_us"]["count"], "10");
         assert_eq!(pool["queue_us"]["mean"], json!(2_000.0));
         assert_eq!(pool["service_us"], Value::Null);
-        assert_eq!(
-            report.as_array().unwrap().len(),
-            2,
-            "node2 has only one reading; the client is the last"
-        );
+        assert_eq!(report.as_array().unwrap().len(), 2, "node2 has only one reading; the client is the last");
         assert_eq!(leader(report.as_array().unwrap()).unwrap()["name"], "node1");
         assert!(text(&report, false).iter().any(|line| line.starts_with("  pool")));
     }

@@ -18,32 +18,21 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Creates a schedule. A rate of 0 is treated as 1.
     pub(super) fn new(per_second: u32, total: u64) -> Self {
-        Self {
-            per_second: per_second.max(1),
-            total,
-        }
+        Self { per_second: per_second.max(1), total }
     }
 
     /// Returns the due time of step `number`, from the start of the run.
     pub(super) fn due_time(&self, number: u64) -> Duration {
-        let nanos = u128::from(number)
-            .saturating_mul(NANOS)
-            .checked_div(u128::from(self.per_second))
-            .unwrap_or_default();
+        let nanos =
+            u128::from(number).saturating_mul(NANOS).checked_div(u128::from(self.per_second)).unwrap_or_default();
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
     /// Returns the number of steps that are due by `elapsed`. The first is due at once.
     pub(super) fn due_by(&self, elapsed: Duration) -> u64 {
-        let whole = elapsed
-            .as_nanos()
-            .saturating_mul(u128::from(self.per_second))
-            .checked_div(NANOS)
-            .unwrap_or_default();
-        u64::try_from(whole)
-            .unwrap_or(u64::MAX)
-            .saturating_add(1)
-            .min(self.total)
+        let whole =
+            elapsed.as_nanos().saturating_mul(u128::from(self.per_second)).checked_div(NANOS).unwrap_or_default();
+        u64::try_from(whole).unwrap_or(u64::MAX).saturating_add(1).min(self.total)
     }
 
     /// Returns the latency of step `number` if its response arrives at `elapsed`.
@@ -72,10 +61,7 @@ mod tests {
             assert_eq!(schedule.due_time(0), Duration::ZERO);
             for number in [1, 2, 10, 12_345, 999_999] {
                 let due = schedule.due_time(number);
-                assert!(
-                    schedule.due_by(due + Duration::from_nanos(1)) > number,
-                    "{number} at {rate}"
-                );
+                assert!(schedule.due_by(due + Duration::from_nanos(1)) > number, "{number} at {rate}");
                 let before = due.saturating_sub(Duration::from_nanos(2));
                 assert!(schedule.due_by(before) <= number, "{number} at {rate}");
             }
@@ -117,19 +103,9 @@ mod tests {
             let latencies = served(Schedule::new(100, 500), most, (2_000, 3_000));
             let slow = |least: u64| latencies.iter().filter(|latency| **latency >= least).count();
             assert!((85..=110).contains(&slow(100)), "{most}: {} waited 0.1 s", slow(100));
-            assert!(
-                (45..=60).contains(&slow(500)),
-                "{most}: {} waited half a second",
-                slow(500)
-            );
-            assert!(
-                *latencies.iter().max().unwrap() >= 990,
-                "the first one waited all of it"
-            );
-            assert!(
-                latencies.iter().filter(|latency| **latency <= 1).count() >= 350,
-                "the others did not"
-            );
+            assert!((45..=60).contains(&slow(500)), "{most}: {} waited half a second", slow(500));
+            assert!(*latencies.iter().max().unwrap() >= 990, "the first one waited all of it");
+            assert!(latencies.iter().filter(|latency| **latency <= 1).count() >= 350, "the others did not");
         }
     }
 }

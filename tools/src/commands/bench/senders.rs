@@ -91,11 +91,8 @@ impl Senders<'_> {
     /// of keys is lost.
     fn new_member(&self, first: &Member, key: &SecretKey, file: &Path) -> Result<Member, CliError> {
         self.require_development(file, "the key is not a member's")?;
-        let member = Member {
-            key: key.public(),
-            name: format!("bench-{:.16}", key.public().to_string()),
-            ..first.clone()
-        };
+        let member =
+            Member { key: key.public(), name: format!("bench-{:.16}", key.public().to_string()), ..first.clone() };
         self.require_writer(&member, file)?;
         Ok(member)
     }
@@ -104,10 +101,7 @@ impl Senders<'_> {
         if is_development(self.global, self.membership) {
             return Ok(());
         }
-        let text = format!(
-            "{}: {problem}, and --senders adds members only to a development network",
-            file.display()
-        );
+        let text = format!("{}: {problem}, and --senders adds members only to a development network", file.display());
         Err(CliError::usage(text).hint(
             "create a key for each sender after the first with `quipu key generate`, as 2.key, 3.key and so on in that \
              folder, and have the administrators add them with `quipu member add`; for a development network, pass \
@@ -144,9 +138,7 @@ impl Senders<'_> {
         });
         added.map_err(|error| match error.code.as_ref() {
             "name_reused" => {
-                let revoked = members
-                    .iter()
-                    .filter(|(member, _)| error.message.contains(&member.name));
+                let revoked = members.iter().filter(|(member, _)| error.message.contains(&member.name));
                 let files = Vec::from_iter(revoked.map(|(_, file)| file.display().to_string())).join(", ");
                 error.hint(format!("to replace the revoked senders, delete {files}"))
             }

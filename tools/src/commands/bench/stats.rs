@@ -190,10 +190,7 @@ impl BenchStats {
                 "reads": total(|bucket| bucket.read),
             })
         };
-        self.buckets
-            .chunks(usize::try_from(BUCKETS_PER_SECOND).unwrap_or(1))
-            .map(second)
-            .collect()
+        self.buckets.chunks(usize::try_from(BUCKETS_PER_SECOND).unwrap_or(1)).map(second).collect()
     }
 
     /// Returns the commit rate in each quarter of the run, or `None` if the run was too short.
@@ -203,9 +200,7 @@ impl BenchStats {
         let length = buckets.len().checked_div(4).filter(|length| *length >= 2)?;
         let mut rates = [0.0; 4];
         for (rate, quarter) in rates.iter_mut().zip(buckets.chunks_exact(length)) {
-            let applied = quarter
-                .iter()
-                .fold(0_u64, |sum, bucket| sum.saturating_add(bucket.applied));
+            let applied = quarter.iter().fold(0_u64, |sum, bucket| sum.saturating_add(bucket.applied));
             let buckets = u32::try_from(length).map_or(f64::MAX, f64::from);
             *rate = super::to_f64(applied) * f64::from(BUCKETS_PER_SECOND) / buckets;
         }
@@ -276,10 +271,7 @@ mod tests {
         tally.record(StepOutcome::Rejected(failure("busy")), at(1_050), at(30));
         tally.record(StepOutcome::Busy(70), at(1_050), at(30));
         tally.record(StepOutcome::Read, at(1_950), at(1));
-        assert_eq!(
-            (tally.committed, tally.executed(), tally.rejected(), tally.reads),
-            (1, 2, 2, 1)
-        );
+        assert_eq!((tally.committed, tally.executed(), tally.rejected(), tally.reads), (1, 2, 2, 1));
         assert_eq!((tally.latency.len(), tally.read_latency.len()), (2, 1));
         assert_eq!(tally.hints, Some((70, 70)));
         assert!(tally.check_valid().is_ok());
@@ -302,11 +294,7 @@ mod tests {
         // 4 s: 40 slots of one each, but two each in the first second.
         for slot in 0..41 {
             for _ in 0..if slot < 10 { 2 } else { 1 } {
-                tally.record(
-                    StepOutcome::Applied,
-                    Duration::from_millis(slot * 100 + 1),
-                    Duration::ZERO,
-                );
+                tally.record(StepOutcome::Applied, Duration::from_millis(slot * 100 + 1), Duration::ZERO);
             }
         }
         assert_eq!(tally.quarters(), Some([20.0, 10.0, 10.0, 10.0]));

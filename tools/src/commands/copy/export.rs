@@ -86,14 +86,11 @@ impl Export {
             _ => return self.export_store(sink, output),
         };
         // Scripts rely on the code `no_store` for a file that is not a source.
-        let source = self
-            .access
-            .open(name, global, output)
-            .map_err(|error| match &*error.code {
-                "not_an_export" => CliError::general("no_store", format!("{name}: {}", error.message))
-                    .hint("give a node, its directory, a backup, an archive, or an export in the format `blocks`"),
-                _ => error,
-            })?;
+        let source = self.access.open(name, global, output).map_err(|error| match &*error.code {
+            "not_an_export" => CliError::general("no_store", format!("{name}: {}", error.message))
+                .hint("give a node, its directory, a backup, an archive, or an export in the format `blocks`"),
+            _ => error,
+        })?;
         let convert = |SourceBlock { recorded, certificate }| {
             (recorded.block().clone(), recorded.outcomes().to_vec(), certificate)
         };

@@ -43,10 +43,7 @@ impl Import {
         let archives = self.against.archives(&self.s3, &self.identity, global, output);
         let create_error = |error| CliError::file(&self.dir, "create", &error);
         let exists_error = || {
-            let text = format!(
-                "{} exists and is not an empty directory; nothing was changed",
-                self.dir.display()
-            );
+            let text = format!("{} exists and is not an empty directory; nothing was changed", self.dir.display());
             CliError::general("exists", text).hint("choose another directory, or empty it")
         };
         if self.dir.is_file() {
@@ -66,13 +63,7 @@ impl Import {
                 Some(place) => archive::audit(&archives.connect(place)?, genesis, Level::Replay, |blocks| {
                     transfer::import_blocks(blocks, genesis, dir, options, progress)
                 }),
-                None => Ok(transfer::audit_import(
-                    open_export(&self.file)?,
-                    genesis,
-                    dir,
-                    options,
-                    progress,
-                )?),
+                None => Ok(transfer::audit_import(open_export(&self.file)?, genesis, dir, options, progress)?),
             }
         });
         let audit = audit.map_err(|failure| match failure.code.as_ref() {
@@ -94,10 +85,8 @@ impl Import {
                 Some(_) => "repair the archive, or use another organisation's",
                 None => "get an export from another organisation",
             };
-            return require_no_findings(&audit.report).map_err(|failure| CliError {
-                hint: format!("nothing was imported; {remedy}"),
-                ..failure
-            });
+            return require_no_findings(&audit.report)
+                .map_err(|failure| CliError { hint: format!("nothing was imported; {remedy}"), ..failure });
         }
         staging.publish(MANIFEST_FILE).map_err(create_error)?;
         let dir = self.dir.display();

@@ -54,18 +54,14 @@ impl Show {
                 ReadError::NotExecuted { .. } => CliError::from(error).hint("`quipu watch` waits for new blocks"),
                 error => error.into(),
             })?;
-            let origins = OriginFetcher::new(&session, reader.timeout())
-                .of_block(recorded.block())
-                .await?;
+            let origins = OriginFetcher::new(&session, reader.timeout()).of_block(recorded.block()).await?;
             let recoveries = recoveries::up_to(&reader, &recorded).await?;
             let json = detailed_json(&recorded, &origins);
             let text = header_text(recorded.block()) + &transaction_lines(&recorded, &origins);
             let changes = read_changes(&reader, &recorded).await?;
             let view = |change| without(GovernanceChange::new(change), &["height", "time"]);
-            let fields = [
-                ("recoveries", recoveries::to_json(&recoveries)),
-                ("governance", changes.iter().map(view).collect()),
-            ];
+            let fields =
+                [("recoveries", recoveries::to_json(&recoveries)), ("governance", changes.iter().map(view).collect())];
             let text = text + &String::from_iter(changes.iter().map(change_lines)) + &recoveries::lines(&recoveries);
             output.data(&with_fields(json, fields), text)
         })

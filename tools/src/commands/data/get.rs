@@ -129,13 +129,7 @@ impl Get {
         let (moment, timeout) = ((self.at, consistency), session.read_timeout());
         let holder = async { Ok(LockHolder::read(&session.client, &state_key, moment, timeout).await) };
         let ((entry, height, proven), holder) = tokio::try_join!(value, holder)?;
-        Ok(Found {
-            entry,
-            height,
-            proven,
-            holder,
-            shard: None,
-        })
+        Ok(Found { entry, height, proven, holder, shard: None })
     }
 
     /// Reads the key and its lock on the shard that serves it.
@@ -144,10 +138,7 @@ impl Get {
         let (mut entry, mut ledger, mut height) = read_on_shard(shards, key, self.at, consistency).await?;
         let mut proven = None;
         if self.proving.proof {
-            let (context, query) = (
-                (shards, global, consistency),
-                StateQuery::Key(StateKey::new(namespace, key)),
-            );
+            let (context, query) = ((shards, global, consistency), StateQuery::Key(StateKey::new(namespace, key)));
             let read = proven.insert(self.proving.fetch_shard_proof(context, &query, self.at, 1).await?);
             (entry, height) = (read.state.entries.first().cloned().map(Entry::from), read.state.height);
             ledger = read.shard.clone().unwrap_or(ledger);

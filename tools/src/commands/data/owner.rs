@@ -103,11 +103,7 @@ impl OwnedKey {
     }
 
     fn no_owner_text(&self) -> String {
-        format!(
-            "the key {} in namespace '{}' has no owner",
-            quoted(self.key.as_bytes()),
-            self.namespace
-        )
+        format!("the key {} in namespace '{}' has no owner", quoted(self.key.as_bytes()), self.namespace)
     }
 }
 
@@ -143,10 +139,7 @@ impl Show {
             "kind": kind,
             "in_membership": is_listed,
         });
-        output.data(
-            &holder.add_to(json),
-            quipu_ledger::display::escape_inline(text.as_bytes()),
-        )?;
+        output.data(&holder.add_to(json), quipu_ledger::display::escape_inline(text.as_bytes()))?;
         if !is_listed {
             output.note(format_args!("this {kind} is no longer in the network"));
         }
@@ -158,10 +151,7 @@ impl Transfer {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = self.sending.open(global)?;
         let hand_over = |membership: &Membership| {
-            let (owners, key) = (
-                owners_of(&self.target.namespace)?,
-                read_bytes(&self.target.key, self.target.hex)?,
-            );
+            let (owners, key) = (owners_of(&self.target.namespace)?, read_bytes(&self.target.key, self.target.hex)?);
             Ok::<_, CliError>(parse_owner("--to", &self.to, membership)?.hand_over(&owners, &key))
         };
         if let Some(path) = self.sending.offline_file() {

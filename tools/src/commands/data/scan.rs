@@ -76,10 +76,7 @@ impl ScanPage {
     fn proven(range: &KeyRange, proven: ProvenRead) -> Self {
         let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
         let entries = Vec::from_iter(entries.cloned().map(Entry::from));
-        let shards = proven
-            .shard
-            .as_ref()
-            .map(|shard| vec![shard.name.clone(); entries.len()]);
+        let shards = proven.shard.as_ref().map(|shard| vec![shard.name.clone(); entries.len()]);
         Self {
             entries,
             next: proven.state.next.clone().filter(|next| range.is_before_end(next)),
@@ -124,19 +121,13 @@ impl Scan {
             return output.data(&json, "");
         }
         for entry in &page.entries {
-            output.line(format_args!(
-                "{}\t{}",
-                escape_inline(&entry.key),
-                escape_inline(&entry.value)
-            ))?;
+            output.line(format_args!("{}\t{}", escape_inline(&entry.key), escape_inline(&entry.value)))?;
         }
         if let Some(proven) = &page.proven {
             output.note(proven.note());
             let unlisted = proven.state.entries.len().saturating_sub(page.entries.len());
             if unlisted > 0 {
-                output.note(format_args!(
-                    "the proven keys at or after --end are not listed: {unlisted}"
-                ));
+                output.note(format_args!("the proven keys at or after --end are not listed: {unlisted}"));
             }
         }
         if let Some(next) = &page.next {
@@ -149,16 +140,12 @@ impl Scan {
     /// prefix and the limit.
     fn check_provable(&self) -> Result<(), CliError> {
         if self.proving.proof && self.reverse {
-            return Err(
-                CliError::usage("--reverse cannot be used with --proof: proofs list keys in ascending order")
-                    .hint("omit --reverse, and narrow the range with a prefix, --after and --end"),
-            );
+            return Err(CliError::usage("--reverse cannot be used with --proof: proofs list keys in ascending order")
+                .hint("omit --reverse, and narrow the range with a prefix, --after and --end"));
         }
         if self.proving.out.is_some() && self.end.is_some() {
-            return Err(
-                CliError::usage("--end cannot be used with --out: the saved proof would reveal later keys")
-                    .hint("end the range with a longer prefix or with --limit"),
-            );
+            return Err(CliError::usage("--end cannot be used with --out: the saved proof would reveal later keys")
+                .hint("end the range with a longer prefix or with --limit"));
         }
         Ok(())
     }

@@ -99,10 +99,7 @@ impl TxCommand {
 /// The text form of an executed transaction's status.
 pub(crate) fn status_text(status: &TransactionStatus) -> String {
     let outcome = failure_reason(status).map_or_else(|| "applied".to_owned(), |reason| format!("failed: {reason}"));
-    format!(
-        "{}  height {}  position {}  {outcome}",
-        status.id, status.version.height, status.version.position
-    )
+    format!("{}  height {}  position {}  {outcome}", status.id, status.version.height, status.version.position)
 }
 
 /// Like [`status_text`], with the cause of a policy's refusal, and followed by the operation that failed.
@@ -116,10 +113,7 @@ pub(super) fn outcome_text(
         return status_text(status);
     };
     let (version, reason) = (status.version, refusal::reason_text(reason, detail, rule, operations));
-    format!(
-        "{}  height {}  position {}  failed: {reason}",
-        status.id, version.height, version.position
-    )
+    format!("{}  height {}  position {}  failed: {reason}", status.id, version.height, version.position)
 }
 
 /// The outcome as a sentence, for the error message if standard output cannot be written.

@@ -30,12 +30,7 @@ impl Companion {
     pub(super) fn open(network: &Path, name: &str) -> Option<Self> {
         let (name, dir) = (name.to_owned(), network.join(name));
         let address = fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.trim().to_owned();
-        let mut companion = Self {
-            name,
-            address,
-            pid: None,
-            dir,
-        };
+        let mut companion = Self { name, address, pid: None, dir };
         companion.pid = companion.files().process().ok().flatten().map(|process| process.pid());
         Some(companion)
     }

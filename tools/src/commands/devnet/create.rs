@@ -32,14 +32,9 @@ pub(super) fn create(
 ) -> Result<Vec<ReservedPort>, CliError> {
     let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
     let staging = Staging::create(dir).map_err(failed)?;
-    let names = (1..=nodes)
-        .map(node_name)
-        .chain([ADMINISTRATOR_KEY_FILE.to_owned(), CLIENT_KEY_FILE.to_owned()]);
+    let names = (1..=nodes).map(node_name).chain([ADMINISTRATOR_KEY_FILE.to_owned(), CLIENT_KEY_FILE.to_owned()]);
     if let Some(taken) = names.map(|name| dir.join(name)).find(|path| path.exists()) {
-        let text = format!(
-            "{}: already exists, but the directory has no {GENESIS_FILE}",
-            taken.display()
-        );
+        let text = format!("{}: already exists, but the directory has no {GENESIS_FILE}", taken.display());
         return Err(
             CliError::general("exists", text).hint("choose another directory; existing files are never overwritten")
         );
@@ -56,10 +51,7 @@ pub(super) fn create(
         None => Ok(SecretKey::generate()?),
     };
     let (administrator, client) = (key(ADMINISTRATOR_KEY_FILE)?, key(CLIENT_KEY_FILE)?);
-    let name = root
-        .and(dir.file_name())
-        .and_then(OsStr::to_str)
-        .unwrap_or(DEVELOPMENT_NAME);
+    let name = root.and(dir.file_name()).and_then(OsStr::to_str).unwrap_or(DEVELOPMENT_NAME);
     key_file::write(&staging.path().join(ADMINISTRATOR_KEY_FILE), &administrator, None)?;
     key_file::write(&staging.path().join(CLIENT_KEY_FILE), &client, None)?;
     let document =
@@ -102,10 +94,7 @@ fn init_node(
     let output = process::without_input(&mut init).output();
     let output = output.map_err(|error| CliError::file(program, "run", &error))?;
     if !output.status.success() {
-        let text = format!(
-            "`quipu-node init` failed: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
+        let text = format!("`quipu-node init` failed: {}", String::from_utf8_lossy(&output.stderr).trim());
         return Err(CliError::general("node", text));
     }
     Ok(NodeFile::read(&node_dir.join(PUBLIC_FILE))?)

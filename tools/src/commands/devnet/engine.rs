@@ -80,10 +80,7 @@ mod tests {
     #[test]
     fn only_the_top_level_key_changes() {
         let set = |text| with_engine(text, OrderingEngine::Paxos).unwrap();
-        assert_eq!(
-            set("# Köln\r\n'engine'='raft' # ours\r\n"),
-            "# Köln\r\n'engine'=\"paxos\" # ours\r\n"
-        );
+        assert_eq!(set("# Köln\r\n'engine'='raft' # ours\r\n"), "# Köln\r\n'engine'=\"paxos\" # ours\r\n");
         assert_eq!(
             set("\u{feff}# engine = 'raft'\n[a]\nengine = 1\n"),
             "engine = \"paxos\"\n# engine = 'raft'\n[a]\nengine = 1\n"

@@ -55,29 +55,17 @@ impl Devnet {
     /// Opens the network in `dir`.
     pub(super) fn open(dir: &Path) -> Result<Self, CliError> {
         let file = session::genesis_file_in(dir)?;
-        let dir = dir
-            .canonicalize()
-            .map_err(|error| CliError::file(dir, "open", &error))?;
+        let dir = dir.canonicalize().map_err(|error| CliError::file(dir, "open", &error))?;
         let genesis = session::read_genesis(&file)?;
         let current = read_membership(&dir, &genesis)?;
         let (nodes, unlisted) = roster::find_nodes(&dir, &genesis, &current);
-        Ok(Self {
-            peers: peers::all_in(&dir),
-            dir,
-            genesis,
-            current,
-            nodes,
-            unlisted,
-        })
+        Ok(Self { peers: peers::all_in(&dir), dir, genesis, current, nodes, unlisted })
     }
 
     pub(super) fn node(&self, name: &str) -> Result<&DevnetNode, CliError> {
         self.nodes.iter().find(|node| node.name == name).ok_or_else(|| {
             let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
-            let peers = self
-                .peers
-                .last()
-                .map(|last| format!(", and its last archive peer is {}", last.name));
+            let peers = self.peers.last().map(|last| format!(", and its last archive peer is {}", last.name));
             CliError::usage(format!("there is no node '{name}' in {}", self.dir.display())).hint(format!(
                 "its nodes are {}{}",
                 names.join(", "),
@@ -93,9 +81,7 @@ impl Devnet {
     }
 
     pub(super) fn running_unlisted(&self) -> impl Iterator<Item = &DevnetNode> {
-        self.unlisted
-            .iter()
-            .filter(|node| matches!(node.process(), Ok(Some(_))))
+        self.unlisted.iter().filter(|node| matches!(node.process(), Ok(Some(_))))
     }
 
     /// Prevents other `quipu network` commands from starting or stopping nodes until the returned file is dropped.
@@ -162,21 +148,14 @@ impl DevnetNode {
     /// Whether this is an added node that its operator runs: its key needs a passphrase, or it is listening without a
     /// known process.
     pub(super) fn is_run_by_hand(&self) -> bool {
-        let is_encrypted = || {
-            matches!(
-                key_file::read(&self.dir.join(KEY_FILE), None),
-                Err(KeyFileError::PassphraseNeeded { .. })
-            )
-        };
+        let is_encrypted =
+            || matches!(key_file::read(&self.dir.join(KEY_FILE), None), Err(KeyFileError::PassphraseNeeded { .. }));
         let is_listening = || ConfigFile::read(&self.dir).is_ok_and(|config| UdpSocket::bind(config.listen).is_err());
         !self.is_founder && matches!(self.process(), Ok(None)) && (is_encrypted() || is_listening())
     }
 
     /// Starts the node. The process outlives this program.
     pub(super) fn start(&self, program: &Path) -> Result<SpawnedNode, CliError> {
-        SpawnedNode::spawn(
-            Command::new(program).args(["run", "--dir"]).arg(&self.dir),
-            &self.files(),
-        )
+        SpawnedNode::spawn(Command::new(program).args(["run", "--dir"]).arg(&self.dir), &self.files())
     }
 }

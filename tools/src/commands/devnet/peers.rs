@@ -69,10 +69,7 @@ pub(super) fn status_line(peers: &[Companion]) -> String {
 pub(super) fn configure(devnet: &mut Devnet, count: u8) -> Result<Vec<DevnetNode>, CliError> {
     let existing = u8::try_from(devnet.peers.len()).unwrap_or(u8::MAX);
     if count < existing {
-        let text = format!(
-            "the network in {} has {existing} archive peers, not {count}",
-            devnet.dir.display()
-        );
+        let text = format!("the network in {} has {existing} archive peers, not {count}", devnet.dir.display());
         return Err(CliError::usage(text).hint("omit --archive-peers, or stop one with `quipu network stop`"));
     }
     let mut unconfigured = Vec::new();
@@ -122,15 +119,9 @@ pub(super) fn wait_for_ring(
     };
     let (ring, started) = (access.connect(running.clone(), |_| {})?, Instant::now());
     loop {
-        children
-            .iter_mut()
-            .find_map(SpawnedNode::exit_error)
-            .map_or(Ok(()), Err)?;
+        children.iter_mut().find_map(SpawnedNode::exit_error).map_or(Ok(()), Err)?;
         let on_ring = ring.peers().unwrap_or_default();
-        if running
-            .iter()
-            .all(|address| on_ring.iter().any(|peer| peer.address() == address))
-        {
+        if running.iter().all(|address| on_ring.iter().any(|peer| peer.address() == address)) {
             return Ok(());
         }
         if started.elapsed() > timeout {

@@ -30,19 +30,12 @@ impl ReservedPort {
             let port = FIRST_PORT.saturating_add(drawn.checked_rem(PORT_COUNT).unwrap_or(0));
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             if let (Ok(udp), Ok(tcp)) = (UdpSocket::bind(address), TcpListener::bind(address)) {
-                return Ok(Self {
-                    address,
-                    _udp: udp,
-                    _tcp: tcp,
-                });
+                return Ok(Self { address, _udp: udp, _tcp: tcp });
             }
         }
         let last = FIRST_PORT.saturating_add(PORT_COUNT).saturating_sub(1);
-        Err(CliError::general(
-            "no_port",
-            format!("no free port was found from {FIRST_PORT} to {last} on 127.0.0.1"),
-        )
-        .hint("stop networks that are no longer needed: quipu network down --dir DIR"))
+        Err(CliError::general("no_port", format!("no free port was found from {FIRST_PORT} to {last} on 127.0.0.1"))
+            .hint("stop networks that are no longer needed: quipu network down --dir DIR"))
     }
 
     pub(super) fn address(&self) -> SocketAddr {

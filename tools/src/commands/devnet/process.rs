@@ -49,11 +49,7 @@ pub(super) struct DaemonFiles {
 impl DaemonFiles {
     /// The files `STEM.log` and `STEM.pid` in `dir`.
     pub(super) fn new(name: &str, dir: &Path, stem: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            log: dir.join(format!("{stem}.log")),
-            pid: dir.join(format!("{stem}.pid")),
-        }
+        Self { name: name.to_owned(), log: dir.join(format!("{stem}.log")), pid: dir.join(format!("{stem}.pid")) }
     }
 
     /// The process, if it is running.
@@ -70,15 +66,10 @@ pub(super) fn find_node_program() -> Result<PathBuf, CliError> {
         }
         return Err(CliError::general(
             "no_program",
-            format!(
-                "{PROGRAM_PATH_VARIABLE} is set to {}, but there is no such file",
-                path.display()
-            ),
+            format!("{PROGRAM_PATH_VARIABLE} is set to {}, but there is no such file", path.display()),
         ));
     }
-    let sibling = std::env::current_exe()
-        .ok()
-        .and_then(|exe| Some(exe.parent()?.join(PROGRAM)));
+    let sibling = std::env::current_exe().ok().and_then(|exe| Some(exe.parent()?.join(PROGRAM)));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|dir| dir.join(PROGRAM));
     let found = sibling.into_iter().chain(on_path).find(|candidate| candidate.is_file());
@@ -111,19 +102,11 @@ impl SpawnedNode {
             .spawn()
             .map_err(|error| CliError::file(Path::new(command.get_program()), "run", &error))?;
         let pid = process.id();
-        let child = Self {
-            name: files.name.clone(),
-            process,
-            log: log.clone(),
-            log_start,
-        };
+        let child = Self { name: files.name.clone(), process, log: log.clone(), log_start };
         // The child has not been reaped, so its pid cannot have been reused. If it has already exited, the fingerprint
         // is empty and matches no process.
         let fingerprint = process_fingerprint(pid).unwrap_or_default();
-        let options = WriteOptions {
-            durability: SyncMode::None,
-            ..WriteOptions::default()
-        };
+        let options = WriteOptions { durability: SyncMode::None, ..WriteOptions::default() };
         atomic_file::write(pid_file, format!("{pid} {fingerprint}\n").as_bytes(), options)
             .map_err(|error| CliError::file(pid_file, "write", &error))?;
         Ok(child)
@@ -132,11 +115,7 @@ impl SpawnedNode {
     /// If the node has exited, returns an error with the end of its log.
     pub(super) fn exit_error(&mut self) -> Option<CliError> {
         let status = self.process.try_wait().ok().flatten()?;
-        let text = format!(
-            "{} has exited ({status}); the end of its log:\n{}",
-            self.name,
-            tail(&self.recent_log())
-        );
+        let text = format!("{} has exited ({status}); the end of its log:\n{}", self.name, tail(&self.recent_log()));
         Some(CliError::general("node_ended", text).hint(format!("the full log is in {}", self.log.display())))
     }
 
@@ -200,10 +179,9 @@ impl NodeProcess {
         let signal = if kill { Signal::KILL } else { Signal::TERM };
         match pidfd_send_signal(&self.handle, signal) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-            Err(error) => Err(CliError::general(
-                "signal",
-                format!("process {} cannot be signalled: {error}", self.pid),
-            )),
+            Err(error) => {
+                Err(CliError::general("signal", format!("process {} cannot be signalled: {error}", self.pid)))
+            }
         }
     }
 
@@ -243,10 +221,7 @@ mod tests {
     fn the_fingerprint_is_the_start_time_and_the_boot_id() {
         let script = "printf '%s %s' $(cut -d ' ' -f 22 /proc/$0/stat) $(cat /proc/sys/kernel/random/boot_id)";
         let pid = std::process::id();
-        let expected = Command::new("sh")
-            .args(["-c", script, &pid.to_string()])
-            .output()
-            .unwrap();
+        let expected = Command::new("sh").args(["-c", script, &pid.to_string()]).output().unwrap();
         assert_eq!(process_fingerprint(pid), String::from_utf8(expected.stdout).ok());
     }
 
@@ -259,11 +234,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("node.pid");
         let mut child = sleeper();
-        fs::write(
-            &file,
-            format!("{} {}\n", child.id(), process_fingerprint(child.id()).unwrap()),
-        )
-        .unwrap();
+        fs::write(&file, format!("{} {}\n", child.id(), process_fingerprint(child.id()).unwrap())).unwrap();
         let process = NodeProcess::find(&file).unwrap().expect("it runs");
         assert!(!process.wait_for_exit(Duration::from_millis(50)));
         process.signal(false).unwrap();

@@ -36,10 +36,7 @@ pub(super) fn find_nodes(
     let founder = |incarnation: Incarnation| founders.iter().find(|it| it.incarnation == incarnation);
     for node in current.membership.nodes.iter().chain(&current.membership.outgoing) {
         let is_founder = founder(node.incarnation).is_some();
-        let own = found
-            .iter()
-            .find(|(_, file)| file.incarnation == node.incarnation)
-            .map(|(dir, _)| dir.clone());
+        let own = found.iter().find(|(_, file)| file.incarnation == node.incarnation).map(|(dir, _)| dir.clone());
         let own = if is_founder { Some(dir.join(&node.name)) } else { own };
         if let Some(own) = own.filter(|_| nodes.iter().all(|known| known.slot != node.slot)) {
             // A copy of the directory has the same pid file, and must not be taken for a node to stop.
@@ -96,21 +93,13 @@ pub(crate) fn follow_change(files: &[PathBuf], replaced: Option<&str>, global: &
         owner::check(dir, LOCK_FILE)?;
         let devnet = Devnet::open(dir)?;
         let replaced = devnet.nodes.iter().find(|node| Some(node.name.as_str()) == replaced);
-        files
-            .iter()
-            .try_for_each(|file| adopt(&devnet, file, replaced, output))?;
+        files.iter().try_for_each(|file| adopt(&devnet, file, replaced, output))?;
         let session = devnet.session()?;
-        record(
-            &devnet,
-            &session.run(FetchedMembership::read(&session.client, READ_TIMEOUT))?,
-        )?;
+        record(&devnet, &session.run(FetchedMembership::read(&session.client, READ_TIMEOUT))?)?;
         super::restart_feeder(&devnet)
     };
     if let Err(CliError { message, .. }) = follow() {
-        output.warn(format_args!(
-            "the change is not recorded in {}: {message}",
-            dir.display()
-        ));
+        output.warn(format_args!("the change is not recorded in {}: {message}", dir.display()));
     }
 }
 
@@ -121,10 +110,7 @@ fn adopt(devnet: &Devnet, file: &Path, replaced: Option<&DevnetNode>, output: Ou
         return Ok(());
     };
     let public = NodeFile::read(&file)?;
-    if NodeFile::read(&dir.join(PUBLIC_FILE))
-        .ok()
-        .is_none_or(|own| own.incarnation != public.incarnation)
-    {
+    if NodeFile::read(&dir.join(PUBLIC_FILE)).ok().is_none_or(|own| own.incarnation != public.incarnation) {
         return Ok(());
     }
     if node_dirs(&devnet.dir).iter().all(|(known, _)| known != dir) {
@@ -148,15 +134,8 @@ fn adopt(devnet: &Devnet, file: &Path, replaced: Option<&DevnetNode>, output: Ou
     };
     let new = NodeSettings::read(&source.dir).and_then(|settings| settings.for_node(dir, listen, operations));
     let new = new.map_err(|error| CliError::general("config", error))?;
-    DevnetNode {
-        dir: dir.to_owned(),
-        ..old.clone()
-    }
-    .replace_config(&new.text)?;
-    output.note(format_args!(
-        "note: from its next start, the new node has the settings of {}",
-        source.dir.display()
-    ));
+    DevnetNode { dir: dir.to_owned(), ..old.clone() }.replace_config(&new.text)?;
+    output.note(format_args!("note: from its next start, the new node has the settings of {}", source.dir.display()));
     output.warn_all(new.notes);
     Ok(())
 }

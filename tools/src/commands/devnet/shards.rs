@@ -35,10 +35,7 @@ pub(crate) fn is_running(dir: &Path) -> bool {
 /// The HTTP URLs of the nodes of those `dirs` that are development networks.
 pub(crate) fn http_urls(dirs: &[PathBuf]) -> Urls {
     let urls = |devnet: Devnet| {
-        let urls = devnet
-            .nodes
-            .iter()
-            .filter_map(|node| Some(ConfigFile::read(&node.dir).ok()?.http?.url()));
+        let urls = devnet.nodes.iter().filter_map(|node| Some(ConfigFile::read(&node.dir).ok()?.http?.url()));
         Some((devnet.genesis.network_id(), Vec::from_iter(urls))).filter(|(_, urls)| !urls.is_empty())
     };
     dirs.iter().filter_map(|dir| urls(Devnet::open(dir).ok()?)).collect()
@@ -64,9 +61,7 @@ pub(super) fn found(root: &Path, global: &GlobalArgs, output: Output) -> Result<
         let ring = Ring::new(ledgers.known().iter().map(Ledger::network).collect());
         let (namespace, urls) = (Namespace::new("default")?, http_urls(&dirs));
         let plan = plan_ring((ledgers, &ring.ledgers), (&namespace, &ring), urls, global, output).await?;
-        ActionArgs::development()
-            .request(plan, &[root.to_owned()], global, output)
-            .await
+        ActionArgs::development().request(plan, &[root.to_owned()], global, output).await
     })?;
     let (genesis, copy) = (first.join(GENESIS_FILE), root.join(GENESIS_FILE));
     let text = fs::read_to_string(&genesis).map_err(|error| CliError::file(&genesis, "read", &error))?;

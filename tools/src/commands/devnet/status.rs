@@ -86,10 +86,8 @@ pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) 
         }
         _ => {
             let session = Session::open(global, identity)?;
-            let overview = NetworkOverview {
-                network: session.genesis.network_id().to_string(),
-                ..NetworkOverview::default()
-            };
+            let overview =
+                NetworkOverview { network: session.genesis.network_id().to_string(), ..NetworkOverview::default() };
             overview.query_membership(&session, output)?.write_in_full(output)
         }
     }
@@ -98,9 +96,7 @@ pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) 
 /// Shows a development network.
 pub(super) fn show(devnet: &Devnet, output: Output) -> Result<(), CliError> {
     let session = devnet.session()?;
-    NetworkOverview::from_devnet(devnet)?
-        .query_membership(&session, output)?
-        .write("", output)
+    NetworkOverview::from_devnet(devnet)?.query_membership(&session, output)?.write("", output)
 }
 
 /// Prints the status of each shard of a development network.
@@ -164,10 +160,7 @@ impl NetworkOverview {
 
     /// The greatest executed height, and a node that has reported it.
     pub(super) fn most_advanced(&self) -> Option<(Height, Slot)> {
-        self.nodes
-            .iter()
-            .filter_map(|node| Some((node.status.as_ref()?.executed.height, node.slot)))
-            .max()
+        self.nodes.iter().filter_map(|node| Some((node.status.as_ref()?.executed.height, node.slot))).max()
     }
 
     /// Queries all nodes of the active membership, including those that joined after the genesis.
@@ -200,10 +193,8 @@ impl NetworkOverview {
             };
             let wait = timeout.unwrap_or(default);
             let details = async {
-                let (levels, url) = tokio::join!(
-                    client.node_levels(node.slot, wait),
-                    client.node_http_url(node.slot, wait)
-                );
+                let (levels, url) =
+                    tokio::join!(client.node_levels(node.slot, wait), client.node_http_url(node.slot, wait));
                 node.reported_url = url.ok().flatten();
                 levels
             };
@@ -222,21 +213,14 @@ impl NetworkOverview {
     pub(super) fn has_leader(&self) -> bool {
         let running = self.nodes.iter().filter(|node| node.pid.is_some());
         let leaders = running.map(|node| node.status.as_ref().and_then(|status| status.leader));
-        let leads = |slot: Slot| {
-            self.nodes
-                .iter()
-                .any(|node| node.slot == slot && node.role() == "leader")
-        };
+        let leads = |slot: Slot| self.nodes.iter().any(|node| node.slot == slot && node.role() == "leader");
         let mut leaders: Vec<Option<Slot>> = leaders.collect();
         leaders.dedup();
         matches!(leaders.as_slice(), [Some(leader)] if leads(*leader))
     }
 
     pub(super) fn connectivity(&self) -> Connectivity {
-        let reports = self
-            .nodes
-            .iter()
-            .map(|it| (it.slot, it.name.as_str(), it.links.as_ref()));
+        let reports = self.nodes.iter().map(|it| (it.slot, it.name.as_str(), it.links.as_ref()));
         let mut connectivity = Connectivity::new(&Vec::from_iter(reports));
         for node in self.nodes.iter().filter(|node| node.role() == "stopped") {
             connectivity.set_stopped(node.slot);
@@ -276,10 +260,7 @@ impl NetworkOverview {
         let nodes = nodes.map(|node| format!("{} {}", node.name, text(node.levels.map(|levels| levels.highest))));
         let (chain, nodes) = (text(self.level()), Vec::from_iter(nodes).join(", "));
         let links = self.connectivity().text();
-        let explorer = self
-            .explorer()
-            .map(|url| format!("\nexplorer {url}"))
-            .unwrap_or_default();
+        let explorer = self.explorer().map(|url| format!("\nexplorer {url}")).unwrap_or_default();
         let details = format!("{explorer}{links}\nprotocol level {chain}; highest level of each node: {nodes}");
         self.write(&details, output)
     }
@@ -298,9 +279,7 @@ impl NetworkOverview {
     fn describe(&self, details: &str) -> (Value, String) {
         let connectivity = self.connectivity();
         let nodes = self.nodes.iter();
-        let nodes: Vec<Value> = nodes
-            .map(|node| connectivity.extend_json(node.slot, node.json()))
-            .collect();
+        let nodes: Vec<Value> = nodes.map(|node| connectivity.extend_json(node.slot, node.json())).collect();
         let recoveries = recoveries::to_json(&self.recoveries);
         let level = self.level().map(|level| level.to_string());
         let json = json!({
@@ -337,19 +316,8 @@ impl NetworkOverview {
     }
 
     fn text(&self, connectivity: &Connectivity) -> String {
-        let mut rows: Table = table(&[
-            "node",
-            "role",
-            "engine",
-            "term",
-            "height",
-            "executed",
-            "certified",
-            "tip",
-            "pid",
-            "quic",
-            "http",
-        ]);
+        let mut rows: Table =
+            table(&["node", "role", "engine", "term", "height", "executed", "certified", "tip", "pid", "quic", "http"]);
         for node in &self.nodes {
             let of = |field: fn(&NodeStatus) -> String| or_dash(node.status.as_ref().map(field));
             rows.add_row([
@@ -442,11 +410,7 @@ impl NodeOverview {
 /// address as its host, but no name that it has not reported.
 fn reachable_url(url: &str, address: &str) -> Option<String> {
     let (scheme, listener) = url.split_once("://")?;
-    let ip = address
-        .replace("localhost:", "127.0.0.1:")
-        .parse()
-        .map(|socket: SocketAddr| socket.ip())
-        .ok();
+    let ip = address.replace("localhost:", "127.0.0.1:").parse().map(|socket: SocketAddr| socket.ip()).ok();
     match listener.parse::<SocketAddr>() {
         Ok(socket) if socket.ip().is_unspecified() => {
             Some(format!("{scheme}://{}", SocketAddr::new(ip?, socket.port())))
@@ -466,9 +430,7 @@ fn not_ready_reasons(status: &NodeStatus) -> Vec<String> {
     if wrong {
         let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
         let skew_seconds = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
-        reasons.push(format!(
-            "clock {skew_seconds:.1} s {side} the others', does not stand for election"
-        ));
+        reasons.push(format!("clock {skew_seconds:.1} s {side} the others', does not stand for election"));
     }
     reasons
 }
@@ -518,10 +480,7 @@ mod tests {
     fn state(disk: DiskStatus, clock: ClockStatus) -> NodeOverview {
         let mut status = node_status(2, "follower", 7);
         (status.disk, status.clock) = (disk, clock);
-        NodeOverview {
-            status: Some(status),
-            ..NodeOverview::new(Slot(2), "node2", "127.0.0.1:7000")
-        }
+        NodeOverview { status: Some(status), ..NodeOverview::new(Slot(2), "node2", "127.0.0.1:7000") }
     }
 
     #[test]
@@ -542,36 +501,19 @@ mod tests {
         let sound = state(DiskStatus::default(), ClockStatus::default());
         assert_eq!(sound.role_with_notes(), "follower");
         let mut new = state(DiskStatus::default(), ClockStatus::default());
-        new.status.as_mut().unwrap().arriving = Some(SyncProgress {
-            step: SyncPhase::History,
-            done: 1,
-            total: 3,
-        });
+        new.status.as_mut().unwrap().arriving = Some(SyncProgress { step: SyncPhase::History, done: 1, total: 3 });
         assert_eq!(new.role_with_notes(), "follower (downloading older blocks: 33 % done)");
         assert_eq!(new.json()["arriving"]["step"], "history");
         assert_eq!(sound.json()["not_ready"], json!([]));
-        let full = DiskStatus {
-            full: true,
-            ..DiskStatus::default()
-        };
-        let behind = ClockStatus {
-            ahead_ms: -3_540,
-            wrong: true,
-        };
+        let full = DiskStatus { full: true, ..DiskStatus::default() };
+        let behind = ClockStatus { ahead_ms: -3_540, wrong: true };
         let both = state(full, behind);
         let clock = "clock 3.5 s behind the others', does not stand for election";
         assert_eq!(both.role_with_notes(), format!("follower (disk full, {clock})"));
         assert_eq!(both.json()["not_ready"], json!(["disk full", clock]));
         assert_eq!(both.json()["clock"], json!({"ahead_ms": "-3540", "wrong": true}));
-        let ahead = ClockStatus {
-            ahead_ms: 8_000,
-            wrong: true,
-        };
+        let ahead = ClockStatus { ahead_ms: 8_000, wrong: true };
         let ahead = state(DiskStatus::default(), ahead);
-        assert!(
-            ahead.role_with_notes().contains("8.0 s ahead of the others'"),
-            "{}",
-            ahead.role_with_notes()
-        );
+        assert!(ahead.role_with_notes().contains("8.0 s ahead of the others'"), "{}", ahead.role_with_notes());
     }
 }

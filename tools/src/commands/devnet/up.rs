@@ -77,10 +77,7 @@ impl Up {
         let dir = self.dir.path(global)?;
         let is_new = !dir.join(GENESIS_FILE).exists() && shards::shard_dirs(&dir).is_empty();
         if is_new && self.is_bft() && self.node_count() < MIN_BFT_VOTERS {
-            let text = format!(
-                "the BFT engine needs at least {MIN_BFT_VOTERS} nodes, not {}",
-                self.node_count()
-            );
+            let text = format!("the BFT engine needs at least {MIN_BFT_VOTERS} nodes, not {}", self.node_count());
             return Err(CliError::usage(text).hint("raise or omit --nodes"));
         }
         let (mut devnets, mut children) = (Vec::new(), Vec::new());
@@ -106,16 +103,11 @@ impl Up {
             block_on(wait_for_signal(children, output))
         });
         // Shards may have been added meanwhile.
-        let added = shards::shard_dirs(&dir)
-            .into_iter()
-            .skip(devnets.len())
-            .filter(|_| result.is_ok());
+        let added = shards::shard_dirs(&dir).into_iter().skip(devnets.len()).filter(|_| result.is_ok());
         devnets.extend(added.filter_map(|dir| Devnet::open(&dir).ok()));
         // So may nodes.
         let reopen = |devnet: Devnet| Devnet::open(&devnet.dir).unwrap_or(devnet);
-        devnets
-            .into_iter()
-            .try_for_each(|devnet| down(&reopen(devnet), output))?;
+        devnets.into_iter().try_for_each(|devnet| down(&reopen(devnet), output))?;
         if result.is_ok() {
             output.note("all nodes have stopped; their data is kept");
         }
@@ -248,24 +240,16 @@ impl Up {
         let ports = if genesis.exists() {
             Vec::new()
         } else {
-            let format = if self.is_bft() {
-                BFT_HEADER_VERSION
-            } else {
-                HEADER_VERSION
-            };
+            let format = if self.is_bft() { BFT_HEADER_VERSION } else { HEADER_VERSION };
             create::create(dir, root, self.node_count(), format, program)?
         };
         let mut devnet = Devnet::open(dir)?;
         let (existing, founders) = (devnet.nodes.len(), devnet.genesis.membership().nodes.len());
-        if let Some(requested) = self
-            .nodes
-            .filter(|requested| ![existing, founders].contains(&(*requested as usize)))
-        {
+        if let Some(requested) = self.nodes.filter(|requested| ![existing, founders].contains(&(*requested as usize))) {
             let text = format!("the network in {} has {existing} nodes, not {requested}", dir.display());
             return Err(CliError::usage(text).hint("omit --nodes, or choose another directory"));
         }
-        self.witnesses
-            .map_or(Ok(()), |count| witnesses::check_count(&devnet, count))?;
+        self.witnesses.map_or(Ok(()), |count| witnesses::check_count(&devnet, count))?;
         if let Some(engine) = self.engine {
             engine::configure(&devnet, engine.into())?;
         }
@@ -299,11 +283,7 @@ pub(crate) fn start_shard(
     let up = Up {
         dir: DevnetArgs { dir: None },
         nodes: u32::try_from(model.nodes.len()).ok(),
-        engine: if model.genesis.is_bft() {
-            Some(EngineArg::Bft)
-        } else {
-            has_paxos.then_some(EngineArg::Paxos)
-        },
+        engine: if model.genesis.is_bft() { Some(EngineArg::Bft) } else { has_paxos.then_some(EngineArg::Paxos) },
         archive_peers: u8::try_from(model.peers.len()).ok().filter(|count| *count > 0),
         witnesses: u8::try_from(DevnetWitnesses::open(&model.dir).witnesses.len()).ok(),
         shards: None,

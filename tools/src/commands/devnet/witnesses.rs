@@ -61,9 +61,7 @@ impl Companion {
         command.args(["witness", "--listen", address, "--operations", address]);
         command.arg("--dir").arg(self.dir.join("data"));
         command.arg("--genesis").arg(network.join(GENESIS_FILE));
-        command
-            .arg("--feeder")
-            .arg(key_file::read(&key, None)?.public().to_string());
+        command.arg("--feeder").arg(key_file::read(&key, None)?.public().to_string());
         Ok(command)
     }
 }
@@ -71,10 +69,7 @@ impl Companion {
 impl DevnetWitnesses {
     pub(super) fn open(network: &Path) -> Self {
         let witnesses = (1..=u8::MAX).map_while(|number| Companion::open(network, &format!("witness{number}")));
-        Self {
-            witnesses: witnesses.collect(),
-            feeder: Companion::open(network, FEEDER),
-        }
+        Self { witnesses: witnesses.collect(), feeder: Companion::open(network, FEEDER) }
     }
 
     /// The witnesses, and then the feeder.
@@ -90,10 +85,7 @@ impl DevnetWitnesses {
         let (policy, count) = (feeder.dir.with_file_name(POLICY_FILE), self.witnesses.len());
         let running = self.witnesses.iter().filter(|witness| witness.pid.is_some()).count();
         let feeder = if feeder.pid.is_some() { "running" } else { "stopped" };
-        format!(
-            "\nwitnesses {}; {running} of {count} running; feeder {feeder}",
-            policy.display()
-        )
+        format!("\nwitnesses {}; {running} of {count} running; feeder {feeder}", policy.display())
     }
 }
 
@@ -102,18 +94,12 @@ pub(super) fn check_count(devnet: &Devnet, count: u8) -> Result<(), CliError> {
     let (policy_file, count) = (devnet.dir.join(POLICY_FILE), usize::from(count));
     let existing = DevnetWitnesses::open(&devnet.dir).witnesses.len();
     if existing > count || (policy_file.exists() && existing < count) {
-        let text = format!(
-            "the network in {} has {existing} witnesses, not {count}",
-            devnet.dir.display()
-        );
-        return Err(CliError::usage(text).hint(format!(
-            "omit --witnesses; to add some, stop the network and remove its {POLICY_FILE}"
-        )));
+        let text = format!("the network in {} has {existing} witnesses, not {count}", devnet.dir.display());
+        return Err(CliError::usage(text)
+            .hint(format!("omit --witnesses; to add some, stop the network and remove its {POLICY_FILE}")));
     }
     if count > 0 && !devnet.genesis.membership().parameters.certificates {
-        return Err(CliError::usage(
-            "witnesses need certificates, which are disabled in this network's genesis",
-        ));
+        return Err(CliError::usage("witnesses need certificates, which are disabled in this network's genesis"));
     }
     Ok(())
 }
@@ -147,8 +133,5 @@ pub(super) fn configure(devnet: &Devnet, count: u8) -> Result<(), CliError> {
     // Up to a third may be down, which gives 2 of 3, 3 of 4 and 5 of 7.
     let policy = WitnessPolicy::new(devnet.genesis.network_id(), count.saturating_sub(count / 3), witnesses);
     let policy = policy.map_err(|error| CliError::general("witness_policy", error))?;
-    Ok(quipu_genesis::file::create(
-        &policy_file,
-        &witness_policy::to_toml(&policy),
-    )?)
+    Ok(quipu_genesis::file::create(&policy_file, &witness_policy::to_toml(&policy))?)
 }

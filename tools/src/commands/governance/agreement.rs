@@ -31,10 +31,7 @@ pub(crate) fn access(shards: &ShardSet) -> Vec<String> {
             let value = format!("key {} with roles [{}]", member.key, member.roles.join(","));
             (format!("member {}", member.name), value)
         });
-        let lifetime = (
-            "max_lifetime".to_owned(),
-            write_lifetime(membership.parameters.max_lifetime_ms),
-        );
+        let lifetime = ("max_lifetime".to_owned(), write_lifetime(membership.parameters.max_lifetime_ms));
         let level = ("protocol level".to_owned(), shard.governance.level.to_string());
         members.chain([lifetime, level]).collect()
     });
@@ -60,10 +57,7 @@ pub(crate) fn administration(shards: &ShardSet) -> Vec<String> {
         let membership = &shard.current.membership;
         let organisations = membership.organisations.iter();
         let organisations = organisations.map(|it| (format!("organisation {}", it.name), format!("key {}", it.key)));
-        let unsharded = membership
-            .namespaces
-            .iter()
-            .filter(|it| !shards.rings.contains_key(&it.name));
+        let unsharded = membership.namespaces.iter().filter(|it| !shards.rings.contains_key(&it.name));
         let unsharded = unsharded.flat_map(|it| namespace_settings(shard, &it.name));
         let approvals = ("approvals".to_owned(), membership.parameters.approvals.to_string());
         organisations.chain(unsharded).chain([approvals]).collect()
@@ -86,10 +80,7 @@ fn rule_settings(shard: &Shard, name: &Namespace) -> Settings {
     let rules = shard.rules.get(name).into_iter().flat_map(|list| &list.0);
     let settings = rules.zip(1_u32..).map(|(rule, place)| {
         let hash = value_hash(&codec::encode(rule)).to_string();
-        (
-            format!("rule {} of {name}", rule.name),
-            format!("number {place} with hash {hash:.16}"),
-        )
+        (format!("rule {} of {name}", rule.name), format!("number {place} with hash {hash:.16}"))
     });
     settings.collect()
 }
@@ -116,9 +107,7 @@ pub(crate) async fn engines(shards: &ShardSet) -> Vec<String> {
 /// Differences in the rings that the current shards have approved.
 pub(crate) fn rings(shards: &ShardSet) -> Vec<String> {
     let lines = shards.rings.iter().flat_map(|(name, ring)| {
-        let current = shards
-            .responding()
-            .filter(|shard| ring.ledgers.contains(&shard.network()));
+        let current = shards.responding().filter(|shard| ring.ledgers.contains(&shard.network()));
         compare(current, |shard| {
             let epoch = shard.parts.get(name).map(|(own, _)| format!("epoch {}", own.epoch));
             Settings::from_iter(epoch.map(|epoch| (format!("ring of {name}"), epoch)))
@@ -132,9 +121,7 @@ pub(crate) fn rings(shards: &ShardSet) -> Vec<String> {
 pub(crate) fn buckets(shards: &ShardSet) -> Vec<String> {
     let mut lines = Vec::new();
     for name in shards.rings.keys() {
-        let mut served = shards
-            .responding()
-            .filter_map(|shard| Some((&shard.name, &shard.parts.get(name)?.1.serving)));
+        let mut served = shards.responding().filter_map(|shard| Some((&shard.name, &shard.parts.get(name)?.1.serving)));
         while let Some((one, ours)) = served.next() {
             for (other, theirs) in served.clone() {
                 if let both @ 1.. = ours.iter().filter(|bucket| theirs.contains(*bucket)).count() {
@@ -154,11 +141,7 @@ pub(crate) async fn refuse_revoked(shards: &ShardSet, shard: &Shard, timeout: Du
     for other in shards.responding() {
         let members = shard.current.membership.members.iter();
         for member in members.filter(|member| other.current.membership.member(&member.key).is_none()) {
-            if other
-                .current
-                .ever(&other.session.client, timeout, &|old| old.member(&member.key).is_some())
-                .await?
-            {
+            if other.current.ever(&other.session.client, timeout, &|old| old.member(&member.key).is_some()).await? {
                 let (member, there, here) = (printable(&member.name), &other.name, &shard.name);
                 let text = format!("the key of member {member} is revoked on shard {there}, but not on shard {here}");
                 return Err(CliError::general("partial_change", text)
@@ -172,9 +155,7 @@ pub(crate) async fn refuse_revoked(shards: &ShardSet, shard: &Shard, timeout: Du
 /// The shards that could not be compared.
 pub(crate) fn missing(shards: &ShardSet) -> Vec<String> {
     let missing = shards.missing.iter();
-    missing
-        .map(|shard| format!("shard {} was not compared: {}", shard.name, shard.error.message))
-        .collect()
+    missing.map(|shard| format!("shard {} was not compared: {}", shard.name, shard.error.message)).collect()
 }
 
 /// What a command that has shown or changed the membership of one shard says about the others.
@@ -202,9 +183,7 @@ fn differences(shards: &[(&Shard, Settings)]) -> Vec<String> {
             values.entry(value).or_default().push(&shard.name);
         }
         if values.len() > 1 {
-            let values = values
-                .iter()
-                .map(|(value, names)| format!("{value} on {}", names.join(", ")));
+            let values = values.iter().map(|(value, names)| format!("{value} on {}", names.join(", ")));
             lines.push(printable(&format!("{setting}: {}", Vec::from_iter(values).join("; "))));
         }
     }

@@ -50,13 +50,7 @@ pub(crate) struct Sign {
     /// The genesis file; the signature is added to it.
     file: PathBuf,
     /// The administrator's key file, or agent:KEY.
-    #[arg(
-        long,
-        visible_alias = "administrator",
-        value_name = "FILE",
-        env = "QUIPU_KEY",
-        hide_env_values = true
-    )]
+    #[arg(long, visible_alias = "administrator", value_name = "FILE", env = "QUIPU_KEY", hide_env_values = true)]
     key: PathBuf,
     /// The organisation to sign for (default: the one whose administrator has this key).
     #[arg(long, value_name = "NAME")]
@@ -94,11 +88,7 @@ impl Sign {
         let key = keys::load_signer(global, &self.key)?;
         let key_owner = || administered_by(&document.membership, &key.public()).map(str::to_owned);
         let Some(organisation) = self.organisation.clone().or_else(key_owner) else {
-            let text = format!(
-                "not signed: no organisation in {} has the key {}",
-                self.file.display(),
-                key.public()
-            );
+            let text = format!("not signed: no organisation in {} has the key {}", self.file.display(), key.public());
             return Err(CliError::general("not_signed", text)
                 .hint("pass the key file of an organisation's administrator with --administrator"));
         };
@@ -155,8 +145,5 @@ fn network_id(document: &GenesisDocument) -> Option<String> {
 fn missing_signers(document: &GenesisDocument) -> Vec<String> {
     let signed = |name: &str| document.approvals.iter().any(|approval| approval.organisation == name);
     let organisations = document.membership.organisations.iter();
-    organisations
-        .map(|entry| entry.name.clone())
-        .filter(|name| !signed(name))
-        .collect()
+    organisations.map(|entry| entry.name.clone()).filter(|name| !signed(name)).collect()
 }

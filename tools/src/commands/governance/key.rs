@@ -67,9 +67,7 @@ impl KeyCommand {
 impl Generate {
     fn run(&self, output: Output) -> Result<(), CliError> {
         if key_file::redact::has_key(&self.file.to_string_lossy()) {
-            return Err(CliError::usage(
-                "expected the path of the key file to create, not a key",
-            ));
+            return Err(CliError::usage("expected the path of the key file to create, not a key"));
         }
         let passphrase = self.encrypt.then(passphrase::new_passphrase).transpose()?;
         let key = SecretKey::generate()?;
@@ -87,10 +85,7 @@ impl Show {
         };
         let (key, encrypted) = match public {
             Some(key) => (key, false),
-            None => (
-                passphrase::load_secret_key(&self.file)?.public(),
-                key_file::is_encrypted(&self.file)?,
-            ),
+            None => (passphrase::load_secret_key(&self.file)?.public(), key_file::is_encrypted(&self.file)?),
         };
         let json = json!({"public": key.to_string(), "file": self.file, "encrypted": encrypted});
         output.data(&json, key)
@@ -114,11 +109,7 @@ fn list_agent_keys(global: &GlobalArgs, output: Output) -> Result<(), CliError> 
     let (mut rows, mut keys) = (table(&["key", "type", "comment"]), Vec::new());
     for identity in keys::agent(global)?.identities()? {
         let public = identity.key.map(|key| key.to_string());
-        let row = [
-            public.as_deref().unwrap_or("unusable"),
-            &identity.key_type,
-            &identity.comment,
-        ];
+        let row = [public.as_deref().unwrap_or("unusable"), &identity.key_type, &identity.comment];
         rows.add_row(row.map(|text| escape_inline(text.as_bytes())));
         keys.push(AgentKeyView {
             usable: public.is_some(),
@@ -127,10 +118,6 @@ fn list_agent_keys(global: &GlobalArgs, output: Output) -> Result<(), CliError> 
             comment: identity.comment,
         });
     }
-    let text = if keys.is_empty() {
-        "the agent holds no keys, or is locked".to_owned()
-    } else {
-        rows.trim_fmt()
-    };
+    let text = if keys.is_empty() { "the agent holds no keys, or is locked".to_owned() } else { rows.trim_fmt() };
     output.data(&to_json(AgentView { keys }), text)
 }

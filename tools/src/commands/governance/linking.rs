@@ -47,9 +47,7 @@ pub(crate) async fn describe(
     let genesis =
         Some(GenesisDocument::of(&ledger.genesis).to_toml()).filter(|text| text.len() <= MAX_CONTACT_GENESIS_BYTES);
     if genesis.is_none() {
-        output.warn(format_args!(
-            "the genesis of '{name}' is too large for a link, so clients need --ledger"
-        ));
+        output.warn(format_args!("the genesis of '{name}' is too large for a link, so clients need --ledger"));
     }
     let contact = Contact {
         name: Name::new(name.as_str()).map_err(|error| CliError::usage(format!("'{name}': {error}")))?,
@@ -73,22 +71,14 @@ async fn certified_membership(session: &Session, ledger: &Ledger, output: Output
         let text = format!("ledger '{}' has not proven its voters: {what}", ledger.name);
         CliError::verification("false_proof", text).hint("check that its genesis file is the right one")
     };
-    let bytes = request_receipt(
-        session,
-        (MEMBERSHIP_PROOF, true, None),
-        ledger.timeout,
-        "the membership",
-        None,
-    )
-    .await?;
+    let bytes =
+        request_receipt(session, (MEMBERSHIP_PROOF, true, None), ledger.timeout, "the membership", None).await?;
     let proof: Certification = codec::decode(&bytes, MAX_RECEIPT_BYTES).map_err(|error| invalid(&error))?;
     let certified = proof.verify(&ledger.genesis.block(), None);
     let certified = certified.map_err(|error| invalid(&error))?;
     if !certified.recoveries.is_empty() {
         let name = &ledger.name;
-        output.warn(format_args!(
-            "'{name}' has had a forced recovery, which may have dropped certified blocks"
-        ));
+        output.warn(format_args!("'{name}' has had a forced recovery, which may have dropped certified blocks"));
     }
     match ledger.reader().block(certified.in_force.height).await {
         Ok(recorded) if recorded.block().id() == certified.in_force => Ok(recorded.block().clone()),
@@ -103,14 +93,9 @@ pub(crate) fn require_free_name(
     contacts: &[(NetworkId, Contact)],
     (link, contact): &(Link, Contact),
 ) -> Result<(), CliError> {
-    let is_taken = contacts
-        .iter()
-        .any(|(network, other)| other.name == contact.name && *network != link.network);
+    let is_taken = contacts.iter().any(|(network, other)| other.name == contact.name && *network != link.network);
     if is_taken {
-        let text = format!(
-            "ledger '{}' has a link named '{}' to another ledger",
-            ledger.name, contact.name
-        );
+        let text = format!("ledger '{}' has a link named '{}' to another ledger", ledger.name, contact.name);
         return Err(CliError::general("exists", text).hint("choose another name with `quipu link add --name`"));
     }
     Ok(())
@@ -121,13 +106,9 @@ pub(crate) fn require_free_name(
 pub(crate) async fn require_verifiable(ledger: &Ledger, other: &Ledger, contact: &Contact) -> Result<(), CliError> {
     let (level, name) = (Level::BFT_LINKS, &ledger.name);
     if other.genesis.is_bft() && contact.genesis.is_empty() && ledger.governance().await?.level < level {
-        let text = format!(
-            "ledger '{name}' needs protocol level {level} to link the BFT ledger '{}'",
-            other.name
-        );
-        return Err(CliError::new(ExitKind::Rejected, "needs_upgrade", text).hint(format!(
-            "nothing was changed; run `quipu network upgrade` on '{name}' first"
-        )));
+        let text = format!("ledger '{name}' needs protocol level {level} to link the BFT ledger '{}'", other.name);
+        return Err(CliError::new(ExitKind::Rejected, "needs_upgrade", text)
+            .hint(format!("nothing was changed; run `quipu network upgrade` on '{name}' first")));
     }
     Ok(())
 }
@@ -182,11 +163,9 @@ pub(crate) async fn plan_ring(
         match current {
             Some(current) if current == ring => {}
             Some(_) => actions.push(GovernanceAction::SetRing(namespace, next)),
-            None if ring.epoch == 1 => actions.push(GovernanceAction::Shard(
-                namespace,
-                next,
-                ring.buckets_of(ledger.network()),
-            )),
+            None if ring.epoch == 1 => {
+                actions.push(GovernanceAction::Shard(namespace, next, ring.buckets_of(ledger.network())))
+            }
             None => actions.push(GovernanceAction::Shard(namespace, next, BucketSet::default())),
         }
         plan.push((ledger.clone(), actions));
@@ -228,9 +207,7 @@ async fn plan_rules(
 pub(crate) async fn plan_urls(plan: &mut ActionPlan, named: &Urls) -> Result<(), CliError> {
     for (ledger, actions) in plan.iter_mut().filter(|_| !named.is_empty()) {
         for (network, mut contact) in ledger.contacts().await? {
-            if let Some(urls) = named
-                .get(&network)
-                .filter(|urls| !urls.iter().all(|url| contact.urls.contains(url)))
+            if let Some(urls) = named.get(&network).filter(|urls| !urls.iter().all(|url| contact.urls.contains(url)))
                 && let Some(link) = ledger.link(network).await?
             {
                 contact.urls = checked_urls(urls)?;
@@ -251,10 +228,8 @@ async fn check_joinable(
 ) -> Result<(), CliError> {
     let policy = policies.last().copied().flatten();
     let is_unrelated = |current: &Ring| {
-        let is_earlier = current.epoch < ring.epoch
-            && current
-                .all_ledgers()
-                .all(|old| ring.all_ledgers().any(|new| new == old));
+        let is_earlier =
+            current.epoch < ring.epoch && current.all_ledgers().all(|old| ring.all_ledgers().any(|new| new == old));
         // A ring with one more ledger may forget the oldest former one.
         current != ring && !is_earlier && ring.former.len() < quipu_ledger::limits::MAX_SHARDS
     };

@@ -118,27 +118,23 @@ impl MemberCommand {
             Self::List(identity) => list(global, identity, output),
             Self::Add(add) => add.run(global, output),
             Self::SetRoles(set) => set.run(global, output),
-            Self::Revoke(revoke) => revoke
-                .asking
-                .request_change(global, output, async |membership, context| {
-                    for name in &revoke.names {
-                        if !context.is_removed(membership, &has_member(name)).await? {
-                            let key = find(membership, name)?.key;
-                            membership.members.retain(|member| member.key != key);
-                        }
+            Self::Revoke(revoke) => revoke.asking.request_change(global, output, async |membership, context| {
+                for name in &revoke.names {
+                    if !context.is_removed(membership, &has_member(name)).await? {
+                        let key = find(membership, name)?.key;
+                        membership.members.retain(|member| member.key != key);
                     }
-                    Ok(())
-                }),
+                }
+                Ok(())
+            }),
             Self::Rotate(rotate) => {
                 let key = keys::public_key(&rotate.member_key)?;
-                rotate
-                    .asking
-                    .request_change(global, output, async |membership, context| {
-                        if !context.is_elsewhere(membership, &has_member(&rotate.name)) {
-                            find(membership, &rotate.name)?.key = key;
-                        }
-                        Ok(())
-                    })
+                rotate.asking.request_change(global, output, async |membership, context| {
+                    if !context.is_elsewhere(membership, &has_member(&rotate.name)) {
+                        find(membership, &rotate.name)?.key = key;
+                    }
+                    Ok(())
+                })
             }
         }
     }
@@ -188,31 +184,27 @@ impl Add {
 
     fn add_one(&self, global: &GlobalArgs, output: Output, name: &str, key: &str) -> Result<(), CliError> {
         let key = keys::public_key(key)?;
-        self.asking
-            .with_reuse(self.reuse)
-            .request_change(global, output, async |membership, context| {
-                let member = Listed {
-                    key,
-                    name: name.to_owned(),
-                    organisation: self.organisation(membership, context.approvers)?,
-                    roles: Vec::from_iter(BTreeSet::from_iter(self.roles.clone())),
-                };
-                if !(context.is_shard() && membership.members.contains(&member)) {
-                    membership.members.push(member);
-                }
-                Ok(())
-            })
+        self.asking.with_reuse(self.reuse).request_change(global, output, async |membership, context| {
+            let member = Listed {
+                key,
+                name: name.to_owned(),
+                organisation: self.organisation(membership, context.approvers)?,
+                roles: Vec::from_iter(BTreeSet::from_iter(self.roles.clone())),
+            };
+            if !(context.is_shard() && membership.members.contains(&member)) {
+                membership.members.push(member);
+            }
+            Ok(())
+        })
     }
 
     fn add_file(&self, global: &GlobalArgs, output: Output, path: &Path) -> Result<(), CliError> {
         let roles = read_roles(&self.roles.join(",")).map_err(CliError::usage)?;
         let file = file::MembersFile::read(path, &self.format)?;
-        self.asking
-            .with_reuse(self.reuse)
-            .request(global, output, None, async |membership, context| {
-                let organisation = self.organisation(membership, context.approvers)?;
-                file.add_to(membership, &organisation, &roles)
-            })
+        self.asking.with_reuse(self.reuse).request(global, output, None, async |membership, context| {
+            let organisation = self.organisation(membership, context.approvers)?;
+            file.add_to(membership, &organisation, &roles)
+        })
     }
 
     fn organisation(&self, membership: &Membership, approvers: &Approvers) -> Result<String, CliError> {

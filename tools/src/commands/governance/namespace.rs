@@ -142,22 +142,17 @@ impl NamespaceCommand {
             }
             Self::SetWriters(definition) => {
                 let writers = read_writers(&definition.writers.join(","))?;
-                definition
-                    .asking
-                    .request_change(global, output, async |membership, context| {
-                        if !context.is_elsewhere(membership, &|other| other.rights(&definition.name).is_some()) {
-                            require_grantees(membership, &writers)?;
-                            find(membership, &definition.name)?.writers.clone_from(&writers);
-                        }
-                        Ok(())
-                    })
+                definition.asking.request_change(global, output, async |membership, context| {
+                    if !context.is_elsewhere(membership, &|other| other.rights(&definition.name).is_some()) {
+                        require_grantees(membership, &writers)?;
+                        find(membership, &definition.name)?.writers.clone_from(&writers);
+                    }
+                    Ok(())
+                })
             }
             Self::Remove(NamespaceChange { name, asking }) => {
                 asking.request(global, output, None, async |membership, context| {
-                    if context
-                        .is_removed(membership, &|other| other.rights(name).is_some())
-                        .await?
-                    {
+                    if context.is_removed(membership, &|other| other.rights(name).is_some()).await? {
                         return Ok(Vec::new());
                     }
                     find(membership, name)?;
@@ -202,24 +197,17 @@ impl Add {
                 return Err(CliError::general("invalid_change", text).hint(hint));
             }
             require_grantees(membership, &writers)?;
-            membership.namespaces.push(NamespaceRights {
-                name: name.clone(),
-                writers: writers.clone(),
-            });
-            let mut warnings = Vec::from_iter(
-                policy
-                    .filter(|_| self.policy.is_none())
-                    .map(|policy| policy_stays(name, policy)),
-            );
+            membership.namespaces.push(NamespaceRights { name: name.clone(), writers: writers.clone() });
+            let mut warnings =
+                Vec::from_iter(policy.filter(|_| self.policy.is_none()).map(|policy| policy_stays(name, policy)));
             if has_keys(context.client, name, timeout).await? {
                 warnings.push(format!(
                     "an earlier namespace '{name}' left keys in the state; the new namespace starts with them"
                 ));
             }
             if !context.client.rules(name, None, timeout).await?.0.is_empty() {
-                warnings.push(format!(
-                    "the rules of an earlier namespace '{name}' still apply; see `quipu rules show`"
-                ));
+                warnings
+                    .push(format!("the rules of an earlier namespace '{name}' still apply; see `quipu rules show`"));
             }
             if context.is_shard() {
                 warnings.push(format!(
@@ -235,42 +223,35 @@ impl SetPolicy {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (name, timeout) = (&self.name, global.read_timeout());
         require_policy_name(name)?;
-        let writers = self
-            .writers
-            .as_ref()
-            .map(|it| read_writers(&it.join(",")))
-            .transpose()?;
+        let writers = self.writers.as_ref().map(|it| read_writers(&it.join(","))).transpose()?;
         let goal = Goal::Policy(name.clone(), self.policy);
-        self.asking
-            .request(global, output, Some(&goal), async |membership, context| {
-                let is_closed = find(membership, name)?.writers.is_empty();
-                if context.is_given
-                    && context.governance().await?.policy(name).is_none()
-                    && let Some(shard) = context.shard_with_keys(name).await?
-                {
-                    let text = format!("namespace '{name}' holds keys on shard {shard}");
-                    return Err(CliError::refused(Detail::NamespaceInUse, text)
-                        .hint("a policy must hold from the first key on; add a new namespace"));
-                }
-                if let Some(writers) = &writers {
-                    require_grantees(membership, writers)?;
-                    find(membership, name)?.writers.clone_from(writers);
-                } else if is_closed {
-                    // An interrupted run may have closed it, but so may a deliberate change.
-                    let last = OnceCell::new();
-                    let remember = |old: &Membership| {
-                        let rights = old.rights(name).filter(|rights| !rights.writers.is_empty());
-                        rights.is_some_and(|rights| last.set(write_grants(&rights.writers)).is_ok())
-                    };
-                    context.before.ever(context.client, timeout, &remember).await?;
-                    let last = last
-                        .get()
-                        .map(|last| format!("; its last writers were {}", printable(last)));
-                    return Err(CliError::usage(format!("namespace '{name}' has no writers"))
-                        .hint(format!("say who may write with --writers{}", last.unwrap_or_default())));
-                }
-                Ok(Vec::new())
-            })
+        self.asking.request(global, output, Some(&goal), async |membership, context| {
+            let is_closed = find(membership, name)?.writers.is_empty();
+            if context.is_given
+                && context.governance().await?.policy(name).is_none()
+                && let Some(shard) = context.shard_with_keys(name).await?
+            {
+                let text = format!("namespace '{name}' holds keys on shard {shard}");
+                return Err(CliError::refused(Detail::NamespaceInUse, text)
+                    .hint("a policy must hold from the first key on; add a new namespace"));
+            }
+            if let Some(writers) = &writers {
+                require_grantees(membership, writers)?;
+                find(membership, name)?.writers.clone_from(writers);
+            } else if is_closed {
+                // An interrupted run may have closed it, but so may a deliberate change.
+                let last = OnceCell::new();
+                let remember = |old: &Membership| {
+                    let rights = old.rights(name).filter(|rights| !rights.writers.is_empty());
+                    rights.is_some_and(|rights| last.set(write_grants(&rights.writers)).is_ok())
+                };
+                context.before.ever(context.client, timeout, &remember).await?;
+                let last = last.get().map(|last| format!("; its last writers were {}", printable(last)));
+                return Err(CliError::usage(format!("namespace '{name}' has no writers"))
+                    .hint(format!("say who may write with --writers{}", last.unwrap_or_default())));
+            }
+            Ok(Vec::new())
+        })
     }
 }
 
@@ -287,11 +268,7 @@ pub(crate) fn add_for_everyone(
         writers: vec![write_grant(&Grant::Everyone)],
         asking: SharedChangeArgs::development(identity),
     };
-    let add = Add {
-        policy: Some(policy),
-        controls: false,
-        definition,
-    };
+    let add = Add { policy: Some(policy), controls: false, definition };
     add.run(global, output)
 }
 
@@ -379,15 +356,9 @@ fn list(global: &GlobalArgs, identity: &ReaderArgs, only: Option<&Name>, output:
     let mut rows = table(&header);
     for name in namespaces.iter().chain(&removed) {
         let rights = current.membership.rights(name);
-        let writers = rights.map_or_else(
-            || "(not in the membership)".to_owned(),
-            |rights| write_grants(&rights.writers),
-        );
-        let controls = if controlled.contains(name) {
-            ", with controls"
-        } else {
-            ""
-        };
+        let writers =
+            rights.map_or_else(|| "(not in the membership)".to_owned(), |rights| write_grants(&rights.writers));
+        let controls = if controlled.contains(name) { ", with controls" } else { "" };
         let policy = has_policies.then(|| policy(name).unwrap_or("none").to_owned() + controls);
         rows.add_row([name.to_string(), printable(&writers)].into_iter().chain(policy));
     }

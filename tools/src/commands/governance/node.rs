@@ -122,9 +122,7 @@ impl NodeCommand {
                 })
             }),
             Self::Remove(args) => args.asking.request_change(global, output, |membership, _| {
-                args.names
-                    .iter()
-                    .try_for_each(|name| remove_node(membership, name).map(drop))
+                args.names.iter().try_for_each(|name| remove_node(membership, name).map(drop))
             }),
             Self::Replace(node_args) => node_args.asking.request_change(global, output, |membership, _| {
                 let removed = remove_node(membership, &node_args.name)?;
@@ -187,16 +185,15 @@ impl Add {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let files = self.files.iter().map(|file| NodeFile::read(file));
         let files = files.collect::<Result<Vec<_>, _>>()?;
-        self.asking
-            .request_change(global, output, |membership, approvers: &Approvers| {
-                let organisation = self.organisation.clone().or_else(|| approvers.organisation(membership));
-                let organisation = organisation
-                    .ok_or_else(|| CliError::usage("specify the node's organisation with --organisation"))?;
-                for file in &files {
-                    add_learner(membership, file, organisation.clone());
-                }
-                Ok(())
-            })
+        self.asking.request_change(global, output, |membership, approvers: &Approvers| {
+            let organisation = self.organisation.clone().or_else(|| approvers.organisation(membership));
+            let organisation =
+                organisation.ok_or_else(|| CliError::usage("specify the node's organisation with --organisation"))?;
+            for file in &files {
+                add_learner(membership, file, organisation.clone());
+            }
+            Ok(())
+        })
     }
 }
 
@@ -211,16 +208,9 @@ fn list(global: &GlobalArgs, identity: &ReaderArgs, output: Output) -> Result<()
         let role = write_node_role(node.role);
         rows.add_row([&node.name, &slot, role, &node.organisation, &node.address, &key]);
     }
-    let under_way = if leaving.is_empty() {
-        ""
-    } else {
-        "; a change is under way"
-    };
+    let under_way = if leaving.is_empty() { "" } else { "; a change is under way" };
     let json = json!({"height": height.to_string(), "nodes": nodes, "outgoing": leaving});
-    output.data(
-        &json,
-        format!("membership block {height}{under_way}\n{}", rows.trim_fmt()),
-    )
+    output.data(&json, format!("membership block {height}{under_way}\n{}", rows.trim_fmt()))
 }
 
 impl Transfer {
@@ -247,10 +237,7 @@ impl Transfer {
             client.close().await;
             result?;
             let target = self.name.as_deref().unwrap_or("another node");
-            output.data(
-                &json!({"to": self.name}),
-                format!("transferring leadership to {target}"),
-            )
+            output.data(&json!({"to": self.name}), format!("transferring leadership to {target}"))
         })
     }
 }
@@ -280,22 +267,14 @@ async fn rotate_to(client: &Client, target: Slot, timeout: Duration) -> Result<(
             Some(_) => break,
             None => {}
         }
-        match client
-            .call_node(leader, RequestBody::Transfer { to: None }, timeout)
-            .await?
-        {
+        match client.call_node(leader, RequestBody::Transfer { to: None }, timeout).await? {
             ResponseBody::Transferring => {}
             ResponseBody::Unavailable(Unavailable::NotLeader | Unavailable::Busy) => drop(asked.remove(&leader)),
             ResponseBody::Unavailable(cause) => return Err(cause.into()),
             other => return Err(unexpected_response(&other)),
         }
     }
-    Err(CliError::new(
-        ExitKind::Unavailable,
-        "not_transferred",
-        "the node has not become the leader",
-    )
-    .hint(
+    Err(CliError::new(ExitKind::Unavailable, "not_transferred", "the node has not become the leader").hint(
         "check it with `quipu network status`; a voter that lags, or has a wrong clock or a full disk, does not lead",
     ))
 }

@@ -93,29 +93,25 @@ impl OrganisationCommand {
         match self {
             Self::List(identity) => list(global, identity, output),
             Self::Add(add) => add.run(global, output),
-            Self::Remove(removal) => removal
-                .asking
-                .request_change(global, output, async |membership, context| {
-                    if context.is_removed(membership, &has_organisation(&removal.name)).await? {
-                        return Ok(());
-                    }
-                    removal.threshold.apply(membership);
-                    remove(membership, &removal.name)
-                }),
+            Self::Remove(removal) => removal.asking.request_change(global, output, async |membership, context| {
+                if context.is_removed(membership, &has_organisation(&removal.name)).await? {
+                    return Ok(());
+                }
+                removal.threshold.apply(membership);
+                remove(membership, &removal.name)
+            }),
             Self::Rotate(rotate) => {
                 let key = keys::public_key(&rotate.new_key)?;
-                rotate
-                    .asking
-                    .request_change(global, output, async |membership, context| {
-                        if context.is_elsewhere(membership, &has_organisation(&rotate.name)) {
-                            return Ok(());
-                        }
-                        if find(membership, &rotate.name)?.key != key {
-                            require_unused_key(membership, &key)?;
-                        }
-                        find(membership, &rotate.name)?.key = key;
-                        Ok(())
-                    })
+                rotate.asking.request_change(global, output, async |membership, context| {
+                    if context.is_elsewhere(membership, &has_organisation(&rotate.name)) {
+                        return Ok(());
+                    }
+                    if find(membership, &rotate.name)?.key != key {
+                        require_unused_key(membership, &key)?;
+                    }
+                    find(membership, &rotate.name)?.key = key;
+                    Ok(())
+                })
             }
         }
     }
@@ -124,12 +120,10 @@ impl OrganisationCommand {
 impl Add {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let file = OrganisationFile::read(&self.file)?;
-        self.asking
-            .with_reuse(self.reuse)
-            .request_change(global, output, async |membership, context| {
-                self.threshold.apply(membership);
-                admit(membership, &file, context).map_err(|failure| failure.context(self.file.display()))
-            })?;
+        self.asking.with_reuse(self.reuse).request_change(global, output, async |membership, context| {
+            self.threshold.apply(membership);
+            admit(membership, &file, context).map_err(|failure| failure.context(self.file.display()))
+        })?;
         let voters = file.nodes.iter().filter(|(_, role)| *role == NodeRole::Voter);
         let voters: Vec<&str> = voters.map(|(node, _)| node.name.as_str()).collect();
         if !voters.is_empty() {
@@ -154,27 +148,18 @@ pub(crate) fn find<'m>(
 ) -> Result<&'m mut membership::Organisation, CliError> {
     let found = membership.organisations.iter_mut().find(|listed| listed.name == name);
     found.ok_or_else(|| {
-        CliError::usage(format!(
-            "there is no organisation '{}' in this network",
-            printable(name)
-        ))
-        .hint("`quipu organisation list` lists them")
+        CliError::usage(format!("there is no organisation '{}' in this network", printable(name)))
+            .hint("`quipu organisation list` lists them")
     })
 }
 
 /// A node runs one ledger, so the file's nodes join only the ledger of `--network`.
 fn admit(membership: &mut Membership, file: &OrganisationFile, context: &EditContext<'_>) -> Result<(), CliError> {
     let taken = |kind: &str, name: &str| {
-        CliError::general(
-            "invalid_change",
-            format!("the network already has {kind} named '{name}'"),
-        )
-        .hint("names are unique across all organisations; ask for a file with another name")
+        CliError::general("invalid_change", format!("the network already has {kind} named '{name}'"))
+            .hint("names are unique across all organisations; ask for a file with another name")
     };
-    let organisation = membership::Organisation {
-        name: file.name.clone(),
-        key: file.key,
-    };
+    let organisation = membership::Organisation { name: file.name.clone(), key: file.key };
     let is_new = !(context.is_shard() && membership.organisations.contains(&organisation));
     if is_new {
         if has_organisation(&file.name)(membership) {
@@ -234,12 +219,7 @@ fn list(global: &GlobalArgs, identity: &ReaderArgs, output: Output) -> Result<()
         members.sort_unstable();
         let nodes = membership.nodes.iter().filter(|node| node.organisation == *name);
         let nodes: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
-        rows.add_row([
-            printable(name),
-            members.len().to_string(),
-            nodes.len().to_string(),
-            key.to_string(),
-        ]);
+        rows.add_row([printable(name), members.len().to_string(), nodes.len().to_string(), key.to_string()]);
         organisations.push(json!({"name": name, "key": key.to_string(), "members": members, "nodes": nodes}));
     }
     let (height, approvals) = (block.header().height, membership.parameters.approvals);

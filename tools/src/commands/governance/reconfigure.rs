@@ -131,10 +131,7 @@ impl ChangeArgs {
 
     fn open(&self, global: &GlobalArgs) -> Result<(Session, Approvers), CliError> {
         let approvers = Approvers(self.approving.keys(global)?);
-        Ok((
-            Session::open_or(global, &self.identity, approvers.0.first())?,
-            approvers,
-        ))
+        Ok((Session::open_or(global, &self.identity, approvers.0.first())?, approvers))
     }
 
     /// The unapproved requests for `draft` and `goal`, in the order in which they are sent. There are two bundles only for
@@ -146,16 +143,13 @@ impl ChangeArgs {
         session: &Session,
         draft: &Draft,
     ) -> Result<Vec<RequestBundle>, CliError> {
-        let Draft {
-            before, after, earlier, ..
-        } = draft;
+        let Draft { before, after, earlier, .. } = draft;
         let timeout = session.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let expires_at = match (earlier, self.expires_in) {
             (Some(earlier), None) => earlier.bundle.expires_at(),
-            (_, lifetime) => chain_time::expiry(
-                chain_time::if_ahead(session, output).await,
-                lifetime.unwrap_or(REQUEST_LIFETIME),
-            ),
+            (_, lifetime) => {
+                chain_time::expiry(chain_time::if_ahead(session, output).await, lifetime.unwrap_or(REQUEST_LIFETIME))
+            }
         };
         let (mut first, mut bundle, network) = (None, RequestBundle::default(), before.block.header().network);
         if let Some(goal) = goal {
@@ -185,25 +179,15 @@ impl ChangeArgs {
             validate(&before.membership, after).map_err(|error| draft.explain(error))?;
             bundle.reused_names = check_names(&session.client, before, after, timeout).await?;
             let mut unlisted = bundle.reused_names.clone();
-            unlisted.retain(|owner| {
-                earlier
-                    .as_ref()
-                    .is_none_or(|it| !it.bundle.reused_names.contains(owner))
-            });
+            unlisted.retain(|owner| earlier.as_ref().is_none_or(|it| !it.bundle.reused_names.contains(owner)));
             self.reuse.check(&unlisted)?;
-            let change = bundle
-                .change
-                .insert(unapproved_change(before, after.clone(), expires_at)?);
+            let change = bundle.change.insert(unapproved_change(before, after.clone(), expires_at)?);
             if first.is_some() {
                 check_change(&before.membership, change)?;
             }
         }
         closing::check(&bundle, &before.membership).map_err(|error| draft.explain(error))?;
-        Ok(first
-            .into_iter()
-            .chain([bundle])
-            .filter(|it| it.parts().next().is_some())
-            .collect())
+        Ok(first.into_iter().chain([bundle]).filter(|it| it.parts().next().is_some()).collect())
     }
 
     /// Requests the change in `draft`, preceded by the upgrade and the policy that `goal` needs. Returns `None` if there
@@ -222,10 +206,7 @@ impl ChangeArgs {
             return Ok(None);
         };
         if approvers.0.is_empty() && self.sign.is_none() {
-            return Err(CliError::general(
-                "not_an_administrator",
-                "none of its administrators' keys was given",
-            ));
+            return Err(CliError::general("not_an_administrator", "none of its administrators' keys was given"));
         }
         let (before, timeout) = (&draft.before, session.timeout.unwrap_or(SUBMIT_TIMEOUT));
         let organisations = approvers.organisations(&before.membership)?;
@@ -260,10 +241,7 @@ impl ChangeArgs {
                         .hint("choose another name or delete the file; if its request is open, add to it with --append")
                 })?;
                 let json = json!({"file": file});
-                let mut text = format!(
-                    "written to {}; nothing was sent; it expires at {expiry}",
-                    file.display()
-                );
+                let mut text = format!("written to {}; nothing was sent; it expires at {expiry}", file.display());
                 if requests.peek().is_none() {
                     text += "; --append adds further changes";
                 }
@@ -313,14 +291,6 @@ fn write_request(
     let mismatch = "the node sent a membership block that does not match the request";
     let request =
         RequestFile::new_bundle(before.block, bundle).ok_or_else(|| CliError::general("protocol", mismatch))?;
-    let write = if replaces {
-        RequestFile::replace_bundle
-    } else {
-        RequestFile::create_bundle
-    };
-    Ok(write(
-        &request,
-        file,
-        &[request_file_header(&request), private.comments()].concat(),
-    )?)
+    let write = if replaces { RequestFile::replace_bundle } else { RequestFile::create_bundle };
+    Ok(write(&request, file, &[request_file_header(&request), private.comments()].concat())?)
 }

@@ -89,12 +89,7 @@ impl RequestCommand {
             }
             Self::Show(show) => {
                 let mut request = RequestFile::read_bundle(&show.file)?;
-                let review = Review::of(
-                    &mut request,
-                    &show.file,
-                    Session::open_reader(global, &show.identity),
-                    output,
-                );
+                let review = Review::of(&mut request, &show.file, Session::open_reader(global, &show.identity), output);
                 print_request(&request, &review.summary, Some(&review.status), output)
             }
             Self::Sign(sign) if is_recovery(&sign.file) => sign.sign_recovery(global, output),
@@ -107,14 +102,9 @@ impl RequestCommand {
 
 fn list(session: &Session, output: Output) -> Result<(), CliError> {
     let history = session.run(read_history(session))?;
-    let texts = history.iter().map(|change| {
-        format!(
-            "block        {}, {}{}",
-            change.height,
-            time_text(change.time),
-            change_lines(change)
-        )
-    });
+    let texts = history
+        .iter()
+        .map(|change| format!("block        {}, {}{}", change.height, time_text(change.time), change_lines(change)));
     let views = Vec::from_iter(history.iter().map(GovernanceChange::new));
     output.data(&to_json(views), Vec::from_iter(texts).join("\n\n"))
 }
@@ -133,12 +123,7 @@ impl Sign {
         // The file keeps its own list of reused names, because earlier approvers have not seen the others.
         let mut reviewed = request.clone();
         // The signers' earlier approvals are about to be replaced, so an invalid one needs no warning.
-        let RequestBundle {
-            upgrade,
-            policy,
-            change,
-            ..
-        } = &mut reviewed.signed;
+        let RequestBundle { upgrade, policy, change, .. } = &mut reviewed.signed;
         let lists = [
             upgrade.as_mut().map(|it| &mut it.approvals),
             policy.as_mut().map(|it| &mut it.approvals),
@@ -148,12 +133,7 @@ impl Sign {
             approvals.retain(|(name, _)| organisations.iter().all(|(signer, _)| signer != name));
         }
         let key = approvers.0.first().cloned().ok_or_else(missing_key_error);
-        let review = Review::of(
-            &mut reviewed,
-            &self.file,
-            key.and_then(|key| Session::with_key(global, key)),
-            output,
-        );
+        let review = Review::of(&mut reviewed, &self.file, key.and_then(|key| Session::with_key(global, key)), output);
         review.summary.warn(output);
         for (organisation, key) in organisations {
             reviewed.signed.announce(&before, key, output);
@@ -169,21 +149,14 @@ impl Sign {
         let mut request = RequestFile::<SignedRecovery>::read(&self.file)?;
         let approvers = Approvers(self.approving.keys(global)?);
         let (before, hash) = (request.membership().clone(), request.signed.id());
-        output.warn_all(
-            request
-                .signed
-                .warnings(&before, QuorumRule::of(request.before().header().version)),
-        );
+        output.warn_all(request.signed.warnings(&before, QuorumRule::of(request.before().header().version)));
         for (organisation, key) in approvers.organisations(&before)? {
             request.signed.announce(&before, key, output);
             let approvals = &mut request.signed.approvals;
             approvals.retain(|(name, _)| name != organisation);
             approvals.push((organisation.to_owned(), key.sign_hash(&hash)?));
         }
-        request
-            .signed
-            .approvals
-            .sort_by(|(left, _), (right, _)| left.cmp(right));
+        request.signed.approvals.sort_by(|(left, _), (right, _)| left.cmp(right));
         request.replace(&self.file, &reconfigure::request_file_header(&request))?;
         print_request(&request, &RequestSummary::of_file(&request), None, output)
     }
@@ -193,10 +166,8 @@ impl Send {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if is_recovery(&self.file) {
             let text = "a recovery request cannot be sent to the network; the surviving node executes it";
-            return Err(CliError::usage(text).hint(format!(
-                "on that node, run `quipu-node recover --dir DIR --signed {}`",
-                self.file.display()
-            )));
+            return Err(CliError::usage(text)
+                .hint(format!("on that node, run `quipu-node recover --dir DIR --signed {}`", self.file.display())));
         }
         let request = RequestFile::read_bundle(&self.file)?;
         let before = FetchedMembership::from_block(request.before().clone())?;
@@ -281,18 +252,11 @@ fn print_request<T: DescribeRequest>(
         before.header().network,
         before.header().height,
         time_text(signed.expires_at()),
-        if approved.is_empty() {
-            "nobody".to_owned()
-        } else {
-            printable(&approved.join(", "))
-        },
+        if approved.is_empty() { "nobody".to_owned() } else { printable(&approved.join(", ")) },
         approved.len(),
     );
     if let Some(status) = status {
-        json = with_fields(
-            json,
-            [("status", status.name().into()), ("status_text", status.text().into())],
-        );
+        json = with_fields(json, [("status", status.name().into()), ("status_text", status.text().into())]);
         text += &format!("\nstatus       {}", status.text());
         if matches!(status, RequestStatus::Open) && u32::try_from(approved.len()).is_ok_and(|have| have >= needed) {
             text += "; send it with `quipu request send`";

@@ -17,7 +17,6 @@ pub(crate) struct Upgrade {
 impl Upgrade {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let goal = Goal::Level(Level::HIGHEST);
-        self.asking
-            .request(global, output, Some(&goal), async |_, _| Ok(Vec::new()))
+        self.asking.request(global, output, Some(&goal), async |_, _| Ok(Vec::new()))
     }
 }

@@ -94,14 +94,11 @@ impl LinkCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Add(add) => add.run(global, output),
-            Self::List(identity) => LedgerArgs::from(identity.clone()).run(global, READ_TIMEOUT, async |ledgers| {
-                list(ledgers.first(), output).await
-            }),
+            Self::List(identity) => LedgerArgs::from(identity.clone())
+                .run(global, READ_TIMEOUT, async |ledgers| list(ledgers.first(), output).await),
             Self::Remove(remove) => {
                 let opened = LedgerArgs::from(remove.identity.clone());
-                opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
-                    remove.run(ledgers, global, output).await
-                })
+                opened.run(global, SUBMIT_TIMEOUT, async |ledgers| remove.run(ledgers, global, output).await)
             }
         }
     }
@@ -121,10 +118,7 @@ impl Add {
             }
             other.name = self.name.clone().unwrap_or(other.name);
             let mut plan = Vec::new();
-            for (from, to) in [(own, &other), (&other, own)]
-                .into_iter()
-                .take(if self.both { 2 } else { 1 })
-            {
+            for (from, to) in [(own, &other), (&other, own)].into_iter().take(if self.both { 2 } else { 1 }) {
                 let (contacts, link) = tokio::try_join!(from.contacts(), from.link(to.network()))?;
                 let current = contacts.iter().find(|(linked, _)| *linked == to.network());
                 // The options describe the other ledger, so they do not apply to the link back.
@@ -147,10 +141,8 @@ impl Add {
             let requested = self.approval.request(plan, &dirs, global, output).await?;
             report(&requested, &format!("'{}' is already linked", other.name), output)?;
             if !self.both && other.link(own.network()).await?.is_none() {
-                output.note(format_args!(
-                    "intents also need the administrators of '{}' to link this ledger",
-                    other.name
-                ));
+                output
+                    .note(format_args!("intents also need the administrators of '{}' to link this ledger", other.name));
             }
             Ok(())
         })
@@ -177,21 +169,14 @@ impl Remove {
             return Err(CliError::refused(Detail::LinkInUse, text).hint("first complete `quipu shard remove` for it"));
         }
         let plan = vec![(own.clone(), vec![GovernanceAction::Unlink(*network)])];
-        let requested = self
-            .approval
-            .request(plan, global.network.as_slice(), global, output)
-            .await?;
+        let requested = self.approval.request(plan, global.network.as_slice(), global, output).await?;
         report(&requested, "", output)
     }
 }
 
 /// Prints what was requested, or `unchanged` if nothing was.
 pub(super) fn report(requested: &Requested, unchanged: &str, output: Output) -> Result<(), CliError> {
-    let text = if requested.lines.is_empty() {
-        unchanged.to_owned()
-    } else {
-        requested.lines.join("\n")
-    };
+    let text = if requested.lines.is_empty() { unchanged.to_owned() } else { requested.lines.join("\n") };
     output.done(&json!({"requests": requested.json}), text, "the requests were made")
 }
 
@@ -216,17 +201,11 @@ async fn count_in_doubt(ledger: &Ledger, home: NetworkId) -> Result<usize, CliEr
 }
 
 async fn list(own: &Ledger, output: Output) -> Result<(), CliError> {
-    let (mut rows, mut links) = (
-        table(&["name", "network", "membership", "voters", "in doubt"]),
-        Vec::new(),
-    );
+    let (mut rows, mut links) = (table(&["name", "network", "membership", "voters", "in doubt"]), Vec::new());
     for (network, contact) in own.contacts().await? {
         let Some(link) = own.link(network).await? else { continue };
         let voters = Vec::from_iter(link.voters.voters.iter().map(|voter| voter.name.as_str()));
-        let (height, in_doubt) = (
-            link.membership.height.to_string(),
-            count_in_doubt(own, network).await?.to_string(),
-        );
+        let (height, in_doubt) = (link.membership.height.to_string(), count_in_doubt(own, network).await?.to_string());
         links.push(json!({
             "name": contact.name.as_str(),
             "network": network.to_string(),
@@ -238,10 +217,6 @@ async fn list(own: &Ledger, output: Output) -> Result<(), CliError> {
         let voters = escape_inline(voters.join(",").as_bytes());
         rows.add_row([contact.name.to_string(), network.to_string(), height, voters, in_doubt]);
     }
-    let text = if links.is_empty() {
-        "this ledger has no links".to_owned()
-    } else {
-        rows.trim_fmt()
-    };
+    let text = if links.is_empty() { "this ledger has no links".to_owned() } else { rows.trim_fmt() };
     output.data(&json!({"links": links}), text)
 }

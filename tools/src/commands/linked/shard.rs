@@ -144,11 +144,8 @@ impl NamespaceArgs {
     /// The namespace's shards, with the newest ring that any of them has.
     pub(super) async fn open(&self, ledgers: &Ledgers) -> Result<Shards, CliError> {
         let shards = ledgers.shards(&self.namespace).await?.ok_or_else(|| {
-            CliError::refused(
-                Detail::NotSharded,
-                format!("namespace '{}' is not sharded", self.namespace),
-            )
-            .hint("shard an empty namespace with `quipu shard init`, or start with `quipu network up --shards N`")
+            CliError::refused(Detail::NotSharded, format!("namespace '{}' is not sharded", self.namespace))
+                .hint("shard an empty namespace with `quipu shard init`, or start with `quipu network up --shards N`")
         })?;
         shards.refresh().await;
         Ok(shards)
@@ -200,11 +197,8 @@ impl RingArgs {
             return Ok(());
         }
         // A new shard may have inherited the revocation of the key with which it was opened.
-        let ledgers = if self.approval.revokes_sender() {
-            Ledgers::new(ledgers.first().clone())
-        } else {
-            ledgers.clone()
-        };
+        let ledgers =
+            if self.approval.revokes_sender() { Ledgers::new(ledgers.first().clone()) } else { ledgers.clone() };
         let shards = Shards::new(ledgers, self.target.namespace.clone(), ring.clone());
         move_buckets(&shards, global, output).await
     }
@@ -247,41 +241,31 @@ async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> R
     let (bar, mut noted) = (Progress::new(output, "buckets", 0), 0);
     let show = |progress: quipu_client::linked::MoveProgress| {
         let (done, total) = (progress.buckets, progress.buckets.saturating_add(progress.remaining));
-        bar.set(
-            done.try_into().unwrap_or(u64::MAX),
-            total.try_into().unwrap_or(u64::MAX),
-        );
+        bar.set(done.try_into().unwrap_or(u64::MAX), total.try_into().unwrap_or(u64::MAX));
         // Without a terminal there is no bar, so report each quarter.
         let quarter = done.saturating_mul(4).checked_div(total).unwrap_or_default();
         if !output.is_interactive() && std::mem::replace(&mut noted, quarter) < quarter {
             output.note(format_args!("moved {done} of {total} buckets"));
         }
     };
-    let moved = shards
-        .rebalance(shards.ledgers().first().timeout, show)
-        .await
-        .map_err(|error| {
-            let is_permanent = error.is_permanent();
-            let error = CliError::from(error);
-            let resume = "no key is lost, but frozen buckets wait; resume with `quipu shard move`";
-            if error.is_from_agent() {
-                error.add_hint(resume)
-            } else if is_permanent {
-                error
-            } else {
-                error.hint(resume)
-            }
-        })?;
+    let moved = shards.rebalance(shards.ledgers().first().timeout, show).await.map_err(|error| {
+        let is_permanent = error.is_permanent();
+        let error = CliError::from(error);
+        let resume = "no key is lost, but frozen buckets wait; resume with `quipu shard move`";
+        if error.is_from_agent() {
+            error.add_hint(resume)
+        } else if is_permanent {
+            error
+        } else {
+            error.hint(resume)
+        }
+    })?;
     drop(bar);
     let (buckets, keys) = (moved.buckets, moved.keys);
     let (json, table, _) = shard_list::describe(shards, output).await?;
     let moved = json!({"buckets": buckets.to_string(), "keys": keys.to_string()});
     let json = crate::output::format::with_fields(json, [("moved", moved), ("warnings", warnings.into())]);
-    output.done(
-        &json,
-        format!("moved {buckets} buckets with {keys} keys\n{table}"),
-        "the buckets were moved",
-    )
+    output.done(&json, format!("moved {buckets} buckets with {keys} keys\n{table}"), "the buckets were moved")
 }
 
 impl Init {
@@ -289,13 +273,9 @@ impl Init {
     fn development_shards(&self, global: &GlobalArgs) -> Result<Vec<PathBuf>, CliError> {
         let mut dirs = global.network.as_deref().map(shard_dirs).unwrap_or_default();
         if !dirs.is_empty() {
-            let default = NamespaceArgs {
-                namespace: Namespace::new("default")?,
-                ..self.ring.target.clone()
-            };
-            let ring = default.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
-                Ok(default.open(ledgers).await?.ring())
-            })?;
+            let default = NamespaceArgs { namespace: Namespace::new("default")?, ..self.ring.target.clone() };
+            let ring =
+                default.ledgers.run(global, READ_TIMEOUT, async |ledgers| Ok(default.open(ledgers).await?.ring()))?;
             dirs.retain(|dir| {
                 genesis_of(&global.for_ledger(dir)).is_ok_and(|it| ring.ledgers.contains(&it.network_id()))
             });
@@ -304,24 +284,13 @@ impl Init {
     }
 
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let others = if self.shards.is_empty() {
-            self.development_shards(global)?
-        } else {
-            self.shards.clone()
-        };
-        let given = others
-            .iter()
-            .map(|path| global.for_ledger(path))
-            .chain([global.clone()]);
+        let others = if self.shards.is_empty() { self.development_shards(global)? } else { self.shards.clone() };
+        let given = others.iter().map(|path| global.for_ledger(path)).chain([global.clone()]);
         let networks = given.map(|ledger| Ok(genesis_of(&ledger)?.network_id()));
         let ring = Ring::new(networks.collect::<Result<_, CliError>>()?);
         let opened = self.ring.target.ledgers.clone().with_ledgers(&others);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
-            if self
-                .ring
-                .approve((ledgers, &ring.ledgers), &ring, &others, global, output)
-                .await?
-            {
+            if self.ring.approve((ledgers, &ring.ledgers), &ring, &others, global, output).await? {
                 let shards = self.ring.target.open(ledgers).await?;
                 compare_shards(&shards, global, output).await?;
                 shard_list::print(&shards, output).await?;
@@ -352,12 +321,10 @@ impl Add {
             {
                 let inheritance = Inheritance::plan(&others, &ledgers.get(network).await?, shards.namespace()).await?;
                 let founder = given.first().filter(|_| self.shard.is_none());
-                args.approval = args
-                    .approval
-                    .inheriting(inheritance, founder.map(|dir| dir.join(ADMINISTRATOR_KEY_FILE)));
+                args.approval =
+                    args.approval.inheriting(inheritance, founder.map(|dir| dir.join(ADMINISTRATOR_KEY_FILE)));
             }
-            args.change((ledgers, &ring.ledgers), &ring, &given, global, output)
-                .await
+            args.change((ledgers, &ring.ledgers), &ring, &given, global, output).await
         })
     }
 
@@ -379,11 +346,7 @@ impl Add {
             progress.require_settled()?;
             Ok(progress.ring.all_ledgers().any(|listed| listed == network))
         })?;
-        let dir = if is_added {
-            shard_dir(&root, dirs.len().saturating_add(1))
-        } else {
-            last.clone()
-        };
+        let dir = if is_added { shard_dir(&root, dirs.len().saturating_add(1)) } else { last.clone() };
         let model = dirs.iter().find(|dir| is_running(dir)).unwrap_or(last);
         start_shard(&root, &dir, model, global, output)?;
         Ok(dir)
@@ -394,10 +357,7 @@ impl Remove {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         self.ring.target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let (ledger, progress) = (
-                find_ledger(ledgers, &self.name).await?,
-                RingProgress::read(&shards).await?,
-            );
+            let (ledger, progress) = (find_ledger(ledgers, &self.name).await?, RingProgress::read(&shards).await?);
             let (network, name, mut ring) = (ledger.network(), &ledger.name, progress.ring.clone());
             let refusal =
                 |problem| CliError::usage(format!("'{name}' {problem}")).hint("`quipu shard list` shows the shards");
@@ -416,11 +376,7 @@ impl Remove {
             if !progress.is_down(network) && shards.ledger(network).await.is_ok() {
                 members.push(network);
             } else if let stranded @ 1.. = progress.unserved_without(network) {
-                if !self
-                    .ring
-                    .approve((ledgers, &members), &ring, &[], global, output)
-                    .await?
-                {
+                if !self.ring.approve((ledgers, &members), &ring, &[], global, output).await? {
                     return Ok(());
                 }
                 let text = format!(

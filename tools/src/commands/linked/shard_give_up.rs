@@ -54,10 +54,7 @@ impl GiveUp {
             if let Err(error) = warn_of_differences(&shards, global, output).await {
                 output.warn(format_args!("shards not compared: {}", error.message));
             }
-            requested.lines.push(format!(
-                "{}: discarded {buckets} buckets with {keys} stale keys",
-                shard.name
-            ));
+            requested.lines.push(format!("{}: discarded {buckets} buckets with {keys} stale keys", shard.name));
             let view = GiveUpView {
                 shard: shard.name,
                 requests: requested.json,
@@ -80,14 +77,11 @@ impl GiveUp {
             return Err(CliError::usage(format!("'{name}' is not a shard of this namespace"))
                 .hint("`quipu shard list` shows the shards"));
         }
-        let request = shards
-            .plan_give_up(shard.network())
-            .await
-            .map_err(|error| match error {
-                LinkedError::Read(..) => CliError::from(error)
-                    .add_hint("every shard must respond, also a removed one until `quipu link remove` has unlinked it"),
-                _ => error.into(),
-            })?;
+        let request = shards.plan_give_up(shard.network()).await.map_err(|error| match error {
+            LinkedError::Read(..) => CliError::from(error)
+                .add_hint("every shard must respond, also a removed one until `quipu link remove` has unlinked it"),
+            _ => error.into(),
+        })?;
         output.warn(format_args!(
             "writes to these {} buckets that '{name}' has accepted since its restore are lost",
             request.buckets.len()
@@ -117,20 +111,10 @@ async fn warn_of_differences(shards: &Shards, global: &GlobalArgs, output: Outpu
         return Ok(());
     };
     for (lines, remedy) in [
-        (
-            agreement::rings(&set),
-            "repeat the last `quipu shard add` or `quipu shard remove`",
-        ),
-        (
-            agreement::access(&set),
-            "repeat that change or, for the level, run `quipu network upgrade`",
-        ),
+        (agreement::rings(&set), "repeat the last `quipu shard add` or `quipu shard remove`"),
+        (agreement::access(&set), "repeat that change or, for the level, run `quipu network upgrade`"),
     ] {
-        output.warn_all(
-            lines
-                .iter()
-                .map(|line| format!("the shards differ in {line}; {remedy}")),
-        );
+        output.warn_all(lines.iter().map(|line| format!("the shards differ in {line}; {remedy}")));
     }
     output.warn_all([agreement::buckets(&set), agreement::missing(&set)].concat());
     Ok(())

@@ -37,20 +37,12 @@ pub(super) async fn describe(shards: &Shards, output: Output) -> Result<(Value, 
     // Shorter names first, so that shard10 follows shard9.
     states.sort_by_key(|state| (state.ledger.name.len(), state.ledger.name.clone()));
     let keys = try_join_all(states.iter().map(|state| shards.count_keys(&state.ledger))).await?;
-    let (mut rows, mut listed) = (
-        table(&["name", "buckets", "keys", "frozen", "to move", "network"]),
-        Vec::new(),
-    );
+    let (mut rows, mut listed) = (table(&["name", "buckets", "keys", "frozen", "to move", "network"]), Vec::new());
     for (ShardState { ledger, part, .. }, keys) in states.into_iter().zip(keys) {
         let (network, record) = (ledger.network(), part.map(|(_, record)| record));
-        let frozen = record
-            .as_ref()
-            .and_then(|record| record.outgoing.as_ref())
-            .map_or(0, |outgoing| outgoing.buckets.len());
-        let (serving, planned) = (
-            record.map(|record| record.serving).unwrap_or_default(),
-            ring.buckets_of(network),
-        );
+        let frozen =
+            record.as_ref().and_then(|record| record.outgoing.as_ref()).map_or(0, |outgoing| outgoing.buckets.len());
+        let (serving, planned) = (record.map(|record| record.serving).unwrap_or_default(), ring.buckets_of(network));
         let leaving = serving.iter().filter(|bucket| !planned.contains(*bucket)).count();
         let [buckets, frozen, leaving] = [serving.len(), frozen, leaving].map(|count| count.to_string());
         let (keys, network) = (keys.to_string(), network.to_string());

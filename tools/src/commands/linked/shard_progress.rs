@@ -29,11 +29,7 @@ impl RingProgress {
                 Err(error) => failures.extend([(network, error)]),
             }
         }
-        Ok(Self {
-            ring: shards.ring(),
-            parts,
-            failures,
-        })
+        Ok(Self { ring: shards.ring(), parts, failures })
     }
 
     /// Fails unless every shard has the newest ring, and exactly the buckets that it gives them.
@@ -49,11 +45,9 @@ impl RingProgress {
         if self.ring.ledgers.iter().all(is_settled) {
             return Ok(());
         }
-        Err(
-            CliError::refused(Detail::OutOfTurn, "the last change of the shards is not complete").hint(
-                "repeat the command that began it, or run `quipu shard move`; `quipu shard remove` cancels an addition",
-            ),
-        )
+        Err(CliError::refused(Detail::OutOfTurn, "the last change of the shards is not complete").hint(
+            "repeat the command that began it, or run `quipu shard move`; `quipu shard remove` cancels an addition",
+        ))
     }
 
     /// Fails unless the shards are settled, or the removal of `network` cancels its addition.
@@ -61,21 +55,14 @@ impl RingProgress {
         // A shard with an old ring may be a restored one. Its buckets must not become its own again if any have moved.
         let has_old_ring = self.others(network).any(|(_, (own, _))| *own != self.ring);
         let is_suspect = has_old_ring && self.unserved_without(network) > 0;
-        if self.is_adding(network) && !is_suspect {
-            Ok(())
-        } else {
-            self.require_settled()
-        }
+        if self.is_adding(network) && !is_suspect { Ok(()) } else { self.require_settled() }
     }
 
     /// Whether current shards, and no former one, still have buckets that the ring gives to `network`.
     pub(super) fn is_adding(&self, network: NetworkId) -> bool {
         let planned = self.ring.buckets_of(network);
         let sources = self.others(network).filter(|(_, (_, record))| {
-            let is_moving = record
-                .outgoing
-                .as_ref()
-                .is_some_and(|outgoing| outgoing.target == network);
+            let is_moving = record.outgoing.as_ref().is_some_and(|outgoing| outgoing.target == network);
             is_moving || record.serving.iter().any(|bucket| planned.contains(bucket))
         });
         let sources = Vec::from_iter(sources.map(|(source, _)| source));
@@ -95,10 +82,7 @@ impl RingProgress {
 
     /// The number of buckets that none of the other shards serves.
     pub(super) fn unserved_without(&self, network: NetworkId) -> usize {
-        let is_served = |bucket| {
-            self.others(network)
-                .any(|(_, (_, record))| record.serving.contains(bucket))
-        };
+        let is_served = |bucket| self.others(network).any(|(_, (_, record))| record.serving.contains(bucket));
         Bucket::all().filter(|bucket| !is_served(*bucket)).count()
     }
 

@@ -112,10 +112,7 @@ impl Doctor {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         output.warn_all(self.passphrase.warning());
         let diagnoses = self.run_checks(global, self.passphrase.read(false)?.as_deref())?;
-        let failed = diagnoses
-            .iter()
-            .filter(|diagnosis| diagnosis.status == DiagnosisStatus::Failed)
-            .count();
+        let failed = diagnoses.iter().filter(|diagnosis| diagnosis.status == DiagnosisStatus::Failed).count();
         let lines: Vec<String> = diagnoses.iter().map(Diagnosis::text).collect();
         let checks: Vec<Value> = diagnoses.iter().map(Diagnosis::json).collect();
         output.data(&json!({"ok": failed == 0, "checks": checks}), lines.join("\n"))?;
@@ -141,34 +138,20 @@ impl Doctor {
         let mut diagnoses = vec![match &prepared {
             Ok(prepared) => {
                 let (network, listen) = (prepared.genesis.name(), prepared.config.listen);
-                Diagnosis::passed(
-                    "configuration",
-                    format!("a node of network '{network}', listens on {listen}"),
-                )
+                Diagnosis::passed("configuration", format!("a node of network '{network}', listens on {listen}"))
             }
-            Err(error) => Diagnosis::failed(
-                "configuration",
-                error.to_string(),
-                "fix this first, then run `quipu doctor` again",
-            ),
+            Err(error) => {
+                Diagnosis::failed("configuration", error.to_string(), "fix this first, then run `quipu doctor` again")
+            }
         }];
         let running = is_running(&self.dir);
         diagnoses.push(owners::run_check(&self.dir, prepared.as_ref().ok(), running));
-        diagnoses.extend(host::run_checks(
-            prepared.as_ref().ok(),
-            &self.dir.join(start::LOCK_FILE),
-        ));
+        diagnoses.extend(host::run_checks(prepared.as_ref().ok(), &self.dir.join(start::LOCK_FILE)));
         if let Ok(prepared) = &prepared {
             diagnoses.extend(archive::run_check(prepared, passphrase, running));
             diagnoses.extend(running.then(|| tasks::run_checks(prepared)).into_iter().flatten());
             diagnoses.extend(disk::run_checks(prepared, running));
-            diagnoses.extend(peers::run_checks(
-                prepared,
-                passphrase,
-                running,
-                global,
-                &self.identity,
-            )?);
+            diagnoses.extend(peers::run_checks(prepared, passphrase, running, global, &self.identity)?);
         }
         Ok(diagnoses)
     }

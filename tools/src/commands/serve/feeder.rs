@@ -94,19 +94,12 @@ impl Feed {
             let scraped = Arc::clone(&gauges);
             let _server = serve_metrics(self.metrics, move || metrics::render(&scraped))?;
             let (client, node) = self.choose_node(&session, timeout, output).await?;
-            output.note(format_args!(
-                "feeding {} witness(es) from {}",
-                witnesses.len(),
-                node.name
-            ));
+            output.note(format_args!("feeding {} witness(es) from {}", witnesses.len(), node.name));
             let feeder = |connection| Feeder::new(client.clone(), node.slot, connection, timeout);
             let feeders = witnesses.into_iter().map(|it| it.into_iter().map(&feeder).collect());
-            let failures = try_join_all(
-                feeders
-                    .zip(gauges.iter())
-                    .map(|(feeders, gauges)| self.feed(feeders, gauges, output)),
-            )
-            .await;
+            let failures =
+                try_join_all(feeders.zip(gauges.iter()).map(|(feeders, gauges)| self.feed(feeders, gauges, output)))
+                    .await;
             client.close().await;
             let rank = |it: &CliError| (it.exit != ExitKind::Verification, it.exit != ExitKind::Rejected);
             failures?.into_iter().flatten().min_by_key(rank).map_or(Ok(()), Err)
@@ -114,12 +107,7 @@ impl Feed {
         if self.once {
             return session.run(feed_all);
         }
-        session.run(async {
-            Shutdown::listen()?
-                .run_until(until_declined(feed_all))
-                .await
-                .unwrap_or(Ok(()))
-        })
+        session.run(async { Shutdown::listen()?.run_until(until_declined(feed_all)).await.unwrap_or(Ok(())) })
     }
 
     /// Like [`Self::find_node`], but without `--once` it waits for a network that is down.
@@ -143,11 +131,7 @@ impl Feed {
     /// Finds the node in the verified membership. With a reported one, any node could pass itself off as the user's.
     async fn find_node(&self, session: &Session, timeout: Duration) -> Result<(Client, Node), CliError> {
         let unproven = |reason: &dyn Display| {
-            CliError::new(
-                ExitKind::Unavailable,
-                "not_certified",
-                format!("cannot verify the membership: {reason}"),
-            )
+            CliError::new(ExitKind::Unavailable, "not_certified", format!("cannot verify the membership: {reason}"))
         };
         // This fails with a precise error if the nodes are down or refuse the key.
         let reader = session.client.reader(timeout);
@@ -181,12 +165,7 @@ impl Feed {
         let client = &session.client_for(membership)?;
         let reader = |node: &Node| client.reader(timeout).node(node.slot);
         // A node that is cut off still reports its status, so one that can serve a linearizable read comes first.
-        let follows = async |node: &Node| {
-            reader(node)
-                .height(Consistency::Linearizable)
-                .await
-                .map(|_| node.clone())
-        };
+        let follows = async |node: &Node| reader(node).height(Consistency::Linearizable).await.map(|_| node.clone());
         let responds = async |node: &Node| reader(node).status().await.map(|_| node.clone());
         if candidates.len() > 1
             && let Ok((node, _)) = select_ok(candidates.iter().map(|node| Box::pin(follows(node)))).await
@@ -225,15 +204,7 @@ impl Feed {
                 let mut text = format!("{witness}: {state}");
                 text.extend(height.iter().map(|height| format!(" at block {height}")));
                 text.extend(detail.map(|detail| format!(": {detail}")));
-                output.data(
-                    &to_json(StateView {
-                        witness,
-                        state,
-                        height,
-                        detail,
-                    }),
-                    text,
-                )?;
+                output.data(&to_json(StateView { witness, state, height, detail }), text)?;
             }
             if self.once {
                 return Ok(failure.map(|it| it.context(witness)));
@@ -256,11 +227,7 @@ impl From<FeedError> for CliError {
                 (Rejected, "not_allowed", "`quipu key show` prints the key")
             }
             FeedError::Witness(WitnessCallError::Signer(error)) => return error.into(),
-            FeedError::Witness(_) => (
-                Unavailable,
-                "unreachable",
-                "check that it runs, and its address in the policy",
-            ),
+            FeedError::Witness(_) => (Unavailable, "unreachable", "check that it runs, and its address in the policy"),
             FeedError::Behind => (Unavailable, "behind", "ask its operator to check it"),
             _ => (Unavailable, "node_failed", "see `quipu network status`"),
         };

@@ -103,12 +103,9 @@ struct Started {
 
 /// Prefers IPv4 if a name has several addresses.
 fn read_address(text: &str) -> Result<SocketAddr, String> {
-    let addresses = text
-        .to_socket_addrs()
-        .map_err(|error| format!("{error}; write HOST:PORT, such as 127.0.0.1:7300"))?;
-    addresses
-        .min_by_key(SocketAddr::is_ipv6)
-        .ok_or_else(|| "the host has no address".to_owned())
+    let addresses =
+        text.to_socket_addrs().map_err(|error| format!("{error}; write HOST:PORT, such as 127.0.0.1:7300"))?;
+    addresses.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| "the host has no address".to_owned())
 }
 
 fn read_retention(text: &str) -> Result<Duration, &'static str> {
@@ -127,9 +124,7 @@ impl Gateway {
         let development_key = self.development_key(global, &genesis);
         let dir = self.dir.ok_or_else(|| CliError::usage("--dir is required"))?;
         owner::check(&dir, "idempotency")?;
-        let token_file = development_key
-            .as_ref()
-            .map(|_| dir.join("token").display().to_string());
+        let token_file = development_key.as_ref().map(|_| dir.join("token").display().to_string());
         let config = self.config.map_or_else(|| ConfigFile::in_dir(&dir), ConfigFile::at);
         let tls = self.tls_certificate.zip(self.tls_key);
         let vault = self.vault.map(|place| self.s3.vault(&place)).transpose()?;
@@ -171,10 +166,7 @@ impl Gateway {
                 server.keep_markers_in(namespace).await.map_err(CliError::usage)?;
             }
             let _metrics = serve_metrics(self.metrics, server.metrics())?;
-            let started = Started {
-                url: server.url(),
-                token_file,
-            };
+            let started = Started { url: server.url(), token_file };
             output.data(&to_json(&started), format!("listening on {}", started.url))?;
             if let Some(file) = started.token_file {
                 output.note(format_args!("the token for this development network is in {file}"));
@@ -206,9 +198,7 @@ fn connector(global: &GlobalArgs, genesis: Genesis) -> Result<Connect, CliError>
         let key = load_signer(&global, key.as_ref())?;
         let connection_key = Arc::clone(connection_key.as_ref().unwrap_or(&key));
         let session = Session::connect(genesis.clone(), connection_key, global.contacts(), global.timeout)?;
-        let ledgers = session
-            .signing_with(key)
-            .ledgers(&global, global.timeout.unwrap_or(SUBMIT_TIMEOUT));
+        let ledgers = session.signing_with(key).ledgers(&global, global.timeout.unwrap_or(SUBMIT_TIMEOUT));
         let read_timeout = global.read_timeout();
         Ok(Box::new(MemberPlanner::new(ledgers, read_timeout)))
     };
@@ -239,10 +229,7 @@ fn runtime() -> std::io::Result<Runtime> {
 
 /// The log has no filter, so that no setting can drop the record of a signature.
 fn start_logging(output: Output) {
-    let builder = tracing_subscriber::fmt()
-        .log_internal_errors(false)
-        .with_writer(|| LogWriter)
-        .with_ansi(false);
+    let builder = tracing_subscriber::fmt().log_internal_errors(false).with_writer(|| LogWriter).with_ansi(false);
     if output.is_json() {
         builder.json().init();
     } else {

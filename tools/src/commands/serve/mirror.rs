@@ -85,12 +85,7 @@ impl Mirror {
             let shutdown = Shutdown::listen()?;
             let scraped = Arc::clone(&mirror);
             let _server = serve_metrics(self.metrics, move || metrics::render(&scraped))?;
-            let run = async {
-                mirror
-                    .run(ledgers)
-                    .await
-                    .map_err(|(ledger, error)| describe(error, &ledger, &target))
-            };
+            let run = async { mirror.run(ledgers).await.map_err(|(ledger, error)| describe(error, &ledger, &target)) };
             let result = tokio::select! {
                 result = until_declined(run) => result,
                 never = reporter.show_progress(&mirror) => match never {},
@@ -107,10 +102,8 @@ impl Mirror {
         if self.follow {
             return Ok(());
         }
-        Err(
-            CliError::general("interrupted", "interrupted before the mirror had the newest block")
-                .hint("the database has only whole blocks; run the command again to continue"),
-        )
+        Err(CliError::general("interrupted", "interrupted before the mirror had the newest block")
+            .hint("the database has only whole blocks; run the command again to continue"))
     }
 }
 
@@ -120,10 +113,7 @@ pub(crate) fn refuse_passwords(args: &[OsString]) -> Result<(), CliError> {
         let user = text.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
         text.contains("password=") || (text.contains("postgres") && user.is_some_and(|(user, _)| user.contains(':')))
     };
-    if args
-        .iter()
-        .any(|arg| has_password(arg.to_string_lossy().to_lowercase()))
-    {
+    if args.iter().any(|arg| has_password(arg.to_string_lossy().to_lowercase())) {
         return Err(CliError::usage(
             "the command line contains a password, which other users could read in the process list",
         )

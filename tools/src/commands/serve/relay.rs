@@ -87,12 +87,7 @@ async fn relay_once(ledgers: &Ledgers, output: Output) -> Result<(), CliError> {
     let pass = relayer.pass(|event| print(event, output)).await?;
     warn(&pass, &BTreeSet::new(), output);
     let unreachable = given.iter().filter_map(|given| pass.unreachable.get(&given.network()));
-    match unreachable
-        .chain(&pass.intent_errors)
-        .next()
-        .cloned()
-        .map(CliError::from)
-    {
+    match unreachable.chain(&pass.intent_errors).next().cloned().map(CliError::from) {
         Some(failure) if failure.code == "in_doubt" => {
             return Err(CliError::new(ExitKind::Unavailable, "in_doubt", failure.message).hint(IN_DOUBT_HINT));
         }
@@ -121,11 +116,7 @@ fn print(event: RelayEvent<'_>, output: Output) -> Result<(), CliError> {
 
 /// Prints the errors of `pass` that are not among those of the `previous` pass, and returns them all.
 fn warn(pass: &RelayPass, previous: &BTreeSet<String>, output: Output) -> BTreeSet<String> {
-    let errors = pass
-        .unreachable
-        .values()
-        .chain(&pass.intent_errors)
-        .chain(&pass.link_errors);
+    let errors = pass.unreachable.values().chain(&pass.intent_errors).chain(&pass.link_errors);
     let messages = BTreeSet::from_iter(errors.map(ToString::to_string));
     for message in messages.difference(previous) {
         output.warn(message);

@@ -43,12 +43,7 @@ enum FetchedBlock {
 
 impl<'a> OriginFetcher<'a> {
     pub(crate) fn new(session: &'a Session, wait: Duration) -> Self {
-        Self {
-            client: &session.client,
-            wait,
-            membership: session.genesis.block(),
-            sharded: Vec::new(),
-        }
+        Self { client: &session.client, wait, membership: session.genesis.block(), sharded: Vec::new() }
     }
 
     /// Makes the origins show the keys of these namespaces without their buckets.
@@ -108,10 +103,7 @@ impl<'a> OriginFetcher<'a> {
                 FetchedBlock::Block(block) => largest = block.size().max(largest),
                 FetchedBlock::Missing(from) => available_from = available_from.max(*from),
             }
-            window = BYTES_IN_FLIGHT
-                .checked_div(largest)
-                .unwrap_or(1)
-                .clamp(1, MAX_IN_FLIGHT);
+            window = BYTES_IN_FLIGHT.checked_div(largest).unwrap_or(1).clamp(1, MAX_IN_FLIGHT);
             for entry in group {
                 let origin = self.find(&fetched, entry.version, entry.id).await?;
                 rendered.push(render(entry, origin.as_ref()));
@@ -171,9 +163,6 @@ async fn fetch(client: Client, height: Height, timeout: Duration) -> Result<Fetc
 }
 
 fn inconsistency_error(detail: &str) -> CliError {
-    let failure = CliError::general(
-        "protocol",
-        format!("the nodes' responses contradict each other: {detail}"),
-    );
+    let failure = CliError::general("protocol", format!("the nodes' responses contradict each other: {detail}"));
     failure.hint("check their copies of the chain with `quipu verify`")
 }

@@ -13,8 +13,6 @@ fn released_nodes_are_archived_up_to_their_last_transaction() {
         let put = released(&network, &format!("tx put last {name}")).expect(0).json();
         network.ok(&format!("archive create {name} --to archive --segment-blocks 4"));
         let block = format!("{}:{}", text(&put["height"]), text(&put["block"]));
-        network.ok(&format!(
-            "verify archive --genesis genesis.toml --certified --expect {block}"
-        ));
+        network.ok(&format!("verify archive --genesis genesis.toml --certified --expect {block}"));
     }
 }

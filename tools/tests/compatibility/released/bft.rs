@@ -41,12 +41,7 @@ fn assert_genesis_refused(fixture: &Fixture, lines: &[&str]) {
 fn the_released_node_and_verifiers_refuse_a_bft_chain() {
     let fixture = fixture::bft();
     let init = "init --dir old --name old --address 127.0.0.1:1 --listen 127.0.0.1:0";
-    said(
-        Command::new(program("quipu-node"))
-            .args(words(init))
-            .current_dir(fixture.dir()),
-    )
-    .expect(0);
+    said(Command::new(program("quipu-node")).args(words(init)).current_dir(fixture.dir())).expect(0);
     fixture.copy("genesis.toml", "old/genesis.toml");
     let lines = [
         "quipu-node run --dir old",
@@ -74,8 +69,7 @@ fn the_released_node_and_verifiers_refuse_a_bft_chain() {
     let script = "const [module, network] = process.argv.slice(1);
         import(module).then((quipu) => quipu.readGenesis(network, 'bft', fs.readFileSync('block-0')));";
     let mut node = Command::new("node");
-    node.args(["-e", script])
-        .arg(source("tools/clients/typescript/dist/index.js"));
+    node.args(["-e", script]).arg(source("tools/clients/typescript/dist/index.js"));
     assert_refuses(&fixture, node.arg(genesis.network_id().to_string()), "a version in it");
 }
 
@@ -103,9 +97,7 @@ client.submit(quipu.put('released', 'written'))
 print(client.get('released'))";
     let mut python = Command::new("python3");
     python.args(["-B", "-c", script]);
-    python
-        .arg(&fixture.genesis("").membership().nodes[0].address)
-        .arg(source("tools/clients/python"));
+    python.arg(&fixture.genesis("").membership().nodes[0].address).arg(source("tools/clients/python"));
     assert_has(&said(python.current_dir(fixture.dir())).expect(0).out, "written");
 }
 
@@ -123,16 +115,9 @@ fn a_released_ledger_refuses_a_bft_proof_even_if_it_is_cut_down_to_a_majority() 
     assert_eq!(bft.prepare(&signed), Ok(()));
     let mut step = decide(&signed.intent, Decision::Commit, [&mut bft]);
     for signers in [5, 4, 3] {
-        let Step::Decide { proofs, .. } = &mut step else {
-            unreachable!()
-        };
+        let Step::Decide { proofs, .. } = &mut step else { unreachable!() };
         let mut proof = StateProof::decode(&proofs[0].1).unwrap();
-        recertify(
-            &mut proof.certification.certified,
-            3,
-            signers,
-            CommitStatement::bft_commit_digest,
-        );
+        recertify(&mut proof.certification.certified, 3, signers, CommitStatement::bft_commit_digest);
         proofs[0].1 = proof.encode().into();
         assert_eq!(home.step(&step), Err("not_proven"));
     }

@@ -48,12 +48,7 @@ fn compare_except(network: &Network, code: i32, line: &str, ignored: &[&str]) ->
         assert_eq!(old.error().0, new.error().0, "quipu {line}");
     }
     let mut expected = parse_lines(&old.out);
-    for object in expected
-        .as_array_mut()
-        .unwrap()
-        .iter_mut()
-        .filter_map(Value::as_object_mut)
-    {
+    for object in expected.as_array_mut().unwrap().iter_mut().filter_map(Value::as_object_mut) {
         object.retain(|name, _| !UNSTABLE_FIELDS.contains(&name.as_str()) && !ignored.contains(&name.as_str()));
     }
     assert_compatible(&expected, &parse_lines(&new.out), &format!("quipu {line}"));
@@ -112,15 +107,8 @@ fn fetch_receipts_and_proofs(network: &Network, id: &str) {
     released(network, 0, &format!("receipt get {id} --out first.receipt"));
     let verify = format!("receipt verify first.receipt --genesis genesis.toml --applied --id {id}");
     compare(network, 0, &verify);
-    assert_eq!(
-        released(network, 0, "get greeting --proof --out value.proof")["value"],
-        "again"
-    );
-    said(&mut released_cli(
-        network,
-        &["get", "absent", "--proof", "--out", "absence.proof"],
-    ))
-    .expect(4);
+    assert_eq!(released(network, 0, "get greeting --proof --out value.proof")["value"], "again");
+    said(&mut released_cli(network, &["get", "absent", "--proof", "--out", "absence.proof"])).expect(4);
     released(network, 0, "scan item/ --proof --out scan.proof");
     for name in ["value", "absence", "scan"] {
         compare(network, 0, &format!("proof verify {name}.proof --genesis genesis.toml"));
@@ -129,19 +117,12 @@ fn fetch_receipts_and_proofs(network: &Network, id: &str) {
 
 fn change_membership(network: &Network) {
     released(network, 0, "key generate guest.key");
-    released(
-        network,
-        0,
-        "member add guest guest.key --role writer --sign add.request",
-    );
+    released(network, 0, "member add guest guest.key --role writer --sign add.request");
     compare(network, 0, "request show add.request");
     let sent = released(network, 0, "request send add.request");
     wait_until_certified(number(&sent["height"]), || network.status());
     released(network, 0, "tx put by-guest hello --key guest.key");
-    assert_eq!(
-        compare(network, 0, "member list")["members"].as_array().unwrap().len(),
-        2
-    );
+    assert_eq!(compare(network, 0, "member list")["members"].as_array().unwrap().len(), 2);
     released(network, 0, "member revoke guest");
 
     init(network.dir(), "node4");
@@ -157,11 +138,7 @@ fn operate_nodes(network: &Network) {
     wait_for("the released CLI shows the new leader", || {
         let status = released(network, 0, "network status");
         let leads = |node: &Value| node["name"] == follower && node["role"] == "leader";
-        listed(&status)
-            .iter()
-            .any(leads)
-            .then_some(())
-            .ok_or(status.to_string())
+        listed(&status).iter().any(leads).then_some(()).ok_or(status.to_string())
     });
     released(network, 0, "top --once");
     released(network, 0, "bench --transactions 50 --clients 2");

@@ -15,10 +15,7 @@ use crate::run::{said, text};
 #[test]
 #[ignore = "full tier: needs the released programs"]
 fn python_client_works_with_current_nodes() {
-    run_suite(
-        "tools/clients/python",
-        &["python3", "-B", "-m", "unittest", "-v", "test_live"],
-    );
+    run_suite("tools/clients/python", &["python3", "-B", "-m", "unittest", "-v", "test_live"]);
 }
 
 #[test]
@@ -80,14 +77,8 @@ pub(super) fn pay_and_verify(network: &Network) {
     instruct("define", AssetAction::Define(euro()));
     instruct("alice", AssetAction::Open(account("client/alice")));
     instruct("bob", AssetAction::Open(account("client/bob")));
-    instruct(
-        "issue",
-        AssetAction::Transfer(payment("client", "client/alice", 10_000)),
-    );
-    let paid = instruct(
-        "invoice-17",
-        AssetAction::Transfer(payment("client/alice", "client/bob", 1250)),
-    );
+    instruct("issue", AssetAction::Transfer(payment("client", "client/alice", 10_000)));
+    let paid = instruct("invoice-17", AssetAction::Transfer(payment("client/alice", "client/bob", 1250)));
     let (id, height) = (text(&paid["id"]), text(&paid["height"]));
     use_released_cli(network, &id, &height);
 
@@ -106,19 +97,13 @@ pub(super) fn pay_and_verify(network: &Network) {
 fn use_released_cli(network: &Network, payment: &str, height: &str) {
     let run = |code, line: &str| released(network, line).expect(code).json();
     run(0, "tx put contract hash --namespace notary");
-    assert_eq!(
-        run(6, "tx put contract other --namespace notary")["reason"],
-        "requirement_failed"
-    );
+    assert_eq!(run(6, "tx put contract other --namespace notary")["reason"], "requirement_failed");
     assert_eq!(run(0, "get contract --namespace notary --proof")["value"], "hash");
     let watched = released(network, &format!("watch --from {height} --limit 1")).expect(0);
     assert!(watched.out.contains(payment), "{}", watched.out);
 
     run(0, &format!("receipt get {payment} --out payment.receipt"));
-    run(
-        0,
-        &format!("receipt verify payment.receipt --genesis genesis.toml --applied --id {payment}"),
-    );
+    run(0, &format!("receipt verify payment.receipt --genesis genesis.toml --applied --id {payment}"));
     // The asset's definition, and three accounts.
     let records = run(0, "scan --namespace cash.balance --proof --out balances.proof");
     assert_eq!(records["entries"].as_array().unwrap().len(), 4);

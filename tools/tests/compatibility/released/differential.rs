@@ -38,29 +38,15 @@ use Disturbance::{Corrupted, Deleted, IndexMemory, Kill, Restart, Stale, Truncat
 #[test]
 #[ignore = "full tier: needs the released programs"]
 fn migrated_store_of_chain_format_2_matches() {
-    let stages = [
-        Restart,
-        Kill,
-        Stale(&[CACHE, INDEX]),
-        IndexMemory(0),
-        Corrupted(CACHE),
-        Deleted(&[CACHE]),
-        Truncated(INDEX),
-    ];
+    let stages =
+        [Restart, Kill, Stale(&[CACHE, INDEX]), IndexMemory(0), Corrupted(CACHE), Deleted(&[CACHE]), Truncated(INDEX)];
     compare(Workload::new(2, true), Version::Released, &stages);
 }
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
 fn new_store_of_chain_format_1_matches() {
-    let stages = [
-        IndexMemory(0),
-        Stale(&[INDEX]),
-        Kill,
-        Corrupted(INDEX),
-        Stale(&[CACHE]),
-        Deleted(&[CACHE, INDEX]),
-    ];
+    let stages = [IndexMemory(0), Stale(&[INDEX]), Kill, Corrupted(INDEX), Stale(&[CACHE]), Deleted(&[CACHE, INDEX])];
     compare(Workload::new(1, true), Version::Current, &stages);
 }
 
@@ -88,11 +74,7 @@ fn compare(mut workload: Workload, creator: Version, stages: &[Disturbance]) {
         node.append(&workload);
         disturbance.apply(&node, &workload, stale.path());
         expected = released(&workload);
-        assert_same(
-            &expected,
-            &node.observe(&workload, Version::Current),
-            &format!("{disturbance:?}"),
-        );
+        assert_same(&expected, &node.observe(&workload, Version::Current), &format!("{disturbance:?}"));
         // A rebuild replaces the cache. Without this check it would hide a bug in the index.
         if let Some(cache) = cache {
             let is_rebuilt = cache.metadata().unwrap().nlink() == 0;

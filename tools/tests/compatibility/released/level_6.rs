@@ -25,9 +25,7 @@ fn the_upgrade_waits_for_every_node_and_released_statements_show_draws() {
     }
     set("cash", allow).expect(0);
 
-    network.ok(&format!(
-        "asset allow 9 --spender organisation:acme --deadline 1h {ASSET}"
-    ));
+    network.ok(&format!("asset allow 9 --spender organisation:acme --deadline 1h {ASSET}"));
     network.ok(&format!("asset draw 4 --from client --to client/alice {ASSET}"));
     old(0, &format!("asset issue 1 --to client/alice {ASSET}"));
     let statement = old(0, &format!("asset statement client/alice {ASSET}"));

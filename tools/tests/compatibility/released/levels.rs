@@ -39,10 +39,7 @@ fn current_cli_works_with_released_nodes() {
     let network = start_released_network(2, &["default"]);
     let run = |code, line: &str| network.run(line).expect(code).json();
     assert_eq!(run(0, "tx put greeting hello")["status"], "applied");
-    assert_eq!(
-        run(6, "tx put greeting never --if-absent")["reason"],
-        "requirement_failed"
-    );
+    assert_eq!(run(6, "tx put greeting never --if-absent")["reason"], "requirement_failed");
     network.write("items.ndjson", "{\"id\": \"a\"}\n{\"id\": \"b\"}\n");
     assert_eq!(run(0, "tx import items.ndjson --key id")["applied"], "2");
     assert_eq!(run(0, "get greeting --proof")["value"], "hello");
@@ -61,9 +58,7 @@ fn upgrade_to_the_highest_level(format: u8) {
         refuse_with_a_released_voter(&network, load);
         let learner = refuse_with_a_released_learner(&network, load);
         network.ok("network upgrade");
-        let record = network
-            .run(&format!("get level/{} --namespace quipu.system", Level::HIGHEST))
-            .expect(0);
+        let record = network.run(&format!("get level/{} --namespace quipu.system", Level::HIGHEST)).expect(0);
         upgraded_at = number(&record.json()["version"]["height"]);
         write_with_leader(&network, load, "node2");
         assert_eq!(level(&network), u64::from(Level::HIGHEST.0));
@@ -102,9 +97,7 @@ fn level(network: &Network) -> u64 {
 fn assert_names(refused: &CommandOutput, released: &[&str]) {
     assert!(refused.code.is_some_and(|code| code != 0), "{}", refused.out);
     let (_, message) = refused.error();
-    let named = ["node1", "node2", "node3", "node4"]
-        .into_iter()
-        .filter(|name| message.contains(name));
+    let named = ["node1", "node2", "node3", "node4"].into_iter().filter(|name| message.contains(name));
     assert_eq!(Vec::from_iter(named), released, "{message}");
 }
 
@@ -162,18 +155,12 @@ fn released_node_is_fenced(network: &Network, name: &str, height: u64) {
     let log = |name: &str| fs::read_to_string(network.path(name).join("node.log")).unwrap_or_default();
     let start = log(name).len();
     let node = start_learner(network, name, Version::Released);
-    let refusal = format!(
-        "slot {} implements only level 0",
-        number(&status_of(network, name)["slot"])
-    );
-    wait_for(
-        &format!("{name} asks for a snapshot, and every voter refuses it"),
-        || {
-            let has_asked = log(name)[start..].contains("it takes a snapshot");
-            let is_refused = NODES.iter().all(|voter| log(voter).contains(&refusal));
-            (has_asked && is_refused).then_some(()).ok_or_else(|| log(name))
-        },
-    );
+    let refusal = format!("slot {} implements only level 0", number(&status_of(network, name)["slot"]));
+    wait_for(&format!("{name} asks for a snapshot, and every voter refuses it"), || {
+        let has_asked = log(name)[start..].contains("it takes a snapshot");
+        let is_refused = NODES.iter().all(|voter| log(voter).contains(&refusal));
+        (has_asked && is_refused).then_some(()).ok_or_else(|| log(name))
+    });
     // Nothing marks the moment at which a download would have ended, so give it time.
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(status_of(network, name)["arriving"]["done"], "0");

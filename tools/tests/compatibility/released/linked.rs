@@ -36,10 +36,7 @@ fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
         match leader {
             "node1" => restart_as(&east, "peer1", Version::Current),
             "node2" => {
-                east.ok(&format!(
-                    "shard remove west --namespace orders --ledger {}",
-                    west.dir().display()
-                ));
+                east.ok(&format!("shard remove west --namespace orders --ledger {}", west.dir().display()));
                 restart_as(&east, "peer2", Version::Current);
             }
             _ => {}
@@ -50,19 +47,14 @@ fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
     let orders = east.ok("scan --namespace orders");
     let values = orders["entries"].rows().iter().map(|entry| number(&entry["value"]));
     assert_eq!(Vec::from_iter(values), [rounds; KEYS]);
-    assert_eq!(
-        number(&east.ok(&format!("asset balance client/alice {ASSET}"))["available"]),
-        rounds
-    );
+    assert_eq!(number(&east.ok(&format!("asset balance client/alice {ASSET}"))["available"]), rounds);
 
     let last = east.ok("tx put last value --wait certified");
     let height = number(&last["height"]);
     wait_for("the ring has three copies of every block", || {
         let output = east.run("archive status");
         let status: Value = serde_json::from_str(&output.out).map_err(|_| output.err)?;
-        (status["ok"] == true && number(&status["last"]) >= height)
-            .then_some(())
-            .ok_or(output.out)
+        (status["ok"] == true && number(&status["last"]) >= height).then_some(()).ok_or(output.out)
     });
     let ring = format!("ring://{}", text(&status_of(&east, "peer1")["address"]));
     let block = format!("{height}:{}", text(&last["block"]));
@@ -105,11 +97,7 @@ fn the_released_cli_pays_and_adds_up_statements_at_level_4() {
         network.ok(&format!("asset {command} {ASSET}"));
     }
     old(&format!("asset issue 1 --to client/alice {ASSET}"));
-    released(
-        &network,
-        &format!("asset transfer 1 --from client/alice --to client {ASSET}"),
-    )
-    .expect(6);
+    released(&network, &format!("asset transfer 1 --from client/alice --to client {ASSET}")).expect(6);
     let postings = old(&statement)["postings"].take();
     assert_eq!(postings.column("amount"), ["10", "-2", "-3", "1"]);
     assert_eq!(postings[3]["balance"], "6");

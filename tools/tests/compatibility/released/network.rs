@@ -24,9 +24,7 @@ impl Version {
     /// The format of this version's stores at level 0.
     pub(super) fn store_format(self) -> u32 {
         match self {
-            Self::Released => quipu_testkit::number("QUIPU_RELEASED_STORE_FORMAT", 3)
-                .try_into()
-                .unwrap(),
+            Self::Released => quipu_testkit::number("QUIPU_RELEASED_STORE_FORMAT", 3).try_into().unwrap(),
             Self::Current => 5,
         }
     }
@@ -94,8 +92,12 @@ pub(super) fn start_named_network(name: &str, format: u8, namespaces: &[&str]) -
 fn init_released_node(network: &Network, name: &str) {
     let address = reserve_address().to_string();
     let mut init = Command::new(program("quipu-node"));
-    init.args(["init", "--dir", name, "--name", name, "--address", &address])
-        .args(["--listen", &address, "--operations", &reserve_address().to_string()]);
+    init.args(["init", "--dir", name, "--name", name, "--address", &address]).args([
+        "--listen",
+        &address,
+        "--operations",
+        &reserve_address().to_string(),
+    ]);
     said(init.current_dir(network.dir())).expect(0);
 }
 
@@ -120,9 +122,7 @@ pub(super) fn verify_with_release(network: &Network, name: &str) -> Value {
         copy += ".export";
         network.ok(&format!("export {name} --out {copy}"));
     }
-    released(network, &format!("verify {copy} --genesis genesis.toml"))
-        .expect(0)
-        .json()
+    released(network, &format!("verify {copy} --genesis genesis.toml")).expect(0).json()
 }
 
 /// The line of a node or an archive peer in `quipu network status`.

@@ -62,11 +62,7 @@ fn verify_chain_with_adoption(format: u8) {
     let block = format!("{last_height}:{}", text(&later["block"]));
     for name in NODES {
         network.ok(&format!("export {name} --out {name}.export"));
-        released(
-            &network,
-            &format!("verify {name}.export --genesis genesis.toml --expect {block}"),
-        )
-        .expect(0);
+        released(&network, &format!("verify {name}.export --genesis genesis.toml --expect {block}")).expect(0);
     }
     run_python_verifier(&network, &["export", "node1.export", "--expect", &block]);
 }
@@ -82,11 +78,7 @@ fn try_adoption(network: &Network) -> Result<Value, String> {
     let old = wait_for("node2 steps down", || {
         let node = status_of(network, "node2");
         let has_stepped_down = node["role"] == "follower" || node["role"] == "candidate";
-        if has_stepped_down {
-            Ok(node)
-        } else {
-            Err(node.to_string())
-        }
+        if has_stepped_down { Ok(node) } else { Err(node.to_string()) }
     });
     network.ok("network start node1");
     put(network, "first");
@@ -138,11 +130,7 @@ fn elect(network: &Network, winner: &str, voter: &str) {
     network.ok(&format!("network stop {winner}"));
     network.ok("network stop node2");
     for name in [winner, voter] {
-        let version = if name == "node3" {
-            Version::Released
-        } else {
-            Version::Current
-        };
+        let version = if name == "node3" { Version::Released } else { Version::Current };
         start_as(network, name, version);
     }
     put(network, "elected");

@@ -68,10 +68,7 @@ fn nodes_go_back_by_joining_again_and_from_an_old_backup() {
 fn a_sole_voter_goes_back_through_an_export() {
     let network = Network::up(1);
     write(&network, "exported");
-    network.ok(&format!(
-        "export {} --out chain.export",
-        create_backup(&network, "node1")
-    ));
+    network.ok(&format!("export {} --out chain.export", create_backup(&network, "node1")));
     write(&network, "later");
     released(&network, "import chain.export --genesis genesis.toml --dir imported").expect(0);
     restore_with_release(&network, "imported", "successor");
@@ -115,11 +112,7 @@ fn create_backup(network: &Network, name: &str) -> String {
 
 fn restore_with_release(network: &Network, backup: &str, name: &str) {
     let node = format!("--name {name} --address {0} --listen {0}", free_address());
-    released(
-        network,
-        &format!("backup restore {backup} {name} --genesis genesis.toml {node}"),
-    )
-    .expect(0);
+    released(network, &format!("backup restore {backup} {name} --genesis genesis.toml {node}")).expect(0);
     // The restored node's default port for health checks is not reserved for this test.
     let path = network.path(name).join("node.toml");
     let mut settings: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
@@ -133,9 +126,7 @@ fn start_and_promote(network: &Network, name: &str, version: Version) -> Process
     network.ok(&format!("node promote {name} --timeout 120s"));
     wait_for(&format!("{name} has backfilled"), || {
         let node = status_of(network, name);
-        (!node["executed"].is_null() && node["arriving"].is_null())
-            .then_some(())
-            .ok_or(node)
+        (!node["executed"].is_null() && node["arriving"].is_null()).then_some(()).ok_or(node)
     });
     process
 }
@@ -168,9 +159,7 @@ fn stop_and_verify(network: &Network, name: &str, node: &Process, version: Versi
 fn contents(node: &Path) -> BTreeMap<String, Vec<u8>> {
     let (data, scratch) = (node.join("data"), tempfile::tempdir().unwrap());
     let paths = fs::read_dir(node).unwrap().map(|entry| entry.unwrap().path());
-    let files = paths
-        .filter(|path| *path != data)
-        .chain([data.join("incarnation.toml")]);
+    let files = paths.filter(|path| *path != data).chain([data.join("incarnation.toml")]);
     let mut contents =
         BTreeMap::from_iter(files.map(|path| (path.display().to_string(), fs::read(path).unwrap_or_default())));
     let store = Store::open_read_only(&data, scratch.path()).unwrap();

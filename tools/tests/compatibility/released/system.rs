@@ -39,11 +39,7 @@ impl<'a> Requests<'a> {
     }
 
     pub(super) fn upgrade(&self, level: u32, lifetime_ms: u64, signer: &str) -> Operation {
-        let request = Upgrade {
-            network: self.id,
-            level: Level(level),
-            expires_at: clock::wall().plus(lifetime_ms),
-        };
+        let request = Upgrade { network: self.id, level: Level(level), expires_at: clock::wall().plus(lifetime_ms) };
         let hash = request.hash();
         self.approve(request, hash, signer).to_put()
     }
@@ -65,10 +61,7 @@ impl<'a> Requests<'a> {
             panic!("a request is a put");
         };
         let (key, value, contact) = (hex::encode(key), hex::encode(value), contact(self.network, node));
-        released(
-            self.network,
-            &format!("tx put --namespace {namespace} --hex {key} {value} {contact}"),
-        )
+        released(self.network, &format!("tx put --namespace {namespace} --hex {key} {value} {contact}"))
     }
 }
 
@@ -106,10 +99,7 @@ fn send_system_puts(format: u8, is_listed: bool) {
         requests.policy("client.key"),
     ];
     // Today's nodes admit these, so released nodes have to execute them even if the namespace is not listed.
-    let mut approved = vec![
-        requests.upgrade(1, 0, "administrator.key"),
-        requests.policy("administrator.key"),
-    ];
+    let mut approved = vec![requests.upgrade(1, 0, "administrator.key"), requests.policy("administrator.key")];
     if is_listed {
         approved.extend([1, 2].map(|level| requests.upgrade(level, 600_000, "administrator.key")));
     }
@@ -121,11 +111,7 @@ fn send_system_puts(format: u8, is_listed: bool) {
         }
         unapproved.each_ref().map(|put| {
             let sent = requests.send(leader, put).expect(exit_code);
-            if is_listed {
-                text(&sent.json()["status"])
-            } else {
-                sent.error().0
-            }
+            if is_listed { text(&sent.json()["status"]) } else { sent.error().0 }
         })
     });
     assert_eq!(results[0], results[1]);

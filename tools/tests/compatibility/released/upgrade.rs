@@ -71,11 +71,7 @@ fn upgrade(network: &Network, load: &Load, name: &str) {
 /// Asserts that the first `upgraded` nodes run today's executable, and the others the released one.
 fn assert_programs(network: &Network, upgraded: usize) {
     for (index, name) in NODES.into_iter().enumerate() {
-        let version = if index < upgraded {
-            Version::Current
-        } else {
-            Version::Released
-        };
+        let version = if index < upgraded { Version::Current } else { Version::Released };
         assert_runs(network, name, version);
     }
 }
@@ -85,9 +81,7 @@ pub(super) fn write_with_leader(network: &Network, load: &Load, name: &str) {
     let height = wait_for(&format!("writes are committed with {name} as the leader"), || {
         let term = make_leader(network, name);
         let height = load.wait_for_writes(WRITES_PER_STAGE);
-        (make_leader(network, name) == term)
-            .then_some(height)
-            .ok_or(format!("lost the leadership of term {term}"))
+        (make_leader(network, name) == term).then_some(height).ok_or(format!("lost the leadership of term {term}"))
     });
     // Two nodes of one version are a quorum, so acknowledged writes alone do not show that the third one follows.
     wait_until_certified(height, || network.status());
@@ -97,13 +91,8 @@ pub(super) fn write_with_leader(network: &Network, load: &Load, name: &str) {
 pub(super) fn assert_state(network: &Network, writes: &[Write]) {
     let scan = network.ok("scan --limit 1000000");
     let entries = scan["entries"].as_array().unwrap().iter();
-    let stored: Vec<_> = entries
-        .map(|entry| (text(&entry["key"]), text(&entry["value"])))
-        .collect();
-    let mut expected: Vec<_> = writes
-        .iter()
-        .map(|write| (write.key.clone(), write.key.clone()))
-        .collect();
+    let stored: Vec<_> = entries.map(|entry| (text(&entry["key"]), text(&entry["value"]))).collect();
+    let mut expected: Vec<_> = writes.iter().map(|write| (write.key.clone(), write.key.clone())).collect();
     expected.sort();
     assert_eq!(stored, expected);
 }

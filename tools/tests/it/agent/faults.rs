@@ -23,8 +23,7 @@ const SIGN_RESPONSE: u8 = 14;
 fn a_failing_agent_is_named_and_nothing_is_sent() {
     let Some(net) = AgentNetwork::new() else { return };
     let _node = net.found();
-    net.agent
-        .add_key_with(&net.network.path("cara.pub"), "ed25519", &["-c"]);
+    net.agent.add_key_with(&net.network.path("cara.pub"), "ed25519", &["-c"]);
     net.ok("key generate reader.key");
     net.ok(&format!("member add reader reader.key {APPROVE}"));
     net.ok(&format!("member add cara cara.pub --role writer {APPROVE}"));
@@ -40,16 +39,11 @@ fn a_failing_agent_is_named_and_nothing_is_sent() {
 }
 
 fn the_real_agent_cannot_sign(net: &AgentNetwork) {
-    check(
-        net.command(PUT).env_remove("SSH_AUTH_SOCK"),
-        "no_agent",
-        "SSH_AUTH_SOCK",
-    );
+    check(net.command(PUT).env_remove("SSH_AUTH_SOCK"), "no_agent", "SSH_AUTH_SOCK");
     check(&mut through(net, &net.network.path("gone"), PUT), "no_agent", "gone");
 
     let with_key = |line: &str, file: &str| net.command(&format!("{line} --key agent:{file}"));
-    net.agent
-        .ssh_add(&["-d", net.network.path("bob.pub").to_str().unwrap()]);
+    net.agent.ssh_add(&["-d", net.network.path("bob.pub").to_str().unwrap()]);
     check(&mut with_key(PUT, "bob.pub"), "agent_key_missing", "ssh-add");
     net.agent.add_key(&net.network.path("ecdsa.pub"), "ecdsa");
     check(&mut with_key(PUT, "ecdsa.pub"), "key_file", "ssh-ed25519");
@@ -80,18 +74,11 @@ fn a_mock_agent_answers_badly(net: &AgentNetwork) {
         "request sign revoke.request --administrator agent:bank.pub --connect-key reader.key",
         "genesis sign other.toml --key agent:acme.pub",
     ] {
-        check(
-            &mut through(net, &wrong, line),
-            "agent_bad_signature",
-            "invalid signature",
-        );
+        check(&mut through(net, &wrong, line), "agent_bad_signature", "invalid signature");
     }
     assert_eq!(files(), before);
 
-    let (huge, silent) = (
-        mock(net, "huge", |frame| frame[0] = 0xff),
-        mock(net, "silent", Vec::clear),
-    );
+    let (huge, silent) = (mock(net, "huge", |frame| frame[0] = 0xff), mock(net, "silent", Vec::clear));
     check(&mut through(net, &huge, PUT), "agent_protocol", "agent");
     thread::scope(|scope| {
         for line in [PUT, CONNECTED_PUT] {
@@ -111,10 +98,7 @@ fn the_agent_fails_half_way(net: &AgentNetwork) {
     check(&mut refused_after(net, 1, import), "agent_refused", "--resume");
     net.ok(&format!("{import} --resume"));
     for key in ["half1", "half2"] {
-        assert_eq!(
-            net.ok(&format!("history {key}"))["entries"].as_array().unwrap().len(),
-            1
-        );
+        assert_eq!(net.ok(&format!("history {key}"))["entries"].as_array().unwrap().len(), 1);
     }
 }
 

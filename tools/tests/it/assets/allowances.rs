@@ -15,10 +15,7 @@ fn draw(words: &str) -> String {
 }
 
 fn enable(bank: &Bank) {
-    bank.write(
-        "rules.toml",
-        r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#,
-    );
+    bank.write("rules.toml", r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#);
     bank.ok("rules set rules.toml --namespace cash");
 }
 
@@ -49,23 +46,12 @@ fn a_spender_draws_within_its_allowance_until_that_is_revoked() {
     let replaced = bank.ok(GRANT);
     assert_eq!(replaced["previous_allowance"]["left"], "20.00");
     let receipt = bank.text(&format!("receipt get {} --out receipt", text(&replaced["id"])));
-    assert!(
-        receipt.contains("allowance of 50.00 EUR") && !receipt.contains("\noperation "),
-        "{receipt}"
-    );
+    assert!(receipt.contains("allowance of 50.00 EUR") && !receipt.contains("\noperation "), "{receipt}");
     let deadline = text(&granted["instructions"][0]["deadline"]).parse().unwrap();
     let read = hex::encode(codec::encode(&Allowance { left: 2000, deadline }));
     assert_has(&bank.first_operation(&replaced).to_string(), &read);
-    assert_eq!(
-        bank.first_operation(&bank.ok(REVOKE))["kind"],
-        "put",
-        "no draw may stop a revocation"
-    );
-    bank.refuses(
-        &draw("1"),
-        "no_allowance",
-        "bob has no allowance on the EUR account of alice",
-    );
+    assert_eq!(bank.first_operation(&bank.ok(REVOKE))["kind"], "put", "no draw may stop a revocation");
+    bank.refuses(&draw("1"), "no_allowance", "bob has no allowance on the EUR account of alice");
     bank.fails(6, &grant, "has since been undone");
 }
 
@@ -73,9 +59,7 @@ fn check_http(bank: &Bank, granted: &Value) {
     let gateway = bank.gateway();
     let earlier = format!("at={}", text(&granted["height"]));
     for (query, left) in [("account=alice", "20.00"), (&earlier, "50.00"), ("account=bob", "")] {
-        let page = gateway
-            .get(&format!("/v1/assets/cash/EUR/allowances?{query}"))
-            .expect(200);
+        let page = gateway.get(&format!("/v1/assets/cash/EUR/allowances?{query}")).expect(200);
         assert_eq!(page["allowances"].column("left").concat(), left);
     }
     let drawn = gateway.get("/v1/instructions/cash/bob/rent").expect(200);
@@ -170,9 +154,7 @@ mod full_tier {
     #[ignore = "runs some forty commands"]
     fn refusals_are_explained_and_an_organisation_draws_once() {
         let bank = Bank::open();
-        bank.ok(&format!(
-            "{GRANT} --account alice --offline --issuer mint --decimals 2 --save early"
-        ));
+        bank.ok(&format!("{GRANT} --account alice --offline --issuer mint --decimals 2 --save early"));
         bank.refuses("tx submit early", "malformed", "protocol level 6");
         bank.ok("network upgrade");
         bank.refuses(GRANT, "allowances_off", "quipu rules set");
@@ -182,11 +164,7 @@ mod full_tier {
         }
         bank.fails(2, &GRANT.replace("bob", "bob/x"), "not one of its accounts");
         bank.refuses(&format!("{GRANT} --account mint"), "not_owner", "only mint can change");
-        bank.refuses(
-            &GRANT.replace("30d", "2020-01-01T00:00:00Z"),
-            "deadline_passed",
-            "a later deadline",
-        );
+        bank.refuses(&GRANT.replace("30d", "2020-01-01T00:00:00Z"), "deadline_passed", "a later deadline");
         assert_has(&bank.ok(REVOKE)["warnings"].to_string(), "had no allowance");
 
         bank.ok(&GRANT.replace("bob", "development"));
@@ -194,26 +172,14 @@ mod full_tier {
         assert_eq!(spender("1 --id once"), "development");
         bank.ok(GRANT);
         assert_eq!(bank.ok(&draw("1 --id once"))["already"], true);
-        assert_eq!(
-            [spender("1"), spender("1 --spender development")],
-            ["bob", "development"]
-        );
+        assert_eq!([spender("1"), spender("1 --spender development")], ["bob", "development"]);
         bank.refuses(&draw("1 --spender mint"), "not_owner", "only mint can use");
-        bank.ok(&draw(
-            "1 --spender bob --offline --issuer mint --decimals 2 --save draw",
-        ));
+        bank.ok(&draw("1 --spender bob --offline --issuer mint --decimals 2 --save draw"));
         bank.ok("tx submit draw");
         assert_eq!(bank.balance("alice"), "96.00 + 0.00");
 
-        bank.write(
-            "leg.json",
-            &json!([{"op": "revoke", "asset": "EUR", "spender": "bob"}]).to_string(),
-        );
-        bank.fails(
-            2,
-            "intent new deal --leg . alice leg.json --namespace cash",
-            "an allowance",
-        );
+        bank.write("leg.json", &json!([{"op": "revoke", "asset": "EUR", "spender": "bob"}]).to_string());
+        bank.fails(2, "intent new deal --leg . alice leg.json --namespace cash", "an allowance");
         bank.ok("member revoke bob");
         assert_eq!(bank.ok(REVOKE)["previous_allowance"]["left"], "48.00");
         let balance = "asset balance alice EUR!";
@@ -222,11 +188,7 @@ mod full_tier {
         assert_has(&bank.text(balance), "(unusable: ");
         assert_has(&bank.ok(balance)["warnings"].to_string(), "allowances are unusable");
         bank.fails(1, "member add bob bob.key", "allowances granted by or to it");
-        bank.refuses(
-            "asset draw 1 --from alice --to mint EUR!",
-            "unknown_owner",
-            "alice is not in the network",
-        );
+        bank.refuses("asset draw 1 --from alice --to mint EUR!", "unknown_owner", "alice is not in the network");
         bank.0.down();
         bank.ok("verify node1 --genesis genesis.toml");
     }

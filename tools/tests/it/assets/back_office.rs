@@ -29,21 +29,11 @@ fn check_statements(bank: &Bank) {
     bank.fails(2, import, "has no field 'note'");
     bank.write("pay", &format!("id,to,amount,note\na,bob,1,{}\n", "x".repeat(1025)));
     bank.fails(2, import, "a memo of 1025 bytes");
-    for (id, note) in [
-        ("a", json!("Rent, May")),
-        ("b", Value::Null),
-        ("c", json!("=rent\u{1b}")),
-    ] {
-        bank.write(
-            "pay",
-            &json!({"id": id, "to": "bob", "amount": 1, "note": note}).to_string(),
-        );
+    for (id, note) in [("a", json!("Rent, May")), ("b", Value::Null), ("c", json!("=rent\u{1b}"))] {
+        bank.write("pay", &json!({"id": id, "to": "bob", "amount": 1, "note": note}).to_string());
         bank.ok(import);
     }
-    let (csv, plain) = (
-        bank.text("asset statement bob EUR! --csv"),
-        bank.text("asset statement bob EUR!"),
-    );
+    let (csv, plain) = (bank.text("asset statement bob EUR! --csv"), bank.text("asset statement bob EUR!"));
     for part in [",transaction,memo,original\n", ",\"Rent, May\",\n", ",'=rent\\u{1b},\n"] {
         assert!(csv.contains(part), "{csv}");
     }
@@ -66,16 +56,8 @@ fn check_statements(bank: &Bank) {
     ] {
         assert_eq!(column(&statement(options)["postings"], "id"), ids, "{options}");
     }
-    bank.fails(
-        2,
-        "asset statement bob EUR! --since 2030-01-31T17:00:00",
-        "with its offset",
-    );
-    bank.fails(
-        2,
-        "asset statement bob EUR! --since 2030-01-31 --until 2030-01-31",
-        "exclusive",
-    );
+    bank.fails(2, "asset statement bob EUR! --since 2030-01-31T17:00:00", "with its offset");
+    bank.fails(2, "asset statement bob EUR! --since 2030-01-31 --until 2030-01-31", "exclusive");
 }
 
 /// Bob has received 1 EUR three times.
@@ -91,11 +73,7 @@ fn check_period_balances(bank: &Bank) {
         (first + 1, second, ["1.00", "1.00"]),
         (third + 1, third + 2, ["3.00", "3.00"]),
     ] {
-        let line = format!(
-            "asset statement bob EUR! --since {} --until {}",
-            time(since),
-            time(until)
-        );
+        let line = format!("asset statement bob EUR! --since {} --until {}", time(since), time(until));
         assert_eq!(totals(&bank.ok(&format!("{line} --reverse --limit 1"))), expected);
         let path = format!("/v1/assets/cash/EUR/accounts/bob/statement?since={since}&until={until}&limit=1");
         assert_eq!(totals(&gateway.get(&path).expect(200)), expected);
@@ -126,12 +104,7 @@ fn check_id_scopes(bank: &Bank) {
     bank.fails(2, &pay("x", "account").replace('7', &"7".repeat(63)), "has 65 bytes");
 
     let file = |rows: &[&str]| format!("id,from,to,amount\n{},bob,1\n", rows.join(",bob,1\n"));
-    let all = file(&[
-        "7,development/x",
-        "7,development/y",
-        "8,development/x",
-        "8,development/y",
-    ]);
+    let all = file(&["7,development/x", "7,development/y", "8,development/x", "8,development/y"]);
     assert_eq!(bank.import("--id-scope account", &all), [2, 2, 0]);
     bank.fails(2, "asset import payments EUR!", "pass --id-scope account");
     assert_eq!(bank.import("--id-scope account --exact-ids", &all), [0, 4, 0]);
@@ -150,17 +123,11 @@ fn check_id_scopes(bank: &Bank) {
 fn check_equal_payments(bank: &Bank) {
     let first = "id,from,to,amount\ny:50,development/y,bob,1\n";
     assert_eq!(bank.import("--exact-ids", first), [1, 0, 0]);
-    assert_eq!(
-        bank.import("--exact-ids", &format!("{first}50,development/y,bob,1\n")),
-        [1, 1, 0]
-    );
+    assert_eq!(bank.import("--exact-ids", &format!("{first}50,development/y,bob,1\n")), [1, 1, 0]);
 
     let batch = "--batch may --memo-column note --from alice --key alice.key";
     assert_eq!(bank.import(batch, "to,amount,note\nbob,1,inv1\n"), [1, 0, 0]);
-    assert_eq!(
-        bank.import(batch, "to,amount,note\nbob,1,inv2\nbob,1,inv1\n"),
-        [1, 1, 0]
-    );
+    assert_eq!(bank.import(batch, "to,amount,note\nbob,1,inv2\nbob,1,inv1\n"), [1, 1, 0]);
     let statement = bank.ok("asset statement bob EUR! --memo inv");
     assert_eq!(column(&statement["postings"], "memo"), "inv1 inv2");
 }
@@ -183,18 +150,10 @@ fn check_forecast(bank: &Bank) {
     ];
     bank.write("pay.csv", &rows.join("\n"));
     let import = "asset import pay.csv EUR!";
-    let forecast = bank
-        .fails(6, &format!("{import} --dry-run"), "client has 2.00 EUR")
-        .json();
-    assert_eq!(
-        column(&forecast["refused"], "id"),
-        "short unopened revoked frozen itself 8"
-    );
+    let forecast = bank.fails(6, &format!("{import} --dry-run"), "client has 2.00 EUR").json();
+    assert_eq!(column(&forecast["refused"], "id"), "short unopened revoked frozen itself 8");
     let made = bank.run(import).expect(6).json();
-    assert_eq!(
-        (&made["refused"], &made["applied"]),
-        (&forecast["refused"], &forecast["to_pay"])
-    );
+    assert_eq!((&made["refused"], &made["applied"]), (&forecast["refused"], &forecast["to_pay"]));
 
     bank.ok("namespace set-writers cash --writers member:mint");
     bank.write("pay.csv", "id,from,to,amount\nlate,alice,mint,1\n");
@@ -223,9 +182,7 @@ mod full_tier {
         place_brief_hold(&bank);
         let line = words("asset void --expired --namespace cash --key bob.key --expires-in 30s");
         let void = || said(bank.0.command(&line).envs(variables.clone())).expect(0).json();
-        let result = std::iter::repeat_with(void)
-            .take(6)
-            .find(|it| number(&it["voided"]) > 0);
+        let result = std::iter::repeat_with(void).take(6).find(|it| number(&it["voided"]) > 0);
         assert_eq!(column(&result.unwrap()["holds"], "id"), "brief");
         assert_eq!(bank.balance("alice"), "80.00 + 20.00");
     }
@@ -237,10 +194,7 @@ mod full_tier {
         bank.ok("asset define USD --decimals 2 --namespace cash");
         place_brief_hold(&bank);
         assert!((0..6).any(|_| bank.ok("asset void --expired EUR! --dry-run")["expired"] == "1"));
-        assert_eq!(
-            bank.ok("asset void --expired --asset USD --namespace cash")["expired"],
-            "0"
-        );
+        assert_eq!(bank.ok("asset void --expired --asset USD --namespace cash")["expired"], "0");
         bank.fails(2, "asset void brief EUR! --dry-run", "--dry-run");
         assert_eq!(bank.balance("alice"), "99.00 + 1.00");
         let void = || number(&bank.ok("asset void --expired EUR!")["voided"]);

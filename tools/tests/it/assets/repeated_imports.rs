@@ -62,12 +62,7 @@ impl Style {
         };
         let after_account = if self.keeps_whitespace { "" } else { padding };
         let [from, to] = ["mint", payee].map(|name| format!("{prefix}{name}{after_account}"));
-        [
-            format!("{padding}{id}{padding}"),
-            from,
-            to,
-            format!("{padding}{amount}"),
-        ]
+        [format!("{padding}{id}{padding}"), from, to, format!("{padding}{amount}")]
     }
 
     fn file(&self, id_column: &str, first_id: usize, payments: &[Payment]) -> String {
@@ -104,17 +99,8 @@ impl Bank {
 #[test]
 fn any_payments_written_in_two_ways_move_the_money_once() {
     let (bank, case) = (Bank::open(), Cell::new(0));
-    let payment = (
-        prop::sample::select(vec!["alice", "bob"]),
-        prop_oneof![Just(100), 1..1_000_000_u64],
-    );
-    let cases = (
-        prop::collection::vec(payment, 1..8),
-        1..12_usize,
-        styles(),
-        styles(),
-        any::<bool>(),
-    );
+    let payment = (prop::sample::select(vec!["alice", "bob"]), prop_oneof![Just(100), 1..1_000_000_u64]);
+    let cases = (prop::collection::vec(payment, 1..8), 1..12_usize, styles(), styles(), any::<bool>());
     let mut runner = TestRunner::new(ProptestConfig {
         cases: by_tier(8, 60),
         max_shrink_iters: 30,
@@ -124,28 +110,15 @@ fn any_payments_written_in_two_ways_move_the_money_once() {
     let result = runner.run(&cases, |(payments, interrupted_at, first, second, is_batch)| {
         let (first_id, before) = (case.replace(case.get() + 10), bank.issued_cents());
         let import = |style: &Style, payments: &[Payment]| {
-            let (column, batch) = if is_batch {
-                ("note", format!(" --batch b{first_id}"))
-            } else {
-                ("id", String::new())
-            };
-            let whitespace = if style.keeps_whitespace {
-                " --keep-whitespace"
-            } else {
-                ""
-            };
-            bank.import(
-                &format!("--key mint.key{batch}{whitespace}"),
-                &style.file(column, first_id, payments),
-            )
+            let (column, batch) =
+                if is_batch { ("note", format!(" --batch b{first_id}")) } else { ("id", String::new()) };
+            let whitespace = if style.keeps_whitespace { " --keep-whitespace" } else { "" };
+            bank.import(&format!("--key mint.key{batch}{whitespace}"), &style.file(column, first_id, payments))
         };
         let (done, rest) = payments.split_at(interrupted_at.min(payments.len()));
         prop_assert_eq!(import(&first, done), [done.len() as u64, 0, 0]);
         prop_assert_eq!(import(&second, &payments), [rest.len() as u64, done.len() as u64, 0]);
-        prop_assert_eq!(
-            bank.issued_cents() - before,
-            payments.iter().map(|(_, cents)| cents).sum::<u64>()
-        );
+        prop_assert_eq!(bank.issued_cents() - before, payments.iter().map(|(_, cents)| cents).sum::<u64>());
         Ok(())
     });
     result.unwrap();
@@ -155,43 +128,17 @@ fn any_payments_written_in_two_ways_move_the_money_once() {
 fn ids_that_were_stored_with_any_spelling_are_recognised() {
     let bank = Bank::open();
     let import = |options: &str, ids: &[&str], amount: &str| {
-        let rows = ids
-            .iter()
-            .map(|id| format!("{{\"id\": {}, \"to\": \"bob\", \"amount\": {amount}}}\n", json!(id)));
-        bank.import(
-            &format!("--from alice --key alice.key{options}"),
-            &String::from_iter(rows),
-        )
+        let rows = ids.iter().map(|id| format!("{{\"id\": {}, \"to\": \"bob\", \"amount\": {amount}}}\n", json!(id)));
+        bank.import(&format!("--from alice --key alice.key{options}"), &String::from_iter(rows))
     };
     // Earlier releases stored ids as --exact-ids does.
     assert_eq!(import(" --exact-ids", &["\t P-1  ", "P-2 "], "1"), [2, 0, 0]);
     assert_eq!(import(" --wait certified", &["P-1", "P-2 "], "1.000"), [0, 2, 0]);
     assert_eq!(import("", &["P-1"], "2"), [0, 0, 1]);
 
-    let originals = [
-        "007",
-        "2000",
-        "1.5",
-        "1.10",
-        "ab-1",
-        "1000",
-        "Köln",
-        "1234567890123456",
-        "9007199254740993",
-        "=5",
-    ];
-    let changed = [
-        "7",
-        "2.000",
-        "1,5",
-        "1.1",
-        "AB-1",
-        "1e3",
-        "KÃ¶ln",
-        "1234567890123450",
-        "9007199254740992",
-        "'=5",
-    ];
+    let originals =
+        ["007", "2000", "1.5", "1.10", "ab-1", "1000", "Köln", "1234567890123456", "9007199254740993", "=5"];
+    let changed = ["7", "2.000", "1,5", "1.1", "AB-1", "1e3", "KÃ¶ln", "1234567890123450", "9007199254740992", "'=5"];
     assert_eq!(import("", &originals, "1"), [10, 0, 0]);
     assert_eq!(import("", &changed, "1"), [0, 0, 10]);
     // Similar ids are different if the payments differ, if one file has both, or if the user says so.
@@ -232,9 +179,7 @@ fn a_change_of_members_pays_nothing_again_and_a_revoked_payee_is_named() {
     assert_eq!(bank.import(batch, &to_it(3)), [0, 3, 0]);
     bank.write("pay.csv", "id,from,to,amount\n1,alice,bob,1\n2,alice,bob/x,1\n");
     let import = "asset import pay.csv EUR! --key alice.key";
-    let result = bank
-        .fails(6, import, "bob/x has no EUR account, and bob has been revoked")
-        .json();
+    let result = bank.fails(6, import, "bob/x has no EUR account, and bob has been revoked").json();
     let warning = "line 2: the payee bob has been revoked, so nobody can spend from its accounts";
     assert_eq!(result["warnings"], json!([warning]));
 }

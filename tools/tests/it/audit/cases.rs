@@ -40,17 +40,11 @@ pub(crate) struct Cases {
 
 impl Cases {
     pub(crate) fn new() -> Self {
-        let mut cases = Self {
-            dir: tempfile::tempdir().unwrap(),
-            all: Vec::new(),
-        };
+        let mut cases = Self { dir: tempfile::tempdir().unwrap(), all: Vec::new() };
         let sound = story(FORMAT, honest);
         fs::write(cases.dir().join(GENESIS), &sound.genesis_file).unwrap();
         write_archive(sound, &cases.dir().join(SOUND));
-        cases.all.push(Case {
-            name: SOUND,
-            kind: None,
-        });
+        cases.all.push(Case { name: SOUND, kind: None });
         cases.add_damage();
         cases.add_forgeries();
         cases
@@ -88,16 +82,10 @@ impl Cases {
     /// In each of these chains, all hashes, proposers' signatures and certificates are valid.
     fn add_forgeries(&mut self) {
         self.forge("forged-signature", "wrong_transaction_signature", |chain| {
-            let mut bytes = chain
-                .sign(BOB, 30_000, vec![pay("forged", "bob", "alice", 1)])
-                .bytes()
-                .to_vec();
+            let mut bytes = chain.sign(BOB, 30_000, vec![pay("forged", "bob", "alice", 1)]).bytes().to_vec();
             let in_the_signature = bytes.len() - 20;
             bytes[in_the_signature] ^= 1;
-            assert_eq!(
-                chain.append(vec![SignedTransaction::decode(bytes).unwrap()]),
-                [Outcome::Applied]
-            );
+            assert_eq!(chain.append(vec![SignedTransaction::decode(bytes).unwrap()]), [Outcome::Applied]);
         });
         self.forge("replayed", "wrong_executed", |chain| {
             let transaction = chain.sign(ALICE, 30_000, vec![put("default", "twice", "")]);
@@ -119,10 +107,7 @@ impl Cases {
         });
         self.forge("overdraft", "wrong_executed", |chain| {
             chain.ignores_policies = true;
-            assert_eq!(
-                chain.send([(BOB, pay("overdraft", "bob", "alice", 11))]),
-                [Outcome::Applied]
-            );
+            assert_eq!(chain.send([(BOB, pay("overdraft", "bob", "alice", 11))]), [Outcome::Applied]);
         });
     }
 
@@ -143,12 +128,7 @@ impl Cases {
     pub(crate) fn verified(&self, case: &Case) -> Value {
         let output = quipu_json(self.dir(), &["verify", case.name, "--genesis", GENESIS]);
         let report = output.expect(if case.kind.is_some() { 3 } else { 0 }).json();
-        assert_eq!(
-            report["findings"][0]["kind"],
-            json!(case.kind),
-            "{}: {report}",
-            case.name
-        );
+        assert_eq!(report["findings"][0]["kind"], json!(case.kind), "{}: {report}", case.name);
         verdict(&report)
     }
 }
@@ -157,10 +137,7 @@ impl Cases {
 pub(crate) fn verdict(report: &Value) -> Value {
     let pick = |object: &Value, fields: &[&str]| fields.iter().map(|name| (*name, object[name].clone())).collect();
     if report["ok"] == true {
-        pick(
-            report,
-            &["ok", "height", "tip", "transactions", "certified", "findings"],
-        )
+        pick(report, &["ok", "height", "tip", "transactions", "certified", "findings"])
     } else {
         pick(&report["findings"][0], &["kind", "height", "key", "file"])
     }
@@ -177,14 +154,8 @@ pub(crate) fn story(format: u8, twist: impl FnOnce(&mut ExportedChain)) -> Expor
     (chain.certificate_lag, traffic.is_upgraded) = (Some(1), true);
     let pound = issued_by(account("alice"));
     let outcomes = chain.send([
-        (
-            ALICE,
-            instruct(member("alice"), "define", "GBP", AssetAction::Define(pound)),
-        ),
-        (
-            BOB,
-            instruct(member("bob"), "open", "GBP", AssetAction::Open(account("bob"))),
-        ),
+        (ALICE, instruct(member("alice"), "define", "GBP", AssetAction::Define(pound))),
+        (BOB, instruct(member("bob"), "open", "GBP", AssetAction::Open(account("bob")))),
         (ALICE, pay("issue", "alice", "bob", 10)),
         (ALICE, put("default", "early", "1")),
     ]);

@@ -35,27 +35,16 @@ fn write_to_each_honest_node(site: &Site) -> (String, usize) {
         let (key, network) = (site.secret_key("client.key"), site.genesis("").network_id());
         let (honest, mut last, mut followers) = ([2, 3, 4].map(Slot), String::new(), 0);
         for node in honest {
-            let put = fixture::signed_by(
-                &key,
-                network,
-                clock::wall().plus(60_000),
-                vec![load::put("default", "key")],
-            );
+            let put = fixture::signed_by(&key, network, clock::wall().plus(60_000), vec![load::put("default", "key")]);
             let transaction = put.bytes().to_vec();
             let submit = RequestBody::Submit { transaction };
             let result = client.call_node(node, submit.clone(), WRITE_BOUND).await;
-            assert!(
-                matches!(result, Ok(ResponseBody::Executed(_))),
-                "slot {node}: {result:?}"
-            );
+            assert!(matches!(result, Ok(ResponseBody::Executed(_))), "slot {node}: {result:?}");
             for other in honest {
                 assert_eq!(client.call_node(other, submit.clone(), WRITE_BOUND).await, result);
             }
             let status = client.reader(WRITE_BOUND).node(node).status().await.unwrap();
-            assert!(
-                status.accused.iter().all(|accused| accused.slot == Slot(1)),
-                "{status:?}"
-            );
+            assert!(status.accused.iter().all(|accused| accused.slot == Slot(1)), "{status:?}");
             followers += usize::from(status.leader == Some(Slot(1)));
             last = put.id().to_string();
         }
@@ -75,10 +64,7 @@ fn a_key_that_runs_twice_delays_no_write_and_is_removed_while_it_leads() {
             let mut config: toml::Table = config.parse().unwrap();
             config.insert("listen".into(), free_address().into());
             config.remove("http");
-            config.insert(
-                "deny".into(),
-                Vec::from_iter(denied.iter().map(|name| site.key(name))).into(),
-            );
+            config.insert("deny".into(), Vec::from_iter(denied.iter().map(|name| site.key(name))).into());
             config.to_string()
         });
     }
@@ -144,9 +130,7 @@ fn five_voters_rotate_a_key_and_need_a_forced_recovery_once_two_are_lost() {
     let id = text(&site.ok("tx put rotated value --wait certified --timeout 60s")["id"]);
     wait_until("the four nodes are at one block", || {
         let nodes = site.status();
-        nodes[1..]
-            .iter()
-            .all(|node| node["committed"].is_string() && node["committed"] == nodes[2]["height"])
+        nodes[1..].iter().all(|node| node["committed"].is_string() && node["committed"] == nodes[2]["height"])
     });
 
     site.kill("c");

@@ -20,9 +20,7 @@ use crate::run::network::Network;
 
 const ORGANISATIONS: [&str; 4] = ["a", "b", "c", "d"];
 const TIMEOUT: Duration = Duration::from_secs(30);
-const BUSY: ResponseBody = ResponseBody::Rejected(Rejection::Busy {
-    retry_after_ms: u64::MAX,
-});
+const BUSY: ResponseBody = ResponseBody::Rejected(Rejection::Busy { retry_after_ms: u64::MAX });
 
 /// Founds a network with a voter of each of [`ORGANISATIONS`], and the organisation `e` without one.
 fn found(network: &Network) {
@@ -38,11 +36,7 @@ fn voters(
 ) -> [quipu_node::network::Network; 4] {
     found(network);
     ORGANISATIONS.map(|name| {
-        let (dir, respond, block) = (
-            format!("{name}1"),
-            respond.clone(),
-            network.genesis("").block().encode(),
-        );
+        let (dir, respond, block) = (format!("{name}1"), respond.clone(), network.genesis("").block().encode());
         network.copy("genesis.toml", &dir);
         let handler = Respond(move |request| {
             let response = match request {
@@ -68,20 +62,13 @@ fn voters(
 async fn connect(network: &Network, file: &str) -> (Client, SignedTransaction) {
     let (genesis, key) = (network.genesis(""), network.secret_key(file));
     // These timeouts never expire, as with a node that keeps answering other requests.
-    let settings = ClientSettings {
-        request_timeout: TIMEOUT,
-        silence_timeout: TIMEOUT,
-        ..ClientSettings::default()
-    };
+    let settings = ClientSettings { request_timeout: TIMEOUT, silence_timeout: TIMEOUT, ..ClientSettings::default() };
     let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, settings).unwrap();
     for node in &genesis.membership().nodes {
         client.call_node(node.slot, RequestBody::Status, TIMEOUT).await.unwrap();
     }
     let expires_at = genesis.time().plus(300_000);
-    (
-        client,
-        signed_by(&key, genesis.network_id(), expires_at, vec![put("default", "key")]),
-    )
+    (client, signed_by(&key, genesis.network_id(), expires_at, vec![put("default", "key")]))
 }
 
 fn executed(transaction: &SignedTransaction, height: u64) -> ResponseBody {
@@ -102,10 +89,7 @@ async fn a_client_without_a_node_of_its_own_passes_a_silent_and_a_busy_voter() {
         _ => Some(BUSY),
     });
     let (client, transaction) = connect(&network, "e.key").await;
-    assert_eq!(
-        client.submit(&transaction, TIMEOUT).await,
-        Ok(executed(&transaction, 1))
-    );
+    assert_eq!(client.submit(&transaction, TIMEOUT).await, Ok(executed(&transaction, 1)));
     assert_eq!(client.preferred_index(), 2);
 }
 
@@ -123,17 +107,11 @@ async fn a_delay_at_its_own_node_does_not_make_a_client_believe_another() {
                 ResponseBody::NotCertified
             }
             ("c", Request::Call(RequestBody::Measures)) => ResponseBody::Unavailable(Unavailable::Stopping),
-            _ => ResponseBody::Value {
-                entry: None,
-                height: Height::ZERO,
-            },
+            _ => ResponseBody::Value { entry: None, height: Height::ZERO },
         })
     });
     let (client, transaction) = connect(&network, "c.key").await;
-    assert_eq!(
-        client.submit(&transaction, TIMEOUT).await,
-        Ok(executed(&transaction, 1))
-    );
+    assert_eq!(client.submit(&transaction, TIMEOUT).await, Ok(executed(&transaction, 1)));
     assert_eq!(client.preferred_index(), 0);
 
     client.call(RequestBody::Measures, TIMEOUT).await.unwrap();
@@ -144,11 +122,8 @@ async fn a_delay_at_its_own_node_does_not_make_a_client_believe_another() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_change_goes_to_every_voter_until_two_of_four_refuse_it() {
     let (network, asked) = (Network::none(), Arc::new(Mutex::new(Vec::new())));
-    let all_have_it_twice = |asked: &[&str]| {
-        ORGANISATIONS
-            .iter()
-            .all(|name| asked.iter().filter(|it| *it == name).count() >= 2)
-    };
+    let all_have_it_twice =
+        |asked: &[&str]| ORGANISATIONS.iter().all(|name| asked.iter().filter(|it| *it == name).count() >= 2);
     let log = Arc::clone(&asked);
     let _voters = voters(&network, move |name, request| {
         let Request::Call(RequestBody::Change { .. }) = request else {

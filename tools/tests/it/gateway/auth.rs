@@ -12,22 +12,10 @@ use crate::run::text;
 
 /// A put that always has the same idempotency key.
 fn put(gateway: &Gateway, token: &str, namespace: &str) -> Response {
-    let headers = [
-        ("Authorization", &*format!("Bearer {token}")),
-        ("Idempotency-Key", "one"),
-    ];
+    let headers = [("Authorization", &*format!("Bearer {token}")), ("Idempotency-Key", "one")];
     wait_for("a final answer", || {
-        let response = gateway.send(
-            "PUT",
-            &format!("/v1/state/{namespace}/k"),
-            &headers,
-            br#"{"value": "v"}"#,
-        );
-        if [409, 503].contains(&response.status) {
-            Err(response)
-        } else {
-            Ok(response)
-        }
+        let response = gateway.send("PUT", &format!("/v1/state/{namespace}/k"), &headers, br#"{"value": "v"}"#);
+        if [409, 503].contains(&response.status) { Err(response) } else { Ok(response) }
     })
 }
 
@@ -45,48 +33,31 @@ fn tokens_are_added_limited_and_revoked_while_the_gateway_runs() {
 
     run("revoke shop").expect(0);
     let refused = put(&gateway, &shop, "default");
-    assert_eq!(
-        (refused.status, refused.header("www-authenticate")),
-        (401, Some("Bearer"))
-    );
+    assert_eq!((refused.status, refused.header("www-authenticate")), (401, Some("Bearer")));
     let renewed = add("shop --key client.key --access write");
     assert_eq!(put(&gateway, &renewed, "default").expect(200), first);
 
     let reader = add("reader --key client.key --access read --requests-per-second 1");
     put(&gateway, &reader, "default").expect(403);
-    let limited = (0..1000)
-        .map(|_| put(&gateway, &reader, "default"))
-        .find(|response| response.status == 429);
+    let limited = (0..1000).map(|_| put(&gateway, &reader, "default")).find(|response| response.status == 429);
     assert_eq!(limited.unwrap().header("retry-after"), Some("1"));
 
     run("add shop --key client.key --access read --namespace default").expect(2);
     run("add other --key client.key --access read --namespace de*").expect(2);
-    assert_ne!(
-        run("add other --key genesis.toml --access read --namespace default").code,
-        Some(0)
-    );
+    assert_ne!(run("add other --key genesis.toml --access read --namespace default").code, Some(0));
     let list = run("list").expect(0);
     let entry = |name, access, rate: Option<u32>| {
         let key = network.path("client.key");
         json!({"name": name, "key": key, "namespaces": ["default"], "access": access, "requests_per_second": rate})
     };
-    assert_eq!(
-        list.json()["tokens"],
-        json!([entry("shop", "write", None), entry("reader", "read", Some(1))])
-    );
+    assert_eq!(list.json()["tokens"], json!([entry("shop", "write", None), entry("reader", "read", Some(1))]));
 
     let path = network.path("gw/gateway.toml");
-    let (config, mistake) = (
-        fs::read_to_string(&path).unwrap(),
-        run(&format!("revoke {renewed}")).expect(4),
-    );
+    let (config, mistake) = (fs::read_to_string(&path).unwrap(), run(&format!("revoke {renewed}")).expect(4));
     fs::write(&path, format!("tokens = ['{renewed}']")).unwrap();
     put(&gateway, &renewed, "default").expect(200);
     let written = [gateway.log(), config, mistake.err].concat();
-    assert!(
-        written.contains("token:shop") && written.contains("cannot reload"),
-        "{written}"
-    );
+    assert!(written.contains("token:shop") && written.contains("cannot reload"), "{written}");
     for token in [&shop, &renewed, &reader, &gateway.token] {
         assert!(!written.contains(&token[4..20]), "{written}");
     }
@@ -185,23 +156,15 @@ mod full_tier {
 
         let mut distrustful = Gateway::start(network.dir(), &network.path("gw2"), &["--config", "sso.toml"]);
         distrustful.token.clone_from(&old);
-        distrustful
-            .get("/v1/state/default/k")
-            .refused(503, "issuer_unavailable");
+        distrustful.get("/v1/state/default/k").refused(503, "issuer_unavailable");
         distrustful.process.wait_for_log("certificate");
 
         provider.kill();
         assert_eq!(put(&gateway, &old, "default").expect(200), first);
         provider.restart();
-        assert_eq!(
-            put(&gateway, &login("shop", "urn:gateway"), "default").expect(200),
-            first
-        );
+        assert_eq!(put(&gateway, &login("shop", "urn:gateway"), "default").expect(200), first);
         put(&gateway, &old, "default").expect(401);
         let log = gateway.log();
-        assert!(
-            log.contains(&format!("oidc:https://{address}#shop")) && !log.contains("eyJ"),
-            "{log}"
-        );
+        assert!(log.contains(&format!("oidc:https://{address}#shop")) && !log.contains("eyJ"), "{log}");
     }
 }

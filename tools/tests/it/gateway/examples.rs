@@ -65,9 +65,7 @@ impl Example<'_> {
     fn command(&self, url: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.program[0]);
         command.args(&self.program[1..]).args(arguments).current_dir(EXAMPLES);
-        command
-            .env("QUIPU_GATEWAY", url)
-            .env("QUIPU_TOKEN", &self.gateway.token);
+        command.env("QUIPU_GATEWAY", url).env("QUIPU_TOKEN", &self.gateway.token);
         command.env("LC_ALL", "C.UTF-8").env("no_proxy", "*");
         command
     }
@@ -146,9 +144,7 @@ impl Example<'_> {
         for id in ["invoice-2", "März \"17\" \\n %s"] {
             for is_repeat in [false, true] {
                 let arguments = ["pay", "cash", id, "999", "EUR", "client/a", "client/b"];
-                let paid = said(&mut self.command(&self.gateway.url(), &arguments))
-                    .expect(0)
-                    .json();
+                let paid = said(&mut self.command(&self.gateway.url(), &arguments)).expect(0).json();
                 assert_eq!(paid["already"], is_repeat);
             }
             let path = format!(
@@ -187,10 +183,7 @@ impl Example<'_> {
             let (id, data) = line.split_once(' ').unwrap();
             (id.to_owned(), text(&serde_json::from_str::<Value>(data).unwrap()["id"]))
         }));
-        assert_eq!(
-            events,
-            [whole, torn, missed, live].map(|put| (event_id(&put), text(&put["id"])))
-        );
+        assert_eq!(events, [whole, torn, missed, live].map(|put| (event_id(&put), text(&put["id"]))));
     }
 }
 

@@ -78,9 +78,7 @@ fn add_token(network: &Network, gateway: &Gateway, key: &str, namespace: &str) -
 
 /// How often a key of the ledger was written.
 pub(crate) fn versions(network: &Network, key: &str) -> usize {
-    network.ok(&format!("history {key} --limit 1000"))["entries"]
-        .rows()
-        .len()
+    network.ok(&format!("history {key} --limit 1000"))["entries"].rows().len()
 }
 
 fn signatures(gateway: &Gateway) -> usize {
@@ -110,9 +108,7 @@ fn repeats_get_the_first_outcome_also_concurrently_and_after_a_kill() {
     });
     let first = responses[0].expect(200);
     assert!(responses.iter().all(|response| response.json() == first));
-    let replays = responses
-        .iter()
-        .filter_map(|response| response.header("idempotent-replayed"));
+    let replays = responses.iter().filter_map(|response| response.header("idempotent-replayed"));
     assert_eq!(replays.count(), 15);
 
     let operations = json!([{"op": "require", "key": "b", "present": true}, {"op": "delete", "key": "a"}]);
@@ -125,14 +121,8 @@ fn repeats_get_the_first_outcome_also_concurrently_and_after_a_kill() {
     assert_eq!(caller.send("\"k\"", &put).expect(200), first);
     let reused = |key, request| caller.send(key, request).expect(422)["first_outcome"].clone();
     let outcomes = [reused("k", &conditional), reused("refused", &put)];
-    assert_eq!(
-        (&outcomes[0]["status"], &outcomes[0]["id"]),
-        (&first["status"], &first["id"])
-    );
-    assert_eq!(
-        (&outcomes[1]["status"], &outcomes[1]["code"]),
-        (&json!("refused"), &refusal["code"])
-    );
+    assert_eq!((&outcomes[0]["status"], &outcomes[0]["id"]), (&first["status"], &first["id"]));
+    assert_eq!((&outcomes[1]["status"], &outcomes[1]["code"]), (&json!("refused"), &refusal["code"]));
     caller.send("k", &conditional).refused(422, "idempotency_key_reused");
     caller.send("\"k", &put).expect(400);
     assert_eq!((versions(&network, "a"), signatures(&gateway)), (1, 2));
@@ -159,9 +149,7 @@ fn a_payment_is_made_once_even_by_a_gateway_that_does_not_know_its_key() {
     let (_two, two) = start(&network, "two", &["--retention", "1s"]);
     let [first, again] = [&one, &two].map(|caller| caller.send("k", &payment(5)).expect(200));
     assert_eq!((&again["id"], &again["already"]), (&first["id"], &json!(true)));
-    wait_until("the key has expired", || {
-        two.send("k", &payment(6)).expect(422)["code"] == "id_used"
-    });
+    wait_until("the key has expired", || two.send("k", &payment(6)).expect(422)["code"] == "id_used");
     assert!(text(&two.send("k", &payment(6)).expect(422)["hint"]).contains("could pay twice"));
     assert_eq!(savings(&network), "5");
 }
@@ -173,10 +161,7 @@ fn a_refusal_before_signing_is_final_but_an_invalid_request_is_not() {
     let open = json!({"op": "open", "namespace": "cash", "asset": "USD", "account": "client/savings"});
     let open = ("/v1/apply", json!({"operations": [open]}));
     let refusal = caller.send("open", &open).expect(422);
-    assert_eq!(
-        (&refusal["code"], &refusal["id"]),
-        (&json!("unknown_asset"), &Value::Null)
-    );
+    assert_eq!((&refusal["code"], &refusal["id"]), (&json!("unknown_asset"), &Value::Null));
     network.ok("asset define USD --decimals 0 --namespace cash");
     assert_eq!(caller.send("open", &open).expect(422), refusal);
 
@@ -265,10 +250,7 @@ fn write_during_kills(network: &Network, count: usize) {
         threads.map(|thread| thread.join().unwrap()).concat()
     });
     for (number, first) in outcomes {
-        assert_eq!(
-            first[0]["already"], false,
-            "payment {number} was signed again after it was made"
-        );
+        assert_eq!(first[0]["already"], false, "payment {number} was signed again after it was made");
         assert_eq!(send(number), first);
     }
     assert_eq!(savings(network), (count * (count + 1) / 2).to_string());
@@ -289,15 +271,9 @@ mod full_tier {
     fn payments_and_puts_happen_once_on_paxos() {
         let network = bank(3);
         network.down();
-        network.ok(&format!(
-            "network up --detach --engine {}",
-            quipu_testkit::engine("paxos")
-        ));
+        network.ok(&format!("network up --detach --engine {}", quipu_testkit::engine("paxos")));
         write_during_kills(&network, 240);
-        assert_eq!(
-            wait_for_leader(|| network.status())["engine"],
-            quipu_testkit::engine("paxos")
-        );
+        assert_eq!(wait_for_leader(|| network.status())["engine"], quipu_testkit::engine("paxos"));
     }
 
     #[test]
@@ -332,14 +308,9 @@ mod full_tier {
         node.restart();
         network.ok("member revoke old");
         gateway.restart();
-        assert_eq!(
-            caller.try_once("k", &puts(&["a"])).unwrap().expect(503)["code"],
-            "outcome_unknown"
-        );
+        assert_eq!(caller.try_once("k", &puts(&["a"])).unwrap().expect(503)["code"], "outcome_unknown");
         network.run_text("gateway token revoke other --dir gateway").expect(0);
-        add_token(&network, &gateway, "client.key", "default")
-            .send("k", &puts(&["a"]))
-            .expect(200);
+        add_token(&network, &gateway, "client.key", "default").send("k", &puts(&["a"])).expect(200);
         assert_eq!(versions(&network, "a"), 1);
     }
 
@@ -351,10 +322,7 @@ mod full_tier {
             return;
         };
         let (mut gateway, caller) = start(&network, "gateway", &[]);
-        let put = (
-            "/v1/apply",
-            json!({"operations": [{"op": "put", "key": "a", "value": "v".repeat(200_000)}]}),
-        );
+        let put = ("/v1/apply", json!({"operations": [{"op": "put", "key": "a", "value": "v".repeat(200_000)}]}));
         let first = caller.send("0", &put).expect(200);
         fs::write(disk.0.join("ballast"), vec![1; 100 << 20]).unwrap_err();
         let send = |key: usize| caller.try_once(&key.to_string(), &put).unwrap();

@@ -21,11 +21,7 @@ pub(super) fn check_description(gateway: &Gateway) {
             for body in [&operation["requestBody"], &operation["responses"]["200"]] {
                 if let Some(bytes) = body["content"].get(BYTES) {
                     let schema = &bytes["schema"];
-                    assert_eq!(
-                        json!([schema["type"], schema["format"]]),
-                        json!(["string", "binary"]),
-                        "{path}"
-                    );
+                    assert_eq!(json!([schema["type"], schema["format"]]), json!(["string", "binary"]), "{path}");
                 }
             }
             if method == "get" {
@@ -44,9 +40,9 @@ pub(super) fn check_description(gateway: &Gateway) {
 /// Whether a part of `schema` is `Text` or null, which a generated Java client cannot read.
 fn has_optional_text(schema: &Value) -> bool {
     match schema {
-        Value::Array(items) => items
-            .iter()
-            .any(|item| item["$ref"] == "#/components/schemas/Text" || has_optional_text(item)),
+        Value::Array(items) => {
+            items.iter().any(|item| item["$ref"] == "#/components/schemas/Text" || has_optional_text(item))
+        }
         Value::Object(fields) => fields.values().any(has_optional_text),
         _ => false,
     }
@@ -77,28 +73,16 @@ mod full_tier {
             "namespace add deeds --policy owned --writers everyone",
             "private init --namespace deals --identity our.age",
         ]);
-        network.write(
-            "allow.toml",
-            r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#,
-        );
+        network.write("allow.toml", r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#);
         network.ok("rules set allow.toml --namespace cash");
         fs::create_dir(network.path("vault")).unwrap();
-        let gateway = Gateway::start(
-            network.dir(),
-            &network.path("gw"),
-            &words("--vault vault --identity our.age"),
-        );
+        let gateway = Gateway::start(network.dir(), &network.path("gw"), &words("--vault vault --identity our.age"));
         let grant =
             network.ok("gateway token add all --dir gw --key client.key --namespace * --access write --private write");
         network.write("openapi.json", gateway.get("/openapi.json").body);
         let mut generate = Command::new("java");
-        generate.args([
-            "-jar",
-            &format!("{packages}/openapi_generator_cli/openapi-generator.jar"),
-        ]);
-        generate.args(words(
-            "generate --input-spec openapi.json --generator-name python --output generated",
-        ));
+        generate.args(["-jar", &format!("{packages}/openapi_generator_cli/openapi-generator.jar")]);
+        generate.args(words("generate --input-spec openapi.json --generator-name python --output generated"));
         said(generate.current_dir(network.dir())).expect(0);
         let mut python = Command::new("python3");
         python.args(["-B", SCRIPT, "openapi.json", &gateway.url()]);

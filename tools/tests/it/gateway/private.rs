@@ -25,10 +25,7 @@ pub(super) fn start() -> (Network, Gateway) {
     fs::create_dir(network.path("vault")).unwrap();
     let options = format!("--vault vault --identity our.age --max-body-bytes {MAX_BYTES}");
     let mut gateway = Gateway::start(network.dir(), &network.path("gw"), &words(&options));
-    gateway.token = token(
-        &network,
-        "sales --key client.key --namespace * --access read --private write",
-    );
+    gateway.token = token(&network, "sales --key client.key --namespace * --access read --private write");
     (network, gateway)
 }
 
@@ -65,10 +62,7 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
         assert_refused(&put(gateway, "first", "a guess"), 422, "idempotency_key_reused");
         assert_refused(&erase(gateway, "first"), 422, "idempotency_key_reused");
         let repeat = put(gateway, "first", SECRET);
-        assert_eq!(
-            (&repeat.expect(200), repeat.header("idempotent-replayed")),
-            (&first, Some("true"))
-        );
+        assert_eq!((&repeat.expect(200), repeat.header("idempotent-replayed")), (&first, Some("true")));
         assert_eq!(paths(network.path("vault")).len(), 1);
     };
     check_repeats(&gateway);
@@ -76,10 +70,7 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
     // A torn last record leaves the signed transaction without its reply.
     gateway.kill();
     let store = paths(network.path("gw/idempotency"));
-    let log = store
-        .iter()
-        .find(|path| path.extension() == Some("log".as_ref()))
-        .unwrap();
+    let log = store.iter().find(|path| path.extension() == Some("log".as_ref())).unwrap();
     let records = fs::read(log).unwrap();
     fs::write(log, &records[..records.len() - 9]).unwrap();
     gateway.restart();
@@ -88,27 +79,17 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
     put(&gateway, "second", "new").expect(200);
     assert_eq!(put(&gateway, "first", SECRET).expect(200), first);
     assert_eq!(gateway.get(PRICE).expect(200)["value"], "new");
-    let old = gateway
-        .get(&format!("{PRICE}?at={}", text(&first["height"])))
-        .expect(200);
+    let old = gateway.get(&format!("{PRICE}?at={}", text(&first["height"]))).expect(200);
     assert_eq!((&old["value"], &old["hash"]), (&json!(SECRET), &first["hash"]));
 
     fs::rename(network.path("vault"), network.path("unmounted")).unwrap();
-    for response in [
-        erase(&gateway, "erase"),
-        put(&gateway, "third", SECRET),
-        gateway.get(PRICE),
-    ] {
+    for response in [erase(&gateway, "erase"), put(&gateway, "third", SECRET), gateway.get(PRICE)] {
         assert_refused(&response, 503, "vault_unavailable");
     }
     fs::rename(network.path("unmounted"), network.path("vault")).unwrap();
 
     let file = paths(network.path("vault")).remove(0);
-    assert_refused(
-        &gateway.send("DELETE", &format!("{PRICE}%0D"), &[], b""),
-        404,
-        "not_found",
-    );
+    assert_refused(&gateway.send("DELETE", &format!("{PRICE}%0D"), &[], b""), 404, "not_found");
     let mut erased = erase(&gateway, "erase").expect(200);
     assert_eq!(erased["deleted"], "2");
     erased["deleted"] = json!("1");
@@ -125,9 +106,7 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
     assert!(paths(network.path("vault")).is_empty());
     let written = gateway.log() + &String::from_utf8_lossy(&records);
     assert!(written.contains(&text(&first["hash"])) && !written.contains(SECRET));
-    assert!(written.contains(&format!(
-        "private read caller=\"token:sales\" path=\"{PRICE}\" version="
-    )));
+    assert!(written.contains(&format!("private read caller=\"token:sales\" path=\"{PRICE}\" version=")));
     assert!(written.contains("status=410") && written.contains("deleted=2"));
 }
 
@@ -148,18 +127,11 @@ fn only_the_private_scope_reaches_values_and_their_records() {
     let check_plain_writes = |gateway: &Gateway, namespace: &str, status| {
         for (key, value) in &records {
             // A recipient and an access record need the scope in every namespace.
-            let status = if namespace == "default" && key.starts_with('.') {
-                403
-            } else {
-                status
-            };
+            let status = if namespace == "default" && key.starts_with('.') { 403 } else { status };
             let operation = json!({"op": "put", "namespace": namespace, "key": key, "value": value});
             let operations = json!({"operations": [{"op": "delete", "key": "other"}, operation]});
             gateway.post("/v1/apply", &operations).expect(status);
-            let (path, body) = (
-                format!("/v1/state/{namespace}/{key}"),
-                json!({"value": value}).to_string(),
-            );
+            let (path, body) = (format!("/v1/state/{namespace}/{key}"), json!({"value": value}).to_string());
             gateway.send("PUT", &path, &[], body.as_bytes()).expect(status);
         }
     };
@@ -200,23 +172,13 @@ fn values_are_exchanged_with_another_organisation_whose_members_cannot_use_the_i
     send(offer, r#"{"value": "7", "readers": ["bank"]}"#).expect(200);
     assert_refused(&send(offer, r#"{"value": "7"}"#), 422, "idempotency_key_reused");
     assert_eq!(network.ok(&format!("private get offer {BANK}"))["value"], "7");
-    assert_eq!(
-        gateway.get(offer).expect(200)["readers"],
-        json!(["development", "bank"])
-    );
+    assert_eq!(gateway.get(offer).expect(200)["readers"], json!(["development", "bank"]));
     put(&gateway, "ours", SECRET).expect(200);
 
-    gateway.token = token(
-        &network,
-        "clerk --key bank.key --namespace deals --access read --private write",
-    );
+    gateway.token = token(&network, "clerk --key bank.key --namespace deals --access read --private write");
     assert_refused(&gateway.get(PRICE), 403, "not_a_reader");
     for method in ["GET", "PUT", "DELETE"] {
-        assert_refused(
-            &gateway.send(method, theirs, &[], br#"{"value": ""}"#),
-            403,
-            "wrong_identity",
-        );
+        assert_refused(&gateway.send(method, theirs, &[], br#"{"value": ""}"#), 403, "wrong_identity");
     }
 }
 
@@ -238,10 +200,7 @@ fn values_are_exact_up_to_the_limit_and_each_failure_has_its_code() {
     let both = gateway.send("GET", PRICE, &[("Accept", &format!("application/json, {BYTES}"))], b"");
     assert_eq!(both.header("content-type"), Some("application/json"));
     let raw = gateway.send("GET", PRICE, &[("Accept", BYTES)], b"");
-    assert_eq!(
-        (&raw.body[..], raw.header("cache-control")),
-        (&large[1..], Some("no-store"))
-    );
+    assert_eq!((&raw.body[..], raw.header("cache-control")), (&large[1..], Some("no-store")));
     put_bytes(PRICE, &large).expect(413);
     assert_refused(&put_bytes(&format!("{PRICE}?readers=nobody"), b""), 422, "no_recipient");
     assert_refused(&put_bytes(&format!("{PRICE}?reader=bank"), b""), 400, "invalid_request");
@@ -259,9 +218,7 @@ fn values_are_exact_up_to_the_limit_and_each_failure_has_its_code() {
     ] {
         assert_refused(&gateway.get(&format!("/v1/private/{path}")), status, code);
     }
-    paths(network.path("vault"))
-        .iter()
-        .for_each(|file| fs::write(file, "damaged").unwrap());
+    paths(network.path("vault")).iter().for_each(|file| fs::write(file, "damaged").unwrap());
     let damaged = gateway.get(PRICE);
     assert_refused(&damaged, 502, "mismatch");
     assert!(!damaged.json().to_string().contains("vault/") && gateway.log().contains("vault/"));
@@ -292,9 +249,7 @@ mod full_tier {
         let mut gateway = Gateway::spawn(serve, &network.path("gw"));
         let add = "gateway token add ann --dir gw --key agent:ann.pub --namespace * --access read --private write";
         gateway.token = text(&said(command(add).env("QUIPU_OUTPUT", "json")).expect(0).json()["token"]);
-        wait_until("the gateway warns", || {
-            gateway.log().contains("the vault has no objects")
-        });
+        wait_until("the gateway warns", || gateway.log().contains("the vault has no objects"));
         put(&gateway, "first", SECRET).expect(200);
         assert_eq!(erase(&gateway, "erase").expect(200)["deleted"], "1");
         agent.ssh_add(&["-D"]);

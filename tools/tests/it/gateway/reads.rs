@@ -38,10 +38,7 @@ impl Api {
     }
 
     fn node(status: &Value) -> Self {
-        Self::new(
-            text(&status["http"]).trim_start_matches("http://").parse().unwrap(),
-            "none",
-        )
+        Self::new(text(&status["http"]).trim_start_matches("http://").parse().unwrap(), "none")
     }
 
     /// Adds the token `limited`, which may read `namespaces`.
@@ -101,9 +98,7 @@ fn put(namespace: &str, key: &str, value: &str) -> Value {
 
 #[track_caller]
 fn apply(gateway: &Gateway, operations: &[Value]) -> Value {
-    gateway
-        .post("/v1/apply", &json!({"operations": operations}))
-        .expect(200)
+    gateway.post("/v1/apply", &json!({"operations": operations})).expect(200)
 }
 
 /// A network with something to find under most routes, and the outcome of its last transaction, a certified payment.
@@ -153,10 +148,7 @@ fn fill(route: &str, namespace: &str, outcome: &Value) -> String {
         ("{id}", &id),
         ("{block}", &text(&outcome["height"])),
     ];
-    names
-        .iter()
-        .fold(route.to_owned(), |path, (name, value)| path.replace(name, value))
-        + &query
+    names.iter().fold(route.to_owned(), |path, (name, value)| path.replace(name, value)) + &query
 }
 
 #[test]
@@ -171,41 +163,23 @@ fn every_read_has_the_nodes_answer() {
         described.remove(route);
         assert_eq!(api.ok(route).pointer(name).unwrap(), "node1");
     }
-    let paths = described
-        .iter()
-        .flat_map(|route| ["default", "cash", "land"].map(|name| fill(route, name, &paid)));
+    let paths = described.iter().flat_map(|route| ["default", "cash", "land"].map(|name| fill(route, name, &paid)));
     let mut paths: BTreeSet<String> = paths.collect();
     let cursor = format!("?after={}", text(&api.ok("/v1/state/default?limit=1")["next"]));
-    let rests = [
-        "/%ff%2F%5C+%00",
-        "/%ff/\\+%00",
-        "?prefix=%ff&reverse=true",
-        "?limit=0",
-        "?at=1&at=2",
-        "?x",
-        &cursor,
-    ];
+    let rests = ["/%ff%2F%5C+%00", "/%ff/\\+%00", "?prefix=%ff&reverse=true", "?limit=0", "?at=1&at=2", "?x", &cursor];
     paths.extend(rests.map(|rest| format!("/v1/state/default{rest}")));
     for path in &paths {
         for headers in [&[][..], &[RAW]] {
             let read = |api: &Api| {
                 let response = api.get(path, headers);
-                let headers = [
-                    "content-type",
-                    "quipu-height",
-                    "quipu-version",
-                    "cache-control",
-                    "x-content-type-options",
-                ]
-                .map(|name| response.header(name));
+                let headers =
+                    ["content-type", "quipu-height", "quipu-version", "cache-control", "x-content-type-options"]
+                        .map(|name| response.header(name));
                 format!("{} {headers:?} {}", response.status, response.body.escape_ascii())
             };
             // The node may add an empty block in between.
             let (before, forwarded, after) = (read(&node), read(&api), read(&node));
-            assert!(
-                forwarded == before || forwarded == after,
-                "{path}:\n{forwarded}\n{after}"
-            );
+            assert!(forwarded == before || forwarded == after, "{path}:\n{forwarded}\n{after}");
         }
     }
     let events = Vec::from_iter(node.watch("from=1", "").take(12));

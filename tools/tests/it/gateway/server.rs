@@ -22,24 +22,12 @@ fn unsafe_or_unusable_settings_are_refused() {
         // The missing key keeps the gateway from serving if this check is lost.
         ("--listen 0.0.0.0:0 --key missing.key", "--allow-plain-http"),
         ("--listen 127.0.0.1:0 --key missing.key", "missing.key"),
-        (
-            "--listen 127.0.0.1:0 --network genesis.toml --key client.key",
-            "token add",
-        ),
-        (
-            "--listen 127.0.0.1:0 --tls-certificate genesis.toml --tls-key client.key",
-            "no certificate",
-        ),
+        ("--listen 127.0.0.1:0 --network genesis.toml --key client.key", "token add"),
+        ("--listen 127.0.0.1:0 --tls-certificate genesis.toml --tls-key client.key", "no certificate"),
         ("--listen 7300", "HOST:PORT"),
         ("--listen 127.0.0.1:0 --key missing.key --vault vault", "--identity"),
-        (
-            "--listen 127.0.0.1:0 --key missing.key --vault . --identity client.key",
-            "client.key",
-        ),
-        (
-            "--listen 127.0.0.1:0 --vault typo --identity client.key",
-            "not a directory",
-        ),
+        ("--listen 127.0.0.1:0 --key missing.key --vault . --identity client.key", "client.key"),
+        ("--listen 127.0.0.1:0 --vault typo --identity client.key", "not a directory"),
         ("--retention 0s", "at least 1s"),
         ("--key missing.key --idle-timeout 3h", "from 1s to 2h"),
     ] {
@@ -70,9 +58,7 @@ fn it_starts_before_the_network_and_answers_its_requests_before_it_stops() {
         stream
     }));
     gateway.process.signal(Signal::TERM);
-    wait_until("the gateway accepts no connections", || {
-        TcpStream::connect(gateway.address).is_err()
-    });
+    wait_until("the gateway accepts no connections", || TcpStream::connect(gateway.address).is_err());
     callers.iter().for_each(|mut stream| stream.write_all(b"1").unwrap());
     for stream in callers {
         let response = std::io::read_to_string(stream).unwrap();
@@ -120,26 +106,17 @@ fn a_request_id_leads_to_the_transaction_and_to_the_log_of_the_node() {
         ("read", "GET", &gateway.token, 200, "request answered"),
     ] {
         let bearer = format!("Bearer {token}");
-        let headers = [
-            ("X-Request-Id", id),
-            ("Idempotency-Key", "k"),
-            ("Authorization", &bearer),
-        ];
+        let headers = [("X-Request-Id", id), ("Idempotency-Key", "k"), ("Authorization", &bearer)];
         let response = gateway.send(method, "/v1/state/default/a", &headers, br#"{"value": "1"}"#);
         assert_eq!(response.header("x-request-id"), Some(id));
         let (answer, log, field) = (response.expect(status), gateway.log(), format!("request_id=\"{id}\""));
-        let line = log
-            .lines()
-            .find(|line| line.contains(message) && line.contains(&field))
-            .expect(&log);
+        let line = log.lines().find(|line| line.contains(message) && line.contains(&field)).expect(&log);
         if (method, status) == ("PUT", 200) {
             assert!(line.contains(&format!(" id={}", text(&answer["id"]))), "{line}");
         }
     }
     wait_until("the node logs the read", || {
-        std::fs::read_to_string(network.path("node1/node.log"))
-            .unwrap()
-            .contains("request_id=\"read\"")
+        std::fs::read_to_string(network.path("node1/node.log")).unwrap().contains("request_id=\"read\"")
     });
 }
 
@@ -148,44 +125,22 @@ fn it_counts_requests_and_logs_failed_authentications() {
     let (network, scraped) = (Network::created(1), reserve_address());
     let options = ["--metrics", &scraped.to_string()];
     let gateway = Gateway::start(network.dir(), &network.path("gateway"), &options);
-    let headers = [
-        ("Authorization", "Bearer hunter2"),
-        ("X-Forwarded-For", "hunter2, a\u{2028}b"),
-    ];
+    let headers = [("Authorization", "Bearer hunter2"), ("X-Forwarded-For", "hunter2, a\u{2028}b")];
     for index in 0..30 {
         let response = gateway.send("PUT", &format!("/v1/state/default/hunter2-{index}"), &headers, b"");
         response.refused(401, "unauthorized");
     }
     let log = gateway.log();
     let line = log.lines().find(|line| line.contains("authentication failed")).unwrap();
-    assert!(
-        line.is_ascii() && line.contains("peer=127.0.0.1") && line.contains("xa8b"),
-        "{line}"
-    );
-    assert!(
-        line.contains("unknown or has been revoked") && !log.contains("hunter2"),
-        "{log}"
-    );
+    assert!(line.is_ascii() && line.contains("peer=127.0.0.1") && line.contains("xa8b"), "{line}");
+    assert!(line.contains("unknown or has been revoked") && !log.contains("hunter2"), "{log}");
 
     assert_eq!(http::get(gateway.address, "/metrics").status, 401);
     for page in [gateway.get("/metrics"), http::get(scraped, "/metrics")] {
-        assert_eq!(
-            page.metric::<u64>(r#"quipu_gateway_requests_total{kind="write",status="401"}"#),
-            30
-        );
-        assert_eq!(
-            page.metric::<u64>(r#"quipu_gateway_request_duration_seconds_count{kind="write"}"#),
-            30
-        );
-        for name in page
-            .text()
-            .lines()
-            .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
-        {
-            assert!(
-                include_str!("../../../../docs/gateway.md").contains(name),
-                "the manual lacks {name}"
-            );
+        assert_eq!(page.metric::<u64>(r#"quipu_gateway_requests_total{kind="write",status="401"}"#), 30);
+        assert_eq!(page.metric::<u64>(r#"quipu_gateway_request_duration_seconds_count{kind="write"}"#), 30);
+        for name in page.text().lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+            assert!(include_str!("../../../../docs/gateway.md").contains(name), "the manual lacks {name}");
         }
     }
 }
@@ -217,10 +172,7 @@ fn the_document_is_complete_and_each_of_its_ledger_routes_needs_a_token() {
         assert!(document.pointer(pointer).is_some(), "{pointer}");
     }
     let paths = document["paths"].as_object().unwrap();
-    assert_eq!(
-        Vec::from_iter(paths["/v1/state/{namespace}/{key}"].as_object().unwrap().keys()),
-        ["get", "put"]
-    );
+    assert_eq!(Vec::from_iter(paths["/v1/state/{namespace}/{key}"].as_object().unwrap().keys()), ["get", "put"]);
     for (path, item) in paths.iter().filter(|(path, _)| path.starts_with("/v1/")) {
         for (method, operation) in item.as_object().unwrap() {
             let line = format!("{} {}", method.to_uppercase(), path.replace(['{', '}'], ""));
@@ -230,9 +182,7 @@ fn the_document_is_complete_and_each_of_its_ledger_routes_needs_a_token() {
         }
     }
     // The description of an operation has the parser's fields, which its error lists.
-    let problem = gateway
-        .send("POST", "/v1/apply", &[], br#"{"operations": [{"": 1}]}"#)
-        .expect(400);
+    let problem = gateway.send("POST", "/v1/apply", &[], br#"{"operations": [{"": 1}]}"#).expect(400);
     let detail = text(&problem["detail"]);
     let mut parsed = Vec::from_iter(detail.split('`').skip(3).step_by(2));
     parsed.sort_unstable();
@@ -268,16 +218,11 @@ mod full_tier {
         let gateway = Gateway::start(network.dir(), &network.path("gateway"), &words(&options));
         let check = |certificate: &str, is_stale: u8| {
             for version in ["--tls-max 1.2", "--tlsv1.3"] {
-                let request = format!(
-                    "-sS --noproxy * {version} --cacert {certificate} https://{}/livez",
-                    gateway.address
-                );
+                let request =
+                    format!("-sS --noproxy * {version} --cacert {certificate} https://{}/livez", gateway.address);
                 network.tool("curl", &request).expect(0);
             }
-            assert_eq!(
-                http::get(scraped, "/metrics").metric::<u8>("quipu_gateway_certificate_stale"),
-                is_stale
-            );
+            assert_eq!(http::get(scraped, "/metrics").metric::<u8>("quipu_gateway_certificate_stale"), is_stale);
         };
         check("old.crt", 0);
         install("new.crt", "tls.crt");

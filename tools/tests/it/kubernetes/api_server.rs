@@ -56,15 +56,9 @@ impl ApiServer {
         );
         let store = spawn("etcd", etcd_options);
         store.wait_for_log("ready to serve client requests");
-        let api = Self {
-            server: spawn("kube-apiserver", server_options),
-            _etcd: store,
-            dir,
-        };
+        let api = Self { server: spawn("kube-apiserver", server_options), _etcd: store, dir };
         api.server.wait_for_log("Serving securely");
-        api.server.wait_until("the API server is ready", || {
-            api.kubectl("get --raw /readyz").code == Some(0)
-        });
+        api.server.wait_until("the API server is ready", || api.kubectl("get --raw /readyz").code == Some(0));
         api.create_prerequisites();
         Some(api)
     }
@@ -87,9 +81,7 @@ impl ApiServer {
             }),
         ])
         .expect(0);
-        self.server.wait_until("ServiceMonitors are served", || {
-            self.kubectl("get servicemonitors").code == Some(0)
-        });
+        self.server.wait_until("ServiceMonitors are served", || self.kubectl("get servicemonitors").code == Some(0));
     }
 
     /// Starts the StatefulSet controller, and the garbage collector that `--cascade=orphan` needs.
@@ -118,12 +110,7 @@ impl ApiServer {
 
     /// Runs `helm` with the chart as its last argument.
     pub(super) fn try_helm(&self, line: &str) -> CommandOutput {
-        said(
-            tool(self.dir(), "helm")
-                .current_dir(chart())
-                .args(line.split(' '))
-                .arg("."),
-        )
+        said(tool(self.dir(), "helm").current_dir(chart()).args(line.split(' ')).arg("."))
     }
 
     pub(super) fn create(&self, objects: &[Value]) -> CommandOutput {
@@ -135,9 +122,7 @@ impl ApiServer {
     /// The objects of these kinds, with the server's defaults filled in.
     pub(super) fn list(&self, kinds: &str) -> Vec<Value> {
         let list = self.kubectl(&format!("get {kinds} -o json")).expect(0).out;
-        items(&serde_json::from_str::<Value>(&list).unwrap()["items"])
-            .cloned()
-            .collect()
+        items(&serde_json::from_str::<Value>(&list).unwrap()["items"]).cloned().collect()
     }
 
     /// The Pods that the controllers would create for all workloads.
@@ -150,10 +135,7 @@ impl ApiServer {
                 let mut pod = spec["template"].clone();
                 (pod["apiVersion"], pod["kind"], pod["metadata"]["name"]) = (json!("v1"), json!("Pod"), json!(name));
                 if workload["kind"] == "StatefulSet" {
-                    assert_eq!(
-                        spec["podManagementPolicy"], "Parallel",
-                        "later pods would wait for the first"
-                    );
+                    assert_eq!(spec["podManagementPolicy"], "Parallel", "later pods would wait for the first");
                     pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"] = json!(name);
                 }
                 for claim in items(&spec["volumeClaimTemplates"]).map(|claim| text(&claim["metadata"]["name"])) {

@@ -28,11 +28,7 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
     let dir = tempfile::tempdir().unwrap();
     write_kubeconfig(dir.path(), reserve_address());
     let helm = |line: &str| said(tool(dir.path(), "helm").current_dir(chart()).args(line.split(' ')));
-    for values in [
-        "values.yaml",
-        "ci/all-values.yaml --set=relay.enabled=true",
-        "ci/exposed-values.yaml",
-    ] {
+    for values in ["values.yaml", "ci/all-values.yaml --set=relay.enabled=true", "ci/exposed-values.yaml"] {
         helm(&format!("lint --strict . -f {values}")).expect(0);
     }
     let (metadata, version) = (helm("show chart .").out, env!("CARGO_PKG_VERSION"));
@@ -47,26 +43,18 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
         ("--set=node.http.tlsSecret=", "/node/http/tlsSecret"),
         ("--set=node.config=[timing", "not valid TOML"),
         ("--set=node.config=http=1", "http must be a table"),
-        (
-            "--set=node.config=operations.listen=''",
-            "the chart sets operations.listen",
-        ),
+        ("--set=node.config=operations.listen=''", "the chart sets operations.listen"),
         ("--set=gateway.replicas=2", "need gateway.idempotencyNamespace"),
         ("--set=gateway.idempotencyNamespace=A", "/gateway/idempotencyNamespace"),
         ("--set=gateway.config=", "/gateway/config"),
         ("--set=gateway.tlsSecret=", "set either"),
         ("--set=gateway.plainHttp=true", "set either"),
-        (
-            "--set=mirror.database=postgres://a:secret@db.example/b",
-            "/mirror/database",
-        ),
+        ("--set=mirror.database=postgres://a:secret@db.example/b", "/mirror/database"),
         ("--set-json=witness.feeders=[]", "/witness/feeders"),
         ("--set=relay.enabled=true,relay.keySecret=", "/relay/keySecret"),
         ("--name-template=acme.example", "the release name must"),
     ] {
-        let refusal = helm(&format!("template . -f ci/all-values.yaml {option}"))
-            .expect(1)
-            .err;
+        let refusal = helm(&format!("template . -f ci/all-values.yaml {option}")).expect(1).err;
         assert!(refusal.contains(complaint), "{option}: {refusal}");
     }
 }
@@ -113,8 +101,7 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
     let longest = format!("{} -f ci/all-values.yaml", "a".repeat(44));
     for release in ["plain", "exposed -f ci/exposed-values.yaml", &longest] {
         fs::write(api.dir().join("chart.yaml"), api.helm(&format!("template {release}"))).unwrap();
-        api.kubectl("create --dry-run=server --validate=strict --warnings-as-errors -f chart.yaml")
-            .expect(0);
+        api.kubectl("create --dry-run=server --validate=strict --warnings-as-errors -f chart.yaml").expect(0);
         api.helm(&format!("install {release}"));
     }
     // For a workload, a violation is at most a warning. Only its Pods are refused.
@@ -122,8 +109,7 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
     assert_eq!(pods.len(), 1 + 4 + 6);
     let mut privileged = pods[0].clone();
     privileged["spec"]["containers"][0]["securityContext"]["allowPrivilegeEscalation"] = json!(true);
-    api.create(&[privileged])
-        .complains(1, "violates PodSecurity \"restricted");
+    api.create(&[privileged]).complains(1, "violates PodSecurity \"restricted");
     api.create(&pods).expect(0);
 
     let budgets = api.list("poddisruptionbudgets");
@@ -131,15 +117,10 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
         for container in items(&pod["spec"]["containers"]).chain(items(&pod["spec"]["initContainers"])) {
             assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], true);
         }
-        let covering = budgets
-            .iter()
-            .filter(|budget| selects(&budget["spec"]["selector"]["matchLabels"], pod));
+        let covering = budgets.iter().filter(|budget| selects(&budget["spec"]["selector"]["matchLabels"], pod));
         let container = &pod["spec"]["containers"][0];
         let is_one_of_several_gateways = text(&pod["metadata"]["name"]).starts_with("exposed-gateway");
-        assert_eq!(
-            covering.count(),
-            usize::from(container["name"] == "node" || is_one_of_several_gateways)
-        );
+        assert_eq!(covering.count(), usize::from(container["name"] == "node" || is_one_of_several_gateways));
         assert_eq!(
             items(&container["command"]).any(|word| word == "--idempotency-namespace=requests"),
             is_one_of_several_gateways
@@ -150,10 +131,7 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
     api.helm("upgrade plain --set=node.replicas=2");
     let scaled = api.desired_pods();
     assert_eq!(scaled.len(), pods.len() + 1);
-    assert!(
-        pods.iter().all(|pod| scaled.contains(pod)),
-        "adding a node restarts no other"
-    );
+    assert!(pods.iter().all(|pod| scaled.contains(pod)), "adding a node restarts no other");
 }
 
 #[test]
@@ -206,12 +184,7 @@ impl Release {
         }});
         let mut shell = Pod::new(api.dir(), manifest, "127.0.0.1".to_owned());
         shell.recreate(&[]);
-        let mut release = Self {
-            pods: Vec::new(),
-            shell,
-            database,
-            api,
-        };
+        let mut release = Self { pods: Vec::new(), shell, database, api };
         let feeder = release.create_secrets();
         let (user, port) = (PostgresServer::PASSWORD_USER, release.database.port());
         release.api.helm(&format!(
@@ -221,11 +194,7 @@ impl Release {
         // A reserved port makes the addresses unique among concurrent tests.
         let [high, low] = reserve_address().port().to_be_bytes();
         for (host, manifest) in (1..).zip(release.api.desired_pods()) {
-            release.pods.push(Pod::new(
-                release.api.dir(),
-                manifest,
-                format!("127.{high}.{low}.{host}"),
-            ));
+            release.pods.push(Pod::new(release.api.dir(), manifest, format!("127.{high}.{low}.{host}")));
         }
         release.publish_services(false);
         Some(release)
@@ -257,13 +226,8 @@ impl Release {
 
     /// Creates or updates a Secret or config map from the operator's files.
     fn upload(&self, object: &str, files: &str) {
-        let files: Vec<_> = files
-            .split(' ')
-            .map(|file| format!("--from-file=shell/volumes/tmp/{file}"))
-            .collect();
-        let manifest = self
-            .api
-            .kubectl(&format!("create {object} {} --dry-run=client -o json", files.join(" ")));
+        let files: Vec<_> = files.split(' ').map(|file| format!("--from-file=shell/volumes/tmp/{file}")).collect();
+        let manifest = self.api.kubectl(&format!("create {object} {} --dry-run=client -o json", files.join(" ")));
         fs::write(self.api.dir().join("upload.json"), manifest.expect(0).out).unwrap();
         self.api.kubectl("apply -f upload.json").expect(0);
     }
@@ -337,15 +301,9 @@ impl Release {
             .exec("cd /var/lib/quipu/witness; grep -q ENCRYPTED witness.key && cat witness.pub")
             .expect(0)
             .out;
-        let (key, network) = (
-            key.trim(),
-            self.sh("quipu genesis show genesis.toml | sed -n 's/^network  *//p'"),
-        );
+        let (key, network) = (key.trim(), self.sh("quipu genesis show genesis.toml | sed -n 's/^network  *//p'"));
         let witness = format!("{{ name = 'own', key = '{key}', address = 'quipu-witness:7800' }}");
-        self.write(
-            "witnesses.toml",
-            &format!("network = '{network}'\nthreshold = 1\nwitness = [{witness}]"),
-        );
+        self.write("witnesses.toml", &format!("network = '{network}'\nthreshold = 1\nwitness = [{witness}]"));
         self.pod(NODES[0]).exec("test ! -e /etc/quipu/keys").expect(0);
     }
 
@@ -359,19 +317,12 @@ impl Release {
         self.write("next.toml", &public.out);
         self.sh(&format!("quipu node rotate {name} next.toml --administrator admin.key"));
         let node = self.pod(name).process();
-        node.wait_until("the node has restarted itself", || {
-            node.log().matches("node started").count() > 1
-        });
+        node.wait_until("the node has restarted itself", || node.log().matches("node started").count() > 1);
         self.pod(name).wait_for(READY);
     }
 
     fn has_key_on_volume(&mut self, name: &str) -> bool {
-        !self
-            .pod(name)
-            .exec("find /var/lib/quipu -type f -name '*.key'")
-            .expect(0)
-            .out
-            .is_empty()
+        !self.pod(name).exec("find /var/lib/quipu -type f -name '*.key'").expect(0).out.is_empty()
     }
 
     /// Writes through the gateway, always with the same idempotency key.
@@ -384,22 +335,13 @@ impl Release {
 
     fn restart_each_pod(&mut self) {
         let outcome = self.put_once();
-        let setting = if quipu_testkit::is_bft() {
-            "max_clients=500"
-        } else {
-            "engine='paxos'"
-        };
-        self.api
-            .helm(&format!("upgrade quipu --reuse-values --set=node.config={setting}"));
+        let setting = if quipu_testkit::is_bft() { "max_clients=500" } else { "engine='paxos'" };
+        self.api.helm(&format!("upgrade quipu --reuse-values --set=node.config={setting}"));
         let objects = self.mountable();
         for manifest in self.api.desired_pods().into_iter().rev() {
             let name = text(&manifest["metadata"]["name"]);
             let is_changed = self.pod(&name).manifest != manifest;
-            assert_eq!(
-                is_changed,
-                NODES.contains(&name.as_str()),
-                "the upgrade rolls exactly the nodes"
-            );
+            assert_eq!(is_changed, NODES.contains(&name.as_str()), "the upgrade rolls exactly the nodes");
             self.pod(&name).process().stop();
             self.sh(&format!("quipu tx put down/{name} written"));
             let pod = self.pod(&name);
@@ -409,38 +351,26 @@ impl Release {
         }
         assert_eq!(self.put_once(), outcome);
         for name in NODES {
-            assert!(
-                self.sh(&format!("curl -fsS {name}:7500/version"))
-                    .contains(quipu_testkit::engine("paxos"))
-            );
+            assert!(self.sh(&format!("curl -fsS {name}:7500/version")).contains(quipu_testkit::engine("paxos")));
         }
         assert_eq!(self.sh("quipu scan down/").matches("written").count(), 6);
     }
 
     fn check_services(&self) {
         wait_until("the mirror has each write once", || {
-            self.database
-                .admin_sql("SELECT count(*) FROM quipu.writes")
-                .is_ok_and(|count| count.trim() == "7")
+            self.database.admin_sql("SELECT count(*) FROM quipu.writes").is_ok_and(|count| count.trim() == "7")
         });
         self.sh("quipu witness feed --once --witnesses witnesses.toml
             quipu witness get --witnesses witnesses.toml --out cosignatures
             quipu backup create --key admin.key");
-        self.sh(&format!(
-            "{CURL} --retry 20 https://quipu-api:7443/v1/state/default/order"
-        ));
+        self.sh(&format!("{CURL} --retry 20 https://quipu-api:7443/v1/state/default/order"));
 
         let monitor = &self.api.list("servicemonitors")[0]["spec"];
         let (endpoint, mut jobs) = (&monitor["endpoints"][0], Vec::new());
         for service in self.api.list("services") {
             let port = items(&service["spec"]["ports"]).find(|port| port["name"] == endpoint["port"]);
             if let Some(port) = port.filter(|_| selects(&monitor["selector"]["matchLabels"], &service)) {
-                let url = format!(
-                    "{}:{}{}",
-                    text(&service["metadata"]["name"]),
-                    port["port"],
-                    text(&endpoint["path"])
-                );
+                let url = format!("{}:{}{}", text(&service["metadata"]["name"]), port["port"], text(&endpoint["path"]));
                 assert!(self.sh(&format!("curl -fsS {url}")).contains("quipu_"));
                 jobs.push(text(&service["metadata"]["labels"][text(&monitor["jobLabel"])]));
             }
@@ -454,10 +384,7 @@ impl Release {
         pod.process().kill();
         fs::remove_dir_all(pod.volume("data")).unwrap();
         pod.recreate(&objects);
-        assert!(
-            !pod.process().wait_for_exit().success(),
-            "a node must not vote again with an empty store"
-        );
+        assert!(!pod.process().wait_for_exit().success(), "a node must not vote again with an empty store");
         assert!(pod.process().log().contains("incarnation"));
 
         self.sh("rm keys/quipu-node-2.key; quipu key generate keys/quipu-node-2.key");
@@ -465,10 +392,8 @@ impl Release {
         self.prepare_node(NODES[2]);
         self.pod(NODES[2]).run();
         self.pod(NODES[2]).wait_for(ALIVE);
-        self.sh(
-            "quipu node replace quipu-node-2 quipu-node-2.toml --administrator admin.key
-            quipu node promote quipu-node-2 --administrator admin.key",
-        );
+        self.sh("quipu node replace quipu-node-2 quipu-node-2.toml --administrator admin.key
+            quipu node promote quipu-node-2 --administrator admin.key");
         self.pod(NODES[2]).wait_for(READY);
     }
 
@@ -478,17 +403,12 @@ impl Release {
         let config = &values[values.find("[[tokens]]").unwrap()..values.find("mirror:").unwrap()];
         let file = self.api.dir().join("gateway.toml");
         fs::write(&file, config.replace("default", "another")).unwrap();
-        self.api.helm(&format!(
-            "upgrade quipu --reuse-values --set-file=gateway.config={}",
-            file.display()
-        ));
+        self.api.helm(&format!("upgrade quipu --reuse-values --set-file=gateway.config={}", file.display()));
         let read = format!("{CURL} --retry 20 https://quipu-gateway:7300/v1/state/default/order");
         assert!(self.sh(&read).contains("paid"));
         let objects = self.mountable();
         self.pod(GATEWAY).project(&objects);
-        wait_until("the grant is withdrawn", || {
-            self.shell.exec(&read).out.contains("forbidden")
-        });
+        wait_until("the grant is withdrawn", || self.shell.exec(&read).out.contains("forbidden"));
     }
 
     fn add_a_relayer(&mut self) {
@@ -526,8 +446,7 @@ impl Release {
 
         let check = format!("set -- /proc/{}/cmdline\n{HEALTH_CHECK}", node.process().id());
         wait_until("the image's health check passes", || node.exec(&check).code == Some(0));
-        node.exec(&format!("HEALTH_URL=http://127.0.0.1:7500/readyz; {check}"))
-            .expect(1);
+        node.exec(&format!("HEALTH_URL=http://127.0.0.1:7500/readyz; {check}")).expect(1);
         node.process().pause();
         node.exec(&check).expect(1);
     }

@@ -28,18 +28,10 @@ pub(super) struct Pod {
 impl Pod {
     /// A pod that is not started yet. The file `hosts` in `machine` stands in for the cluster's DNS.
     pub(super) fn new(machine: &Path, manifest: Value, ip: String) -> Self {
-        assert_eq!(
-            manifest["spec"]["enableServiceLinks"], false,
-            "these variables are not emulated"
-        );
+        assert_eq!(manifest["spec"]["enableServiceLinks"], false, "these variables are not emulated");
         let dir = machine.join(text(&manifest["metadata"]["name"]));
         fs::create_dir_all(dir.join("image")).unwrap();
-        Self {
-            manifest,
-            ip,
-            dir,
-            process: None,
-        }
+        Self { manifest, ip, dir, process: None }
     }
 
     pub(super) fn name(&self) -> String {
@@ -104,10 +96,7 @@ impl Pod {
                 (_, Some(source)) => ("ConfigMap", source, &source["name"]),
                 _ => continue,
             };
-            let Some(object) = objects
-                .iter()
-                .find(|o| o["kind"] == kind && o["metadata"]["name"] == *name)
-            else {
+            let Some(object) = objects.iter().find(|o| o["kind"] == kind && o["metadata"]["name"] == *name) else {
                 assert_eq!(source["optional"], true, "the pod would wait for {name}");
                 continue;
             };
@@ -162,29 +151,18 @@ impl Pod {
             command.args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"]);
         }
         // A container's log has both output streams.
-        command.args([
-            "sh",
-            "-c",
-            concat!("exec >&2\n", include_str!("container.sh")),
-            "container",
-        ]);
+        command.args(["sh", "-c", concat!("exec >&2\n", include_str!("container.sh")), "container"]);
         command.arg(self.dir.join("image")).args(self.ids());
         command.arg(self.dir.with_file_name("hosts")).args(["/etc/hosts", "ro"]);
         for program in ["quipu", "quipu-node"] {
-            command
-                .arg(node_program().with_file_name(program))
-                .args([&format!("/programs/{program}"), "ro"]);
+            command.arg(node_program().with_file_name(program)).args([&format!("/programs/{program}"), "ro"]);
         }
         for mount in items(&container["volumeMounts"]) {
-            command
-                .arg(self.volume(&text(&mount["name"])))
-                .arg(text(&mount["mountPath"]));
+            command.arg(self.volume(&text(&mount["name"]))).arg(text(&mount["mountPath"]));
             command.arg(if mount["readOnly"] == true { "ro" } else { "rw" });
         }
         let words = items(&container["command"]).chain(items(&container["args"]));
-        command
-            .arg("--")
-            .args(words.map(|word| text(word).replace(WILDCARD, &self.ip)));
+        command.arg("--").args(words.map(|word| text(word).replace(WILDCARD, &self.ip)));
         let log = self.dir.join(format!("{}.log", text(&container["name"])));
         fs::write(&log, "").unwrap();
         let process = Process::spawn(command, &log);
@@ -201,40 +179,27 @@ impl Pod {
         self.process().assert_running();
         let ([user, group, _], id) = (self.ids(), self.process().id().to_string());
         let mut command = self.command("nsenter", self.container());
-        command.args([
-            "--target", &id, "--mount", "--net", "--root", "--wd", "-S", &user, "-G", &group,
-        ]);
+        command.args(["--target", &id, "--mount", "--net", "--root", "--wd", "-S", &user, "-G", &group]);
         said(command.args(["sh", "-ec", &format!("cd /tmp\n{script}")]))
     }
 
     /// The container port with this name.
     pub(super) fn port(&self, name: &Value) -> &Value {
-        items(&self.container()["ports"])
-            .find(|port| port["name"] == *name)
-            .unwrap()
+        items(&self.container()["ports"]).find(|port| port["name"] == *name).unwrap()
     }
 
     /// Sends a probe as the kubelet does: without a token or a check of the certificate, and with an IP as its host.
     pub(super) fn passes(&self, probe: &str) -> bool {
-        let (get, timeout) = (
-            &self.container()[probe]["httpGet"],
-            &self.container()[probe]["timeoutSeconds"],
-        );
-        let (scheme, port, path) = (
-            text(&get["scheme"]),
-            &self.port(&get["port"])["containerPort"],
-            text(&get["path"]),
-        );
+        let (get, timeout) = (&self.container()[probe]["httpGet"], &self.container()[probe]["timeoutSeconds"]);
+        let (scheme, port, path) =
+            (text(&get["scheme"]), &self.port(&get["port"])["containerPort"], text(&get["path"]));
         let url = format!("{scheme}://{}:{port}{path}", self.ip.replace(WILDCARD, "127.0.0.1"));
-        self.exec(&format!("curl -fsk -m {timeout} -H 'Host: 192.0.2.7:{port}' {url}"))
-            .code
-            == Some(0)
+        self.exec(&format!("curl -fsk -m {timeout} -H 'Host: 192.0.2.7:{port}' {url}")).code == Some(0)
     }
 
     pub(super) fn wait_for(&self, probes: &[&str]) {
         for probe in probes {
-            self.process()
-                .wait_until(&format!("{} passes its {probe}", self.name()), || self.passes(probe));
+            self.process().wait_until(&format!("{} passes its {probe}", self.name()), || self.passes(probe));
         }
     }
 }

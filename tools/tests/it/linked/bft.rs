@@ -14,9 +14,7 @@ fn link_below_level_7(network: &Network) {
     let (mut upgrade, link) = (bundle.upgrade.unwrap(), bundle.policy.unwrap());
     assert_eq!(upgrade.request.level, Level::BFT_LINKS);
     upgrade.request.level = Level::LINKS;
-    upgrade.approvals[0].1 = network
-        .secret_key("raft/administrator.key")
-        .sign(&upgrade.request.hash());
+    upgrade.approvals[0].1 = network.secret_key("raft/administrator.key").sign(&upgrade.request.hash());
     let (id, sender) = (upgrade.request.network, network.secret_key("raft/client.key"));
     for operations in [vec![upgrade.to_put()], link.operations()] {
         let signed = signed_by(&sender, id, quipu_node::clock::wall().plus(120_000), operations);
@@ -44,15 +42,9 @@ mod full_tier {
 
         let send = |home: &str| on("raft", &format!("intent send {home}.intent --ledger bft"));
         for home in ["raft", "bft"] {
-            network.write(
-                "put.json",
-                format!(r#"[{{"op": "put", "key": "{home}", "value": "decided"}}]"#),
-            );
+            network.write("put.json", format!(r#"[{{"op": "put", "key": "{home}", "value": "decided"}}]"#));
             let legs = "--leg raft client put.json --leg bft client put.json";
-            ok(
-                home,
-                &format!("intent new {home}.intent {legs} --home {home} --deadline 1h"),
-            );
+            ok(home, &format!("intent new {home}.intent {legs} --home {home} --deadline 1h"));
             for signer in ["raft", "bft"] {
                 ok(signer, &format!("intent sign {home}.intent"));
             }

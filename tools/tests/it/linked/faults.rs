@@ -40,27 +40,15 @@ fn swap_under_kills(rounds: &[(Option<&str>, &str, u64)]) {
         client.wait().unwrap();
 
         // A step of the killed client can still arrive, so only the intent's end shows that nothing more will.
-        market
-            .run("bonds", "relay --once --key alice.key --timeout 60s")
-            .expect(0);
+        market.run("bonds", "relay --once --key alice.key --timeout 60s").expect(0);
         market.ok("bonds", &send);
         committed += 1;
-        assert_eq!(
-            market.ok("cash", &format!("intent show {id} --key bob.key"))["decision"],
-            "commit"
-        );
-        assert_eq!(
-            (market.traded(), market.in_doubt()),
-            ((committed, 3 * committed), [0, 0]),
-            "round {round}"
-        );
+        assert_eq!(market.ok("cash", &format!("intent show {id} --key bob.key"))["decision"], "commit");
+        assert_eq!((market.traded(), market.in_doubt()), ((committed, 3 * committed), [0, 0]), "round {round}");
         market.ok(ledger, &format!("network start {killed}"));
     }
     for node in ["node1", "node2", "node3"] {
-        assert_eq!(
-            market.verify(node).expect(0).json()["intents"]["conflicts"],
-            serde_json::json!([])
-        );
+        assert_eq!(market.verify(node).expect(0).json()["intents"]["conflicts"], serde_json::json!([]));
     }
 }
 
@@ -72,18 +60,12 @@ fn a_swap_survives_the_loss_of_its_client_and_of_a_leader() {
 #[test]
 fn locks_wait_for_a_home_ledger_that_is_cut_off_beyond_the_deadline() {
     let market = Market::linked(1);
-    market.write(
-        "note.json",
-        &serde_json::json!([{"op": "put", "key": "note", "value": "1"}]),
-    );
+    market.write("note.json", &serde_json::json!([{"op": "put", "key": "note", "value": "1"}]));
     let begun = std::time::Instant::now();
     let deadline = Duration::from_secs(10);
     market.trade("decided", 7, "10s");
     market.ok("bonds", "intent send decided.intent --key bob.key --until decided");
-    market.ok(
-        "bonds",
-        "intent new late.intent --leg bonds bob note.json --leg cash bob note.json --deadline 10s",
-    );
+    market.ok("bonds", "intent new late.intent --leg bonds bob note.json --leg cash bob note.json --deadline 10s");
     market.ok("bonds", "intent sign late.intent --key bob.key");
     market.ok("bonds", "intent send late.intent --key bob.key --until prepared");
     let prepared = begun.elapsed();

@@ -47,9 +47,7 @@ pub(crate) fn restored() -> (Network, String) {
 pub(crate) fn export(net: &Network) {
     for ledger in ["shard1", "shard2", "south"] {
         stop(net, ledger);
-        net.ok(&format!(
-            "export {ledger}/node1 --format parquet --out tables/{ledger} --network {ledger}"
-        ));
+        net.ok(&format!("export {ledger}/node1 --format parquet --out tables/{ledger} --network {ledger}"));
     }
 }
 
@@ -57,16 +55,9 @@ pub(crate) fn export(net: &Network) {
 pub(crate) fn check_queries(mut query: impl FnMut(&str, &Value) -> Vec<Value>) {
     for (name, parameters) in [
         ("current_state", json!({"namespace": "default"})),
-        (
-            "state_as_of",
-            json!({"namespace": "default", "time": "2200-01-01T00:00:00Z"}),
-        ),
+        ("state_as_of", json!({"namespace": "default", "time": "2200-01-01T00:00:00Z"})),
     ] {
-        assert_eq!(
-            select(&query(name, &parameters), "value_text"),
-            json!(LIVE.map(|it| [it])),
-            "{name}"
-        );
+        assert_eq!(select(&query(name, &parameters), "value_text"), json!(LIVE.map(|it| [it])), "{name}");
     }
 }
 
@@ -104,9 +95,7 @@ mod full_tier {
         assert_eq!(history["entries"].column("value"), ["stale", "current"]);
         assert_has(&history["warnings"].to_string(), "was restored");
         assert_has(
-            &net.run_text("watch --once --transactions --from 1 --network shard1")
-                .expect(0)
-                .out,
+            &net.run_text("watch --once --transactions --from 1 --network shard1").expect(0).out,
             "discard stale keys",
         );
 
@@ -117,14 +106,9 @@ mod full_tier {
         assert_eq!(net.ok("scan")["entries"].column("value"), LIVE);
 
         export(&net);
-        let linked = ["shard2", "south"]
-            .map(|it| format!("--linked {it}/node1 {it}/genesis.toml"))
-            .join(" ");
+        let linked = ["shard2", "south"].map(|it| format!("--linked {it}/node1 {it}/genesis.toml")).join(" ");
         let verified = net.ok(&format!("verify shard1/node1 --genesis shard1/genesis.toml {linked}"));
-        assert_eq!(
-            select(verified["shards"].rows(), "served behind"),
-            json!([["4096", []]])
-        );
+        assert_eq!(select(verified["shards"].rows(), "served behind"), json!([["4096", []]]));
         if let Some(mut db) = DuckDb::open(&net.path("tables")) {
             check_queries(|name, parameters| db.query(name, parameters));
         }
@@ -134,12 +118,9 @@ mod full_tier {
     #[ignore = "full tier: moves buckets and restarts a shard"]
     fn a_move_first_deletes_the_stale_keys_that_are_left() {
         let (net, _) = restored();
-        for line in [
-            "shard give-up shard1 --sign request",
-            "request send request",
-            "shard add south",
-            "shard remove south",
-        ] {
+        for line in
+            ["shard give-up shard1 --sign request", "request send request", "shard add south", "shard remove south"]
+        {
             net.ok(line);
         }
         assert_eq!(net.ok("scan")["entries"].column("value"), LIVE);

@@ -13,19 +13,12 @@ fn first_line(output: &CommandOutput) -> Value {
 #[test]
 fn a_swap_commits_or_aborts_on_both_ledgers() {
     let market = Market::unlinked(1);
-    let send = |name: &str| {
-        market.run(
-            "cash",
-            &format!("intent send {name}.intent --key bob.key --ledger bonds"),
-        )
-    };
+    let send = |name: &str| market.run("cash", &format!("intent send {name}.intent --key bob.key --ledger bonds"));
 
     // Neither a missing signature nor a missing link uses up the intent.
     let id = market.draft("first", 30, "1h");
     market.ok("bonds", "intent sign first.intent --key alice.key");
-    market
-        .run("bonds", "intent sign first.intent")
-        .complains(2, "is not a signer");
+    market.run("bonds", "intent sign first.intent").complains(2, "is not a signer");
     send("first").complains(6, "not_signed");
     market.ok("bonds", "intent sign first.intent --key bob.key");
     send("first").complains(6, "not_upgraded");
@@ -42,14 +35,8 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
     assert_eq!((&sent["id"], &sent["decision"]), (&json!(id), &json!("commit")));
     assert_eq!(send("first").expect(0).json(), sent);
     assert_eq!(market.traded(), (1, 30));
-    let receipt = market.ok(
-        "bonds",
-        "receipt verify first.receipt --genesis bonds/genesis.toml --committed",
-    );
-    assert_eq!(
-        (&receipt["intent"]["id"], &receipt["decision"]),
-        (&json!(id), &json!("commit"))
-    );
+    let receipt = market.ok("bonds", "receipt verify first.receipt --genesis bonds/genesis.toml --committed");
+    assert_eq!((&receipt["intent"]["id"], &receipt["decision"]), (&json!(id), &json!("commit")));
 
     // Each ledger has changed its membership since it was linked.
     for ledger in ["bonds", "cash"] {
@@ -60,16 +47,8 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
     let shown = market.ok("cash", &format!("intent show {id} --key bob.key"));
     let mut statuses = Vec::from_iter(shown["ledgers"].rows().iter().map(|it| it["status"].to_string()));
     statuses.sort();
-    assert_eq!(
-        (&shown["decision"], statuses.concat().as_str()),
-        (&json!("abort"), r#""refused""rolled_back""#)
-    );
-    market
-        .run(
-            "bonds",
-            "receipt verify dear.receipt --genesis bonds/genesis.toml --committed",
-        )
-        .expect(3);
+    assert_eq!((&shown["decision"], statuses.concat().as_str()), (&json!("abort"), r#""refused""rolled_back""#));
+    market.run("bonds", "receipt verify dear.receipt --genesis bonds/genesis.toml --committed").expect(3);
 
     // An intent in doubt holds its locks against writes, other intents and the removal of the link.
     let id = market.trade("slow", 5, "1h");
@@ -80,25 +59,15 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
     market.trade("rival", 6, "1h");
     send("rival").complains(6, "locked");
     market.run("cash", "link remove bonds").complains(6, "link_in_use");
-    market
-        .run("cash", &format!("intent end {id} --abort --ledger bonds"))
-        .complains(2, "responds, so it decides");
-    market
-        .run("cash", &format!("intent end {id} --abort"))
-        .complains(6, "stranger");
-    assert_eq!(
-        first_line(&market.run("cash", "relay --once --key bob.key").expect(0))["decision"],
-        "commit"
-    );
+    market.run("cash", &format!("intent end {id} --abort --ledger bonds")).complains(2, "responds, so it decides");
+    market.run("cash", &format!("intent end {id} --abort")).complains(6, "stranger");
+    assert_eq!(first_line(&market.run("cash", "relay --once --key bob.key").expect(0))["decision"], "commit");
     assert_eq!((market.traded(), market.in_doubt()), ((2, 35), [0, 0]));
 
     market.ok("cash", "link remove bonds");
     assert_eq!(market.ok("cash", "link list")["links"], json!([]));
     let intents = &market.verify("node1").expect(0).json()["intents"];
-    assert_eq!(
-        [&intents["committed"], &intents["aborted"], &intents["open"]],
-        [&json!("2"), &json!("2"), &json!([])]
-    );
+    assert_eq!([&intents["committed"], &intents["aborted"], &intents["open"]], [&json!("2"), &json!("2"), &json!([])]);
 }
 
 #[test]
@@ -120,10 +89,7 @@ fn two_owners_swap_on_one_ledger_without_a_link(market: &Market) {
             "b.json",
             &json!([{"op": "require", "key": "paid", condition: true}, {"op": "put", "key": "paid", "value": name}]),
         );
-        market.ok(
-            "bonds",
-            &format!("intent new {name}.intent --leg bonds alice a.json --leg bonds bob b.json"),
-        );
+        market.ok("bonds", &format!("intent new {name}.intent --leg bonds alice a.json --leg bonds bob b.json"));
         for signer in ["alice", "bob"] {
             market.ok("bonds", &format!("intent sign {name}.intent --key {signer}.key"));
         }
@@ -131,10 +97,7 @@ fn two_owners_swap_on_one_ledger_without_a_link(market: &Market) {
     };
     swap("first", "absent").expect(0);
     swap("second", "absent").complains(6, "condition_failed");
-    assert_eq!(
-        (market.traded().0, &market.ok("bonds", "get paid")["value"]),
-        (4, &json!("first"))
-    );
+    assert_eq!((market.traded().0, &market.ok("bonds", "get paid")["value"]), (4, &json!("first")));
 }
 
 fn administrators_end_an_intent_whose_home_is_lost_and_verify_finds_the_conflict(market: &Market) {
@@ -142,11 +105,8 @@ fn administrators_end_an_intent_whose_home_is_lost_and_verify_finds_the_conflict
     let id = market.trade(ended, 10, "1h");
     market.ok("bonds", "intent send ended.intent --key alice.key --until decided");
     market.write("note.json", &json!([{"op": "put", "key": open, "value": ""}]));
-    let other = market.ok(
-        "bonds",
-        "intent new open.intent --leg bonds bob note.json --leg cash bob note.json",
-    )["id"]
-        .clone();
+    let other =
+        market.ok("bonds", "intent new open.intent --leg bonds bob note.json --leg cash bob note.json")["id"].clone();
     market.ok("bonds", "intent sign open.intent --key bob.key");
     market.ok("bonds", "intent send open.intent --key bob.key --until prepared");
     market.ok("bonds", "network down");
@@ -156,10 +116,7 @@ fn administrators_end_an_intent_whose_home_is_lost_and_verify_finds_the_conflict
     let verified = market.verify("node1").expect(3);
     assert!(verified.err.contains("not_atomic"), "{}", verified.err);
     let intents = &first_line(&verified)["intents"];
-    assert_eq!(
-        (&intents["conflicts"][0]["id"], &intents["open"][0]["id"]),
-        (&json!(id), &other)
-    );
+    assert_eq!((&intents["conflicts"][0]["id"], &intents["open"][0]["id"]), (&json!(id), &other));
 }
 
 mod full_tier {
@@ -174,11 +131,7 @@ mod full_tier {
         let market = Market::linked(1);
         let asset = |line: &str| format!("asset {line} --asset cash --namespace assets");
         market.ok("cash", "network upgrade");
-        for line in [
-            "set-issuer alice",
-            "accept-issuer --key alice.key",
-            "set-issuer client --key alice.key",
-        ] {
+        for line in ["set-issuer alice", "accept-issuer --key alice.key", "set-issuer client --key alice.key"] {
             market.ok("cash", &asset(line));
         }
         let id = market.trade("slow", 5, "1h");

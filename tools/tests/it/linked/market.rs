@@ -23,10 +23,7 @@ impl Market {
                     network::create(&market.0.path(ledger), nodes);
                     market.ok(ledger, "network up --detach");
                     market.ok(ledger, "namespace add assets --policy assets --writers everyone");
-                    market.ok(
-                        ledger,
-                        &format!("asset define {ledger} --decimals 0 --namespace assets"),
-                    );
+                    market.ok(ledger, &format!("asset define {ledger} --decimals 0 --namespace assets"));
                     let asset = format!("--asset {ledger} --namespace assets");
                     for (name, key) in keys {
                         market.ok(ledger, &format!("member add {name} {key} --role writer"));
@@ -70,12 +67,7 @@ impl Market {
             self.write(&format!("{ledger}.json"), &json!([transfer]));
         }
         let legs = "--leg bonds alice bonds.json --leg cash bob cash.json --namespace assets";
-        text(
-            &self.ok(
-                "bonds",
-                &format!("intent new {name}.intent {legs} --deadline {deadline}"),
-            )["id"],
-        )
+        text(&self.ok("bonds", &format!("intent new {name}.intent {legs} --deadline {deadline}"))["id"])
     }
 
     /// Like [`Self::draft`], with both signatures.
@@ -91,17 +83,11 @@ impl Market {
     #[track_caller]
     pub(super) fn traded(&self) -> (u32, u32) {
         let balance = |ledger, owner| {
-            let found = self.ok(
-                ledger,
-                &format!("asset balance {owner} --asset {ledger} --namespace assets"),
-            );
+            let found = self.ok(ledger, &format!("asset balance {owner} --asset {ledger} --namespace assets"));
             text(&found["available"]).parse::<u32>().unwrap()
         };
         let traded = (balance("bonds", "bob"), balance("cash", "alice"));
-        assert_eq!(
-            (traded.0 + balance("bonds", "alice"), traded.1 + balance("cash", "bob")),
-            (10, 100)
-        );
+        assert_eq!((traded.0 + balance("bonds", "alice"), traded.1 + balance("cash", "bob")), (10, 100));
         traded
     }
 

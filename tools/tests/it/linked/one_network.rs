@@ -37,10 +37,7 @@ fn id(net: &Network, ledger: &str) -> NetworkId {
 /// A key that is on `before` among the two shards, and on `after` once `south` has been added.
 pub(super) fn key(net: &Network, before: &str, after: &str) -> String {
     let ring = Ring::new(vec![id(net, "shard1"), id(net, "shard2")]);
-    let sets = [
-        ring.buckets_of(id(net, before)),
-        ring.with(id(net, "south")).buckets_of(id(net, after)),
-    ];
+    let sets = [ring.buckets_of(id(net, before)), ring.with(id(net, "south")).buckets_of(id(net, after))];
     (0..u32::MAX)
         .map(|number| format!("k{number}"))
         .find(|key| sets.iter().all(|set| set.contains(Bucket::of(key.as_bytes()))))
@@ -54,21 +51,14 @@ fn settings(net: &Network, ledger: &str) -> Vec<Value> {
 }
 
 fn send(net: &Network, request: &Value) {
-    net.ok(&format!(
-        "request send {} --network {}",
-        text(&request["file"]),
-        text(&request["ledger"])
-    ));
+    net.ok(&format!("request send {} --network {}", text(&request["file"]), text(&request["ledger"])));
 }
 
 #[test]
 fn governance_reaches_every_shard_or_says_that_it_has_not() {
     let net = two_shards("");
     net.ok("key generate clerk.key");
-    let put = format!(
-        "tx put {} 1 --key clerk.key --network shard2",
-        key(&net, "shard2", "shard2")
-    );
+    let put = format!("tx put {} 1 --key clerk.key --network shard2", key(&net, "shard2", "shard2"));
     // A script that makes each change on each shard in turn keeps working.
     for (shard, already) in [("shard1", Value::Null), ("shard2", json!(true))] {
         let added = net.ok(&format!("member add clerk clerk.key --role writer --network {shard}"));
@@ -87,18 +77,11 @@ fn governance_reaches_every_shard_or_says_that_it_has_not() {
     net.ok("member revoke clerk --network shard2");
     net.run("member revoke clark").expect(2);
 
-    for line in [
-        "watch --once",
-        "block show",
-        "node list",
-        "backup create",
-        "member revoke client --this-shard",
-    ] {
+    for line in ["watch --once", "block show", "node list", "backup create", "member revoke client --this-shard"] {
         assert_has(&net.run(line).expect(2).error().1, "2 shards");
     }
     for line in ["watch --once", "backup create"] {
-        net.run_text(&format!("{line} --network shard2"))
-            .complains(0, "only shard 'shard2'");
+        net.run_text(&format!("{line} --network shard2")).complains(0, "only shard 'shard2'");
     }
     // The lines of a stream do not carry warnings.
     let stream = net.run("watch --once --network shard2");
@@ -137,10 +120,7 @@ async fn freeze(shards: Shards, target: NetworkId, key: &str) {
     let (source, namespace) = (shards.ledgers().first(), shards.namespace().clone());
     let peer = shards.ledger(target).await.unwrap();
     let query = quipu_ledger::proof::StateQuery::Key(quipu_ledger::system::system_key(&Ring::key(&namespace)));
-    let proof = peer
-        .prove(&query, (peer.governance().await.unwrap().height, None), 1)
-        .await
-        .unwrap();
+    let proof = peer.prove(&query, (peer.governance().await.unwrap().height, None), 1).await.unwrap();
     let record = source.shard_record(&namespace).await.unwrap().unwrap();
     let step = Step::Move(Box::new(MoveStep {
         namespace,
@@ -149,11 +129,7 @@ async fn freeze(shards: Shards, target: NetworkId, key: &str) {
         proof: proof.encode().into(),
         record: record.after_freeze(target, &[Bucket::of(key.as_bytes())]).unwrap(),
     }));
-    source
-        .writer()
-        .apply(&step.operations(source.network(), &|_| None))
-        .await
-        .unwrap();
+    source.writer().apply(&step.operations(source.network(), &|_| None)).await.unwrap();
 }
 
 /// A network whose first shard is a copy from before it handed the returned key's bucket to `south`, where the key has
@@ -192,19 +168,13 @@ mod full_tier {
         assert_eq!(net.ok(&format!("history {far}"))["entries"][0]["value"], "1");
         // The second shard has a namespace of this name too, but with other keys.
         net.run("get note --namespace notes --timeout 1s").expect(5);
-        assert_eq!(
-            net.run(&format!("shard list {SHORT}")).expect(5).json()["missing_shards"],
-            json!(["shard1"])
-        );
+        assert_eq!(net.run(&format!("shard list {SHORT}")).expect(5).json()["missing_shards"], json!(["shard1"]));
 
         let (code, message) = net.run(&format!("member revoke clerk {SHORT}")).expect(5).error();
         assert_eq!(code, "partial_change");
         assert_has(&message, "only for shard2\n  shard shard1");
         start(&net, "shard1");
-        assert_has(
-            &net.run("doctor shard2/node1").expect(1).out,
-            "member clerk: absent on shard2",
-        );
+        assert_has(&net.run("doctor shard2/node1").expect(1).out, "member clerk: absent on shard2");
         net.ok("member revoke clerk --network shard2");
         net.run(&format!("tx put {near} 1 --key clerk.key")).expect(6);
     }
@@ -229,10 +199,7 @@ mod full_tier {
         assert!(!added.contains("differ"), "{added}");
         assert_has(&added, "namespace 'default' has other shards");
         // This ledger was founded before the changes, and its node runs Raft.
-        let added = net
-            .run_text(&format!("shard add south {options} --administrator administrator.key"))
-            .expect(0)
-            .err;
+        let added = net.run_text(&format!("shard add south {options} --administrator administrator.key")).expect(0).err;
         if !quipu_testkit::is_bft() {
             assert_has(&added, "engine: paxos on shard1, shard2, shard3; raft on south");
         }
@@ -281,10 +248,7 @@ mod full_tier {
             "member add clerk clerk.key --organisation bank --network south --this-shard",
         ]);
         net.run("member add clerk clerk.key").fails(1, "partial_change");
-        assert_has(
-            &net.run("doctor .").expect(1).out,
-            "clerk to write in orders: absent on south",
-        );
+        assert_has(&net.run("doctor .").expect(1).out, "clerk to write in orders: absent on south");
     }
 
     #[test]
@@ -296,10 +260,7 @@ mod full_tier {
         stop(&net, "south");
         assert_eq!(net.ok(&format!("tx put {key} kept"))["shard"], "shard1");
         let history = net.ok(&format!("history {key} {SHORT}"));
-        assert_eq!(
-            (&history["entries"][0]["value"], &history["missing_shards"]),
-            (&json!("kept"), &json!(["south"]))
-        );
+        assert_eq!((&history["entries"][0]["value"], &history["missing_shards"]), (&json!("kept"), &json!(["south"])));
         assert_eq!(net.ok(&format!("shard remove south {SHORT}"))["epoch"], "3");
 
         // The second time, it is lost in the middle of a move.
@@ -307,10 +268,7 @@ mod full_tier {
         let runtime = quipu_client::transport::runtime().unwrap();
         runtime.block_on(async { freeze(crate::linked::shards::connect(&net).await, id(&net, "south"), &key).await });
         stop(&net, "south");
-        assert_has(
-            &net.run(&format!("shard remove south {SHORT}")).expect(5).error().1,
-            "1 buckets",
-        );
+        assert_has(&net.run(&format!("shard remove south {SHORT}")).expect(5).error().1, "1 buckets");
         assert_eq!(net.ok(&format!("get {key}"))["value"], "kept");
         start(&net, "south");
         net.ok("shard remove south");

@@ -31,9 +31,7 @@ fn node(net: &Network, ledger: &str) -> Value {
 }
 
 fn in_doubt(net: &Network, ledger: &str) -> usize {
-    net.ok(&format!("--network {ledger} intent list"))["intents"]
-        .rows()
-        .len()
+    net.ok(&format!("--network {ledger} intent list"))["intents"].rows().len()
 }
 
 /// Writes an input that gives each of `keys` keys the values 0, 1 and 2.
@@ -63,11 +61,7 @@ fn a_ledger_that_is_down_keeps_only_its_own_locks() {
     }
     let south = node(&net, "south");
     // These names make the folder pass for a sharded development network.
-    for (target, name) in [
-        ("north", "shard1"),
-        ("south", "shard2"),
-        ("north/genesis.toml", "genesis.toml"),
-    ] {
+    for (target, name) in [("north", "shard1"), ("south", "shard2"), ("north/genesis.toml", "genesis.toml")] {
         std::os::unix::fs::symlink(target, net.path(name)).unwrap();
     }
     assert_eq!(in_doubt(&net, "."), 4);
@@ -76,9 +70,7 @@ fn a_ledger_that_is_down_keeps_only_its_own_locks() {
     let metrics = reserve_address();
     let line = format!("--network east relay --timeout 1s --after 1ms --metrics {metrics}");
     let relay = Process::spawn(net.command(&words(&line)), &net.path("relay.log"));
-    wait_until("the ledgers that are up have no locks", || {
-        in_doubt(&net, "north") + in_doubt(&net, "east") == 0
-    });
+    wait_until("the ledgers that are up have no locks", || in_doubt(&net, "north") + in_doubt(&net, "east") == 0);
     let metric = |name| relay_metric(metrics, name);
     wait_until("the metrics show the outage", || {
         ["ledgers", "unreachable_ledgers", "intents_in_doubt"].map(metric) == [3, 1, 0]
@@ -117,18 +109,10 @@ fn finish_one_with_the_library(net: &Network) {
     let (signed, _) = runtime.block_on(ledgers.first().open_intents()).unwrap().remove(0);
     wait_for("two ledgers have committed, and the error names the third", || {
         let mut run = ledgers.relay(&signed);
-        let error = runtime
-            .block_on(run.run(Phase::Finished, Duration::from_secs(1)))
-            .unwrap_err();
+        let error = runtime.block_on(run.run(Phase::Finished, Duration::from_secs(1))).unwrap_err();
         assert!(matches!(error, LinkedError::InDoubt(..)), "{error}");
-        let committed = run
-            .progress()
-            .statuses
-            .values()
-            .filter(|status| **status == Some(IntentStatus::Committed));
-        (committed.count() == 2 && error.to_string().contains("south"))
-            .then_some(())
-            .ok_or(error)
+        let committed = run.progress().statuses.values().filter(|status| **status == Some(IntentStatus::Committed));
+        (committed.count() == 2 && error.to_string().contains("south")).then_some(()).ok_or(error)
     });
 }
 
@@ -188,22 +172,12 @@ mod full_tier {
         north(&format!("link add east --name orient --url {one}"));
         net.ok(&format!("--network east link add north --name arctic --url {two}"));
         for repeated in ["east", "east/genesis.toml --both", "east --both --sign requests"] {
-            assert_eq!(
-                north(&format!("link add {repeated}"))["requests"],
-                json!([]),
-                "{repeated}"
-            );
+            assert_eq!(north(&format!("link add {repeated}"))["requests"], json!([]), "{repeated}");
         }
         north("link add east --both --name levant");
-        assert_eq!(
-            [link("north", "levant"), link("east", "arctic")],
-            [json!([one]), json!([two])]
-        );
+        assert_eq!([link("north", "levant"), link("east", "arctic")], [json!([one]), json!([two])]);
         north(&format!("shard init east south --url east={three}"));
-        assert_eq!(
-            [link("north", "levant"), link("east", "arctic")],
-            [json!([three]), json!([two])]
-        );
+        assert_eq!([link("north", "levant"), link("east", "arctic")], [json!([three]), json!([two])]);
         north("link add east --no-urls");
         assert_eq!(link("north", "levant"), json!([]));
     }
@@ -223,9 +197,7 @@ mod full_tier {
             });
             import.kill().unwrap();
             import.wait().unwrap();
-            backups.push(text(
-                &net.ok(&format!("--network {ledger} backup create --node node1"))["backup"],
-            ));
+            backups.push(text(&net.ok(&format!("--network {ledger} backup create --node node1"))["backup"]));
             net.ok(&format!("--network north shard {change}"));
         }
         net.ok(IMPORT);
@@ -254,14 +226,10 @@ mod full_tier {
             let linked = format!("--linked east/node1 east/genesis.toml --linked {south} south/genesis.toml");
             net.run(&format!("verify {north} --genesis north/genesis.toml {linked}"))
         };
-        assert_eq!(
-            verify("north/node1", "south/node1").expect(0).json()["shards"][0]["served"],
-            "4096"
-        );
-        for (failed, expected) in [
-            (verify(&backups[0], "south/node1"), "two_owners"),
-            (verify("north/node1", &backups[1]), "no_owner"),
-        ] {
+        assert_eq!(verify("north/node1", "south/node1").expect(0).json()["shards"][0]["served"], "4096");
+        for (failed, expected) in
+            [(verify(&backups[0], "south/node1"), "two_owners"), (verify("north/node1", &backups[1]), "no_owner")]
+        {
             let (code, message) = failed.expect(3).error();
             assert!(code == expected && message.contains("an old copy"), "{message}");
         }

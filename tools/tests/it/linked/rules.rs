@@ -10,10 +10,7 @@ use crate::rules::refused_by;
 use crate::run::number;
 
 fn set_rule(market: &Market, namespace: &str, check: &str) {
-    market.write(
-        "rules.toml",
-        &format!("[rule.limit]\ncheck = \"{check}\"\nmessage = 'Too much.'"),
-    );
+    market.write("rules.toml", &format!("[rule.limit]\ncheck = \"{check}\"\nmessage = 'Too much.'"));
     market.ok("cash", &format!("rules set rules.toml --namespace {namespace}"));
 }
 
@@ -24,25 +21,15 @@ fn imports_declare_again(market: &Market) {
     let locks_payee = json!({"op": "transfer", "namespace": "assets", "asset": "cash", "amount": "1", "to": "alice"});
     market.write("limit.json", &json!([{"op": "put", "key": "client", "value": "5"}, {"op": "require", "key": "k", "absent": true}, locks_payee]));
     market.write("other.json", &json!([{"op": "put", "key": "k", "value": "1"}]));
-    market.ok(
-        "cash",
-        "intent new k.intent --leg cash bob limit.json --leg bonds bob other.json",
-    );
+    market.ok("cash", "intent new k.intent --leg cash bob limit.json --leg bonds bob other.json");
     market.ok("cash", "intent sign k.intent --key alice.key");
     market.ok("cash", "intent sign k.intent --key bob.key");
     market.ok("cash", "intent send k.intent --ledger bonds --until prepared");
-    market.write(
-        "records.json",
-        &json!([{"id": "k", "from": "client", "to": "bob", "amount": "5", "asset": "cash"}]),
-    );
+    market.write("records.json", &json!([{"id": "k", "from": "client", "to": "bob", "amount": "5", "asset": "cash"}]));
     let from = number(&market.ok("cash", "scan")["height"]);
     let saved = "tx import records.json --key id --save k.saved";
-    let mut imports = [
-        saved,
-        "tx import records.json --key id",
-        "asset import records.json --namespace assets",
-    ]
-    .map(|line| market.command("cash", line).stdout(Stdio::null()).spawn().unwrap());
+    let mut imports = [saved, "tx import records.json --key id", "asset import records.json --namespace assets"]
+        .map(|line| market.command("cash", line).stdout(Stdio::null()).spawn().unwrap());
     wait_until("every import has failed at the lock", || {
         assert!(imports.iter_mut().all(|import| import.try_wait().unwrap().is_none()));
         let blocks = market.run("cash", &format!("watch --from {from} --once")).out;
@@ -69,12 +56,7 @@ mod full_tier {
         set_rule(&market, "assets", "new.amount <= get('default', sender.member)");
         let id = market.trade("large", 11, "1h");
         refused_by(market.run("bonds", "intent send large.intent --ledger cash"), "limit");
-        assert!(
-            market
-                .run("cash", &format!("intent show {id} --ledger bonds"))
-                .out
-                .contains("Too much.")
-        );
+        assert!(market.run("cash", &format!("intent show {id} --ledger bonds")).out.contains("Too much."));
         market.trade("small", 10, "1h");
         market.ok("bonds", "intent send small.intent --ledger cash");
         assert_eq!((market.traded(), market.in_doubt()), ((1, 10), [0, 0]));

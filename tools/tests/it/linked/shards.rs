@@ -25,11 +25,8 @@ fn default() -> Namespace {
 }
 
 pub(super) async fn connect(network: &Network) -> Shards {
-    let ledgers = Ledgers::new(crate::load::ledger(
-        network.dir(),
-        &network.path("client.key"),
-        Duration::from_secs(120),
-    ));
+    let ledgers =
+        Ledgers::new(crate::load::ledger(network.dir(), &network.path("client.key"), Duration::from_secs(120)));
     ledgers.shards(&default()).await.unwrap().unwrap()
 }
 
@@ -40,11 +37,7 @@ fn put(key: &str, value: impl Into<Vec<u8>>) -> Operation {
 /// Every key with its ledger and its value.
 async fn read_all(shards: &Shards) -> BTreeMap<String, (NetworkId, Vec<u8>)> {
     let range = KeyRange::new(default(), []);
-    let items = shards
-        .scan(&range, None, usize::MAX, Consistency::Linearizable)
-        .await
-        .unwrap()
-        .items;
+    let items = shards.scan(&range, None, usize::MAX, Consistency::Linearizable).await.unwrap().items;
     assert!(items.is_sorted_by(|(_, left), (_, right)| left.key < right.key));
     let entry = |(ledger, entry): (_, quipu_client::protocol::Entry)| {
         (String::from_utf8(entry.key).unwrap(), (ledger, entry.value))
@@ -56,10 +49,7 @@ async fn read_all(shards: &Shards) -> BTreeMap<String, (NetworkId, Vec<u8>)> {
 async fn write_until(shards: &Shards, writer: usize, stop: &AtomicBool) -> BTreeMap<String, Option<Vec<u8>>> {
     let mut acknowledged = BTreeMap::new();
     for round in (0..).take_while(|round| *round < 20 || !stop.load(Ordering::Relaxed)) {
-        let (key, value) = (
-            |offset| format!("live/{writer}/{}", (round + offset) % 37),
-            round.to_string(),
-        );
+        let (key, value) = (|offset| format!("live/{writer}/{}", (round + offset) % 37), round.to_string());
         let operations = match round % 5 {
             0 => vec![put(&key(0), value.clone()), put(&key(11), value)],
             1 => vec![delete("default", &key(3))],
@@ -68,14 +58,7 @@ async fn write_until(shards: &Shards, writer: usize, stop: &AtomicBool) -> BTree
         shards.apply(&operations).await.unwrap();
         for operation in operations {
             let key = String::from_utf8(operation.key().to_vec()).unwrap();
-            acknowledged.insert(
-                key,
-                if let Operation::Put { value, .. } = operation {
-                    Some(value)
-                } else {
-                    None
-                },
-            );
+            acknowledged.insert(key, if let Operation::Put { value, .. } = operation { Some(value) } else { None });
         }
         tokio::time::sleep(Duration::from_millis(by_tier(100, 10))).await;
     }
@@ -116,9 +99,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
     runtime.block_on(async {
         for (_, group) in shards.split(&preload).unwrap() {
             let plain = |operation: &Operation| {
-                let Operation::Put { key, value, .. } = operation else {
-                    unreachable!()
-                };
+                let Operation::Put { key, value, .. } = operation else { unreachable!() };
                 put(str::from_utf8(&key[2..]).unwrap(), value.clone())
             };
             let (large, small): (Vec<_>, Vec<_>) =
@@ -143,45 +124,21 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
         stop.store(true, Ordering::Relaxed);
         (added.unwrap(), writers.join().unwrap())
     });
-    assert_eq!(
-        (column(&added, "buckets").len(), column(&added, "buckets").iter().sum()),
-        (4, 4096)
-    );
+    assert_eq!((column(&added, "buckets").len(), column(&added, "buckets").iter().sum()), (4, 4096));
 
     let after = runtime.block_on(read_all(&shards));
     let mut expected = BTreeMap::from_iter(before.iter().map(|(key, (_, value))| (key.clone(), value.clone())));
-    expected.extend(
-        acknowledged
-            .into_iter()
-            .flatten()
-            .filter_map(|(key, value)| Some((key, value?))),
-    );
+    expected.extend(acknowledged.into_iter().flatten().filter_map(|(key, value)| Some((key, value?))));
     let has_expected = |found: &BTreeMap<String, (NetworkId, Vec<u8>)>| {
         found.iter().map(|(key, (_, value))| (key, value)).eq(&expected)
     };
-    assert!(
-        has_expected(&after),
-        "{} keys instead of {}, or other values",
-        after.len(),
-        expected.len()
-    );
-    let moved = Vec::from_iter(
-        before
-            .iter()
-            .filter(|(key, (ledger, _))| after[*key].0 != *ledger)
-            .map(|(key, _)| key),
-    );
-    assert!(
-        moved
-            .iter()
-            .all(|key| after[*key].0.to_string() == added["shards"][3]["network"])
-    );
+    assert!(has_expected(&after), "{} keys instead of {}, or other values", after.len(), expected.len());
+    let moved = Vec::from_iter(before.iter().filter(|(key, (ledger, _))| after[*key].0 != *ledger).map(|(key, _)| key));
+    assert!(moved.iter().all(|key| after[*key].0.to_string() == added["shards"][3]["network"]));
     // The ring follows from the network ids, which are random. Its share has a standard deviation of 1.4 %, so the
     // ledger's tests check the range of 20 to 30 % on fixed ids.
-    let (moved, share) = (
-        moved.iter().filter(|key| key.starts_with("key/")).count(),
-        column(&added, "buckets")[3] * keys / 4096,
-    );
+    let (moved, share) =
+        (moved.iter().filter(|key| key.starts_with("key/")).count(), column(&added, "buckets")[3] * keys / 4096);
     assert!(
         moved.abs_diff(share) < tolerance && (17..33).contains(&(100 * moved / keys)),
         "{moved} keys moved, {share} were expected"
@@ -191,22 +148,15 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
     if by_tier(false, true) {
         interrupt(&network, "shard remove shard1");
         network.run("shard add").expect(6);
-        assert_eq!(
-            column(&network.ok("shard move"), "keys").iter().sum::<usize>(),
-            expected.len()
-        );
-        assert!(has_expected(
-            &runtime.block_on(async { read_all(&connect(&network).await).await })
-        ));
+        assert_eq!(column(&network.ok("shard move"), "keys").iter().sum::<usize>(), expected.len());
+        assert!(has_expected(&runtime.block_on(async { read_all(&connect(&network).await).await })));
     }
 
     network.ok("network down");
     for node in 1..=nodes {
         let linked = (2..=4).map(|shard| format!(" --linked shard{shard}/node{node} shard{shard}/genesis.toml"));
-        let verified = network.run(&format!(
-            "verify shard1/node{node} --genesis genesis.toml{}",
-            String::from_iter(linked)
-        ));
+        let verified =
+            network.run(&format!("verify shard1/node{node} --genesis genesis.toml{}", String::from_iter(linked)));
         assert_ne!(verified.expect(0).json()["intents"]["committed"], "0");
     }
 }
@@ -216,9 +166,7 @@ fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
     let [north, south] = [Network::up(1), Network::up(1)];
     let other = south.dir().to_str().unwrap();
     south.ok("tx put taken 1");
-    north
-        .run(&format!("shard init {other}"))
-        .complains(6, "already has keys");
+    north.run(&format!("shard init {other}")).complains(6, "already has keys");
     south.ok("tx delete taken");
     north.run("shard list").expect(6);
 
@@ -247,8 +195,6 @@ fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
     south.down();
     // The client looks for a newer ring once its own is a second old.
     std::thread::sleep(Duration::from_secs(1));
-    runtime
-        .block_on(idle_client.apply(&Vec::from_iter((0..40).map(|key| put(&key.to_string(), "")))))
-        .unwrap();
+    runtime.block_on(idle_client.apply(&Vec::from_iter((0..40).map(|key| put(&key.to_string(), ""))))).unwrap();
     assert_eq!(column(&north.ok("shard list"), "keys"), [40]);
 }

@@ -90,10 +90,7 @@ pub(crate) fn start(dir: &Path, script: &Arc<Mutex<Script>>) -> (Process, Networ
     let config = fs::read_to_string(dir.join("node.toml")).unwrap();
     fs::write(dir.join("node.toml"), config.replacen(&listed.address, &address, 1)).unwrap();
     let process = Process::node(node_command(dir, &[]), dir);
-    let endpoint = Endpoint {
-        address,
-        ..listed.into()
-    };
+    let endpoint = Endpoint { address, ..listed.into() };
     let node = Client::new(vec![endpoint], &key, ClientSettings::default()).unwrap();
     let (network, script) = (genesis.network_id(), Arc::clone(script));
     let gateway = Gateway { node, network, script };
@@ -125,10 +122,7 @@ impl Gateway {
         match (*answer, response) {
             (_, response) if submitted[0] != transaction => response,
             (Answer::Expired, _) => ResponseBody::Rejected(Rejection::Expired { expires_at, now: later }),
-            (Answer::TooFar, _) => ResponseBody::Rejected(Rejection::ExpiryTooFar {
-                expires_at,
-                latest: expires_at,
-            }),
+            (Answer::TooFar, _) => ResponseBody::Rejected(Rejection::ExpiryTooFar { expires_at, latest: expires_at }),
             (Answer::Failed(_), ResponseBody::Executed(mut status)) => {
                 status.outcome = Outcome::Failed(Reason::RequirementFailed { operation: 0 });
                 ResponseBody::Executed(status)
@@ -141,24 +135,14 @@ impl Gateway {
     fn aborted_record(&self, key: &[u8]) -> Option<Entry> {
         let value = if key.starts_with(DECISION_PREFIX.as_bytes()) {
             self.script.lock().unwrap().intents.insert(key.to_vec());
-            codec::encode(&DecisionRecord {
-                decision: Decision::Abort,
-                ledgers: vec![self.network],
-            })
+            codec::encode(&DecisionRecord { decision: Decision::Abort, ledgers: vec![self.network] })
         } else {
             key.strip_prefix(STATUS_PREFIX.as_bytes())?;
             let status = IntentStatus::Refused(Name::new("locked").unwrap());
-            codec::encode(&StatusRecord {
-                status,
-                home: self.network,
-            })
+            codec::encode(&StatusRecord { status, home: self.network })
         };
         let version = version_at(1, 0);
-        Some(Entry {
-            key: key.to_vec(),
-            value,
-            version,
-        })
+        Some(Entry { key: key.to_vec(), value, version })
     }
 
     fn count_read(&self) -> (Answer, Proof) {

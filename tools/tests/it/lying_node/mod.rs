@@ -41,20 +41,11 @@ impl Deceived {
         let _nodes = Vec::from_iter(nodes.iter().map(|node| gateway::start(&network.path(node), &script)));
         let ledger = crate::load::ledger(network.dir(), &network.path("client.key"), TIMEOUT);
         network.write("row.csv", "key,value\na,1\n");
-        Self {
-            _nodes,
-            network,
-            script,
-            ledger,
-        }
+        Self { _nodes, network, script, ledger }
     }
 
     fn lie(&self, answer: Answer, proof: Proof) {
-        *self.script.lock().unwrap() = Script {
-            answer,
-            proof,
-            ..Script::default()
-        };
+        *self.script.lock().unwrap() = Script { answer, proof, ..Script::default() };
     }
 
     fn submitted(&self) -> Vec<TransactionId> {
@@ -63,12 +54,7 @@ impl Deceived {
 
     #[track_caller]
     fn assert_signed_once(&self) {
-        let Script {
-            answer,
-            proof,
-            submitted,
-            ..
-        } = &*self.script.lock().unwrap();
+        let Script { answer, proof, submitted, .. } = &*self.script.lock().unwrap();
         assert_eq!(submitted.len(), 1, "{answer:?}, {proof:?}");
         assert!(submitted[0].body().expires_at < quipu_node::clock::wall().plus(600_000));
     }
@@ -90,14 +76,7 @@ impl Deceived {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_command_line_signs_once_and_reports_only_a_verified_receipt_as_certified() {
     let test = Deceived::start(Network::created(1), &["node1"]);
-    let other = test
-        .ledger
-        .writer()
-        .apply(&[put("default", "other")])
-        .await
-        .unwrap()
-        .id
-        .unwrap();
+    let other = test.ledger.writer().apply(&[put("default", "other")]).await.unwrap().id.unwrap();
     for (answer, proof, options, exit) in [
         (Answer::Expired, Proof::True, "", 6),
         (Answer::TooFar, Proof::True, "", 6),
@@ -118,10 +97,7 @@ async fn the_command_line_signs_once_and_reports_only_a_verified_receipt_as_cert
     test.network.ok("tx put key value");
     test.assert_signed_once();
     test.lie(Answer::Failed(Detail::AlreadyWritten), Proof::True);
-    assert_eq!(
-        test.network.ok("tx put key value --wait certified")["status"],
-        "applied"
-    );
+    assert_eq!(test.network.ok("tx put key value --wait certified")["status"], "applied");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -130,28 +106,21 @@ async fn a_refused_payment_is_not_certified_as_a_repetition() {
     network.ok("namespace add cash --policy assets --writers everyone");
     network.down();
     let test = Deceived::start(network, &["node1"]);
-    let asset = |command: &str| {
-        test.network
-            .run(&format!("asset {command} --namespace cash --wait certified"))
-    };
-    for command in [
-        "define EUR --decimals 2",
-        "open client/savings --asset EUR",
-        "issue 1 --to client/savings --id a --asset EUR",
-    ] {
+    let asset = |command: &str| test.network.run(&format!("asset {command} --namespace cash --wait certified"));
+    for command in
+        ["define EUR --decimals 2", "open client/savings --asset EUR", "issue 1 --to client/savings --id a --asset EUR"]
+    {
         asset(command).expect(0);
         assert_eq!(asset(command).expect(0).json()["already"], true);
     }
-    test.network
-        .write("paid.csv", "id,from,to,amount\na,client,client/savings,1\n");
+    test.network.write("paid.csv", "id,from,to,amount\na,client,client/savings,1\n");
     for (proof, exit) in [(Proof::True, 0), (Proof::OnlyReceipts, 3)] {
         test.lie(Answer::True, proof);
         asset("import paid.csv --asset EUR").expect(exit);
     }
     // A payment that was made is not signed again, even if its repetition fails at a lock.
     test.lie(LOCKED, Proof::True);
-    test.network
-        .ok("asset issue 1 --to client/savings --id a --asset EUR --namespace cash");
+    test.network.ok("asset issue 1 --to client/savings --id a --asset EUR --namespace cash");
     test.assert_signed_once();
     test.lie(Answer::Repeated, Proof::True);
     asset("issue 100 --to client/savings --id a --asset EUR").expect(3);
@@ -175,12 +144,8 @@ async fn overtaken_import(network: Network, nodes: &[&str]) -> Deceived {
         Some(shards) => shards.split(&plain).unwrap().remove(0),
         None => (test.ledger.network(), plain),
     };
-    test.script.lock().unwrap().overtaking = Some(signed_by(
-        &test.ledger.key,
-        network,
-        quipu_node::clock::wall().plus(120_000),
-        operations,
-    ));
+    test.script.lock().unwrap().overtaking =
+        Some(signed_by(&test.ledger.key, network, quipu_node::clock::wall().plus(120_000), operations));
     test.network.ok(SAVED_IMPORT);
     assert_eq!(test.submitted().len(), 2);
     test
@@ -214,12 +179,7 @@ async fn a_resumed_import_signs_no_second_successor_for_a_false_lock() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_rust_client_signs_once_unless_it_lacks_the_genesis() {
     let test = Deceived::start(Network::created(1), &["node1"]);
-    let (
-        Ledger {
-            client, genesis, key, ..
-        },
-        write,
-    ) = (&test.ledger, [put("default", "key")]);
+    let (Ledger { client, genesis, key, .. }, write) = (&test.ledger, [put("default", "key")]);
     let other = test.ledger.writer().apply(&write).await.unwrap().id.unwrap();
     test.lie(Answer::True, Proof::True);
     let id = test.ledger.writer().apply(&write).await.unwrap().id.unwrap();
@@ -243,17 +203,8 @@ async fn the_rust_client_signs_once_unless_it_lacks_the_genesis() {
     assert!(matches!(client.receipt(id, TIMEOUT).await, Err(ProofError::Invalid(_))));
 
     test.lie(LOCKED, Proof::True);
-    let trusting = Client::new(
-        vec![(&genesis.membership().nodes[0]).into()],
-        key,
-        ClientSettings::default(),
-    )
-    .unwrap();
-    trusting
-        .writer(key, genesis.network_id(), TIMEOUT)
-        .apply(&write)
-        .await
-        .unwrap();
+    let trusting = Client::new(vec![(&genesis.membership().nodes[0]).into()], key, ClientSettings::default()).unwrap();
+    trusting.writer(key, genesis.network_id(), TIMEOUT).apply(&write).await.unwrap();
     assert_eq!(test.script.lock().unwrap().submitted.len(), 2);
 }
 
@@ -263,11 +214,7 @@ async fn a_shard_cannot_have_a_write_or_an_intent_signed_again() {
     network.ok("network down");
     let test = Deceived::start(network, &SHARD_NODES);
     let ledgers = Ledgers::new(test.ledger.clone());
-    let shards = ledgers
-        .shards(&Namespace::new("default").unwrap())
-        .await
-        .unwrap()
-        .unwrap();
+    let shards = ledgers.shards(&Namespace::new("default").unwrap()).await.unwrap().unwrap();
     for (proof, exit) in [(Proof::True, 0), (Proof::Damaged, 6)] {
         test.check_commands(WRONG_SHARD, proof, "", exit);
         test.lie(WRONG_SHARD, proof);
@@ -280,15 +227,10 @@ async fn a_shard_cannot_have_a_write_or_an_intent_signed_again() {
     let key = (0..99).map(|n| n.to_string()).find(is_remote).unwrap();
     for (proof, exit) in [(Proof::True, 0), (Proof::OnlyReceipts, 3)] {
         test.lie(Answer::True, proof);
-        test.network
-            .run(&format!("tx put {key} value --wait certified"))
-            .expect(exit);
+        test.network.run(&format!("tx put {key} value --wait certified")).expect(exit);
     }
     test.lie(Answer::Aborted, Proof::True);
     let spanning = Vec::from_iter((0..40).map(|n| put("default", &n.to_string())));
-    assert_eq!(
-        shards.apply(&spanning).await.unwrap_err().detail(),
-        Some(Detail::Locked)
-    );
+    assert_eq!(shards.apply(&spanning).await.unwrap_err().detail(), Some(Detail::Locked));
     assert_eq!(test.script.lock().unwrap().intents.len(), 1);
 }

@@ -49,20 +49,16 @@ async fn a_repeat_finishes_the_write_that_a_shard_has_denied() {
     let test = Deceived::start(network, &SHARD_NODES);
     let (mut gateway, caller) = start(&test.network, "gateway", &[]);
     let keys = Vec::from_iter("abcdefghijklmnopqrstuvwxyz0123456789".split_inclusive(|_| true));
-    for (keys, answer, proof, field) in [
-        (&keys[..1], WRONG_SHARD, Proof::Damaged, "id"),
-        (&keys[1..], Answer::Aborted, Proof::OnlyReceipts, "intent"),
-    ] {
+    for (keys, answer, proof, field) in
+        [(&keys[..1], WRONG_SHARD, Proof::Damaged, "id"), (&keys[1..], Answer::Aborted, Proof::OnlyReceipts, "intent")]
+    {
         test.lie(answer, proof);
         let unknown = caller.try_once(field, &puts(keys)).unwrap().expect(503);
         gateway.kill();
         gateway.restart();
         test.lie(Answer::True, Proof::True);
         let outcome = caller.send(field, &puts(keys)).expect(200);
-        assert!(
-            unknown.to_string().contains(outcome[field].as_str().unwrap()),
-            "{unknown} {outcome}"
-        );
+        assert!(unknown.to_string().contains(outcome[field].as_str().unwrap()), "{unknown} {outcome}");
         assert!(outcome["shard"].is_string() && versions(&test.network, keys[0]) == 1);
     }
     let mut refused = puts(&keys);
@@ -87,10 +83,7 @@ async fn an_earlier_payment_in_a_block_that_a_node_withholds_is_not_certified() 
     });
     assert!(caller.send("again", &request).expect(200)["id"].is_null());
     request.0 = "/v1/payments?wait=certified";
-    assert_eq!(
-        caller.try_once("again", &request).unwrap().expect(503)["code"],
-        "outcome_unknown"
-    );
+    assert_eq!(caller.try_once("again", &request).unwrap().expect(503)["code"], "outcome_unknown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -103,11 +96,7 @@ async fn only_a_majority_shows_that_a_transaction_is_absent() {
     let knows_one = Client::for_network(network, &test.ledger.key, ClientSettings::default()).unwrap();
     assert_eq!(knows_one.settle(&unsent, TIMEOUT).await, FailureCheck::Failed);
 
-    let request = RequestBody::Prove {
-        id: quipu_client::protocol::MEMBERSHIP_PROOF,
-        newest: true,
-        since: None,
-    };
+    let request = RequestBody::Prove { id: quipu_client::protocol::MEMBERSHIP_PROOF, newest: true, since: None };
     let proof = quipu_testkit::wait_for_async("a block is certified", || async {
         let voter = test.ledger.genesis.membership().nodes[1].slot;
         match client.call_node(voter, request.clone(), TIMEOUT).await {
@@ -121,10 +110,7 @@ async fn only_a_majority_shows_that_a_transaction_is_absent() {
         RequestBody::Prove { .. } => Some(proof.clone()),
         _ => Some(ResponseBody::Never { height: Height(9) }),
     });
-    assert_eq!(
-        client.settle(&unsent, Duration::from_secs(2)).await,
-        FailureCheck::Unproven
-    );
+    assert_eq!(client.settle(&unsent, Duration::from_secs(2)).await, FailureCheck::Unproven);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -134,9 +120,8 @@ async fn a_voter_without_old_blocks_answers_only_for_what_it_knows() {
     let outcome = client.settle(&applied, TIMEOUT).await;
     assert!(matches!(outcome, FailureCheck::Applied(_)));
     let no_receipt = |request: &RequestBody| {
-        matches!(request, RequestBody::Prove { newest: false, .. }).then(|| ResponseBody::Proof {
-            receipt: Vec::new().into(),
-        })
+        matches!(request, RequestBody::Prove { newest: false, .. })
+            .then(|| ResponseBody::Proof { receipt: Vec::new().into() })
     };
     test.lie(Answer::Expired, Proof::True);
     test.answer_reads(no_receipt);
@@ -145,10 +130,7 @@ async fn a_voter_without_old_blocks_answers_only_for_what_it_knows() {
     // A transaction can be applied during the last 600 seconds before its expiry.
     for (time, expected) in [(399_999, FailureCheck::Failed), (400_000, FailureCheck::Unproven)] {
         let genesis = test.ledger.genesis.block();
-        let header = Header {
-            time: TimeMs(time),
-            ..*genesis.header()
-        };
+        let header = Header { time: TimeMs(time), ..*genesis.header() };
         let oldest = Block::new(header, None, genesis.body().clone()).unwrap();
         test.answer_reads(move |request| match request {
             RequestBody::Lookup { .. } => {
@@ -190,9 +172,7 @@ mod full_tier {
                 Some(ResponseBody::Value { entry, height })
             }
             RequestBody::Block { height: Some(asked) } if *asked == height => {
-                Some(ResponseBody::Unavailable(Unavailable::NotKnownHere {
-                    from: height.next(),
-                }))
+                Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { from: height.next() }))
             }
             _ => None,
         });

@@ -22,11 +22,7 @@ pub(super) fn tables(network: &Network, source: &str, databases: &[Database]) {
         return;
     };
     let positions = Vec::from_iter(databases.iter().map(|database| database.rows("quipu_mirror")));
-    for table in Table::ALL
-        .iter()
-        .filter(|it| **it != Table::Operations)
-        .map(|it| it.name())
-    {
+    for table in Table::ALL.iter().filter(|it| **it != Table::Operations).map(|it| it.name()) {
         let exported = parquet.run(&format!("FROM {table}"), &json!({}));
         for (database, positions) in databases.iter().zip(&positions) {
             let expected = exported.iter().filter_map(|row| as_mirrored(row.clone(), positions));
@@ -53,42 +49,22 @@ fn as_mirrored(mut row: Value, positions: &[Value]) -> Option<Value> {
 /// Compares the namespace `default` in `state` with `quipu scan`.
 pub(super) fn state(network: &Network, databases: &[Database]) {
     let scan = network.ok("scan --limit 1000000 --timeout 120s");
-    let expected = select(
-        scan["entries"].as_array().unwrap(),
-        "key value version/height version/position",
-    );
+    let expected = select(scan["entries"].as_array().unwrap(), "key value version/height version/position");
     assert_ne!(expected, json!([]));
     for database in databases {
         let rows = database.rows("state WHERE namespace = 'default'");
-        assert_same(
-            database,
-            "state",
-            &select(&rows, "key value height position"),
-            &expected,
-        );
+        assert_same(database, "state", &select(&rows, "key value height position"), &expected);
     }
 }
 
 fn balances(network: &Network, databases: &[Database]) {
     let units = |amount: &Value| text(amount).replace('.', "").parse::<i128>().unwrap().to_string();
     let listed = network.ok("asset list --accounts --namespace cash");
-    let row = |row: &Value| {
-        json!([
-            row["asset"],
-            row["account"],
-            units(&row["available"]),
-            units(&row["held"])
-        ])
-    };
+    let row = |row: &Value| json!([row["asset"], row["account"], units(&row["available"]), units(&row["held"])]);
     let expected = listed["accounts"].as_array().unwrap().iter().map(row).collect();
     for database in databases {
         let rows = database.rows("balances LEFT JOIN accounts USING (ledger, namespace, asset, account_id)");
-        assert_same(
-            database,
-            "balances",
-            &select(&rows, "asset account available held"),
-            &expected,
-        );
+        assert_same(database, "balances", &select(&rows, "asset account available held"), &expected);
     }
 }
 

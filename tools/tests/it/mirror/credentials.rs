@@ -24,10 +24,7 @@ pub(super) fn check(network: &Network, databases: &[Database]) {
     let Some(server) = databases.iter().find_map(Database::postgres) else {
         return;
     };
-    let (user, place) = (
-        PostgresServer::PASSWORD_USER,
-        format!("localhost:{}/quipu", server.port()),
-    );
+    let (user, place) = (PostgresServer::PASSWORD_USER, format!("localhost:{}/quipu", server.port()));
     let [url, untrusted] = [server.root_certificate(), server.wrong_root_certificate()]
         .map(|root| format!("postgres://{user}@{place}?sslrootcert={}", root.display()));
     let mirror = |url: &str| {
@@ -36,10 +33,7 @@ pub(super) fn check(network: &Network, databases: &[Database]) {
         command
     };
 
-    for exposed in [
-        format!("postgres://{user}:{PASSWORD}@{place}"),
-        format!("{url}&password={PASSWORD}"),
-    ] {
+    for exposed in [format!("postgres://{user}:{PASSWORD}@{place}"), format!("{url}&password={PASSWORD}")] {
         run_without_leak(&mut mirror(&exposed), 2);
         run_without_leak(mirror(&exposed).args(["--output", "json"]), 2);
         // The argument parser quotes what it does not expect.
@@ -55,25 +49,15 @@ pub(super) fn check(network: &Network, databases: &[Database]) {
     assert!(refused.contains("certificate"), "{refused}");
     run_without_leak(mirror(&url).args(["--wait-for-tables", "--timeout", "1ms"]), 5);
     run_without_leak(&mut mirror(&url), 0);
-    assert_eq!(
-        server.admin_sql("SELECT ledger FROM quipu.quipu_mirror").unwrap(),
-        "development"
-    );
+    assert_eq!(server.admin_sql("SELECT ledger FROM quipu.quipu_mirror").unwrap(), "development");
 
     network.write("password", format!("{PASSWORD}\n"));
     let mut command = mirror(&url);
-    command
-        .env_remove("PGPASSWORD")
-        .args(["--follow", "--password-file", "password"]);
+    command.env_remove("PGPASSWORD").args(["--follow", "--password-file", "password"]);
     let follower = Process::spawn(command, &network.path("guarded.log"));
     follower.wait_for_log("behind");
     let sessions = format!("pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = '{user}'");
-    assert_eq!(
-        server
-            .admin_sql(&format!("SELECT bool_and(ssl) FROM {sessions}"))
-            .unwrap(),
-        "t"
-    );
+    assert_eq!(server.admin_sql(&format!("SELECT bool_and(ssl) FROM {sessions}")).unwrap(), "t");
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", follower.id())).unwrap();
     follower.stop();
     assert!(!arguments.contains(PASSWORD) && !follower.log().contains(PASSWORD));

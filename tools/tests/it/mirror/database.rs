@@ -183,9 +183,7 @@ impl Database {
     pub(super) fn restore(&self, backup: PathBuf) {
         if let Some(server) = self.postgres() {
             let mut restore = server.client("pg_restore");
-            restore
-                .args(["--clean", "--single-transaction", "--dbname=quipu"])
-                .arg(backup);
+            restore.args(["--clean", "--single-transaction", "--dbname=quipu"]).arg(backup);
             // PostgreSQL may cancel it to resolve a deadlock with a running mirror.
             wait_for("the backup is restored", || match said(&mut restore) {
                 CommandOutput { code: Some(0), .. } => Ok(()),

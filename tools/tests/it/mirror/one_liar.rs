@@ -42,16 +42,8 @@ mod full_tier {
             }
             network.down();
             let scripts: [Arc<Mutex<Script>>; 3] = Default::default();
-            let nodes = names
-                .iter()
-                .zip(&scripts)
-                .map(|(name, script)| gateway::start(&network.path(name), script));
-            let cluster = Self {
-                _nodes: nodes.collect(),
-                scripts,
-                network,
-                height,
-            };
+            let nodes = names.iter().zip(&scripts).map(|(name, script)| gateway::start(&network.path(name), script));
+            let cluster = Self { _nodes: nodes.collect(), scripts, network, height };
             // Wait until each node serves, by making it the only source.
             for (index, name) in names.iter().enumerate() {
                 for node in 0..3 {
@@ -71,15 +63,11 @@ mod full_tier {
             height: Option<u64>,
             block: impl Fn(u64) -> Reply + Send + 'static,
         ) {
-            let value = |height| ResponseBody::Value {
-                entry: None,
-                height: Height(height),
-            };
+            let value = |height| ResponseBody::Value { entry: None, height: Height(height) };
             self.scripts[node].lock().unwrap().intercept = Some(Box::new(move |request| match request {
-                RequestBody::Get {
-                    consistency: Consistency::Linearizable,
-                    ..
-                } => (delay, height.map(value).or(NO_LEADER.1)),
+                RequestBody::Get { consistency: Consistency::Linearizable, .. } => {
+                    (delay, height.map(value).or(NO_LEADER.1))
+                }
                 RequestBody::Membership => NO_LEADER,
                 RequestBody::Block { height: Some(height) } => block(height.get()),
                 _ => HONEST,
@@ -125,12 +113,7 @@ mod full_tier {
     async fn a_low_height_does_not_hide_that_the_other_nodes_have_pruned() {
         let cluster = Cluster::start(0);
         let from = Height(cluster.height);
-        let pruned = move |_| {
-            (
-                Duration::ZERO,
-                Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { from })),
-            )
-        };
+        let pruned = move |_| (Duration::ZERO, Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { from })));
         cluster.set(0, Duration::ZERO, Some(0), |_| HONEST);
         (1..3).for_each(|node| cluster.set(node, Duration::ZERO, Some(cluster.height), pruned));
         let stopped = cluster.network.run("mirror fresh.db --timeout 1s");

@@ -44,10 +44,7 @@ mod full_tier {
         network.ok("shard give-up shard1");
         for database in &databases {
             database.catch_up(&network, "");
-            assert_eq!(
-                database.count("history WHERE namespace = 'default' AND ledger = 'shard1' AND deleted"),
-                0
-            );
+            assert_eq!(database.count("history WHERE namespace = 'default' AND ledger = 'shard1' AND deleted"), 0);
         }
         compare::state(&network, &databases);
     }

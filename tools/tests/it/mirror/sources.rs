@@ -95,12 +95,7 @@ fn pruned_blocks_come_from_another_node_or_an_archive_and_are_never_skipped() {
     nodes.iter().for_each(Process::stop);
     replace_file(&network.path("clock"), "864000");
     nodes.iter_mut().for_each(Process::restart);
-    said(
-        network
-            .command(&words("tx put third value --wait certified"))
-            .envs(variables),
-    )
-    .expect(0);
+    said(network.command(&words("tx put third value --wait certified")).envs(variables)).expect(0);
     let mut prune = |index: usize| {
         // The export waits until this node has executed the last write.
         network.ok(&format!("export node{} --format parquet --out tables", index + 1));
@@ -259,9 +254,7 @@ mod full_tier {
         let mut terminal = Command::new("script");
         // The mirror would outlive its terminal, which is killed at the end.
         let line = r#"exec setpriv --pdeathsig KILL "$QUIPU" mirror shown.db --follow --network . --key client.key --output text"#;
-        terminal
-            .args(["--flush", "--command", line, "screen"])
-            .current_dir(network.dir());
+        terminal.args(["--flush", "--command", line, "screen"]).current_dir(network.dir());
         terminal.env("QUIPU", env!("CARGO_BIN_EXE_quipu")).env("TERM", "xterm");
         let terminal = Process::spawn(terminal, &network.path("script.log"));
         let shows = |text| fs::read_to_string(network.path("screen")).is_ok_and(|screen| screen.contains(text));

@@ -38,11 +38,7 @@ impl Network {
 
     /// Like [`Self::found`], with additional arguments for `genesis new`.
     pub(crate) fn found_with(organisations: &[&str], words: &[&str]) -> Self {
-        let mut network = Self {
-            running: BTreeMap::new(),
-            folder: Folder::new(),
-            contacts: Vec::new(),
-        };
+        let mut network = Self { running: BTreeMap::new(), folder: Folder::new(), contacts: Vec::new() };
         let mut founding = Founding::new(network.dir());
         for name in organisations {
             network.init(name);

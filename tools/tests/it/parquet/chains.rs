@@ -44,11 +44,7 @@ fn check(db: &mut DuckDb, dir: &Path, chain: &ExportedChain) {
         if let (Some(base), Ok(RecordKey::Account(account, asset))) = (base, asset::decode(key.key())) {
             let Balance { available, held, .. } = asset::decode(&stored.value).unwrap();
             let amounts = [available, held, available + held].map(|units| units.to_string());
-            let kind = if matches!(account.owner, Owner::Member(_)) {
-                "member:"
-            } else {
-                ""
-            };
+            let kind = if matches!(account.owner, Owner::Member(_)) { "member:" } else { "" };
             let id = format!("{kind}{account}");
             balances.push(json!([base, asset.as_str(), id, amounts[0], amounts[1], amounts[2]]));
         }
@@ -69,10 +65,7 @@ fn check(db: &mut DuckDb, dir: &Path, chain: &ExportedChain) {
     assert_eq!(found, written);
     balances.sort_by_key(|row| [0, 1, 2].map(|column| text(&row[column])));
     let found = db.query("trial_balance", &json!({}));
-    assert_eq!(
-        select(&found, "namespace asset account_id available held total"),
-        json!(balances)
-    );
+    assert_eq!(select(&found, "namespace asset account_id available held total"), json!(balances));
 
     let outcomes = chain.results.iter().flat_map(|(_, outcomes)| outcomes);
     let codes = outcomes.map(|outcome| match outcome {
@@ -127,11 +120,7 @@ fn extreme_amounts_lookalike_instructions_and_renamed_accounts_leave_the_balance
     let max = Amount::MAX.units().unsigned_abs();
     let (issuer, decimals, cap) = (account("alice"), Decimals::try_from(18).unwrap(), Some(Amount::MAX));
     outcomes.extend(chain.send([
-        instruction(
-            ALICE,
-            "define",
-            AssetAction::Define(AssetDefinition { issuer, decimals, cap }),
-        ),
+        instruction(ALICE, "define", AssetAction::Define(AssetDefinition { issuer, decimals, cap })),
         instruction(BOB, "open", AssetAction::Open(account("bob"))),
     ]));
     // The credits and the debits of each account sum to far more than 38 digits.
@@ -149,10 +138,7 @@ fn extreme_amounts_lookalike_instructions_and_renamed_accounts_leave_the_balance
     outcomes.extend(chain.send([
         instruction(ALICE, "all", transfer("alice", "bob", max)),
         instruction(BOB, "hold", hold_action(held, deadline)),
-        (
-            BOB,
-            instruct(till.owner.clone(), "open", "EUR", AssetAction::Open(till)),
-        ),
+        (BOB, instruct(till.owner.clone(), "open", "EUR", AssetAction::Open(till))),
     ]));
     // A member takes the organisation's name, which changes the short name of its account.
     chain.change_membership(|membership| {
@@ -160,10 +146,7 @@ fn extreme_amounts_lookalike_instructions_and_renamed_accounts_leave_the_balance
         carol.unwrap().name = "org-1".to_owned();
     });
     outcomes.extend(chain.send([instruction(BOB, "till", AssetAction::Transfer(to_till))]));
-    assert!(
-        outcomes.iter().all(|outcome| *outcome == Outcome::Applied),
-        "{outcomes:?}"
-    );
+    assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Applied), "{outcomes:?}");
 
     check(&mut db, dir.path(), &chain);
     let names = select(&db.query("trial_balance", &json!({})), "account");

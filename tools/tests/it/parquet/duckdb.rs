@@ -22,9 +22,7 @@ impl DuckDb {
             return None;
         }
         let mut python = Command::new("python3");
-        python
-            .arg(format!("{TOOLS}/tests/it/parquet/run_queries.py"))
-            .arg(tables);
+        python.arg(format!("{TOOLS}/tests/it/parquet/run_queries.py")).arg(tables);
         let mut process = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let answers = BufReader::new(process.stdout.take().unwrap());
         let mut database = Self { process, answers };

@@ -43,11 +43,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let name = PathBuf::from(entry.file_name());
         if entry.path().is_dir() {
-            found.extend(
-                files(&entry.path())
-                    .into_iter()
-                    .map(|(path, bytes)| (name.join(path), bytes)),
-            );
+            found.extend(files(&entry.path()).into_iter().map(|(path, bytes)| (name.join(path), bytes)));
         } else {
             found.insert(name, fs::read(entry.path()).unwrap());
         }
@@ -156,9 +152,7 @@ fn a_kill_at_any_rename_or_fsync_shows_only_whole_files_and_the_next_export_comp
                 write_tables(&tables, &blocks[..10]).unwrap();
             }
             let mut strace = Command::new("strace");
-            strace.args(words(&format!(
-                "-o /dev/null -e inject={calls}:signal=KILL:when={call}"
-            )));
+            strace.args(words(&format!("-o /dev/null -e inject={calls}:signal=KILL:when={call}")));
             strace.arg(env!("CARGO_BIN_EXE_quipu"));
             strace.args(words("export archive --format parquet --out tables"));
             let status = strace.current_dir(dir).output().unwrap().status;

@@ -35,18 +35,12 @@ pub(crate) fn check_queries(mut query: impl FnMut(&str, &Value) -> Vec<Value>, d
     let key = &moved["key_text"];
     let history = query("key_history", &json!({"namespace": "default", "key": key}));
     assert_eq!(select(&history, "value"), json!([[moved["value"]]]));
-    let found = query(
-        "json_field",
-        &json!({"namespace": "default", "path": "$.id", "value": key}),
-    );
+    let found = query("json_field", &json!({"namespace": "default", "path": "$.id", "value": key}));
     assert_eq!(select(&found, "key_text"), json!([[key]]));
 
     // In a namespace that is not sharded, each ledger has its own key of that name.
     let system = query("current_state", &json!({"namespace": "quipu.system"}));
-    assert_eq!(
-        system.iter().filter(|row| row["key_text"] == "shard/default").count(),
-        2
-    );
+    assert_eq!(system.iter().filter(|row| row["key_text"] == "shard/default").count(), 2);
     let activity = query("activity_by_organisation", &json!({}));
     assert_eq!(activity[0]["intents"].to_string().trim_matches('"'), "1");
 }
@@ -58,15 +52,9 @@ pub(crate) const DEPARTURE: &str = "SELECT CAST(min(time) AS STRING) AS time FRO
 pub(crate) fn check_released_queries(mut query: impl FnMut(&str, &Value) -> Vec<Value>) {
     let state = query("current_state", &json!({"namespace": "default"}));
     assert_eq!(select(&state, "key_text value_text"), json!([["once", "1"]]));
-    assert_eq!(
-        query("key_history", &json!({"namespace": "default", "key": "once"})).len(),
-        1
-    );
+    assert_eq!(query("key_history", &json!({"namespace": "default", "key": "once"})).len(), 1);
     assert_eq!(query("activity_by_organisation", &json!({})).len(), 1);
-    assert_eq!(
-        select(&query("trial_balance", &json!({})), "total"),
-        json!([["-500"], ["500"]])
-    );
+    assert_eq!(select(&query("trial_balance", &json!({})), "total"), json!([["-500"], ["500"]]));
 }
 
 mod full_tier {
@@ -100,14 +88,8 @@ mod full_tier {
         }
         net.ok("export east/archive --format parquet --out tables/east");
         let balances = db.query("trial_balance", &json!({}));
-        assert_eq!(
-            select(&balances, "account total"),
-            json!([["bob", "-500"], ["client", "500"]])
-        );
-        assert_eq!(
-            balances[0]["ledger"],
-            net.ok("genesis show east/genesis.toml")["network"]
-        );
+        assert_eq!(select(&balances, "account total"), json!([["bob", "-500"], ["client", "500"]]));
+        assert_eq!(balances[0]["ledger"], net.ok("genesis show east/genesis.toml")["network"]);
     }
 
     #[test]
@@ -120,10 +102,7 @@ mod full_tier {
         let Some(mut db) = DuckDb::open(&net.path("released/east")) else {
             return;
         };
-        assert_eq!(
-            text(&db.column("SELECT count(*) FROM (DESCRIBE FROM quipu_files('writes'))")[0]),
-            "13"
-        );
+        assert_eq!(text(&db.column("SELECT count(*) FROM (DESCRIBE FROM quipu_files('writes'))")[0]), "13");
         check_released_queries(|name, parameters| db.query(name, parameters));
     }
 

@@ -53,11 +53,7 @@ impl Consortium {
         test.shell("cp -p acme.key client.key; cp -p acme.administrator administrator.key");
         test.shell("for node in node*; do cp genesis.toml $node; done");
         test.write("value", MARKER);
-        let engine = if test.network.genesis("").is_bft() {
-            "bft"
-        } else {
-            engine
-        };
+        let engine = if test.network.genesis("").is_bft() { "bft" } else { engine };
         test.ok(&format!("network up --detach --engine {engine}"));
         test
     }
@@ -71,11 +67,7 @@ impl Consortium {
 
     /// Builds `quipu private LINE`. The default vault is `shared`, and `@NAME` stands for the place of a vault.
     pub(super) fn private_command(&self, organisation: &str, line: &str) -> Command {
-        let namespace = if line.contains("--namespace") {
-            ""
-        } else {
-            " --namespace deals"
-        };
+        let namespace = if line.contains("--namespace") { "" } else { " --namespace deals" };
         let line = format!("private {line}{namespace}");
         let mut command = self.plain(&words(&line.replace('@', &self.place(""))));
         command
@@ -151,9 +143,7 @@ impl Consortium {
     /// The path of a reader's file in the directory `shared`, for the output of a put.
     pub(super) fn file_of(&self, put: &Value, reader: &str) -> String {
         let hash = text(&put["hash"]).replace("sha256:", "");
-        self.shell(&format!(
-            "ls shared/*.{hash}.$(printf {reader} | sha256sum | head -c 64).age"
-        ))
+        self.shell(&format!("ls shared/*.{hash}.$(printf {reader} | sha256sum | head -c 64).age"))
     }
 
     #[track_caller]

@@ -52,21 +52,13 @@ fn values_work_on_paxos_under_load_and_after_the_leader_stops() {
 #[test]
 #[ignore = "full tier: the quick tier runs this with certificates"]
 fn without_certificates_everything_but_a_disclosure_works() {
-    let test = Consortium::found(
-        1,
-        "--approvals 1 --without-certificates --namespace deals=everyone",
-        "raft",
-    );
+    let test = Consortium::found(1, "--approvals 1 --without-certificates --namespace deals=everyone", "raft");
     test.assert_fails("acme", "init --namespace new", 6, "invalid_change");
-    test.write(
-        "rules.toml",
-        Consortium::up().run_text("rules show --namespace deals").out,
-    );
+    test.write("rules.toml", Consortium::up().run_text("rules show --namespace deals").out);
     test.ok("rules set rules.toml --namespace deals");
     let test = test.initialised();
     test.put("shown --vault other");
-    test.private("bank", "disclose shown --out shown --vault other")
-        .complains(1, "certificates");
+    test.private("bank", "disclose shown --out shown --vault other").complains(1, "certificates");
     test.private("acme", "erase shown --vault other").expect(0);
     check_lifecycle(&test);
 }
@@ -101,11 +93,7 @@ fn a_pruned_node_serves_everything_but_old_versions_and_their_receipts() {
 fn a_sharded_network_has_private_values_only_in_an_unsharded_namespace() {
     let network = Network::sharded(2);
     network.write("value", MARKER);
-    let run = |line: &str, name| {
-        network.run(&format!(
-            "private {line} --namespace {name} --vault vault --identity id"
-        ))
-    };
+    let run = |line: &str, name| network.run(&format!("private {line} --namespace {name} --vault vault --identity id"));
     for shard in ["shard1", "shard2"] {
         for line in ["init", "put price --value-file value"] {
             run(&format!("{line} --network {shard}"), "deals").expect(0);
@@ -127,8 +115,7 @@ fn a_sharded_network_has_private_values_only_in_an_unsharded_namespace() {
 #[ignore = "full tier: it changes the membership several times"]
 fn a_key_belongs_to_the_organisation_and_not_to_a_revoked_member() {
     let test = Consortium::up();
-    test.private("bank", "put loan --value-file value --readers city")
-        .expect(0);
+    test.private("bank", "put loan --value-file value --readers city").expect(0);
     test.ok("key generate successor.key");
     test.ok("member add successor successor.key --organisation bank");
     test.ok("member revoke bank-clerk");
@@ -141,8 +128,7 @@ fn a_key_belongs_to_the_organisation_and_not_to_a_revoked_member() {
 
     test.ok("organisation remove city");
     test.run("organisation add city.toml").fails(1, "name_reused");
-    test.private("bank", "put loan --value-file value --key successor.key")
-        .expect(0);
+    test.private("bank", "put loan --value-file value --key successor.key").expect(0);
     assert_eq!(test.files("shared").len(), 3, "a removed reader gets no new version");
     test.private("bank", "erase loan --key successor.key").expect(0);
     assert!(test.files("shared").is_empty());
@@ -231,12 +217,7 @@ fn a_stalled_vault_fails_each_command_and_an_erasure_is_finished_later() {
     test.s3 = Some(server);
     test.put("price");
     test.s3.iter().for_each(S3Server::pause);
-    for line in [
-        "get price",
-        "sync",
-        "erase price",
-        "put new --value-file value --vault @other",
-    ] {
+    for line in ["get price", "sync", "erase price", "put new --value-file value --vault @other"] {
         let line = format!("{line} --s3-timeout 500ms --s3-retries 0");
         test.assert_fails("acme", &line, 5, "vault_unavailable");
     }

@@ -68,10 +68,7 @@ fn the_files_of_a_killed_put_stay_until_the_key_is_erased() {
     test.private("acme", "erase lost").expect(0);
     test.assert_fails("acme", "erase lost --vault typo", 5, "vault_unavailable");
     assert!(!test.path("typo").exists());
-    let synced = said(
-        test.private_command("city", "sync --vault copy")
-            .env_remove("QUIPU_IDENTITY"),
-    );
+    let synced = said(test.private_command("city", "sync --vault copy").env_remove("QUIPU_IDENTITY"));
     assert_has(&synced.expect(0).json()["warnings"].to_string(), "no value was checked");
     assert_eq!(["shared", "copy"].map(|vault| test.files(vault).len()), [0, 0]);
 }

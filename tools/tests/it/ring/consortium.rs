@@ -59,11 +59,7 @@ impl Consortium {
     pub(super) fn command_line(&mut self, peer: &str, options: &str) -> String {
         let address = self.addresses.entry(peer.to_owned()).or_insert_with(free_address);
         let (organisation, index) = peer.rsplit_once('-').unwrap();
-        let interval = if options.contains("--interval-ms") {
-            ""
-        } else {
-            "--interval-ms 200 "
-        };
+        let interval = if options.contains("--interval-ms") { "" } else { "--interval-ms 200 " };
         format!(
             "archive-peer --dir peers/{peer} --genesis genesis.toml --key clerk-{organisation}.key --index {index} \
              --address {address} --listen {address} --operations {address} {interval}{options}"
@@ -133,10 +129,7 @@ impl Consortium {
 }
 
 pub(super) fn segment_files(dir: PathBuf) -> BTreeSet<String> {
-    let names = fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .map(|entry| entry.unwrap().file_name());
+    let names = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().file_name());
     let names = names.map(|name| name.into_string().unwrap());
     names.filter(|name| name.ends_with(".qseg")).collect()
 }

@@ -19,9 +19,7 @@ fn wait_for_copies(network: &Network, peers: usize, last: u64) -> Value {
     wait_for_status(
         || network.run("archive status"),
         |status| {
-            let reached = status["last"]
-                .as_str()
-                .is_some_and(|height| height.parse::<u64>().unwrap() >= last);
+            let reached = status["last"].as_str().is_some_and(|height| height.parse::<u64>().unwrap() >= last);
             reached && status["ok"] == true && column(&status["peers"], "address").len() == peers
         },
     )
@@ -30,10 +28,7 @@ fn wait_for_copies(network: &Network, peers: usize, last: u64) -> Value {
 /// The number of copies of each segment on the disks of these peers.
 fn copies(network: &Network, peers: &[u8]) -> Vec<usize> {
     let mut copies = BTreeMap::new();
-    for file in peers
-        .iter()
-        .flat_map(|peer| segment_files(network.path(&format!("peer{peer}/segments"))))
-    {
+    for file in peers.iter().flat_map(|peer| segment_files(network.path(&format!("peer{peer}/segments")))) {
         *copies.entry(file).or_default() += 1;
     }
     copies.into_values().collect()
@@ -52,13 +47,8 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     let address = |peer: usize| text(&up["archive_peers"][peer - 1]["address"]);
     let segments: usize = text(&wait_for_copies(&network, 3, last)["segments"]).parse().unwrap();
     assert!(segments >= 4, "{segments}");
-    wait_until("doctor reads the ring", || {
-        network.run("doctor node1").out.contains("has blocks 0 to")
-    });
-    assert_has(
-        &network.run("network up --archive-peers 2 --detach").expect(2).error().1,
-        "has 3 archive peers",
-    );
+    wait_until("doctor reads the ring", || network.run("doctor node1").out.contains("has blocks 0 to"));
+    assert_has(&network.run("network up --archive-peers 2 --detach").expect(2).error().1, "has 3 archive peers");
 
     // Every reader gets past damaged copies on two of the three peers.
     for peer in ["peer1", "peer2"] {
@@ -69,10 +59,7 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     let audited = network.ok(&format!("audit {place} --genesis genesis.toml"));
     let listed = network.ok(&format!("archive list {place}"));
     assert!(text(&verified["transactions"]).parse::<u64>().unwrap() > 200);
-    assert_eq!(
-        [&audited["transactions"], &listed["transactions"]],
-        [&verified["transactions"]; 2]
-    );
+    assert_eq!([&audited["transactions"], &listed["transactions"]], [&verified["transactions"]; 2]);
     network.ok(&format!("export {place} --format ndjson --out chain.ndjson"));
     assert!(network.read_text("chain.ndjson").lines().count() as u64 > last);
     network.ok(&format!("import {place} --genesis genesis.toml --dir imported"));
@@ -83,9 +70,7 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     network.reserve_peer_ports(&[4, 5]);
     network.ok("network up --archive-peers 5 --detach");
     wait_for_copies(&network, 5, last);
-    wait_until("no surplus copy is left", || {
-        copies(&network, &[1, 2, 3, 4, 5]) == vec![3; segments]
-    });
+    wait_until("no surplus copy is left", || copies(&network, &[1, 2, 3, 4, 5]) == vec![3; segments]);
     network.ok("network stop peer1");
     let leave = |peer: usize| {
         let (index, own) = (peer - 1, address(peer));
@@ -135,10 +120,7 @@ fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
     network.ok("tx put parcel sent");
 
     let place = format!("ring://{}", text(&up["archive_peers"][0]["address"]));
-    let (_, message) = network
-        .run(&format!("archive create abandoned --to {place}"))
-        .expect(1)
-        .error();
+    let (_, message) = network.run(&format!("archive create abandoned --to {place}")).expect(1).error();
     assert!(message.contains("the chain has another block"), "{message}");
     assert!(copies(&network, &[1]).is_empty());
 

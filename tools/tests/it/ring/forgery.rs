@@ -11,15 +11,9 @@ use quipu_ledger::recorded::RecordedBlock;
 
 /// The segment `name` of the archive in `dir`, in which the last block has the signature of the one before.
 pub(super) fn with_wrong_signature(dir: &Path, name: SegmentName) -> Vec<u8> {
-    let (sound, scratch) = (
-        Archive::open(directory_backend(dir)).unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
-    let forged = Archive::open_or_create(
-        directory_backend(scratch.path()),
-        sound.network(),
-        Some(sound.segment_length()),
-    );
+    let (sound, scratch) = (Archive::open(directory_backend(dir)).unwrap(), tempfile::tempdir().unwrap());
+    let forged =
+        Archive::open_or_create(directory_backend(scratch.path()), sound.network(), Some(sound.segment_length()));
     let mut writer = ArchiveWriter::open(forged.unwrap(), scratch.path()).unwrap();
     let (mut reader, mut previous) = (ArchiveReader::new(&sound, Height::ZERO).unwrap(), None);
     // The blocks that follow need not carry the certificate that seals the segment.
@@ -41,17 +35,10 @@ pub(super) fn with_wrong_signature(dir: &Path, name: SegmentName) -> Vec<u8> {
 /// The segment `name` of the archive in `dir`, with a context that says that the chain cannot be upgraded. No header
 /// covers that.
 pub(super) fn with_wrong_context(dir: &Path, name: SegmentName) -> Vec<u8> {
-    let segment = Archive::open(directory_backend(dir))
-        .unwrap()
-        .segment(name.last)
-        .unwrap();
+    let segment = Archive::open(directory_backend(dir)).unwrap().segment(name.last).unwrap();
     let context = segment.start().unwrap().unwrap().encode();
     let mut bytes = fs::read(dir.join(name.to_string())).unwrap();
-    let context_end = bytes
-        .windows(context.len())
-        .position(|window| window == context)
-        .unwrap()
-        + context.len();
+    let context_end = bytes.windows(context.len()).position(|window| window == context).unwrap() + context.len();
     // The flag is followed by an empty list of policies and a hash.
     assert_eq!(bytes[context_end - 34..context_end - 32], [1, 0]);
     bytes[context_end - 34] = 0;

@@ -32,9 +32,7 @@ fn archive_and_prune(consortium: &mut Consortium, place: &str) -> [String; 4] {
 /// Whether every segment is on the disks of exactly three running peers, of three organisations.
 fn is_spread(consortium: &Consortium) -> bool {
     let holders = consortium.holders();
-    holders
-        .values()
-        .all(|holders| holders.len() == 3 && BTreeSet::from_iter(holders).len() == 3)
+    holders.values().all(|holders| holders.len() == 3 && BTreeSet::from_iter(holders).len() == 3)
 }
 
 #[test]
@@ -44,12 +42,7 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     let old = Vec::from_iter((0..12).map(|index| consortium.put(&format!("old{index}"))));
 
     // Three organisations run peers, but one has no room, so three copies do not exist.
-    for (peer, size) in [
-        ("acme-0", ROOMY),
-        ("acme-1", ROOMY),
-        ("bank-0", ROOMY),
-        ("cusco-0", "100"),
-    ] {
+    for (peer, size) in [("acme-0", ROOMY), ("acme-1", ROOMY), ("bank-0", ROOMY), ("cusco-0", "100")] {
         consortium.start(peer, size);
     }
     let place = consortium.place("acme-0");
@@ -58,9 +51,7 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
         consortium.put("time");
         std::thread::sleep(std::time::Duration::from_secs(1));
         let reason = "from 3 peer(s) of 2 organisation(s), and pruning needs 3 of 3";
-        ORGANISATIONS
-            .iter()
-            .all(|node| consortium.network.running[*node].log().contains(reason))
+        ORGANISATIONS.iter().all(|node| consortium.network.running[*node].log().contains(reason))
     });
     assert!(nodes.iter().all(|node| metric(node, "quipu_pruned_height") <= 1));
 
@@ -95,15 +86,11 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
         consortium.ok(&format!("receipt get {id} --out {file} --timeout 60s"));
         consortium.ok(&format!("receipt verify {file} --genesis genesis.toml"));
     }
-    let fetched = nodes
-        .iter()
-        .map(|node| metric(node, r#"quipu_archive_reads_total{result="fetched"}"#));
+    let fetched = nodes.iter().map(|node| metric(node, r#"quipu_archive_reads_total{result="fetched"}"#));
     let fetched: u64 = fetched.sum();
     assert!(fetched >= old.len() as u64, "{fetched}");
     let place = consortium.place("delta-0");
-    let audited = consortium
-        .run(&format!("audit {place} --genesis genesis.toml"))
-        .expect(0);
+    let audited = consortium.run(&format!("audit {place} --genesis genesis.toml")).expect(0);
     assert!(number(&audited.json()["transactions"]) > old.len() as u64);
 
     let status = consortium.wait_for_status("delta-0", |status| status["under_replicated"] == json!([]));
@@ -115,9 +102,7 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     // The copies exist without the corrupt peer.
     consortium.running.remove(&corrupt);
     let is_restored = |holders: &Vec<&str>| BTreeSet::from_iter(holders).len() == 3;
-    wait_until("the copies are restored", || {
-        consortium.holders().values().all(is_restored)
-    });
+    wait_until("the copies are restored", || consortium.holders().values().all(is_restored));
     assert!(consortium.holders().len() >= segments);
 }
 

@@ -19,10 +19,7 @@ use crate::run::daemon::free_address;
 
 type Forge = fn(&Path, SegmentName) -> Vec<u8>;
 
-const SECOND: SegmentName = SegmentName {
-    first: Height(4),
-    last: Height(7),
-};
+const SECOND: SegmentName = SegmentName { first: Height(4), last: Height(7) };
 
 fn client(consortium: &Consortium, key: &str) -> Ring {
     Ring::new(client_settings(consortium, key)).unwrap()
@@ -80,26 +77,17 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     consortium.start("acme-0", &limit.to_string());
     consortium.wait_for_status("acme-0", |_| true);
     let ring = client(&consortium, "clerk-bank.key");
-    let store = |name: &str, bytes: Vec<u8>| {
-        ring.write(name, &mut bytes.as_slice())
-            .map_err(|error| error.to_string())
-    };
+    let store = |name: &str, bytes: Vec<u8>| ring.write(name, &mut bytes.as_slice()).map_err(|error| error.to_string());
     store(first, sound(first)).unwrap();
 
     let mut flipped = sound(&second);
     flipped[40] ^= 1;
     for (bytes, reason) in [
         (flipped, "do not match their checksum"),
-        (
-            forgery::with_wrong_context(&archive, SECOND),
-            "does not continue the previous segment",
-        ),
+        (forgery::with_wrong_context(&archive, SECOND), "does not continue the previous segment"),
     ] {
         let error = store(&second, bytes).unwrap_err();
-        assert!(
-            error.contains("does not verify against the chain") && error.contains(reason),
-            "{error}"
-        );
+        assert!(error.contains("does not verify against the chain") && error.contains(reason), "{error}");
     }
     stream_second_segment(&consortium);
     assert_eq!(Vec::from_iter(consortium.files("acme-0")), [first, &second]);
@@ -107,31 +95,19 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     let refused = consortium.run(&format!("archive create archive --to {}", consortium.place("acme-0")));
     let (code, message) = refused.expect(1).error();
     assert_eq!(code, "archive_unavailable");
-    assert!(
-        message.contains("it is full") && message.contains("--max-size"),
-        "{message}"
-    );
+    assert!(message.contains("it is full") && message.contains("--max-size"), "{message}");
     let status = consortium.wait_for_status("acme-0", |_| true);
     assert_eq!(status["peers"][0]["state"], "full");
-    assert_eq!(
-        (&status["ok"], status["under_replicated"].as_array().unwrap().len()),
-        (&false.into(), 2)
-    );
+    assert_eq!((&status["ok"], status["under_replicated"].as_array().unwrap().len()), (&false.into(), 2));
     assert_eq!(consortium.metric("acme-0", "quipu_ring_used_bytes"), limit as u64);
     wait_until("the peer reports the missing copies", || {
         consortium.metric("acme-0", "quipu_ring_under_replicated_segments") == 2
     });
 
     let node = consortium.genesis("").membership().nodes[0].address.clone();
-    let (_, message) = consortium
-        .run(&format!("archive status ring://{node}"))
-        .expect(1)
-        .error();
+    let (_, message) = consortium.run(&format!("archive status ring://{node}")).expect(1).error();
     assert!(message.contains("perhaps a node"), "{message}");
-    let (_, message) = consortium
-        .run(&format!("archive create archive --to {node}"))
-        .expect(2)
-        .error();
+    let (_, message) = consortium.run(&format!("archive create archive --to {node}")).expect(2).error();
     assert!(message.contains("looks like an address"), "{message}");
 
     // Regression: SIGTERM killed a peer until shortly after it had logged its start.
@@ -145,9 +121,7 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     consortium.running.remove("bank-0").unwrap().stop();
     let join = format!("--max-size 0 --join {}", consortium.address("acme-0"));
     let own = format!("--address {}", consortium.address("bank-0"));
-    let line = consortium
-        .command_line("bank-0", &join)
-        .replace(&own, &format!("--address {}", free_address()));
+    let line = consortium.command_line("bank-0", &join).replace(&own, &format!("--address {}", free_address()));
     consortium.spawn("bank-0", &line);
     consortium.running["bank-0"].wait_for_log("no peer reaches it");
     consortium.running.remove("bank-0");
@@ -227,9 +201,7 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
         fs::write(consortium.segments_dir(peer).join(SECOND.to_string()), forged).unwrap();
         consortium.start(peer, ROOMY);
     }
-    let forgers = ["bank-0", "bank-1", "bank-2"]
-        .map(|peer| consortium.address(peer).to_owned())
-        .into();
+    let forgers = ["bank-0", "bank-1", "bank-2"].map(|peer| consortium.address(peer).to_owned()).into();
     let status = consortium.wait_for_status("acme-0", |status| column(&status["suspects"], "address") == forgers);
     assert!(column(&status["under_replicated"], "file").contains(&SECOND.to_string()));
     consortium.ok(&format!("verify {place} --genesis genesis.toml"));
@@ -241,30 +213,11 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
     // Mistakes on the command line.
     let join = format!("--max-size 1GiB --join {}", consortium.address("acme-0"));
     for (line, message) in [
-        (
-            consortium.command_line("bank-5", &format!("{join} --leave")),
-            "nothing to hand over",
-        ),
-        (
-            consortium.command_line("bank-5", &join).replace("peers/bank-5", "acme"),
-            "has a node.toml",
-        ),
-        (
-            consortium
-                .command_line("bank-5", &join)
-                .replace("peers/bank-5", "archive"),
-            "has a quipu-archive.txt",
-        ),
-        (
-            consortium
-                .command_line("bank-4", &join)
-                .replace("--index 4", "--index 1"),
-            "give another --index",
-        ),
-        (
-            consortium.command_line("bank-3", &format!("{join} --segment-blocks 8")),
-            "the ring has segments of 4 blocks",
-        ),
+        (consortium.command_line("bank-5", &format!("{join} --leave")), "nothing to hand over"),
+        (consortium.command_line("bank-5", &join).replace("peers/bank-5", "acme"), "has a node.toml"),
+        (consortium.command_line("bank-5", &join).replace("peers/bank-5", "archive"), "has a quipu-archive.txt"),
+        (consortium.command_line("bank-4", &join).replace("--index 4", "--index 1"), "give another --index"),
+        (consortium.command_line("bank-3", &format!("{join} --segment-blocks 8")), "the ring has segments of 4 blocks"),
         (consortium.command_line("bank-1", &join), "is in use by another process"),
     ] {
         consortium.daemon(&line).complains(1, message);
@@ -274,9 +227,7 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
     revoked.list("").unwrap();
     consortium.change("member revoke clerk-bank");
     wait_until("the ring refuses the key", || {
-        revoked
-            .list("")
-            .is_err_and(|error| error.to_string().contains("refuses this key"))
+        revoked.list("").is_err_and(|error| error.to_string().contains("refuses this key"))
     });
     for peer in ["bank-0", "bank-1", "bank-2"] {
         let peer = consortium.running.remove(peer).unwrap();
@@ -287,15 +238,11 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
 
     // Without a node, a revoked peer still believes in its stored membership, and the other one in the newer.
     consortium.running.remove("acme-0").unwrap().stop();
-    ["acme", "bank"]
-        .into_iter()
-        .for_each(|node| consortium.network.stop(node));
+    ["acme", "bank"].into_iter().for_each(|node| consortium.network.stop(node));
     consortium.start("acme-0", ROOMY);
     consortium.start("bank-0", ROOMY);
     consortium.running["bank-0"].wait_for_log("refuses this key");
-    let verified = consortium
-        .run(&format!("verify {place} --genesis genesis.toml"))
-        .expect(0);
+    let verified = consortium.run(&format!("verify {place} --genesis genesis.toml")).expect(0);
     assert_eq!(verified.json()["transactions"], "7");
     assert_eq!(consortium.metric("acme-0", "quipu_ring_successors"), 0);
 }

@@ -35,11 +35,7 @@ fn eval_prints_typed_values_and_tells_its_failures_apart() {
     dir.run("rules eval x --bind x=text").expect(2);
     for (length, code) in [(4096, 0), (4097, 1), (10_000, 1)] {
         dir.write("input", format!("{:>length$}\n", 1));
-        said(
-            dir.command(&["rules", "eval", "-"])
-                .stdin(File::open(dir.path("input")).unwrap()),
-        )
-        .expect(code);
+        said(dir.command(&["rules", "eval", "-"]).stdin(File::open(dir.path("input")).unwrap())).expect(code);
     }
 }
 
@@ -47,11 +43,7 @@ fn eval_prints_typed_values_and_tells_its_failures_apart() {
 fn a_failing_test_or_an_invalid_file_stops_test_and_set() {
     let dir = Network::none();
     let test = |new, expect| format!("[[test]]\nname = 't'\nkey = 'k'\nnew = {new}\nexpect = '{expect}'\n");
-    let tests = [
-        test("{}", "pass"),
-        test("{}", "parent"),
-        test("{ parent = 'lost' }", "pass"),
-    ];
+    let tests = [test("{}", "pass"), test("{}", "parent"), test("{ parent = 'lost' }", "pass")];
     dir.write("rules.toml", PARENT_RULE.to_owned() + &tests.concat());
     let out = dir.run_text("rules test rules.toml").expect(1).out;
     assert_has(&out, "FAILED  t (line 9): expected parent, but the write passes");

@@ -19,10 +19,7 @@ fn sharded() -> Network {
     network.write("rules.toml", PARENT_RULE);
     network.ok(&format!("{SET} --sign request"));
     for line in ["request send request", "rules show"] {
-        assert_has(
-            &network.ok(line)["warnings"].to_string(),
-            "differ in rule parent of default: absent on shard2",
-        );
+        assert_has(&network.ok(line)["warnings"].to_string(), "differ in rule parent of default: absent on shard2");
     }
     assert_eq!(network.ok(SET)["shards"][0]["already"], true);
     assert_eq!(network.ok("rules show")["warnings"], json!([]));
@@ -45,10 +42,7 @@ fn refusals(network: &Network, count: usize) -> BTreeMap<String, (usize, String)
 
 fn import_families(network: &Network, options: &str) -> Value {
     let family = |tag| {
-        [
-            json!({"id": format!("{{{tag}}}")}),
-            json!({"id": format!("{{{tag}}}child"), "parent": format!("{{{tag}}}")}),
-        ]
+        [json!({"id": format!("{{{tag}}}")}), json!({"id": format!("{{{tag}}}child"), "parent": format!("{{{tag}}}")})]
     };
     write_records(network, (0..TAGS).flat_map(family));
     network.ok(&format!("tx import records.ndjson --key id {options}"))
@@ -62,11 +56,7 @@ fn rules_reach_every_shard_and_read_only_their_own() {
     assert_eq!(import_families(&network, "--save journal")["applied"], "120");
     // A crash can lose these lines. The attempts must then be signed again with the same reads.
     let journal = network.read_text("journal");
-    let attempts = Vec::from_iter(
-        journal
-            .split_inclusive('\n')
-            .filter(|line| !line.ends_with("applied\n")),
-    );
+    let attempts = Vec::from_iter(journal.split_inclusive('\n').filter(|line| !line.ends_with("applied\n")));
     assert_eq!(attempts.len(), 1 + 120);
     network.write("journal", attempts.concat());
     assert_eq!(import_families(&network, "--save journal --resume")["already"], "120");
@@ -74,17 +64,11 @@ fn rules_reach_every_shard_and_read_only_their_own() {
     let found = refusals(&network, 2);
     let ((one, _), (two, id)) = (&found["shard1"], &found["shard2"]);
     let explained = network.ok(&format!("rules explain {id}"));
-    assert_eq!(
-        [&explained["shard"], &explained["reads"][0]["key"]],
-        ["shard2", &format!("{{{two}}}none")]
-    );
+    assert_eq!([&explained["shard"], &explained["reads"][0]["key"]], ["shard2", &format!("{{{two}}}none")]);
     let put = |tag, parent: String| json!({"op": "put", "key": format!("{{{tag}}}a"), "value": json!({"parent": parent}).to_string()});
     for command in ["rules try", "tx apply"] {
         let run = |parent| {
-            network.write(
-                "both.json",
-                json!([put(one, format!("{{{one}}}")), put(two, parent)]).to_string(),
-            );
+            network.write("both.json", json!([put(one, format!("{{{one}}}")), put(two, parent)]).to_string());
             network.run(&format!("{command} both.json"))
         };
         refused_by(run(format!("{{{two}}}none")), "parent");
@@ -92,21 +76,12 @@ fn rules_reach_every_shard_and_read_only_their_own() {
         run(format!("{{{two}}}")).expect(0);
     }
     let unreadable = json!({"op": "put", "key": format!("{{{two}}}a"), "value": "text"});
-    network.write(
-        "both.json",
-        json!([put(one, format!("{{{one}}}")), unreadable]).to_string(),
-    );
-    assert_has(
-        &refused_by(network.run("tx apply both.json"), "parent").error().1,
-        "not valid JSON",
-    );
+    network.write("both.json", json!([put(one, format!("{{{one}}}")), unreadable]).to_string());
+    assert_has(&refused_by(network.run("tx apply both.json"), "parent").error().1, "not valid JSON");
 
     // The head of each family has no parent.
     let report = network.run("rules check").expect(1).json();
-    assert_eq!(
-        [&report["checked"], &report["failed"], &report["keys"][0]["key"]],
-        ["122", "60", "{0}"]
-    );
+    assert_eq!([&report["checked"], &report["failed"], &report["keys"][0]["key"]], ["122", "60", "{0}"]);
 }
 
 mod full_tier {
@@ -131,10 +106,7 @@ mod full_tier {
             assert_eq!([shown.out, shown.err], [PARENT_RULE, ""]);
         }
         let (tag, id) = &refusals(&network, 3)["shard3"];
-        network.ok(&format!(
-            "tx put {{{tag}}}a {}",
-            json!({"parent": format!("{{{tag}}}")})
-        ));
+        network.ok(&format!("tx put {{{tag}}}a {}", json!({"parent": format!("{{{tag}}}")})));
 
         for request in network.ok("shard remove shard2 --sign requests")["requests"].rows() {
             network.ok(&format!("request send {}", text(&request["file"])));
@@ -145,9 +117,6 @@ mod full_tier {
         assert_eq!(network.ok("shard list"), before);
         network.ok(SET);
         network.ok("shard move");
-        assert_eq!(
-            network.ok(&format!("--network shard2 rules explain {id}"))["shard"],
-            "shard3"
-        );
+        assert_eq!(network.ok(&format!("--network shard2 rules explain {id}"))["shard"], "shard3");
     }
 }

@@ -82,19 +82,12 @@ fn shipments(network: &Network) -> String {
 fn invoices(network: &Network) {
     put(network, "ann", "invoice/1", &json!({"maker": "ann", "amount": 12.5})).expect(0);
     let approve = |sender, amount: f64| {
-        put(
-            network,
-            sender,
-            "invoice/1",
-            &json!({"maker": "ann", "amount": amount, "checker": sender}),
-        )
+        put(network, sender, "invoice/1", &json!({"maker": "ann", "amount": amount, "checker": sender}))
     };
     refused_by(approve("ann", 12.5), "four-eyes");
     refused_by(approve("bob", 125.0), "four-eyes");
     let mut codes = std::thread::scope(|scope| {
-        ["bob", "cy"]
-            .map(|sender| scope.spawn(move || approve(sender, 12.5).code))
-            .map(|thread| thread.join().unwrap())
+        ["bob", "cy"].map(|sender| scope.spawn(move || approve(sender, 12.5).code)).map(|thread| thread.join().unwrap())
     });
     codes.sort_unstable();
     assert_eq!(codes, [Some(0), Some(6)]);
@@ -105,10 +98,7 @@ fn offline_signing(network: &Network) {
     network.write("book.json", json!([booking]).to_string());
     let (attempt, before) = ("rules try book.json --namespace trade", height(network));
     let tried = network.ok(&format!("{attempt} --key ann.key"));
-    assert_eq!(
-        tried["reads"],
-        json!([{"namespace": "orders", "key": "o1", "present": true}])
-    );
+    assert_eq!(tried["reads"], json!([{"namespace": "orders", "key": "o1", "present": true}]));
     refused_by(network.run(attempt), "booked-first");
     network.run("rules try book.json --namespace trde").expect(2);
     assert_has(&network.run_text("rules try book.json").out, "pass; no rule matches");
@@ -117,9 +107,7 @@ fn offline_signing(network: &Network) {
     assert_eq!(transactions_after(network, before), 0);
 
     let submit = |sender, file| {
-        network.ok(&format!(
-            "tx apply book.json --namespace trade --key {sender}.key --offline --save {file}"
-        ));
+        network.ok(&format!("tx apply book.json --namespace trade --key {sender}.key --offline --save {file}"));
         network.run(&format!("tx submit {file}"))
     };
     refused_by(submit("bob", "1.tx"), "booked-first");
@@ -140,10 +128,7 @@ fn removal_keeps_the_history(network: &Network, installed: u64, refused: &str) {
     network.ok("member revoke ann");
     network.ok("tx delete shipment/1 --namespace trade");
     network.run("request send trade.request").expect(6);
-    assert_eq!(
-        network.ok(&format!("rules show --namespace trade --at {installed}"))["rules"][3]["name"],
-        "four-eyes"
-    );
+    assert_eq!(network.ok(&format!("rules show --namespace trade --at {installed}"))["rules"][3]["name"], "four-eyes");
     let cause = "rule 'order-exists' of namespace trade: The shipment must name an existing order.";
     assert_has(&network.run_text(&format!("tx show {refused}")).out, cause);
     let explained = network.run_text(&format!("rules explain {refused}")).expect(0).out;
@@ -153,10 +138,7 @@ fn removal_keeps_the_history(network: &Network, installed: u64, refused: &str) {
 
     network.write("trade.toml", format!("{PARENT_RULE}on = ['update']"));
     network.ok(&format!("{SET} --sign open.request"));
-    assert_has(
-        &network.run_text("request show open.request").err,
-        "no rule checks deletes",
-    );
+    assert_has(&network.run_text("request show open.request").err, "no rule checks deletes");
 }
 
 /// Records depend on earlier ones, so each must be declared and sent as if those were applied.
@@ -166,18 +148,8 @@ fn imports(network: &Network) {
     // The full tier needs more than one batch.
     let children = by_tier(60, 600);
     let child = |id: &str, parent| json!({"id": id, "parent": parent});
-    let first = [
-        child("early", "root"),
-        child("orphan", "early"),
-        json!({"id": "root"}),
-        json!({"id": "root"}),
-    ];
-    write_records(
-        network,
-        first
-            .into_iter()
-            .chain((0..children).map(|id| child(&id.to_string(), "root"))),
-    );
+    let first = [child("early", "root"), child("orphan", "early"), json!({"id": "root"}), json!({"id": "root"})];
+    write_records(network, first.into_iter().chain((0..children).map(|id| child(&id.to_string(), "root"))));
     let (import, before) = ("tx import records.ndjson --key id", height(network));
     let forecast = refused_by(network.run(&format!("{import} --dry-run")), "parent");
     assert_eq!(forecast.json()["failed"], "3");
@@ -186,15 +158,9 @@ fn imports(network: &Network) {
     assert_has(&imported.err, "quipu rules explain");
     assert_has(&imported.err, "evaluation error (new.parent");
     let imported = imported.json();
-    assert_eq!(
-        [&imported["applied"], &imported["failed"]].map(number),
-        [children + 1, 3]
-    );
+    assert_eq!([&imported["applied"], &imported["failed"]].map(number), [children + 1, 3]);
     assert!(height(network) - before < children, "readers of one key share blocks");
-    assert_eq!(
-        number(&network.ok(&format!("{import} --save saved --resume"))["already"]),
-        children + 4
-    );
+    assert_eq!(number(&network.ok(&format!("{import} --save saved --resume"))["already"]), children + 4);
     assert_eq!(transactions_after(network, before), children + 4);
 
     // No require can name the empty key, so another attempt would be useless.
@@ -206,10 +172,7 @@ fn imports(network: &Network) {
     network.ok("namespace add deeds --policy owned --writers everyone");
     network.ok("rules set parent.toml --namespace deeds");
     network.ok("namespace remove deeds");
-    assert_has(
-        &network.run("namespace add deeds --writers everyone").out,
-        "rules of an earlier namespace",
-    );
+    assert_has(&network.run("namespace add deeds --writers everyone").out, "rules of an earlier namespace");
     write_records(network, [child("a", "root"), child("a", "0")]);
     network.ok(&format!("{import} --namespace deeds"));
     network.ok(&format!("tx put b {} --namespace deeds", child("b", "root")));
@@ -223,40 +186,25 @@ fn payment_limit(network: &Network) {
     asset("issue 12 --to client/shop --id first").expect(0);
     network.ok("tx put EUR 500 --namespace orders");
     network.write("cash.toml", PARENT_RULE.replace("default", "defualt") + "prefix = 'a'");
-    let warned = network
-        .run_text("rules set cash.toml --namespace cash --sign cash.request")
-        .err;
+    let warned = network.run_text("rules set cash.toml --namespace cash --sign cash.request").err;
     assert_has(&warned, "'defualt', which does not exist");
     assert_has(&warned, "another payment id");
     let check = "!has(new.amount) || new.amount <= get('orders', new.asset)";
-    network.write(
-        "cash.toml",
-        format!("[rule.limit]\ncheck = \"{check}\"\nmessage = 'Too much.'"),
-    );
+    network.write("cash.toml", format!("[rule.limit]\ncheck = \"{check}\"\nmessage = 'Too much.'"));
     assert_eq!(
         network.ok("rules set cash.toml --namespace cash")["warnings"],
         json!(["no test expects a refusal by rule 'limit'"])
     );
-    for line in [
-        "transfer 5.01 --to client/shop",
-        "hold 5.01 --to client/shop --deadline 1h",
-        "refund first 5.01",
-    ] {
+    for line in ["transfer 5.01 --to client/shop", "hold 5.01 --to client/shop --deadline 1h", "refund first 5.01"] {
         assert_eq!(refused_by(asset(line), "limit").json()["rule"]["name"], "limit");
         asset(&line.replace("5.01", "5")).expect(0);
     }
     // The funds cover the second row only because the first is refused.
-    network.write(
-        "pay.csv",
-        "id,from,to,amount\na,client/shop,client,10\nb,client/shop,client,5\n",
-    );
+    network.write("pay.csv", "id,from,to,amount\na,client/shop,client,10\nb,client/shop,client,5\n");
     for (line, field) in [("import pay.csv --dry-run", "to_pay"), ("import pay.csv", "applied")] {
         let output = asset(line).expect(6);
         assert_has(&output.err, "line 2 (id a): rule 'limit' of namespace cash: Too much.");
-        assert_eq!(
-            [&output.json()[field], &output.json()["refused"][0]["rule"]["name"]],
-            ["1", "limit"]
-        );
+        assert_eq!([&output.json()[field], &output.json()["refused"][0]["rule"]["name"]], ["1", "limit"]);
     }
 }
 
@@ -268,18 +216,11 @@ mod full_tier {
     fn a_read_that_is_always_wrong_is_declared_five_times() {
         let network = &Network::up(1);
         network.ok("namespace add trade --writers everyone");
-        network.write(
-            "trade.toml",
-            "[rule.r]\ncheck = 'raw(\"default\", string(time)) == null'\nmessage = 'm'",
-        );
+        network.write("trade.toml", "[rule.r]\ncheck = 'raw(\"default\", string(time)) == null'\nmessage = 'm'");
         network.ok(SET);
         let (variables, before) = (surroundings(network.dir()), height(network));
         replace_file(&network.path("clock"), "100");
-        let output = said(
-            network
-                .command(&["tx", "put", "k", "1", "--namespace", "trade"])
-                .envs(variables),
-        );
+        let output = said(network.command(&["tx", "put", "k", "1", "--namespace", "trade"]).envs(variables));
         assert_eq!(output.expect(6).json()["detail"], "undeclared_read");
         assert_eq!(transactions_after(network, before), 5);
     }

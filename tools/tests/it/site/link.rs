@@ -27,11 +27,7 @@ pub(crate) struct Quality {
 
 impl Quality {
     pub(crate) fn lossless(round_trip_ms: u64, bits_per_second: u64) -> Self {
-        Self {
-            round_trip: Duration::from_millis(round_trip_ms),
-            loss: 0.0,
-            bits_per_second,
-        }
+        Self { round_trip: Duration::from_millis(round_trip_ms), loss: 0.0, bits_per_second }
     }
 }
 
@@ -47,14 +43,7 @@ pub(crate) struct Links(Runtime, Mutex<HashMap<String, Arc<Traffic>>>);
 
 impl Links {
     pub(crate) fn new() -> Self {
-        Self(
-            Builder::new_multi_thread()
-                .worker_threads(1)
-                .enable_all()
-                .build()
-                .unwrap(),
-            Mutex::default(),
-        )
+        Self(Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap(), Mutex::default())
     }
 
     /// Bytes that one of two nodes has sent to the other, whichever of them dialled.
@@ -121,11 +110,7 @@ impl Direction {
                 drop(socket.send_to(&datagram, to).await);
             }
         });
-        Self {
-            quality,
-            busy_until: Instant::now(),
-            in_flight,
-        }
+        Self { quality, busy_until: Instant::now(), in_flight }
     }
 
     fn send(&mut self, datagram: &[u8]) {

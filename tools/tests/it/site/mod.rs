@@ -39,12 +39,7 @@ impl Deref for Site {
 
 impl Site {
     pub(crate) fn new() -> Self {
-        Self {
-            home: Folder::new(),
-            names: Vec::new(),
-            running: BTreeMap::new(),
-            variables: Vec::new(),
-        }
+        Self { home: Folder::new(), names: Vec::new(), running: BTreeMap::new(), variables: Vec::new() }
     }
 
     /// A founded network of these nodes on 127.0.0.1. None runs yet.

@@ -42,9 +42,7 @@ impl Spark {
     /// Starts a driver in `dir`. Its log is part of the test's output.
     pub(super) fn session(&self, dir: &Path) -> Session {
         let mut python = self.cluster.driver("python3", &self.site);
-        python
-            .arg(source("tools/tests/spark/session.py"))
-            .arg(self.cluster.url());
+        python.arg(source("tools/tests/spark/session.py")).arg(self.cluster.url());
         python.current_dir(dir).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut driver = python.spawn().unwrap();
         let answers = BufReader::new(driver.stdout.take().unwrap());

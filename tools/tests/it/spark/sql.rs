@@ -25,10 +25,7 @@ pub(super) fn reads_rows_from_every_table(session: &mut Session) {
     network.ok("export node1 --format parquet --out tables");
     let counts = session.ask(&json!({"tables": network.path("tables")}));
     let mut names = quipu_testkit::files::names(network.path("tables")).into_iter();
-    assert!(
-        names.all(|name| name.starts_with(['_', '.']) || counts[&name].as_u64() > Some(0)),
-        "{counts}"
-    );
+    assert!(names.all(|name| name.starts_with(['_', '.']) || counts[&name].as_u64() > Some(0)), "{counts}");
 }
 
 pub(super) fn answers_as_the_state_does(session: &mut Session, dir: &Path) {
@@ -56,10 +53,7 @@ pub(super) fn answers_as_the_state_does(session: &mut Session, dir: &Path) {
     };
     let entry = ["key", "value", "height", "position"];
     for (namespace, expected) in states {
-        assert_eq!(
-            query("current_state", json!({"namespace": namespace}), &entry),
-            expected
-        );
+        assert_eq!(query("current_state", json!({"namespace": namespace}), &entry), expected);
     }
     let (time, expected) = earlier.unwrap();
     let args = json!({"namespace": "later", "time": time.to_string()});
@@ -69,27 +63,16 @@ pub(super) fn answers_as_the_state_does(session: &mut Session, dir: &Path) {
     assert_eq!(query("json_field", args, &["key_text"]), [json!(["a"])]);
 
     let args = json!({"namespace": "later", "key": "c"});
-    let history = query(
-        "key_history",
-        args,
-        &["member", "organisation", "deleted", "value_text"],
-    );
+    let history = query("key_history", args, &["member", "organisation", "deleted", "value_text"]);
     let written = json!(["alice", "org-0", false, r#"{"section": "net"}"#]);
     assert_eq!(history, [written, json!(["bob", "org-1", true, null])]);
 
     let activity = query("activity_by_organisation", json!({}), &["transactions", "applied"]);
     let sum = |column: usize| json!(activity.iter().map(|row| row[column].as_u64().unwrap()).sum::<u64>());
     assert_eq!(sum(0), outcomes.len());
-    assert_eq!(
-        sum(1),
-        outcomes.iter().filter(|outcome| **outcome == Outcome::Applied).count()
-    );
+    assert_eq!(sum(1), outcomes.iter().filter(|outcome| **outcome == Outcome::Applied).count());
 
-    let mut rows = query(
-        "trial_balance",
-        json!({}),
-        &["asset", "account_id", "available", "held"],
-    );
+    let mut rows = query("trial_balance", json!({}), &["asset", "account_id", "available", "held"]);
     rows.sort_by_key(Value::to_string);
     assert_eq!(rows, balances);
 }
@@ -133,11 +116,7 @@ fn state(chain: &ExportedChain, namespace: &str) -> Vec<Value> {
 
 /// The balances that the ledger has computed in `cash`.
 fn balances(chain: &ExportedChain) -> Vec<Value> {
-    let records = chain
-        .maps
-        .state
-        .iter()
-        .filter(|(key, _)| key.namespace() == "cash.balance");
+    let records = chain.maps.state.iter().filter(|(key, _)| key.namespace() == "cash.balance");
     let mut rows = Vec::from_iter(records.filter_map(|(key, stored)| {
         let RecordKey::Account(account, asset) = asset::decode(key.key()).unwrap() else {
             return None;
@@ -146,9 +125,7 @@ fn balances(chain: &ExportedChain) -> Vec<Value> {
             Owner::Member(name) => format!("member:{}", name.as_str()),
             Owner::Organisation(name) => format!("organisation:{}", name.as_str()),
         };
-        let id = account
-            .label
-            .map_or(owner.clone(), |label| format!("{owner}/{}", label.as_str()));
+        let id = account.label.map_or(owner.clone(), |label| format!("{owner}/{}", label.as_str()));
         let Balance { available, held, .. } = asset::decode(&stored.value).unwrap();
         Some(json!([asset.as_str(), id, available.to_string(), held.to_string()]))
     }));

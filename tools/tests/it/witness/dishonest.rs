@@ -47,10 +47,7 @@ async fn serve(incoming: quinn::Incoming, lie: Arc<Mutex<Lie>>) -> Option<()> {
 fn one_lying_or_silent_witness_hinders_no_other() {
     let (net, runtime) = (&Network::created(1), quipu_client::transport::runtime().unwrap());
     let _context = runtime.enter();
-    net.ok(&format!(
-        "network up --detach --engine {}",
-        quipu_testkit::engine("paxos")
-    ));
+    net.ok(&format!("network up --detach --engine {}", quipu_testkit::engine("paxos")));
     start_witnesses(net, 4);
     net.ok("network stop feeder");
     net.ok("network stop witness1");
@@ -69,10 +66,7 @@ fn one_lying_or_silent_witness_hinders_no_other() {
 
     let conflict = Response::Conflict { hash: Hash::ZERO };
     let signature = quipu_crypto::key::SecretKey::generate().unwrap().sign(&Hash::ZERO);
-    let forged = Response::Cosigned {
-        time: TimeMs(0),
-        signature,
-    };
+    let forged = Response::Cosigned { time: TimeMs(0), signature };
     let lies = [
         (head(Height::MAX, Hash::ZERO), conflict.clone(), 3, "fork"),
         (head(Height(1), Hash::ZERO), conflict, 3, "fork"),
@@ -85,18 +79,11 @@ fn one_lying_or_silent_witness_hinders_no_other() {
         let counter = Arc::clone(&requests);
         *lie.lock().unwrap() = Box::new(move |request| {
             counter.fetch_add(1, Ordering::Relaxed);
-            Some(if matches!(request, Request::Cosign { .. }) {
-                cosign.clone()
-            } else {
-                head.clone()
-            })
+            Some(if matches!(request, Request::Cosign { .. }) { cosign.clone() } else { head.clone() })
         });
         let id = put(net);
         let message = net.run(&format!("witness feed {POLICY} --once")).fails(exit, state);
-        assert!(
-            message.starts_with("witness1: ") && !message.contains('\u{1b}'),
-            "{message}"
-        );
+        assert!(message.starts_with("witness1: ") && !message.contains('\u{1b}'), "{message}");
         assert!(requests.load(Ordering::Relaxed) < 10);
         the_others_cosign(&id);
     }
@@ -110,9 +97,7 @@ fn one_lying_or_silent_witness_hinders_no_other() {
         let highest = net.ok(&format!("witness get {POLICY} --out highest"));
         let conflict = highest["conflicts"][0].as_str().unwrap_or_default();
         let is_reported = conflict.starts_with("witness1 has another block 1 than witness2");
-        (is_reported && highest["heads"][0]["height"] == "1")
-            .then_some(())
-            .ok_or_else(|| highest.to_string())
+        (is_reported && highest["heads"][0]["height"] == "1").then_some(()).ok_or_else(|| highest.to_string())
     });
 
     *lie.lock().unwrap() = Box::new(|_| None);
@@ -124,10 +109,7 @@ fn one_lying_or_silent_witness_hinders_no_other() {
     wait_for_gauge(net, "lag_seconds", "witness1", |lag| lag > 0);
     let log = net.read_text("feeder/feeder.log");
     let (_, last_run) = log.rsplit_once("feeding 4").unwrap();
-    assert!(
-        !last_run.contains("witness1"),
-        "its first request is still pending: {log}"
-    );
+    assert!(!last_run.contains("witness1"), "its first request is still pending: {log}");
 }
 
 #[test]

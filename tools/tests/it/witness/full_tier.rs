@@ -19,16 +19,12 @@ fn each_shard_has_its_own_witnesses() {
         let policy = format!("--witnesses shard{shard}/witnesses.toml");
         net.ok(&format!("witness feed {policy} --once --network shard{shard}"));
         let get = net.run(&format!("receipt get {id} {policy} --out receipt --timeout 60s"));
-        assert_eq!(
-            net.run(&format!("receipt verify receipt --genesis . {policy}")).code,
-            get.code
-        );
+        assert_eq!(net.run(&format!("receipt verify receipt --genesis . {policy}")).code, get.code);
         get.code.unwrap()
     });
     exits.sort_unstable();
     assert_eq!(exits, [0, 3, 3]);
-    net.run("witness feed --witnesses shard1/witnesses.toml")
-        .fails(2, "usage");
+    net.run("witness feed --witnesses shard1/witnesses.toml").fails(2, "usage");
     for shard in net.ok("network down")["shards"].as_array().unwrap() {
         assert!(shard["witnesses"][0]["pid"].is_null() && shard["feeder"]["pid"].is_null());
     }
@@ -43,10 +39,7 @@ fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
     wait_for_gauge(net, "witness_height", "witness1", |height| height > 0);
     // The network's own feeder is restarted when its node is stopped.
     let log = net.read_text("feeder/feeder.log");
-    let node = log
-        .lines()
-        .find_map(|line| line.strip_prefix("feeding 1 witness(es) from "))
-        .unwrap();
+    let node = log.lines().find_map(|line| line.strip_prefix("feeding 1 witness(es) from ")).unwrap();
     let feed = format!("witness feed {POLICY} --node {node} --timeout 2s");
     let states = fs::File::create(net.path("states.log")).unwrap();
     let feeder = Process::adopt(net.plain(&words(&feed)).stdout(states).spawn().unwrap());
@@ -107,9 +100,7 @@ fn the_heads_show_which_witnesses_will_follow_a_forced_recovery() {
     net.ok("network start node2");
     // Only witness1 gets the blocks that the survivor lacks.
     let policy = net.read_text("witnesses.toml");
-    let only_first = policy
-        .replace("address", "# address")
-        .replacen("# address", "address", 1);
+    let only_first = policy.replace("address", "# address").replacen("# address", "address", 1);
     net.write("first.toml", only_first);
     put(net);
     put(net);
@@ -123,9 +114,7 @@ fn the_heads_show_which_witnesses_will_follow_a_forced_recovery() {
     net.ok(&format!("verify node2 {TRUST} --cosignatures highest"));
     let exits = Vec::from_iter(net.ok(&get)["heads"].rows().iter().map(|head| {
         let (height, hash) = (text(&head["height"]), text(&head["hash"]));
-        net.run(&format!("verify node2 --genesis genesis.toml --expect {height}:{hash}"))
-            .code
-            .unwrap()
+        net.run(&format!("verify node2 --genesis genesis.toml --expect {height}:{hash}")).code.unwrap()
     }));
     assert_eq!(exits, [3, 0, 0, 0]);
 
@@ -136,31 +125,19 @@ fn the_heads_show_which_witnesses_will_follow_a_forced_recovery() {
     net.ok("network start node2");
     let id = put(net);
     assert!(net.run(&feed).fails(3, "fork").starts_with("witness1"));
-    assert_eq!(
-        signers(&receipt(net, &id, "receipt")),
-        ["witness2", "witness3", "witness4"]
-    );
+    assert_eq!(signers(&receipt(net, &id, "receipt")), ["witness2", "witness3", "witness4"]);
     wait_for("both commands report the conflict", || {
-        let results = [
-            net.ok(&get),
-            net.ok(&format!("receipt get {id} {POLICY} --out receipt")),
-        ];
+        let results = [net.ok(&get), net.ok(&format!("receipt get {id} {POLICY} --out receipt"))];
         let is_reported = |result: &Value| result["conflicts"].to_string().contains("witness1 has another block");
-        results
-            .iter()
-            .all(is_reported)
-            .then_some(())
-            .ok_or_else(|| format!("{results:?}"))
+        results.iter().all(is_reported).then_some(()).ok_or_else(|| format!("{results:?}"))
     });
 }
 
 #[test]
 #[ignore = "full tier"]
 fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
-    let mut founded = organisations::Network::found_with(
-        &["acme"],
-        &["--max-lifetime", "10s", "--namespace", "default=role:writer"],
-    );
+    let mut founded =
+        organisations::Network::found_with(&["acme"], &["--max-lifetime", "10s", "--namespace", "default=role:writer"]);
     founded.ok("member list");
     founded.stop("acme");
     let net = &Network::none();
@@ -170,9 +147,7 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
     fs::rename(founded.path("clerk-acme.key"), net.path("client.key")).unwrap();
     let configure = |node: &str| {
         net.configure(node, |config| config.replace("keep_blocks = 0", "keep_blocks = 1"));
-        net.configure(node, |config| {
-            config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20")
-        });
+        net.configure(node, |config| config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20"));
     };
     configure("acme");
     start_witnesses(net, 1);
@@ -187,21 +162,9 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
     let feed_a_new_witness = |node: &str| {
         net.ok("network stop witness1");
         fs::remove_dir_all(net.path("witness1/data")).unwrap();
-        let init = daemon(
-            net.dir(),
-            &words("witness --init --dir witness1/data --genesis genesis.toml"),
-        )
-        .expect(0);
-        let key = init
-            .out
-            .lines()
-            .find_map(|line| line.strip_prefix("key"))
-            .unwrap()
-            .trim();
-        let old = quipu_genesis::witness_policy::read(&net.path("witnesses.toml"))
-            .unwrap()
-            .witnesses()[0]
-            .key;
+        let init = daemon(net.dir(), &words("witness --init --dir witness1/data --genesis genesis.toml")).expect(0);
+        let key = init.out.lines().find_map(|line| line.strip_prefix("key")).unwrap().trim();
+        let old = quipu_genesis::witness_policy::read(&net.path("witnesses.toml")).unwrap().witnesses()[0].key;
         let policy = net.read_text("witnesses.toml");
         net.write("witnesses.toml", policy.replace(&old.to_string(), key));
         net.ok("network start witness1");
@@ -224,9 +187,7 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
     ));
     net.ok("node add restored/node.pub.toml --administrator acme.key");
 
-    let listen = quipu_node::config::ConfigFile::read(&net.path("restored"))
-        .unwrap()
-        .listen;
+    let listen = quipu_node::config::ConfigFile::read(&net.path("restored")).unwrap().listen;
     let config = format!("listen = '{listen}'\noperations.listen = '127.0.0.1:0'\n");
     net.write("restored/node.toml", config);
     let _restored = daemon::start(net.dir(), "restored");
@@ -242,10 +203,7 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
 #[ignore = "full tier"]
 fn a_network_without_certificates_cannot_have_witnesses() {
     let net = organisations::Network::found_with(&["acme"], &["--without-certificates"]);
-    for line in [
-        &format!("witness feed {POLICY}"),
-        "network up --dir . --detach --witnesses 1",
-    ] {
+    for line in [&format!("witness feed {POLICY}"), "network up --dir . --detach --witnesses 1"] {
         assert!(net.run(line).expect(2).error().1.contains("certificates"));
     }
     assert!(!net.path("witness1").exists());

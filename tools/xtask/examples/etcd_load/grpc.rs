@@ -36,12 +36,7 @@ impl EtcdClient {
         builder.initial_connection_window_size(WINDOW_BYTES);
         let (connection, driver) = builder.handshake(stream).await?;
         tokio::spawn(driver);
-        Ok(Self {
-            address,
-            connection,
-            put_uri: uri(address, "KV/Put")?,
-            range_uri: uri(address, "KV/Range")?,
-        })
+        Ok(Self { address, connection, put_uri: uri(address, "KV/Put")?, range_uri: uri(address, "KV/Range")? })
     }
 
     /// Whether this member is the leader.

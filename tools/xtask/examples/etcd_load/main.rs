@@ -95,30 +95,20 @@ async fn measure(
     preload(leader, clients, read_keys.unwrap_or(0)).await?;
     let cpu_before = cpu_seconds()?;
     let started = Instant::now();
-    let mut tasks: JoinSet<_> = (0..clients)
-        .map(|_| run_client(leader.clone(), started, duration, read_keys))
-        .collect();
+    let mut tasks: JoinSet<_> =
+        (0..clients).map(|_| run_client(leader.clone(), started, duration, read_keys)).collect();
     let mut latencies = Vec::new();
     while let Some(result) = tasks.join_next().await {
         latencies.extend(result??);
     }
     let (seconds, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds()? - cpu_before);
 
-    let (puts, keys) = (
-        read_keys.map_or(Ok(latencies.len()), usize::try_from)?,
-        leader.count_keys().await?,
-    );
-    ensure!(
-        usize::try_from(keys) == Ok(puts),
-        "etcd acknowledged {puts} puts of new keys, but has {keys} keys"
-    );
+    let (puts, keys) = (read_keys.map_or(Ok(latencies.len()), usize::try_from)?, leader.count_keys().await?);
+    ensure!(usize::try_from(keys) == Ok(puts), "etcd acknowledged {puts} puts of new keys, but has {keys} keys");
     ensure!(leader.is_leader().await?, "etcd changed its leader during the run");
     latencies.sort_unstable();
-    let percentile = |percent: usize| {
-        latencies
-            .get(latencies.len().saturating_mul(percent) / 100)
-            .map(Duration::as_micros)
-    };
+    let percentile =
+        |percent: usize| latencies.get(latencies.len().saturating_mul(percent) / 100).map(Duration::as_micros);
     let latency = json!({"p50": percentile(50), "p99": percentile(99)});
     if read_keys.is_some() {
         return Ok(json!({"reads": {"rate": latencies.len() as f64 / seconds, "latency_us": latency}}));

@@ -17,10 +17,7 @@ pub(super) fn measure(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
         ("Parquet export", "export archive --format parquet --out tables"),
         ("verify", "verify archive --genesis genesis.toml"),
         ("audit", "audit archive --genesis genesis.toml"),
-        (
-            "audit on one thread",
-            "audit archive --genesis genesis.toml --threads 1",
-        ),
+        ("audit on one thread", "audit archive --genesis genesis.toml --threads 1"),
     ] {
         let usage = usage::measure(network.command(&[]).args(line.split(' ')).current_dir(&network.dir))?;
         figures.extend(usage.figures(name, puts));

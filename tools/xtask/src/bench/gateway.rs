@@ -33,14 +33,9 @@ pub(super) fn measure_markers(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
 
 /// `options` are those of the gateway.
 pub(super) fn measure(testbed: &Testbed<'_>, callers: u64, options: &[&str]) -> anyhow::Result<Value> {
-    let (address, dir) = (
-        reserve_address().to_string(),
-        testbed.network.dir.with_file_name("gateway"),
-    );
+    let (address, dir) = (reserve_address().to_string(), testbed.network.dir.with_file_name("gateway"));
     // The log has its default format, text.
-    let mut command = testbed
-        .network
-        .command(&["gateway", "--output", "text", "--listen", &address]);
+    let mut command = testbed.network.command(&["gateway", "--output", "text", "--listen", &address]);
     command.arg("--dir").arg(&dir).args(options);
     let gateway = Process::spawn(command, &dir.with_extension("log"));
     gateway.wait_until("the gateway is ready", || http::get(&address, "/readyz").is_ok());
@@ -50,11 +45,7 @@ pub(super) fn measure(testbed: &Testbed<'_>, callers: u64, options: &[&str]) -> 
         let (key, value) = random.draw();
         let body = format!(r#"{{"operations":[{{"op":"put","key":"bench/gateway/{key}","value":"{value}"}}]}}"#);
         let (key, json) = (format!("\"{key}\""), "application/json");
-        let headers = [
-            ("Authorization", &*bearer),
-            ("Idempotency-Key", &key),
-            ("Content-Type", json),
-        ];
+        let headers = [("Authorization", &*bearer), ("Idempotency-Key", &key), ("Content-Type", json)];
         let sent = Instant::now();
         connection.send("POST /v1/apply", &headers, body.as_bytes());
         sent
@@ -90,12 +81,7 @@ fn run_callers(
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        epoll::add(
-            &poller,
-            &stream,
-            epoll::EventData::new_u64(caller),
-            epoll::EventFlags::IN,
-        )?;
+        epoll::add(&poller, &stream, epoll::EventData::new_u64(caller), epoll::EventFlags::IN)?;
         connections.insert(caller, (Instant::now(), Connection::over(address, stream)));
     }
     let started = Instant::now();
@@ -104,11 +90,7 @@ fn run_callers(
     }
     let (mut latencies, mut events) = (Vec::new(), Vec::with_capacity(connections.len()));
     while !connections.is_empty() {
-        epoll::wait(
-            &poller,
-            spare_capacity(&mut events),
-            Some(&Timespec::try_from(RESPONSE_TIMEOUT)?),
-        )?;
+        epoll::wait(&poller, spare_capacity(&mut events), Some(&Timespec::try_from(RESPONSE_TIMEOUT)?))?;
         ensure!(!events.is_empty(), "the gateway has stopped responding");
         for caller in events.drain(..).map(|event| event.data.u64()) {
             let (sent, connection) = connections.get_mut(&caller).context("an event of no connection")?;

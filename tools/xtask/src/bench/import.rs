@@ -12,22 +12,14 @@ use super::usage;
 const RECORDS_PER_SECOND: u32 = 10_000;
 
 pub(super) fn measure(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
-    let (records, puts, mut text) = (
-        testbed.seconds.saturating_mul(RECORDS_PER_SECOND),
-        RandomPuts::new(),
-        String::new(),
-    );
+    let (records, puts, mut text) =
+        (testbed.seconds.saturating_mul(RECORDS_PER_SECOND), RandomPuts::new(), String::new());
     for (key, value) in (0..records).map(|_| puts.draw()) {
         writeln!(text, r#"{{"id":"bench/import/{key}","value":"{value}"}}"#)?;
     }
     let file = testbed.network.dir.join("records.ndjson");
     std::fs::write(&file, text)?;
     // The command fails unless every record is applied.
-    let usage = usage::measure(
-        testbed
-            .network
-            .command(&["tx", "import", "--key=id", "--value=value"])
-            .arg(file),
-    )?;
+    let usage = usage::measure(testbed.network.command(&["tx", "import", "--key=id", "--value=value"]).arg(file))?;
     Ok(json!({"figures": Value::from_iter(usage.figures("the command", records.into()))}))
 }

@@ -27,10 +27,7 @@ const LOAD: [&str; 5] = ["bench", "--clients", "1", "--transactions", "5000"];
 const FIGURES: [(&str, Metric); 3] = [
     ("p50, us", Metric::At("/latency_us/p50")),
     ("p90, us", Metric::At("/latency_us/p90")),
-    (
-        "cpu us a transaction, all processes",
-        Metric::ProcessSum("cpu_us_per_transaction"),
-    ),
+    ("cpu us a transaction, all processes", Metric::ProcessSum("cpu_us_per_transaction")),
 ];
 
 #[derive(clap::Args)]
@@ -44,18 +41,14 @@ pub(crate) struct LatencyOptions {
 
 pub(super) fn run(root: &Path, LatencyOptions { programs, against }: &LatencyOptions) -> anyhow::Result<()> {
     let (other, ours) = (against.join("quipu"), programs.quipu(root)?);
-    CleanupGuard::scope("latency", &ours, |folder| {
-        compare(&other, &ours, programs.engine.as_deref(), folder)
-    })
+    CleanupGuard::scope("latency", &ours, |folder| compare(&other, &ours, programs.engine.as_deref(), folder))
 }
 
 /// Compares one client's puts with the programs `other` and `ours`, on networks in `folder`. Only `ours` gets
 /// the `engine`.
 fn compare(other: &Path, ours: &Path, engine: Option<&str>, folder: &Path) -> anyhow::Result<()> {
-    let networks = [
-        Network::new(other, folder.join("other")),
-        Network::new(ours, folder.join("ours")).with_engine(engine),
-    ];
+    let networks =
+        [Network::new(other, folder.join("other")), Network::new(ours, folder.join("ours")).with_engine(engine)];
     let nodes = node_count(engine, "3");
     println!("\n== {nodes} nodes, put, 1 client, in turns of {TURN:?}");
     for network in &networks {

@@ -25,18 +25,14 @@ const CHAINS: [(&str, u64); 2] = [("short", 40_000), ("long", 160_000)];
 
 pub(super) fn measure_sqlite(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
     let network = &testbed.network;
-    measure(testbed, |name| {
-        network.command(&["mirror", &format!("{}/{name}.db", network.dir.display())])
-    })
+    measure(testbed, |name| network.command(&["mirror", &format!("{}/{name}.db", network.dir.display())]))
 }
 
 pub(super) fn measure_postgres(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
     let postgres = setup::downloads::postgresql(&setup::target_directory(testbed.root)?);
     let postgres = postgres.context("PostgreSQL is missing: run `cargo xtask setup`")?;
     let server = PostgresServer::start_with(&postgres, "fsync = on")?;
-    measure(testbed, |name| {
-        testbed.network.command(&["mirror", &server.url(), "--schema", name])
-    })
+    measure(testbed, |name| testbed.network.command(&["mirror", &server.url(), "--schema", name]))
 }
 
 /// `mirror` returns the command that mirrors into the database of the given name.
@@ -48,10 +44,7 @@ fn measure(testbed: &Testbed<'_>, mirror: impl Fn(&str) -> Command) -> anyhow::R
         testbed.nodes.wait_until_idle()?;
         let usage = usage::measure(&mut mirror(chain))?;
         figures.extend(usage.figures(&format!("{chain} chain"), puts));
-        figures.push((
-            format!("{chain} chain: times the ledger's peak"),
-            puts as f64 / usage.seconds / peak,
-        ));
+        figures.push((format!("{chain} chain: times the ledger's peak"), puts as f64 / usage.seconds / peak));
     }
     let (rate, lags) = follow(testbed, mirror("long"), peak / 2.0)?;
     let typical = median(lags.iter().copied()).context("the load wrote no block")?;
@@ -71,9 +64,7 @@ fn follow(testbed: &Testbed<'_>, mut mirror: Command, rate: f64) -> anyhow::Resu
     let metrics = quipu_testkit::reserve_address().to_string();
     mirror.args(["--follow", "--metrics", &metrics]);
     let mirror = Process::spawn(mirror, &testbed.network.dir.join("mirror.log"));
-    mirror.wait_until("the mirror has read its position", || {
-        mirrored_height(&metrics).is_ok_and(|height| height > 0)
-    });
+    mirror.wait_until("the mirror has read its position", || mirrored_height(&metrics).is_ok_and(|height| height > 0));
     let (mut newest, mut pending, mut lags) = (testbed.nodes.greatest_height()?, VecDeque::new(), Vec::new());
     let mut poll = |pending: &mut VecDeque<(u64, Instant)>| {
         thread::sleep(POLL_INTERVAL);

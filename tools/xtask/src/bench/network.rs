@@ -27,11 +27,7 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(quipu: &Path, dir: PathBuf) -> Self {
         let quipu = quipu.to_owned();
-        Self {
-            quipu,
-            dir,
-            engine: None,
-        }
+        Self { quipu, dir, engine: None }
     }
 
     /// Sets the engine of the nodes. `None` leaves the choice to the program, which may have no such option.
@@ -54,9 +50,7 @@ impl Network {
 
     /// Runs `quipu bench` with `options`, which are separated by spaces, and returns its report.
     pub(super) fn bench(&self, options: &str) -> anyhow::Result<Value> {
-        self.run(&Vec::from_iter(
-            std::iter::once("bench").chain(options.split_whitespace()),
-        ))
+        self.run(&Vec::from_iter(std::iter::once("bench").chain(options.split_whitespace())))
     }
 
     /// Returns a `quipu` command for this network, with JSON output.

@@ -91,10 +91,7 @@ impl Nodes {
 
     /// The mean CPU time that the nodes have used since their start.
     pub(super) fn mean_cpu_seconds(&self) -> anyhow::Result<f64> {
-        let each = self
-            .processes
-            .iter()
-            .map(|process| cpu_seconds_of(process.pid.try_into()?));
+        let each = self.processes.iter().map(|process| cpu_seconds_of(process.pid.try_into()?));
         Ok(each.sum::<anyhow::Result<f64>>()? / self.processes.len() as f64)
     }
 

@@ -22,9 +22,6 @@ impl RandomPuts {
         let random = RandomState::new();
         let key = format!("{:016x}{:016x}", random.hash_one("high"), random.hash_one("low"));
         let start = usize::try_from(random.hash_one("value")).unwrap_or_default() % (TEXT_BYTES - VALUE_BYTES);
-        (
-            key,
-            self.0.get(start..start.saturating_add(VALUE_BYTES)).unwrap_or_default(),
-        )
+        (key, self.0.get(start..start.saturating_add(VALUE_BYTES)).unwrap_or_default())
     }
 }

@@ -50,12 +50,7 @@ pub(crate) struct RatiosOptions {
     #[arg(long)]
     etcd: bool,
     /// The workloads, separated by commas. Their baselines run too.
-    #[arg(
-        long,
-        value_name = "NAMES",
-        value_delimiter = ',',
-        default_value = "headline,batched,payments,lone"
-    )]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "headline,batched,payments,lone")]
     workloads: Vec<Workload>,
     /// Run every workload.
     #[arg(long, conflicts_with = "workloads")]
@@ -137,10 +132,7 @@ type Measurement = fn(&Testbed<'_>) -> anyhow::Result<Value>;
 impl Workload {
     /// The fills, and then the order of a round.
     fn all() -> impl Iterator<Item = Self> {
-        [Self::FillStart, Self::FillRest, Self::Filled]
-            .iter()
-            .chain(Self::value_variants())
-            .copied()
+        [Self::FillStart, Self::FillRest, Self::Filled].iter().chain(Self::value_variants()).copied()
     }
 
     fn name(self) -> String {
@@ -192,10 +184,7 @@ impl Workload {
             Self::Reads => format!("{READS} --key-count {READ_KEYS} {PRESIGN_ALL}"),
             Self::Lone => format!("--keys random --value-bytes 200 --clients 1 {PRESIGN_ALL}"),
             // With 1 MiB, all but the first 1,024 puts are signed during the turn, as a gateway must sign them.
-            Self::Client => format!(
-                "--keys random --value-bytes 200 --clients {} --memory 1",
-                gateway::CALLERS
-            ),
+            Self::Client => format!("--keys random --value-bytes 200 --clients {} --memory 1", gateway::CALLERS),
             _ => format!("{HEADLINE} {PRESIGN_ALL}"),
         };
         format!("{puts} --key-space {KEY_SPACE}")
@@ -220,9 +209,7 @@ impl Workload {
             Self::Payments | Self::PaymentsUpgraded => 20_000.0,
             _ => 30_000.0,
         };
-        let earlier = earlier
-            .iter()
-            .filter(|turn| (turn.workload, turn.system) == (self, system));
+        let earlier = earlier.iter().filter(|turn| (turn.workload, turn.system) == (self, system));
         let rates = earlier.filter_map(|turn| turn.report.get("rate")?.as_f64());
         rates.reduce(f64::max).map_or(first_guess, |rate| rate * SUPPLY_MARGIN)
     }
@@ -272,11 +259,7 @@ impl RatiosOptions {
         let keys = self.filled.unwrap_or(0);
         let tenth = (keys / 10).next_multiple_of(BATCH_PUTS);
         let mut fills = vec![
-            (
-                Workload::FillStart,
-                System::Other,
-                self.against.as_ref().map_or(0, |_| tenth),
-            ),
+            (Workload::FillStart, System::Other, self.against.as_ref().map_or(0, |_| tenth)),
             (Workload::FillStart, System::Ours, tenth),
             (Workload::FillRest, System::Ours, keys.saturating_sub(tenth)),
         ];
@@ -286,11 +269,7 @@ impl RatiosOptions {
 
     /// The turns of a round, in order.
     fn schedule(&self, round: u32) -> Vec<(Workload, System)> {
-        let mut selected = Vec::from(if self.all {
-            Workload::value_variants()
-        } else {
-            &self.workloads
-        });
+        let mut selected = Vec::from(if self.all { Workload::value_variants() } else { &self.workloads });
         selected.extend(self.filled.map(|_| Workload::Filled));
         let baselines = Vec::from_iter(selected.iter().filter_map(|workload| Some(workload.baseline()?.0)));
         let has_workload = |workload| selected.contains(&workload) || baselines.contains(&workload);
@@ -322,10 +301,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         return Ok(Outcome::Skipped("PostgreSQL is not installed"));
     }
     let options = RatiosOptions {
-        programs: Programs {
-            programs: Some(programs.to_owned()),
-            engine: None,
-        },
+        programs: Programs { programs: Some(programs.to_owned()), engine: None },
         against: Some(programs.to_owned()),
         etcd: true,
         workloads: Vec::new(),
@@ -357,10 +333,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     for turn in turns.iter().filter(|turn| turn.workload == Workload::FillRest) {
         let [during, in_all] = ["/processes/0/written_per_put", "/until_stopped/written_per_operation"]
             .map(|pointer| turn.report.pointer(pointer).and_then(Value::as_f64).unwrap_or_default());
-        ensure!(
-            during == 0.0 || in_all > during + 400.0,
-            "{in_all} bytes for a put leave out the last flush"
-        );
+        ensure!(during == 0.0 || in_all > during + 400.0, "{in_all} bytes for a put leave out the last flush");
     }
     Ok(Outcome::Passed)
 }
@@ -391,12 +364,7 @@ fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<Vec<Turn>> {
         };
         let record = |turns: &mut Vec<Turn>, round, workload: Workload, system: System, report: anyhow::Result<_>| {
             let report = report.with_context(|| format!("the {} turn of {}", workload.name(), system.name()))?;
-            let turn = Turn {
-                round,
-                workload,
-                system,
-                report,
-            };
+            let turn = Turn { round, workload, system, report };
             println!("{}", turn.line());
             turns.push(turn);
             save(turns)
@@ -460,27 +428,16 @@ mod tests {
 
     fn schedule(line: &str, round: u32) -> String {
         let turns = options(line).schedule(round);
-        let names = turns
-            .iter()
-            .map(|(load, system)| format!("{} {}", load.name(), system.name()));
+        let names = turns.iter().map(|(load, system)| format!("{} {}", load.name(), system.name()));
         Vec::from_iter(names).join(", ")
     }
 
     #[test]
     fn rounds_alternate_and_have_only_the_selected_turns() {
         let all = "ratios --against a --etcd --workloads lone,batched";
-        assert_eq!(
-            schedule(all, 1),
-            "batched other, batched ours, lone other, lone ours, lone etcd"
-        );
-        assert_eq!(
-            schedule(all, 2),
-            "lone etcd, lone ours, lone other, batched ours, batched other"
-        );
-        assert_eq!(
-            schedule("ratios --filled 100 --workloads lone", 1),
-            "filled ours, headline ours, lone ours"
-        );
+        assert_eq!(schedule(all, 1), "batched other, batched ours, lone other, lone ours, lone etcd");
+        assert_eq!(schedule(all, 2), "lone etcd, lone ours, lone other, batched ours, batched other");
+        assert_eq!(schedule("ratios --filled 100 --workloads lone", 1), "filled ours, headline ours, lone ours");
         assert_eq!(
             schedule("ratios --against a --workloads gateway", 1),
             "client other, client ours, gateway other, gateway ours"
@@ -490,14 +447,8 @@ mod tests {
     #[test]
     fn the_other_build_writes_only_a_tenth_of_the_filled_state() {
         let line = "ratios --against a --filled 10000 --workloads headline";
-        let fills = |line| {
-            Vec::from_iter(
-                options(line)
-                    .fills()
-                    .into_iter()
-                    .map(|(_, system, keys)| (system.name(), keys)),
-            )
-        };
+        let fills =
+            |line| Vec::from_iter(options(line).fills().into_iter().map(|(_, system, keys)| (system.name(), keys)));
         assert_eq!(fills(line), [("other", 1_000), ("ours", 1_000), ("ours", 9_000)]);
         assert_eq!(fills("ratios --filled 100"), [("ours", 100)]);
         assert_eq!(fills("ratios --against a"), []);

@@ -25,10 +25,7 @@ pub(super) fn measure(network: &Network) -> anyhow::Result<Duration> {
     let name = field(follower, "/name");
     let address = http::address(follower).with_context(|| format!("{name} has no HTTP address"))?;
     let pid = field(follower, "/pid").parse().ok().and_then(Pid::from_raw);
-    let process = pidfd_open(
-        pid.with_context(|| format!("{name} has no process"))?,
-        PidfdFlags::empty(),
-    )?;
+    let process = pidfd_open(pid.with_context(|| format!("{name} has no process"))?, PidfdFlags::empty())?;
     let former_height = executed_height(&address)?;
 
     // `quipu network stop --kill` would add the time in which it waits for the status of the dead node.
@@ -44,10 +41,7 @@ pub(super) fn measure(network: &Network) -> anyhow::Result<Duration> {
         }
         let elapsed = killed.elapsed();
         starting.join().ok().context("the thread of the restart panicked")??;
-        ensure!(
-            has_recovered(),
-            "{name} has restarted, but is below its former height {former_height}"
-        );
+        ensure!(has_recovered(), "{name} has restarted, but is below its former height {former_height}");
         Ok(elapsed)
     })
 }

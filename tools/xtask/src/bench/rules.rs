@@ -38,13 +38,7 @@ pub(super) fn prepare(root: &Path, network: &Network, ruled: Option<&str>) -> an
     std::fs::write(&file, Value::from_iter(orders).to_string())?;
     network.run(&["tx", "apply", &file.to_string_lossy()])?;
     if let Some(namespace) = ruled {
-        network.run(&[
-            "rules",
-            "set",
-            &root.join(RULES).to_string_lossy(),
-            "--namespace",
-            namespace,
-        ])?;
+        network.run(&["rules", "set", &root.join(RULES).to_string_lossy(), "--namespace", namespace])?;
     }
     Ok(())
 }

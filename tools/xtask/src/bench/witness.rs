@@ -46,9 +46,7 @@ fn follow(testbed: &Testbed<'_>) -> anyhow::Result<[(&'static str, f64); 4]> {
     let feeder = Process::spawn(feeder, &network.dir.join("feeder.log"));
     let cpu_when_current = || {
         let height = nodes.greatest_height()?;
-        feeder.wait_until("the witness has every block", || {
-            witness.height().is_ok_and(|held| held >= height)
-        });
+        feeder.wait_until("the witness has every block", || witness.height().is_ok_and(|held| held >= height));
         let [witness, feeder] = [witness.process.id(), feeder.id()].map(cpu_seconds_of);
         anyhow::Ok((nodes.mean_cpu_seconds()?, witness?, feeder?))
     };
@@ -88,10 +86,7 @@ fn catch_up(testbed: &Testbed<'_>, name: &str, blocks: u64) -> anyhow::Result<[(
         ("blocks", height as f64),
         ("seconds", fed.seconds),
         ("peak MiB", peak_kib as f64 / 1024.0),
-        (
-            "bytes on disk a block",
-            size_of_tree(&witness.dir)? as f64 / height as f64,
-        ),
+        ("bytes on disk a block", size_of_tree(&witness.dir)? as f64 / height as f64),
     ])
 }
 
@@ -115,21 +110,13 @@ impl Witness {
         let (listen, operations) = (reserve_address().to_string(), reserve_address().to_string());
         let policy = format!("{}.toml", dir.display());
         let entry = format!("name = 'bench'\nkey = '{key}'\naddress = '{listen}'");
-        std::fs::write(
-            &policy,
-            format!("network = '{id}'\nthreshold = 1\n[[witness]]\n{entry}\n"),
-        )?;
+        std::fs::write(&policy, format!("network = '{id}'\nthreshold = 1\n[[witness]]\n{entry}\n"))?;
         let feeder = network.run(&["key", "show", &network.dir.join("client.key").to_string_lossy()])?;
         let feeder = field(&feeder, "/public");
         let serve = command(&["--listen", &listen, "--operations", &operations, "--feeder", &feeder]);
         let process = Process::spawn(serve, &dir.with_extension("log"));
         process.wait_for_log("witness listening");
-        Ok(Self {
-            process,
-            dir,
-            policy,
-            operations,
-        })
+        Ok(Self { process, dir, policy, operations })
     }
 
     fn feed(&self, network: &Network, options: [&str; 2]) -> Command {

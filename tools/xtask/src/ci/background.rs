@@ -69,10 +69,7 @@ impl Suite<'_> {
                 println!("$ {command_line}\n{text}");
                 println!("   took {} s in the background", job.took.as_secs());
                 ensure!(output.status.success(), "`{command_line}` failed; see above");
-                ensure!(
-                    suite.full || !quick_rustc::has_warnings(&text),
-                    "rustc or clippy has warnings; see above"
-                );
+                ensure!(suite.full || !quick_rustc::has_warnings(&text), "rustc or clippy has warnings; see above");
                 Ok(Outcome::Passed)
             });
         }

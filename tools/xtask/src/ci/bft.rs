@@ -4,16 +4,7 @@ use super::Suite;
 use crate::manual_test;
 
 /// The pages that run on networks of four nodes.
-const PAGES: &[&str] = &[
-    "tutorial",
-    "archive",
-    "archive-peers",
-    "gateway",
-    "mirror",
-    "private",
-    "rules",
-    "shards",
-];
+const PAGES: &[&str] = &["tutorial", "archive", "archive-peers", "gateway", "mirror", "private", "rules", "shards"];
 
 /// The tests of `tools/tests/it` that cannot run on a BFT chain, by a part of their name, and why.
 const SKIPPED: &[(&str, &str)] = &[
@@ -31,19 +22,14 @@ const SKIPPED_OF_NODE: &[(&str, &str)] = &[
     ("both_listeners_get_a_new", "it needs Paxos"),
     ("a_silent_peer_is_unreachable", "it needs Paxos"),
     ("does_not_vote_until_it_has", "only peers could tell of the loss"),
-    (
-        "recovers_whatever_it_has_noted",
-        "removing the watermark accepts a loss",
-    ),
+    ("recovers_whatever_it_has_noted", "removing the watermark accepts a loss"),
 ];
 
 impl Suite<'_> {
     pub(super) fn bft(&mut self) -> anyhow::Result<()> {
         let (root, programs) = (self.root, self.output_folder().join("release"));
         for page in PAGES.iter().map(|name| format!("docs/{name}.md")) {
-            self.check(&format!("{page} on BFT"), |_| {
-                manual_test::check_on(root, &page, &programs, true)
-            });
+            self.check(&format!("{page} on BFT"), |_| manual_test::check_on(root, &page, &programs, true));
         }
         self.tests_on_bft("cli", SKIPPED)?;
         self.tests_on_bft("cluster", SKIPPED_OF_NODE)
@@ -53,10 +39,7 @@ impl Suite<'_> {
         for (tests, reason) in skipped {
             println!("   not run on BFT: {tests}: {reason}");
         }
-        for (name, ignored) in [
-            ("tests on BFT", None),
-            ("tests of the full tier on BFT", Some("full_tier::")),
-        ] {
+        for (name, ignored) in [("tests on BFT", None), ("tests of the full tier on BFT", Some("full_tier::"))] {
             let mut runner = self.runner_for(&format!("--test {binary}"), ignored);
             runner.args(skipped.iter().flat_map(|(tests, _)| ["--skip", tests]));
             // The run on Raft has had the full depth. This one varies only the engine.

@@ -43,9 +43,7 @@ pub(crate) fn run(root: &Path, commit: &str) -> anyhow::Result<()> {
         suite.check("Python lints and types", |suite| lint::python(root, &suite.environment));
     }
     if changes.has_ending(&[".js", ".mjs", ".ts", ".mts"]) {
-        suite.check("JavaScript lints and types", |suite| {
-            lint::javascript(root, &suite.environment)
-        });
+        suite.check("JavaScript lints and types", |suite| lint::javascript(root, &suite.environment));
     }
     if changes.has_ending(&["Cargo.toml", "Cargo.lock", "deny.toml"]) {
         suite.check("licences, sources and direction of dependencies", Suite::supply_chain);
@@ -64,24 +62,13 @@ pub(crate) fn run(root: &Path, commit: &str) -> anyhow::Result<()> {
         suite.check(&page, |_| manual_test::check(root, &page, &programs));
     }
     println!("\n== left out; `cargo xtask test` runs these too");
-    changes
-        .left_out(&workspace.packages)
-        .iter()
-        .for_each(|line| println!("   {line}"));
+    changes.left_out(&workspace.packages).iter().for_each(|line| println!("   {line}"));
     suite.finish("changed files only")
 }
 
 /// Includes deleted files, and those that git does not track yet.
 fn changed_files(root: &Path, commit: &str) -> anyhow::Result<Vec<String>> {
-    let id = command::git(
-        root,
-        &[
-            "rev-parse",
-            "--verify",
-            "--end-of-options",
-            &format!("{commit}^{{commit}}"),
-        ],
-    );
+    let id = command::git(root, &["rev-parse", "--verify", "--end-of-options", &format!("{commit}^{{commit}}")]);
     let id =
         id.with_context(|| format!("`{commit}` is not a commit of this clone; give one such as HEAD~1 or main"))?;
     let git = |arguments: &[&str]| command::stdout(Command::new("git").args(arguments).current_dir(root));
@@ -102,14 +89,9 @@ impl<'w> Changes<'w> {
             let path = root.join(file);
             let within =
                 |package: &'w Package| Some((package, path.strip_prefix(package.manifest_path.parent()?).ok()?));
-            let innermost = packages
-                .iter()
-                .filter_map(within)
-                .min_by_key(|(_, rest)| rest.iter().count());
+            let innermost = packages.iter().filter_map(within).min_by_key(|(_, rest)| rest.iter().count());
             // The tests of xtask check the manual's links.
-            let for_links = packages
-                .iter()
-                .find(|package| package.name == "xtask" && file.ends_with(".md"));
+            let for_links = packages.iter().find(|package| package.name == "xtask" && file.ends_with(".md"));
             crates.extend(innermost.map(|(package, _)| package).into_iter().chain(for_links));
             if let Some((_, rest)) = innermost.filter(|(package, _)| LARGE.contains(&package.name.as_str())) {
                 subjects.extend(rest.iter().filter_map(|part| subject(part.to_str()?)));
@@ -117,11 +99,7 @@ impl<'w> Changes<'w> {
         }
         crates.sort_by_key(|package| &package.name);
         crates.dedup_by_key(|package| &package.name);
-        Self {
-            files,
-            crates,
-            subjects,
-        }
+        Self { files, crates, subjects }
     }
 
     fn has_ending(&self, endings: &[&str]) -> bool {
@@ -132,35 +110,24 @@ impl<'w> Changes<'w> {
     fn targets(&self, wanted: impl Fn(&Target) -> bool) -> BTreeSet<String> {
         let targets = self.crates.iter().flat_map(|package| &package.targets);
         let targets = targets.filter(|target| wanted(target) && target.name != OPTIONAL_EXAMPLE);
-        BTreeSet::from_iter(
-            targets.filter_map(|target| match target.kind.first()?.to_string().as_str() {
-                "lib" => Some("--lib".to_owned()),
-                "custom-build" => None,
-                kind => Some(format!("--{kind}={}", target.name)),
-            }),
-        )
+        BTreeSet::from_iter(targets.filter_map(|target| match target.kind.first()?.to_string().as_str() {
+            "lib" => Some("--lib".to_owned()),
+            "custom-build" => None,
+            kind => Some(format!("--{kind}={}", target.name)),
+        }))
     }
 
     /// The tests to run, as a filter of nextest.
     fn filter(&self) -> String {
         let large = LARGE.map(|name| format!("package({name})")).join(" | ");
-        let named = self
-            .subjects
-            .iter()
-            .map(|subject| format!(" | test(/(^|::|_){subject}/)"));
+        let named = self.subjects.iter().map(|subject| format!(" | test(/(^|::|_){subject}/)"));
         format!("not (kind(test) & ({large})){}", String::from_iter(named))
     }
 
     fn left_out(&self, packages: &[Package]) -> Vec<String> {
         let names = |packages: Vec<&Package>| Vec::from_iter(packages.iter().map(|it| it.name.as_str())).join(", ");
         let others = names(packages.iter().filter(|it| !self.crates.contains(it)).collect());
-        let large = names(
-            self.crates
-                .iter()
-                .copied()
-                .filter(|it| LARGE.contains(&it.name.as_str()))
-                .collect(),
-        );
+        let large = names(self.crates.iter().copied().filter(|it| LARGE.contains(&it.name.as_str())).collect());
         let subjects = Vec::from_iter(self.subjects.iter().map(String::as_str)).join(", ");
         let lines = [
             (!others.is_empty()).then(|| format!("the build, lints and tests of {others}")),
@@ -177,9 +144,7 @@ impl<'w> Changes<'w> {
 
 /// The word of a file's or a folder's name that tests are searched for: `rule` for `rules.rs`.
 fn subject(name: &str) -> Option<String> {
-    let stem = name
-        .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
-        .next()?;
+    let stem = name.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').next()?;
     let singular = stem.strip_suffix("ies").or(stem.strip_suffix('s')).unwrap_or(stem);
     (!singular.is_empty() && !STRUCTURAL.contains(&stem)).then(|| singular.to_lowercase())
 }
@@ -198,27 +163,18 @@ impl Suite<'_> {
         let (is_built, output) = command::run_captured(&mut build)?;
         ensure!(is_built, "the build has failed; see above");
         self.check("Rust lints", |_| {
-            ensure!(
-                !quick_rustc::has_warnings(&output.join("\n")),
-                "rustc or clippy has warnings; see above"
-            );
+            ensure!(!quick_rustc::has_warnings(&output.join("\n")), "rustc or clippy has warnings; see above");
             Ok(Outcome::Passed)
         });
         if !changes.targets(|target| target.is_lib() && target.doctest).is_empty() {
-            self.run_tests(
-                "examples in the API documentation",
-                cargo(self, "test --doc", BTreeSet::new()),
-            )?;
+            self.run_tests("examples in the API documentation", cargo(self, "test --doc", BTreeSet::new()))?;
         }
         let tests = changes.targets(|target| target.test);
         if tests.is_empty() {
             return Ok(());
         }
         let (command, options) = match setup::nextest() {
-            Some(_) => (
-                "nextest run",
-                ["--no-tests=pass".to_owned(), format!("-E={}", changes.filter())],
-            ),
+            Some(_) => ("nextest run", ["--no-tests=pass".to_owned(), format!("-E={}", changes.filter())]),
             None => ("test --no-fail-fast", ["--", "--test-threads=1"].map(str::to_owned)),
         };
         let mut runner = cargo(self, command, tests);
@@ -234,25 +190,12 @@ mod tests {
     #[test]
     fn a_file_selects_its_innermost_crate_and_names_the_tests_of_a_large_one() {
         let root = crate::workspace_root().unwrap();
-        let packages = MetadataCommand::new()
-            .current_dir(&root)
-            .no_deps()
-            .exec()
-            .unwrap()
-            .packages;
+        let packages = MetadataCommand::new().current_dir(&root).no_deps().exec().unwrap().packages;
         let changes = |files: &str| Changes::of(files.split(' ').map(str::to_owned).collect(), &root, &packages);
         for (files, crates, subjects) in [
             ("ledger/archive/src/lib.rs", "quipu-archive", ""),
-            (
-                "node/src/api/http.rs node/client/src/a.rs",
-                "quipu-client quipu-node",
-                "api http",
-            ),
-            (
-                "tools/src/commands/data/rules.rs tools/tests/it/policies.rs",
-                "quipu-tools",
-                "data polic rule",
-            ),
+            ("node/src/api/http.rs node/client/src/a.rs", "quipu-client quipu-node", "api http"),
+            ("tools/src/commands/data/rules.rs tools/tests/it/policies.rs", "quipu-tools", "data polic rule"),
             ("docs/rules.md", "xtask", ""),
             ("Cargo.lock nodes/a.rs", "", ""),
         ] {
@@ -265,22 +208,14 @@ mod tests {
         let tests = Vec::from_iter(node.targets(|target| target.test));
         assert_eq!(tests, ["--bin=quipu-node", "--lib", "--test=cluster", "--test=it"]);
         let unchecked = &node.left_out(&packages)[0];
-        assert!(
-            unchecked.contains("quipu-gateway") && !unchecked.contains("quipu-node"),
-            "{unchecked}"
-        );
+        assert!(unchecked.contains("quipu-gateway") && !unchecked.contains("quipu-node"), "{unchecked}");
 
-        let (sources, others): (Vec<_>, Vec<_>) = packages
-            .iter()
-            .partition(|it| FEATURE_SOURCES.contains(&it.name.as_str()));
+        let (sources, others): (Vec<_>, Vec<_>) =
+            packages.iter().partition(|it| FEATURE_SOURCES.contains(&it.name.as_str()));
         for target in sources.iter().flat_map(|package| &package.targets) {
             let mut namesakes = others.iter().flat_map(|package| &package.targets);
             let is_unique = namesakes.all(|other| (&other.name, &other.kind) != (&target.name, &target.kind));
-            assert!(
-                !target.is_lib() && (is_unique || target.is_custom_build()),
-                "{}",
-                target.name
-            );
+            assert!(!target.is_lib() && (is_unique || target.is_custom_build()), "{}", target.name);
         }
     }
 

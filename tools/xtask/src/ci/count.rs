@@ -54,11 +54,7 @@ impl Count {
 
 impl fmt::Display for Count {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            out,
-            "{} passed, {} failed, {} skipped",
-            self.passed, self.failed, self.skipped
-        )
+        write!(out, "{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped)
     }
 }
 
@@ -100,19 +96,13 @@ mod tests {
 
     #[test]
     fn a_test_that_cannot_run_is_skipped_but_fails_under_ci() {
-        for (is_ci, expected) in [
-            (false, "0 passed, 0 failed, 1 skipped"),
-            (true, "0 passed, 1 failed, 0 skipped"),
-        ] {
+        for (is_ci, expected) in [(false, "0 passed, 0 failed, 1 skipped"), (true, "0 passed, 1 failed, 0 skipped")] {
             let records = tempfile::NamedTempFile::new().unwrap();
             let mut child = Command::new(std::env::current_exe().unwrap());
             child.args(["--ignored", "child_that_cannot_run"]).env_remove("CI");
             child.envs(is_ci.then_some(("CI", "true")));
             let output = child.env(quipu_testkit::SKIPPED_FILE, records.path()).output().unwrap();
-            let lines: Vec<_> = String::from_utf8_lossy(&output.stdout)
-                .lines()
-                .map(str::to_owned)
-                .collect();
+            let lines: Vec<_> = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
             let mut count = Count::default();
             count.add_summaries(&lines);
             count.add_skipped(&std::fs::read_to_string(records.path()).unwrap());

@@ -19,10 +19,7 @@ pub(super) fn flip_one_byte(data: &Path, needles: &[String]) -> anyhow::Result<S
     let clear = files.iter().find_map(|(path, bytes)| {
         // Search the second half first, to hit a block in the middle of the chain and not the genesis block.
         let middle = middle(bytes);
-        let late = bytes
-            .get(middle..)
-            .and_then(|late| find_any(late, needles))
-            .map(|at| at.saturating_add(middle));
+        let late = bytes.get(middle..).and_then(|late| find_any(late, needles)).map(|at| at.saturating_add(middle));
         Some((path, bytes, late.or_else(|| find_any(bytes, needles))?))
     });
     let largest = || files.first().map(|(path, bytes)| (path, bytes, middle(bytes)));
@@ -41,10 +38,7 @@ fn files(data: &Path) -> anyhow::Result<Vec<(PathBuf, Vec<u8>)>> {
         let path = entry?.path();
         if path.is_dir() {
             found.extend(files(&path)?);
-        } else if path
-            .extension()
-            .is_some_and(|ending| ["sst", "blob", "log"].iter().any(|known| ending == *known))
-        {
+        } else if path.extension().is_some_and(|ending| ["sst", "blob", "log"].iter().any(|known| ending == *known)) {
             found.push((path.clone(), std::fs::read(path)?));
         }
     }
@@ -88,11 +82,8 @@ mod tests {
 
     #[test]
     fn a_record_in_a_table_of_bodies_comes_first() {
-        let place = flipped(&[
-            ("1.sst", b"a needle"),
-            ("2.sst", b"bodies needle"),
-            ("3.log", b"needle, and more text"),
-        ]);
+        let place =
+            flipped(&[("1.sst", b"a needle"), ("2.sst", b"bodies needle"), ("3.log", b"needle, and more text")]);
         assert_eq!(place, "byte 7 of 2.sst");
     }
 
@@ -103,18 +94,12 @@ mod tests {
 
     #[test]
     fn any_clear_record_comes_before_a_guess() {
-        assert_eq!(
-            flipped(&[("1.sst", b"bodies"), ("3.log", b"a needle")]),
-            "byte 2 of 3.log"
-        );
+        assert_eq!(flipped(&[("1.sst", b"bodies"), ("3.log", b"a needle")]), "byte 2 of 3.log");
     }
 
     #[test]
     fn without_a_clear_record_the_middle_of_the_bodies() {
-        assert_eq!(
-            flipped(&[("1.sst", b"bodies99"), ("3.log", b"0123456789")]),
-            "byte 4 of 1.sst"
-        );
+        assert_eq!(flipped(&[("1.sst", b"bodies99"), ("3.log", b"0123456789")]), "byte 4 of 1.sst");
     }
 
     #[test]

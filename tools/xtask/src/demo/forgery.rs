@@ -37,34 +37,13 @@ pub(super) fn run(runner: &Runner) -> anyhow::Result<()> {
     );
     // One more election makes the forged chain longer than the witnesses' own, and they then answer "behind".
     runner.show_failing_either(
-        &[
-            "receipt",
-            "get",
-            &id,
-            "--witnesses",
-            &policy,
-            "--out",
-            &format!("{forged}.2"),
-        ],
+        &["receipt", "get", &id, "--witnesses", &policy, "--out", &format!("{forged}.2")],
         VERIFICATION_FAILED,
         UNAVAILABLE,
     )?;
-    let witnessed = [
-        "--witnesses",
-        &policy,
-        "--cosignatures",
-        &format!("{honest}.cosignatures"),
-    ];
+    let witnessed = ["--witnesses", &policy, "--cosignatures", &format!("{honest}.cosignatures")];
     runner.show_failing(&[&verify[..], &witnessed].concat(), VERIFICATION_FAILED)?;
-    runner.json(&[
-        "receipt",
-        "verify",
-        &honest,
-        "--genesis",
-        &genesis,
-        "--witnesses",
-        &policy,
-    ])?;
+    runner.json(&["receipt", "verify", &honest, "--genesis", &genesis, "--witnesses", &policy])?;
     runner.json(&words("network down")).map(drop)
 }
 

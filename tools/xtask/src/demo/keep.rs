@@ -38,10 +38,7 @@ pub(super) fn restart(runner: &Runner) -> anyhow::Result<Instructions> {
 
 impl Instructions {
     pub(super) fn print(&self) {
-        println!(
-            "\nThe network is running. Its explorer is at {}\n\nTry:\n",
-            self.explorer
-        );
+        println!("\nThe network is running. Its explorer is at {}\n\nTry:\n", self.explorer);
         self.commands.iter().for_each(|command| println!("    {command}"));
         println!("\nTo stop it (its folder stays):\n\n    {}", self.stop);
     }

@@ -27,10 +27,7 @@ fn admit_organisations(runner: &Runner) -> anyhow::Result<()> {
         for file in [&administrator, &key] {
             runner.json(&["key", "generate", file])?;
         }
-        let (member, file) = (
-            format!("{member}={key}"),
-            runner.in_network(&format!("{organisation}.toml")),
-        );
+        let (member, file) = (format!("{member}={key}"), runner.in_network(&format!("{organisation}.toml")));
         let keys = ["--administrator", &administrator, "--member", &member];
         runner.json(&[&["genesis", "organisation", organisation, "--out", &file], &keys[..]].concat())?;
         runner.show(&["organisation", "add", &file])?;
@@ -63,10 +60,7 @@ fn pay(runner: &Runner) -> anyhow::Result<()> {
     runner.heading("A receipt proves the payment to anyone who has the genesis file");
     let statement = runner.json(&words(&format!("asset statement mill {ASSET}")))?;
     let transaction = text(&statement, "/postings/0/transaction")?;
-    let (receipt, genesis) = (
-        runner.in_network("invoice-17.receipt"),
-        runner.in_network("genesis.toml"),
-    );
+    let (receipt, genesis) = (runner.in_network("invoice-17.receipt"), runner.in_network("genesis.toml"));
     runner.json(&["receipt", "get", &transaction, "--out", &receipt])?;
     runner.show(&["receipt", "verify", &receipt, "--genesis", &genesis])
 }

@@ -49,10 +49,7 @@ impl Runner {
 
     /// A runner for another network, in the folder `name` beside this one's.
     pub(super) fn with_network(&self, name: &str) -> Self {
-        Runner {
-            network: Path::new(&self.network).with_file_name(name).display().to_string(),
-            ..self.clone()
-        }
+        Runner { network: Path::new(&self.network).with_file_name(name).display().to_string(), ..self.clone() }
     }
 
     pub(crate) fn heading(&self, title: &str) {
@@ -70,19 +67,14 @@ impl Runner {
     }
 
     fn variables(&self) -> [(&'static str, String); 2] {
-        [
-            ("QUIPU_NETWORK", self.network.clone()),
-            ("QUIPU_KEY", self.in_network("client.key")),
-        ]
+        [("QUIPU_NETWORK", self.network.clone()), ("QUIPU_KEY", self.in_network("client.key"))]
     }
 
     /// The shell lines that a user needs before the commands.
     pub(super) fn exports(&self) -> Vec<String> {
         let programs = self.quipu.parent().unwrap_or(Path::new(".")).to_string_lossy();
         let path = format!("export PATH={}:\"$PATH\"", command::shell_quote(&programs));
-        let others = self
-            .variables()
-            .map(|(name, value)| format!("export {name}={}", command::shell_quote(&value)));
+        let others = self.variables().map(|(name, value)| format!("export {name}={}", command::shell_quote(&value)));
         std::iter::once(path).chain(others).collect()
     }
 
@@ -125,10 +117,7 @@ impl Runner {
         // Use the shell's built-in `kill`, because not every machine has the program.
         let command = format!("kill -9 {pid}");
         println!("$ {command}");
-        ensure!(
-            command::succeeds(Command::new("sh").args(["-c", &command]))?,
-            "`{command}` failed"
-        );
+        ensure!(command::succeeds(Command::new("sh").args(["-c", &command]))?, "`{command}` failed");
         Ok(())
     }
 
@@ -181,9 +170,7 @@ impl Runner {
     /// Returns the last record of `file` in which `field` equals `value`.
     pub(super) fn last_record(&self, file: &str, field: &str, value: &str) -> anyhow::Result<Value> {
         let records = self.records(file)?;
-        let last = records
-            .into_iter()
-            .rfind(|record| record.get(field).and_then(Value::as_str) == Some(value));
+        let last = records.into_iter().rfind(|record| record.get(field).and_then(Value::as_str) == Some(value));
         last.with_context(|| format!("{file} has no record whose {field} is {value}"))
     }
 
@@ -191,11 +178,7 @@ impl Runner {
     pub(super) fn needles(&self, files: &[&str]) -> anyhow::Result<Vec<String>> {
         let mut needles = Vec::new();
         for file in files {
-            needles.extend(
-                self.records(file)?
-                    .iter()
-                    .filter_map(|record| text(record, "/sha256").ok()),
-            );
+            needles.extend(self.records(file)?.iter().filter_map(|record| text(record, "/sha256").ok()));
         }
         Ok(needles)
     }
@@ -241,10 +224,7 @@ impl BackgroundCommand {
 
 fn expect_exit(command_line: &str, exit: Option<i32>, code: i32) -> anyhow::Result<()> {
     let exit = exit.with_context(|| format!("`{command_line}` was killed by a signal"))?;
-    ensure!(
-        exit == code,
-        "`{command_line}` should exit with {code}, but exits with {exit}"
-    );
+    ensure!(exit == code, "`{command_line}` should exit with {code}, but exits with {exit}");
     Ok(())
 }
 

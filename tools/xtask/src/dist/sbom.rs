@@ -80,10 +80,7 @@ pub(super) fn document(inventory: &Inventory, timestamp: &str) -> anyhow::Result
         let mut depends_on = linked.dependencies.clone();
         if package.name.ends_with("-sys") && package.links.is_some() {
             let (bundled, version) = bundled_in(linked).with_context(|| {
-                format!(
-                    "cannot identify the native library in {id}; update BUNDLED in {}",
-                    file!()
-                )
+                format!("cannot identify the native library in {id}; update BUNDLED in {}", file!())
             })?;
             components.push(library("generic", bundled.name, &version, bundled.license, None));
             depends_on.insert(format!("{}@{version}", bundled.name));
@@ -124,9 +121,7 @@ fn library(kind: &str, name: &str, version: &str, license: &str, sha256: Option<
 }
 
 fn bundled_in(linked: &Crate) -> Option<(&'static Bundled, String)> {
-    let bundled = BUNDLED
-        .iter()
-        .find(|bundled| bundled.host_crate == linked.package.name.as_str())?;
+    let bundled = BUNDLED.iter().find(|bundled| bundled.host_crate == linked.package.name.as_str())?;
     let header = fs::read_to_string(linked.folder().join(bundled.header)).ok()?;
     Some((bundled, (bundled.version)(&header)?))
 }
@@ -164,11 +159,7 @@ mod tests {
         let edges = find("dependencies", "ref", host["bom-ref"].clone()).unwrap();
         assert_eq!(edges["dependsOn"], json!([sqlite["bom-ref"]]));
         for bundled in BUNDLED {
-            assert!(
-                sbom.to_string().contains(&format!("pkg:generic/{}@", bundled.name)),
-                "{}",
-                bundled.name
-            );
+            assert!(sbom.to_string().contains(&format!("pkg:generic/{}@", bundled.name)), "{}", bundled.name);
         }
     }
 }

@@ -11,9 +11,7 @@ use crate::setup::Purpose;
 use crate::{command, manual_test, package, setup};
 
 pub(super) fn check(release: &Release<'_>) -> anyhow::Result<Outcome> {
-    let Release {
-        root, folder, names, ..
-    } = release;
+    let Release { root, folder, names, .. } = release;
     let target = setup::target_directory(root)?;
     check_packages(release, &target)?;
 
@@ -26,16 +24,10 @@ pub(super) fn check(release: &Release<'_>) -> anyhow::Result<Outcome> {
 
     let can_mount = command::output_of("unshare", ["--pid", "--fork", "--mount-proc", "echo", "yes"]).is_some();
     if !setup::can_use_apt() || !can_mount {
-        return Ok(Outcome::Skipped(
-            "the chroot needs Debian, root and permission to mount /proc",
-        ));
+        return Ok(Outcome::Skipped("the chroot needs Debian, root and permission to mount /proc"));
     }
     let chroot = package::create_chroot()?;
-    command::run(
-        release
-            .tool("tar --extract --file", chroot.path())
-            .arg(folder.join(&names.tarball)),
-    )?;
+    command::run(release.tool("tar --extract --file", chroot.path()).arg(folder.join(&names.tarball)))?;
     // The tutorial runs first, while the tarball's programs are the only ones in the chroot.
     manual_test::check_in_chroot(chroot.path(), &tarball_folder(), "docs/tutorial.md")?;
     package::test_install(root, &folder.join(&names.debian), chroot.path())?;
@@ -53,14 +45,8 @@ fn check_packages(release: &Release<'_>, target: &Path) -> anyhow::Result<()> {
             .args(release.names.all().map(|name| release.folder.join(name)))
             .env("CHECKOUT", root)
             .env("LOCAL_PATHS", local_paths)
-            .env(
-                "COMPILED_EXAMPLE",
-                scratch.join(TYPESCRIPT).join("dist/example/hello.js"),
-            );
-        ensure!(
-            command::succeeds(&mut script)?,
-            "the test of the release's files failed; see above"
-        );
+            .env("COMPILED_EXAMPLE", scratch.join(TYPESCRIPT).join("dist/example/hello.js"));
+        ensure!(command::succeeds(&mut script)?, "the test of the release's files failed; see above");
         Ok(())
     })
 }

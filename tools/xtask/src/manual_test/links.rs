@@ -51,10 +51,7 @@ fn the_index_lists_every_page() {
             continue;
         };
         let link = format!("]({name})");
-        assert!(
-            rows.iter().any(|row| row.contains(&link)),
-            "add {page} to a table in {INDEX}"
-        );
+        assert!(rows.iter().any(|row| row.contains(&link)), "add {page} to a table in {INDEX}");
     }
 }
 
@@ -67,11 +64,7 @@ fn every_link_leads_to_a_file_and_a_heading() {
         for link in links.filter(|link| !link.contains("://")) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let here = root().join(&page);
-            let path = if file.is_empty() {
-                here
-            } else {
-                here.parent().unwrap().join(file)
-            };
+            let path = if file.is_empty() { here } else { here.parent().unwrap().join(file) };
             let has_anchor = || anchors(&std::fs::read_to_string(&path).unwrap()).contains(anchor);
             if !path.exists() || !anchor.is_empty() && !has_anchor() {
                 broken.push(format!("{page}: {link}"));
@@ -84,11 +77,7 @@ fn every_link_leads_to_a_file_and_a_heading() {
 #[test]
 fn every_cited_invariant_and_scenario_code_is_defined() {
     let page = read("docs/consensus.md");
-    let defined: BTreeSet<&str> = page
-        .lines()
-        .filter_map(|line| line.split('|').nth(1))
-        .map(str::trim)
-        .collect();
+    let defined: BTreeSet<&str> = page.lines().filter_map(|line| line.split('|').nth(1)).map(str::trim).collect();
     let pattern = "[ILP][0-9]{1,2}|[VPRMSDCHX]-[0-9]{1,2}r?";
     let arguments = ["grep", "-howE", pattern, "--", "*.rs", "consensus/tests/scenarios"];
     let cited = command::git(&root(), &arguments).unwrap();

@@ -72,11 +72,7 @@ fn match_line(expected: &[Token<'_>], actual: &str, bound: &Bindings) -> Option<
             Some(text) => match_line(rest, actual.strip_prefix(text.as_str())?, bound),
             None => {
                 let word = actual.split(' ').next().unwrap_or("").len();
-                let longest_first = ends()
-                    .filter(|end| (1..=word).contains(end))
-                    .collect::<Vec<_>>()
-                    .into_iter()
-                    .rev();
+                let longest_first = ends().filter(|end| (1..=word).contains(end)).collect::<Vec<_>>().into_iter().rev();
                 longest_first.into_iter().find_map(|end| {
                     let mut bound = bound.clone();
                     bound.insert((*name).to_owned(), actual.get(..end)?.to_owned());
@@ -92,11 +88,7 @@ fn tokenize(line: &str) -> Vec<Token<'_>> {
     let mut found = Vec::new();
     let (mut start, mut at) = (0, 0);
     while let Some(rest) = line.get(at..).filter(|rest| !rest.is_empty()) {
-        let token = if rest.starts_with("...") {
-            Some((Token::Anything, 3))
-        } else {
-            name(rest)
-        };
+        let token = if rest.starts_with("...") { Some((Token::Anything, 3)) } else { name(rest) };
         let Some((token, length)) = token else {
             at = at.saturating_add(rest.chars().next().map_or(1, char::len_utf8));
             continue;
@@ -151,18 +143,12 @@ mod tests {
         assert_eq!(check(&["<id>", "<id>"], &["a", "b"]), Err(1));
         assert!(check(&["<id>"], &["two words"]).is_err());
         assert!(check(&["<id>"], &[""]).is_err());
-        assert_eq!(
-            substitute("tx show <id> <other> ...", &bound),
-            "tx show abc <other> ..."
-        );
+        assert_eq!(substitute("tx show <id> <other> ...", &bound), "tx show abc <other> ...");
     }
 
     #[test]
     fn angle_brackets_without_a_name_are_text() {
         assert!(check(&["<KEY> < 3 ä"], &["<KEY> < 3 ä"]).is_ok());
-        assert_eq!(
-            tokenize("a<b-1>..."),
-            [Token::Text("a"), Token::Name("b-1"), Token::Anything]
-        );
+        assert_eq!(tokenize("a<b-1>..."), [Token::Text("a"), Token::Name("b-1"), Token::Anything]);
     }
 }

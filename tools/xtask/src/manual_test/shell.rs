@@ -39,25 +39,17 @@ impl Shell {
         write_browser(root, scratch.path())?;
         // Some tests run outside a checkout, where no tools have been installed.
         let target = setup::target_directory(root);
-        let installed = target
-            .map(|target| setup::interpreter_environment(&target))
-            .unwrap_or_default();
+        let installed = target.map(|target| setup::interpreter_environment(&target)).unwrap_or_default();
         let own_path = installed.iter().find(|(name, _)| name == "PATH");
         let path = own_path.map_or_else(|| std::env::var("PATH").unwrap_or_default(), |(_, path)| path.clone());
         let mut bash = Command::new("bash");
         bash.args(["--noprofile", "--norc"]).current_dir(folder);
         bash.envs(installed)
-            .env(
-                "PATH",
-                format!("{}:{}:{path}", scratch.path().display(), programs.display()),
-            )
+            .env("PATH", format!("{}:{}:{path}", scratch.path().display(), programs.display()))
             .env("LC_ALL", "C.UTF-8")
             .env("NO_COLOR", "1");
         for (name, _) in std::env::vars_os() {
-            if ["QUIPU_", "PG", "SSH_"]
-                .iter()
-                .any(|prefix| name.to_string_lossy().starts_with(prefix))
-            {
+            if ["QUIPU_", "PG", "SSH_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
                 bash.env_remove(name);
             }
         }
@@ -73,12 +65,9 @@ impl Shell {
     pub(super) fn in_chroot(chroot: &Path, folder: &str) -> anyhow::Result<Self> {
         let scratch = tempfile::tempdir_in(chroot)?;
         let mut bash = Command::new("unshare");
-        bash.args(["--pid", "--kill-child", "--mount-proc", "--root"])
-            .arg(chroot);
+        bash.args(["--pid", "--kill-child", "--mount-proc", "--root"]).arg(chroot);
         bash.args([&format!("--wd=/{folder}"), "bash", "--noprofile", "--norc"]);
-        bash.env_clear()
-            .env("PATH", format!("/{folder}/bin:/usr/bin:/bin"))
-            .env("LC_ALL", "C.UTF-8");
+        bash.env_clear().env("PATH", format!("/{folder}/bin:/usr/bin:/bin")).env("LC_ALL", "C.UTF-8");
         Self::start(bash, Path::new("/").join(scratch.path().strip_prefix(chroot)?), scratch)
     }
 
@@ -86,12 +75,7 @@ impl Shell {
         bash.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut shell = bash.spawn().context("cannot start `bash`")?;
         let input = shell.stdin.take().context("standard input is not piped")?;
-        Ok(Shell {
-            process: Process::adopt(shell),
-            input,
-            scratch,
-            scratch_in_shell,
-        })
+        Ok(Shell { process: Process::adopt(shell), input, scratch, scratch_in_shell })
     }
 
     /// Runs a command, and returns its exit code and its combined output.
@@ -102,20 +86,12 @@ impl Shell {
             self.scratch_in_shell.display(),
         );
         (&self.input).write_all(line.as_bytes()).context("the shell exited")?;
-        command::wait_until(
-            &format!("`{command}` ends"),
-            COMMAND_TIMEOUT,
-            Duration::from_millis(5),
-            || {
-                let (is_running, has_ended) = (self.process.exit_status().is_none(), exit.exists());
-                ensure!(is_running || has_ended, "the shell exited");
-                Ok(has_ended)
-            },
-        )?;
-        let code = std::fs::read_to_string(&exit)?
-            .trim()
-            .parse()
-            .context("the exit code is not a number")?;
+        command::wait_until(&format!("`{command}` ends"), COMMAND_TIMEOUT, Duration::from_millis(5), || {
+            let (is_running, has_ended) = (self.process.exit_status().is_none(), exit.exists());
+            ensure!(is_running || has_ended, "the shell exited");
+            Ok(has_ended)
+        })?;
+        let code = std::fs::read_to_string(&exit)?.trim().parse().context("the exit code is not a number")?;
         std::fs::remove_file(exit)?;
         Ok((code, String::from_utf8_lossy(&std::fs::read(output)?).into_owned()))
     }

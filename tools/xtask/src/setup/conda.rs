@@ -22,8 +22,7 @@ impl Tool {
     }
 
     pub(super) fn find(&self, target: &Path) -> Option<PathBuf> {
-        self.installed(target)
-            .or_else(|| quipu_testkit::find_program(self.program))
+        self.installed(target).or_else(|| quipu_testkit::find_program(self.program))
     }
 
     pub(super) fn install(&self, target: &Path) {
@@ -37,7 +36,5 @@ impl Tool {
 
 /// The programs that are installed in the target folder.
 pub(super) fn installed(target: &Path) -> impl Iterator<Item = PathBuf> {
-    [ACTIONLINT, GO, HELM, KUBE_APISERVER, KUBECTL, SHELLCHECK]
-        .into_iter()
-        .filter_map(|tool| tool.installed(target))
+    [ACTIONLINT, GO, HELM, KUBE_APISERVER, KUBECTL, SHELLCHECK].into_iter().filter_map(|tool| tool.installed(target))
 }

@@ -19,12 +19,8 @@ const SEAWEEDFS: &str = "seaweedfs=4.09";
 const OPENSSH: &str = "openssh=10.5p1";
 const CYCLONEDX: &str = "cyclonedx-python-lib[json-validation]==11.12.0";
 /// The generator, and what the Python clients that it generates import.
-const OPENAPI_GENERATOR: [&str; 4] = [
-    "openapi-generator-cli==7.26.0",
-    "pydantic==2.13.4",
-    "python-dateutil==2.9.0.post0",
-    "urllib3==2.8.1",
-];
+const OPENAPI_GENERATOR: [&str; 4] =
+    ["openapi-generator-cli==7.26.0", "pydantic==2.13.4", "python-dateutil==2.9.0.post0", "urllib3==2.8.1"];
 
 /// `cargo deb`, which makes the package.
 pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
@@ -88,9 +84,7 @@ fn find(name: &str, folder: &Path) -> Option<PathBuf> {
 /// The first of `programs` that succeeds with `argument`.
 fn first_that_runs(programs: impl IntoIterator<Item = PathBuf>, argument: &str) -> Option<PathBuf> {
     let run = |program: &PathBuf| Command::new(program).arg(argument).output();
-    programs
-        .into_iter()
-        .find(|program| run(program).is_ok_and(|output| output.status.success()))
+    programs.into_iter().find(|program| run(program).is_ok_and(|output| output.status.success()))
 }
 
 pub(super) fn install_cargo_deb(target: &Path) {
@@ -156,16 +150,7 @@ pub(super) fn from_conda_forge(package: &str, folder: &Path) -> bool {
 /// Installs a Rust program into `folder`. It is not optimised, because it runs for less time than that would take.
 fn compile(package: &str, features: &str, folder: &Path) {
     let mut cargo = command::cargo(&std::env::temp_dir(), &[]);
-    cargo.args([
-        "install",
-        "--quiet",
-        "--locked",
-        "--no-default-features",
-        "--features",
-        features,
-        package,
-        "--root",
-    ]);
+    cargo.args(["install", "--quiet", "--locked", "--no-default-features", "--features", features, package, "--root"]);
     cargo.arg(folder).env_remove("CARGO_TARGET_DIR");
     super::run_with_retries(cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"));
 }
@@ -226,11 +211,7 @@ fn run_apt_script(script: &str, folder: &Path) {
         super::apt(&["update", "-qq"]);
     }
     super::run_with_retries(
-        Command::new("sh")
-            .args(["-c", script])
-            .env("LC_ALL", "C")
-            .current_dir(folder)
-            .stderr(Stdio::null()),
+        Command::new("sh").args(["-c", script]).env("LC_ALL", "C").current_dir(folder).stderr(Stdio::null()),
     );
 }
 

@@ -38,10 +38,7 @@ fn system_node() -> Option<String> {
 /// Lists the package folders, if all of them are installed as their lock files specify.
 pub(super) fn packages(folders: &[&str]) -> Option<String> {
     let root = crate::workspace_root().ok()?;
-    folders
-        .iter()
-        .all(|folder| is_installed(&root.join(folder)))
-        .then(|| folders.join(", "))
+    folders.iter().all(|folder| is_installed(&root.join(folder))).then(|| folders.join(", "))
 }
 
 /// The folder to put on the `PATH` if the system's Node.js is missing or too old.
@@ -109,9 +106,7 @@ fn supported_version(program: &str) -> Option<String> {
 
 fn is_supported(version: &str) -> bool {
     let major = version.trim_start_matches('v').split('.').next();
-    major
-        .and_then(|major| major.parse().ok())
-        .is_some_and(|major: u32| major >= MIN_NODE_VERSION)
+    major.and_then(|major| major.parse().ok()).is_some_and(|major: u32| major >= MIN_NODE_VERSION)
 }
 
 fn bin(target: &Path) -> PathBuf {

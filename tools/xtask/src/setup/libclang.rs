@@ -92,18 +92,15 @@ fn has_libclang(directory: &Path) -> bool {
     let Ok(entries) = std::fs::read_dir(directory) else {
         return false;
     };
-    entries
-        .flatten()
-        .any(|entry| is_libclang(&entry.file_name().to_string_lossy()))
+    entries.flatten().any(|entry| is_libclang(&entry.file_name().to_string_lossy()))
 }
 
 fn is_libclang(name: &str) -> bool {
     let Some(rest) = name.strip_prefix("libclang") else {
         return false;
     };
-    let version = rest.strip_prefix('-').map_or(rest, |rest| {
-        rest.trim_start_matches(|c: char| c.is_numeric() || c == '.')
-    });
+    let version =
+        rest.strip_prefix('-').map_or(rest, |rest| rest.trim_start_matches(|c: char| c.is_numeric() || c == '.'));
     rest == ".dylib" || version == "so" || version.starts_with(".so") || version.starts_with("so.")
 }
 
@@ -112,11 +109,7 @@ fn expand(pattern: &str) -> Vec<PathBuf> {
     let mut paths = vec![PathBuf::from("/")];
     for part in pattern.split('/').filter(|part| !part.is_empty()) {
         paths = match part.split_once('*') {
-            None => paths
-                .iter()
-                .map(|path| path.join(part))
-                .filter(|path| path.exists())
-                .collect(),
+            None => paths.iter().map(|path| path.join(part)).filter(|path| path.exists()).collect(),
             Some((before, after)) => paths.iter().flat_map(|path| matching(path, before, after)).collect(),
         };
     }
@@ -124,15 +117,11 @@ fn expand(pattern: &str) -> Vec<PathBuf> {
 }
 
 fn matching(directory: &Path, before: &str, after: &str) -> Vec<PathBuf> {
-    let names = std::fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(|entry| {
-            let name = entry.file_name();
-            let name = name.to_string_lossy();
-            name.strip_prefix(before).is_some_and(|rest| rest.ends_with(after))
-        });
+    let names = std::fs::read_dir(directory).into_iter().flatten().flatten().filter(|entry| {
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        name.strip_prefix(before).is_some_and(|rest| rest.ends_with(after))
+    });
     names.map(|entry| entry.path()).collect()
 }
 
@@ -142,13 +131,7 @@ mod tests {
 
     #[test]
     fn names_of_the_library() {
-        for name in [
-            "libclang.so",
-            "libclang-14.so",
-            "libclang.so.1",
-            "libclang-14.0.6.so",
-            "libclang-14.so.13",
-        ] {
+        for name in ["libclang.so", "libclang-14.so", "libclang.so.1", "libclang-14.0.6.so", "libclang-14.so.13"] {
             assert!(is_libclang(name), "{name}");
         }
         for name in ["libclang-cpp.so.14", "libclang_rt.asan.so", "libclangAST.a", "libc.so"] {
@@ -174,9 +157,6 @@ mod tests {
         }
         let mut found = expand(&format!("{}/llvm-*/lib", target.path().display()));
         found.sort();
-        assert_eq!(
-            found,
-            ["llvm-14/lib", "llvm-18/lib"].map(|name| target.path().join(name))
-        );
+        assert_eq!(found, ["llvm-14/lib", "llvm-18/lib"].map(|name| target.path().join(name)));
     }
 }

@@ -81,11 +81,7 @@ pub(super) const BUILD: &[Need] = &[
     },
 ];
 
-const DPKG_DEV: Need = program!(
-    "dpkg-dev",
-    "finds the libraries that the package depends on",
-    "dpkg-shlibdeps"
-);
+const DPKG_DEV: Need = program!("dpkg-dev", "finds the libraries that the package depends on", "dpkg-shlibdeps");
 
 const CARGO_DEB: Need = Need {
     name: "cargo-deb",
@@ -122,19 +118,13 @@ const HELM: Need = conda_forge!(conda::HELM, "packages and renders the chart");
 pub(super) const PACKAGE: &[Need] = &[DPKG_DEV, CARGO_DEB];
 
 pub(super) const TESTS: &[Need] = &[
-    required(debian("openssl", "reads our key files in a test", |_| {
-        version("openssl", &["version"])
-    })),
+    required(debian("openssl", "reads our key files in a test", |_| version("openssl", &["version"]))),
     program!("curl", "runs the manual's HTTP examples"),
-    debian("openssh-client", "holds keys in its agent", |_| {
-        location(quipu_testkit::find_program("ssh-agent"))
-    }),
+    debian("openssh-client", "holds keys in its agent", |_| location(quipu_testkit::find_program("ssh-agent"))),
     program!("sqlite3", "runs the manual's SQL queries"),
     program!("age", "opens a vault file in a test"),
     program!("strace", "simulates power cuts and disk errors"),
-    debian("iproute2", "puts nodes into network namespaces", |_| {
-        version("ip", &["-V"])
-    }),
+    debian("iproute2", "puts nodes into network namespaces", |_| version("ip", &["-V"])),
     debian("libfaketime", "gives nodes wrong clocks", |_| faketime()),
     program!("qemu-user", "emulates old processors", "qemu-x86_64"),
     program!("chromium", "tests the explorer"),
@@ -231,11 +221,7 @@ pub(super) const FULL_TIER: &[Need] = &[
     HELM,
     conda_forge!(conda::KUBE_APISERVER, "validates the chart's objects"),
     conda_forge!(conda::KUBECTL, "sends those objects to kube-apiserver"),
-    Need {
-        why: "stores the objects of kube-apiserver",
-        optional: true,
-        ..ETCD
-    },
+    Need { why: "stores the objects of kube-apiserver", optional: true, ..ETCD },
     Need {
         name: "PgBouncer",
         why: "is the connection pooler in a test of the SQL mirror",
@@ -251,15 +237,11 @@ pub(super) const FULL_TIER: &[Need] = &[
     Need {
         name: "JDK",
         advice: "put the java and javac of a JDK 17 or later on the PATH",
-        ..debian(
-            "default-jdk-headless",
-            "runs the Java example and openapi-generator",
-            |_| version("javac", &["--release", "17", "--version"]),
-        )
+        ..debian("default-jdk-headless", "runs the Java example and openapi-generator", |_| {
+            version("javac", &["--release", "17", "--version"])
+        })
     },
-    debian("checkstyle", "lints the Java example", |_| {
-        location(quipu_testkit::find_program("checkstyle"))
-    }),
+    debian("checkstyle", "lints the Java example", |_| location(quipu_testkit::find_program("checkstyle"))),
     Need {
         name: "openapi-generator",
         why: "generates a client of the gateway in a test",
@@ -304,12 +286,7 @@ pub(super) const BOOK: &[Need] = &[
     },
 ];
 
-pub(super) const DIST: &[Need] = &[
-    required(DPKG_DEV),
-    required(CARGO_DEB),
-    required(PYTHON_PACKAGES),
-    required(HELM),
-];
+pub(super) const DIST: &[Need] = &[required(DPKG_DEV), required(CARGO_DEB), required(PYTHON_PACKAGES), required(HELM)];
 
 pub(super) const SBOM: &[Need] = &[Need {
     name: "CycloneDX",
@@ -398,10 +375,7 @@ pub(super) const SEMVER: &[Need] = &[Need {
 }];
 
 const fn required(need: Need) -> Need {
-    Need {
-        optional: false,
-        ..need
-    }
+    Need { optional: false, ..need }
 }
 
 /// An optional need that only a system package provides.
@@ -424,10 +398,7 @@ pub(crate) fn nextest() -> Option<String> {
 
 /// The first line that a program prints.
 fn version(program: &str, arguments: &[&str]) -> Option<String> {
-    command::output_of(program, arguments)?
-        .lines()
-        .next()
-        .map(str::to_owned)
+    command::output_of(program, arguments)?.lines().next().map(str::to_owned)
 }
 
 fn location(program: Option<PathBuf>) -> Option<String> {

@@ -40,18 +40,12 @@ pub(super) fn environment(target: &Path) -> Environment {
     let paths = std::iter::once(packages).chain(std::env::split_paths(&others));
     let joined = std::env::join_paths(paths.filter(|path| !path.as_os_str().is_empty()));
     let joined = joined.ok().and_then(|paths: OsString| paths.into_string().ok());
-    joined
-        .map(|paths| ("PYTHONPATH".to_owned(), paths))
-        .into_iter()
-        .collect()
+    joined.map(|paths| ("PYTHONPATH".to_owned(), paths)).into_iter().collect()
 }
 
 /// The folder of the real `python3`. Tests start it hundreds of times, and a shim like pyenv's takes longer than it.
 pub(super) fn folder() -> Option<PathBuf> {
-    let program = PathBuf::from(command::output_of(
-        "python3",
-        ["-c", "import sys; print(sys.executable)"],
-    )?);
+    let program = PathBuf::from(command::output_of("python3", ["-c", "import sys; print(sys.executable)"])?);
     let folder = program.parent().filter(|folder| folder.join("python3").is_file())?;
     // A system folder must not move to the front of the PATH, where it would hide other programs.
     let on_path = std::env::split_paths(&std::env::var_os("PATH")?).any(|listed| listed == folder);

@@ -32,9 +32,7 @@ pub(crate) fn install(folder: &Path, compiler: Compiler) -> anyhow::Result<PathB
 /// Whether cargo's output reports a warning of the compiler. Cargo repeats those of crates that are already built.
 pub(crate) fn has_warnings(output: &str) -> bool {
     // For example: warning: `quipu-node` (lib) generated 1 warning
-    output
-        .lines()
-        .any(|line| line.contains("warning") && line.contains(") generated "))
+    output.lines().any(|line| line.contains("warning") && line.contains(") generated "))
 }
 
 #[cfg(test)]
@@ -51,11 +49,7 @@ mod tests {
         let manifest = "package.name = 'a'\nlib.path = 'a.rs'\nlints.clippy.unwrap_used = 'warn'\n[workspace]";
         fs::write(dir.path().join("Cargo.toml"), manifest).unwrap();
         fs::write(dir.path().join("a.rs"), "pub fn f(x: Option<u8>) -> u8 { x.unwrap() }").unwrap();
-        for (compiler, warns) in [
-            (Compiler::Rustc, false),
-            (Compiler::Clippy, true),
-            (Compiler::Clippy, true),
-        ] {
+        for (compiler, warns) in [(Compiler::Rustc, false), (Compiler::Clippy, true), (Compiler::Clippy, true)] {
             let mut cargo = command::cargo(dir.path(), &[]);
             cargo.args(["build", "--release", "--target-dir", "target"]);
             cargo.env("RUSTC_WORKSPACE_WRAPPER", install(dir.path(), compiler).unwrap());

@@ -28,11 +28,7 @@ mod tests {
         let (folder, next) = (install(dir.path()).unwrap(), dir.path().to_owned());
         std::os::unix::fs::symlink("/usr/bin/printenv", next.join("c++")).unwrap();
         let (_, path) = super::super::path_with(&[folder.clone(), next.clone()]);
-        let output = Command::new("sh")
-            .args(["-c", "c++ PATH"])
-            .env("PATH", path)
-            .output()
-            .unwrap();
+        let output = Command::new("sh").args(["-c", "c++ PATH"]).env("PATH", path).output().unwrap();
         let seen = String::from_utf8(output.stdout).unwrap();
         assert_eq!(seen.split(':').next().map(Path::new), Some(next.as_path()));
     }

@@ -20,10 +20,7 @@ pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     let members = command::cargo_tree(root, &["--workspace", "--depth", "0"])?;
     let mut problems = Vec::new();
     for (member, package) in FORBIDDEN.into_iter().filter(|(member, _)| lists(&members, member)) {
-        let tree = command::cargo_tree(
-            root,
-            &["--package", member, "--all-features", "--edges", "normal,build"],
-        )?;
+        let tree = command::cargo_tree(root, &["--package", member, "--all-features", "--edges", "normal,build"])?;
         if lists(&tree, package) {
             problems.push(format!(
                 "`{member}` must not depend on `{package}`; see `cargo tree -p {member} --all-features -i {package}`"

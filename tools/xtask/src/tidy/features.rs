@@ -10,10 +10,8 @@ use crate::command;
 
 /// The `cargo tree` edges of the programs, and of the programs with their tests. The second pair leaves out procedural
 /// macros: if one of them used a package with the tests' features, that would hide the difference.
-const EDGES: [(&str, &str); 2] = [
-    ("normal,build", "normal,build,dev"),
-    ("normal,no-proc-macro", "normal,dev,no-proc-macro"),
-];
+const EDGES: [(&str, &str); 2] =
+    [("normal,build", "normal,build,dev"), ("normal,no-proc-macro", "normal,dev,no-proc-macro")];
 
 /// Finds the dependencies that the tests, or an install of both programs, would compile a second time.
 pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
@@ -50,9 +48,7 @@ fn built_twice(programs: &str, with_tests: &str) -> BTreeMap<String, String> {
     let mut again = BTreeMap::new();
     for (package, features) in programs.difference(&with_tests) {
         let others = with_tests.difference(&programs).filter(|(name, _)| name == package);
-        let more: BTreeSet<&str> = others
-            .flat_map(|(_, more)| more.difference(features).copied())
-            .collect();
+        let more: BTreeSet<&str> = others.flat_map(|(_, more)| more.difference(features).copied()).collect();
         let more: Vec<&str> = more.into_iter().collect();
         again.insert((*package).to_owned(), more.join(", "));
     }
@@ -78,11 +74,7 @@ mod tests {
         let programs = "quipu v0.1.0 (/a)||\nserde v1.0.0|derive,std|\nsyn v2.0.0|full|\nsyn v2.0.0|| (*)\n";
         let more = format!("{programs}insta v1.0.0|json|\n");
         assert_eq!(built_twice(programs, &more), BTreeMap::new());
-        let again = |from, to| {
-            built_twice(programs, &programs.replace(from, to))
-                .into_iter()
-                .collect::<Vec<_>>()
-        };
+        let again = |from, to| built_twice(programs, &programs.replace(from, to)).into_iter().collect::<Vec<_>>();
         let named = |package: &str, features: &str| vec![(package.to_owned(), features.to_owned())];
         assert_eq!(again("derive,std", "derive,rc,std"), named("serde v1.0.0", "rc"));
         assert_eq!(again("||", "|fold|").last(), named("syn v2.0.0", "fold").last());

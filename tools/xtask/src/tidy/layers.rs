@@ -49,11 +49,7 @@ const LAYERS: &[Layers] = &[
             "id_map rate_limiter",
         ],
     },
-    Layers {
-        source: "node/src",
-        parent: &["api"],
-        order: &["admin", "http", "service"],
-    },
+    Layers { source: "node/src", parent: &["api"], order: &["admin", "http", "service"] },
     Layers {
         source: "node/ring/src",
         parent: &[],
@@ -84,17 +80,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "tools/src",
         parent: &[],
-        order: &[
-            "main",
-            "cli",
-            "commands",
-            "rpc",
-            "session",
-            "args input",
-            "output",
-            "used_files",
-            "error",
-        ],
+        order: &["main", "cli", "commands", "rpc", "session", "args input", "output", "used_files", "error"],
     },
     Layers {
         source: "tools/src",
@@ -104,41 +90,21 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "ledger/src",
         parent: &[],
-        order: &[
-            "copies",
-            "storage",
-            "execution",
-            "applications",
-            "proofs",
-            "chain",
-            "encoding",
-        ],
+        order: &["copies", "storage", "execution", "applications", "proofs", "chain", "encoding"],
     },
     Layers {
         source: "ledger/src",
         parent: &["copies"],
         order: &["transfer", "verify", "backup export snapshot", "finding"],
     },
-    Layers {
-        source: "ledger/src",
-        parent: &["storage"],
-        order: &["prover", "store", "atomic_file sync"],
-    },
-    Layers {
-        source: "ledger/src",
-        parent: &["execution"],
-        order: &["execute", "recorded", "governance"],
-    },
+    Layers { source: "ledger/src", parent: &["storage"], order: &["prover", "store", "atomic_file sync"] },
+    Layers { source: "ledger/src", parent: &["execution"], order: &["execute", "recorded", "governance"] },
     Layers {
         source: "ledger/src",
         parent: &["applications"],
         order: &["rule_list step", "intent link shard", "asset", "cel policy"],
     },
-    Layers {
-        source: "ledger/src",
-        parent: &["proofs"],
-        order: &["evidence proof", "journal receipt witness"],
-    },
+    Layers { source: "ledger/src", parent: &["proofs"], order: &["evidence proof", "journal receipt witness"] },
     Layers {
         source: "ledger/src",
         parent: &["chain"],
@@ -150,11 +116,7 @@ const LAYERS: &[Layers] = &[
             "level operation result vote",
         ],
     },
-    Layers {
-        source: "ledger/src",
-        parent: &["encoding"],
-        order: &["codec display limits"],
-    },
+    Layers { source: "ledger/src", parent: &["encoding"], order: &["codec display limits"] },
     Layers {
         source: "ledger/src",
         parent: &["storage", "store"],
@@ -220,9 +182,7 @@ impl Layers {
     /// The layer of a module, counted from the top, and its group in that layer.
     fn position(&self, name: &str) -> Option<(usize, &'static str)> {
         self.order.iter().enumerate().find_map(|(depth, layer)| {
-            let group = layer
-                .split(' ')
-                .find(|group| group.split('+').any(|member| member == name));
+            let group = layer.split(' ').find(|group| group.split('+').any(|member| member == name));
             group.map(|group| (depth, group))
         })
     }
@@ -239,15 +199,9 @@ impl Layers {
         };
         let from = self.child(&module).unwrap_or_default().to_owned();
         let Some((depth, group)) = self.position(&from) else {
-            return Ok(vec![format!(
-                "{file}: `{from}` has no layer; add it to the table in {}",
-                file!()
-            )]);
+            return Ok(vec![format!("{file}: `{from}` has no layer; add it to the table in {}", file!())]);
         };
-        let mut imports = Imports {
-            module,
-            found: Vec::new(),
-        };
+        let mut imports = Imports { module, found: Vec::new() };
         imports.visit_file(&syn::parse_file(source).with_context(|| format!("cannot parse {file}"))?);
         let problems = imports.found.iter().filter_map(|(line, path)| {
             let to = self.child(path)?;
@@ -278,10 +232,7 @@ struct Imports {
 
 impl Imports {
     fn add(&mut self, segments: &[&Ident]) {
-        let Some(first) = segments
-            .first()
-            .filter(|first| **first == "crate" || **first == "super")
-        else {
+        let Some(first) = segments.first().filter(|first| **first == "crate" || **first == "super") else {
             return;
         };
         let mut path = self.module.clone();
@@ -308,9 +259,7 @@ impl Imports {
 
 /// Whether `#[name(argument)]` is among `attributes`.
 fn has_attribute(attributes: &[Attribute], name: &str, argument: &str) -> bool {
-    let mut lists = attributes
-        .iter()
-        .filter_map(|attribute| attribute.meta.require_list().ok());
+    let mut lists = attributes.iter().filter_map(|attribute| attribute.meta.require_list().ok());
     lists.any(|list| list.path.is_ident(name) && list.tokens.to_string() == argument)
 }
 
@@ -342,11 +291,7 @@ impl Visit<'_> for Imports {
 mod tests {
     use super::*;
 
-    const SAMPLE: Layers = Layers {
-        source: "src",
-        parent: &[],
-        order: &["top", "left right a+b", "bottom"],
-    };
+    const SAMPLE: Layers = Layers { source: "src", parent: &[], order: &["top", "left right a+b", "bottom"] };
 
     #[test]
     fn only_imports_from_lower_layers_pass() {
@@ -375,9 +320,7 @@ mod tests {
     #[test]
     fn a_re_export_at_the_root_does_not_bypass_the_layers() {
         let problems = |source| {
-            let found = LAYERS
-                .iter()
-                .map(|layers| layers.check_file("ledger/src/chain/vote.rs", source));
+            let found = LAYERS.iter().map(|layers| layers.check_file("ledger/src/chain/vote.rs", source));
             found.map(|problems| problems.unwrap().len()).sum::<usize>()
         };
         assert_eq!(problems("use crate::store::Store;"), 1);

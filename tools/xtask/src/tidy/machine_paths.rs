@@ -29,8 +29,7 @@ pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
 fn has_machine_path(line: &str) -> bool {
     let continues_a_path = |character: char| character.is_alphanumeric() || "._-/}>)$".contains(character);
     FOLDERS.iter().any(|folder| {
-        line.match_indices(&format!("/{folder}/"))
-            .any(|(at, _)| !line.split_at(at).0.ends_with(continues_a_path))
+        line.match_indices(&format!("/{folder}/")).any(|(at, _)| !line.split_at(at).0.ends_with(continues_a_path))
     })
 }
 

@@ -22,10 +22,7 @@ const UNTYPED: &str = "
 pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();
     for file in command::git_files(root)? {
-        if let Some(module) = file
-            .strip_prefix("tools/src/")
-            .and_then(|path| path.strip_suffix(".rs"))
-        {
+        if let Some(module) = file.strip_prefix("tools/src/").and_then(|path| path.strip_suffix(".rs")) {
             let source = std::fs::read_to_string(root.join(&file))?;
             problems.extend(problem(module, &source).map(|problem| format!("{file}: {problem}")));
         }
@@ -41,10 +38,7 @@ fn problem(module: &str, source: &str) -> Option<&'static str> {
         (true, false) => {
             Some("replace `json!` with a type that derives `Serialize`; see Views in docs/architecture.md")
         }
-        (false, true) => Some(concat!(
-            "it no longer uses `json!`; remove it from the list in ",
-            file!()
-        )),
+        (false, true) => Some(concat!("it no longer uses `json!`; remove it from the list in ", file!())),
         _ => None,
     }
 }

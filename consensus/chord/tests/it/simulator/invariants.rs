@@ -47,9 +47,7 @@ pub(crate) fn may_fail<R: Rules>(ring: &[&Chord<Peer, R>], victim: &Peer, list_l
         let last = member.successors().last().unwrap();
         peer.position.is_between(member.own().position, last.position) && !member.successors().contains(peer)
     };
-    let principals = rest
-        .iter()
-        .filter(|peer| !rest.iter().any(|member| skips(member, peer.own())));
+    let principals = rest.iter().filter(|peer| !rest.iter().any(|member| skips(member, peer.own())));
     principals.count() > list_length && rest.iter().all(|member| best_successor(member, &rest).is_some())
 }
 
@@ -72,10 +70,7 @@ pub(crate) fn describe<R: Rules>(peer: &Chord<Peer, R>) -> String {
 
 /// The peers that have joined.
 fn members<'r, R: Rules>(ring: &[&'r Chord<Peer, R>]) -> Vec<&'r Chord<Peer, R>> {
-    ring.iter()
-        .copied()
-        .filter(|peer| !peer.successors().is_empty())
-        .collect()
+    ring.iter().copied().filter(|peer| !peer.successors().is_empty()).collect()
 }
 
 /// The index of the first live member in the successor list of `peer`.

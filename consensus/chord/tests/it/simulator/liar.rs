@@ -7,10 +7,8 @@ use super::world::Peer;
 
 /// Spoils an honest response to a request about `key`. `anyone` returns the true contact of a random peer.
 pub(crate) fn falsify(response: &mut Response<Peer>, key: Position, rng: &mut Rng, anyone: impl Fn(&mut Rng) -> Peer) {
-    let invented = |rng: &mut Rng, offset: i64| Peer {
-        position: Position(key.0.wrapping_add_signed(offset)),
-        ..anyone(rng)
-    };
+    let invented =
+        |rng: &mut Rng, offset: i64| Peer { position: Position(key.0.wrapping_add_signed(offset)), ..anyone(rng) };
     response.closer.clear();
     match rng.below(6) {
         // Pretends to be alone.

@@ -74,16 +74,9 @@ impl RepairTask {
             Step::Peer(peer) => {
                 let is_reached = world.reaches(Some(self.host), peer);
                 let other = &world.hosts[peer.host];
-                let copy = if is_reached {
-                    other.spot_check(self.segment)
-                } else {
-                    CopyState::Unusable
-                };
+                let copy = if is_reached { other.spot_check(self.segment) } else { CopyState::Unusable };
                 self.peers.push(peer);
-                self.candidates.push(Candidate {
-                    organisation: other.organisation,
-                    copy,
-                });
+                self.candidates.push(Candidate { organisation: other.organisation, copy });
                 if is_enough(&self.candidates) {
                     self.stage = Stage::Deciding;
                 }
@@ -170,11 +163,7 @@ impl World {
 
     /// Runs one repair pass of every host, one after the other, in no simulated time.
     pub(crate) fn repair_all(&mut self) -> Result<(), String> {
-        let tasks: Vec<RepairTask> = self
-            .live()
-            .into_iter()
-            .flat_map(|host| self.repair_tasks(host))
-            .collect();
+        let tasks: Vec<RepairTask> = self.live().into_iter().flat_map(|host| self.repair_tasks(host)).collect();
         for mut task in tasks {
             while task.step(self)? {}
         }
@@ -201,9 +190,7 @@ impl World {
     /// The segments that at least one host serves.
     pub(crate) fn surviving(&self) -> Vec<usize> {
         let copies = self.copies();
-        (0..copies.len())
-            .filter(|segment| !copies[*segment].is_empty())
-            .collect()
+        (0..copies.len()).filter(|segment| !copies[*segment].is_empty()).collect()
     }
 
     /// Checks that a client finds each of `segments`, starting from a random peer that does not misroute.
@@ -245,10 +232,7 @@ impl World {
             }
             expected.sort_unstable();
             if copies[segment] != expected {
-                return Err(format!(
-                    "segment {segment} is on {:?}, not on {expected:?}",
-                    copies[segment]
-                ));
+                return Err(format!("segment {segment} is on {:?}, not on {expected:?}", copies[segment]));
             }
         }
         Ok(())

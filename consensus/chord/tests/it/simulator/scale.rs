@@ -87,10 +87,7 @@ pub(crate) fn measure(size: usize, joins: usize, seed: u64) -> Result<Row, Strin
     if mean_hops > hop_limit(size) {
         return Err(format!("lookups take too many hops: {row}"));
     }
-    if ![first_holders_changed, copies_moved]
-        .iter()
-        .all(|share| (0.5..2.0).contains(share))
-    {
+    if ![first_holders_changed, copies_moved].iter().all(|share| (0.5..2.0).contains(share)) {
         return Err(format!("a join does not move about 1/n: {row}"));
     }
     Ok(row)

@@ -132,11 +132,7 @@ impl World {
     pub(crate) fn add_host(&mut self) -> usize {
         let host = self.hosts.len();
         self.hosts.push(Host {
-            peer: Peer {
-                position: Position(self.rng.bits()),
-                host,
-                address: 0,
-            },
+            peer: Peer { position: Position(self.rng.bits()), host, address: 0 },
             organisation: host % ORGANISATIONS,
             chord: None,
             process: 0,
@@ -195,18 +191,13 @@ impl World {
 
     /// The hosts that are up, in ring order.
     pub(crate) fn live(&self) -> Vec<usize> {
-        let mut live: Vec<usize> = (0..self.hosts.len())
-            .filter(|host| self.hosts[*host].chord.is_some())
-            .collect();
+        let mut live: Vec<usize> = (0..self.hosts.len()).filter(|host| self.hosts[*host].chord.is_some()).collect();
         live.sort_by_key(|host| self.hosts[*host].peer.position);
         live
     }
 
     pub(crate) fn ring(&self) -> Vec<&Chord<Peer, ListLength>> {
-        self.live()
-            .into_iter()
-            .flat_map(|host| &self.hosts[host].chord)
-            .collect()
+        self.live().into_iter().flat_map(|host| &self.hosts[host].chord).collect()
     }
 
     /// Runs for a time. Checks a peer's list after each response, and the ring after each step if `checks_ring` is set.

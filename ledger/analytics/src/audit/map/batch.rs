@@ -65,13 +65,7 @@ impl LinkedBlock {
     fn map(mut self, whole_values: bool) -> MappedBlock {
         let (before, digest) = (self.before.as_ref(), self.after.digest());
         MappedBlock {
-            probes: emit::block(
-                &mut self.events,
-                before,
-                &self.recorded,
-                (&self.after, digest),
-                whole_values,
-            ),
+            probes: emit::block(&mut self.events, before, &self.recorded, (&self.after, digest), whole_values),
             block: self.recorded.block().clone(),
             after: self.after,
             digest,
@@ -100,13 +94,7 @@ impl<'b> Batches<'b> {
     pub(super) fn new(job: &'b Job, reader: &'b mut SegmentReader, last: Height) -> Result<Self, Ended> {
         let mut ancestors = SegmentAncestors::new(job.archive()?);
         reader.context().iter().for_each(|start| ancestors.push(start));
-        Ok(Self {
-            job,
-            reader,
-            ancestors,
-            last,
-            is_finished: false,
-        })
+        Ok(Self { job, reader, ancestors, last, is_finished: false })
     }
 
     /// Reads and checks the next block. If that fails, the block's rows so far stay in `events`.
@@ -123,12 +111,7 @@ impl<'b> Batches<'b> {
         self.check_rules(before.as_ref(), recorded.block(), events)?;
         let after = self.reader.context().expect("a block has been read").clone();
         self.ancestors.push(&after);
-        Ok(Some(LinkedBlock {
-            recorded,
-            before,
-            after,
-            events: std::mem::take(events),
-        }))
+        Ok(Some(LinkedBlock { recorded, before, after, events: std::mem::take(events) }))
     }
 
     fn check_rules(&mut self, before: Option<&ChainContext>, block: &Block, events: &mut Events) -> Result<(), Ended> {

@@ -30,9 +30,7 @@ pub(super) fn block(
     let accesses = accesses.expect("there is no context after an upgrade that this program does not implement");
     let is_settled = accesses.reads.is_empty()
         && accesses.emptiness.is_empty()
-        && KnownState::default()
-            .first_false_outcome(recorded, membership, governance)
-            .is_none();
+        && KnownState::default().first_false_outcome(recorded, membership, governance).is_none();
 
     // An expired transaction neither is a duplicate nor makes a later one a duplicate.
     let transactions = recorded.transactions();
@@ -53,16 +51,8 @@ pub(super) fn block(
         let event = KeyEvent::Write(write.version.position, change);
         events.push(&Subject::Key(write.key), (height, number), &event);
     }
-    let facts = BlockFacts {
-        hash: recorded.block().hash(),
-        context: digest,
-        results_chain: after.results_chain(),
-        is_settled,
-    };
+    let facts =
+        BlockFacts { hash: recorded.block().hash(), context: digest, results_chain: after.results_chain(), is_settled };
     input(events, height, &BlockInput::Facts(facts));
-    accesses
-        .emptiness
-        .iter()
-        .map(|prefix| prefix.as_bytes().to_vec().into())
-        .collect()
+    accesses.emptiness.iter().map(|prefix| prefix.as_bytes().to_vec().into()).collect()
 }

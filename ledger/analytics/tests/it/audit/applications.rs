@@ -35,11 +35,7 @@ fn a_forged_draw_claim_or_transaction_is_found() {
         for (space, on, check) in [
             ("cash", "allow", "true"),
             ("deeds", "claim", "false"),
-            (
-                "default",
-                "transaction",
-                "changes('default', '').all(c, c.old != c.new)",
-            ),
+            ("default", "transaction", "changes('default', '').all(c, c.old != c.new)"),
         ] {
             assert_eq!(ledger.approve(set_rules(space, [rule_on(on, "only", check)])), Ok(()));
         }
@@ -58,9 +54,6 @@ fn a_forged_draw_claim_or_transaction_is_found() {
         assert_eq!(ledger.send(ALICE, [forged]), Ok(()));
         let place = format!("of block {} is recorded", ledger.chain.height());
         let first = &Stored::new(&mut ledger.chain).verdict().findings[0];
-        assert!(
-            first.detail.contains(&place) && first.detail.contains(truth),
-            "{first:?}"
-        );
+        assert!(first.detail.contains(&place) && first.detail.contains(truth), "{first:?}");
     }
 }

@@ -27,10 +27,7 @@ pub(super) fn chain_with(faults: &[(u64, Fault)]) -> ExportedChain {
     let mut chain = ExportedChain::new(2, |_| ());
     for height in 2..18 {
         let has = |fault| faults.contains(&(height, fault));
-        let operations = vec![
-            require("default", "key", Condition::Present),
-            put("default", "other", "honest"),
-        ];
+        let operations = vec![require("default", "key", Condition::Present), put("default", "other", "honest")];
         let mut bytes = chain.sign(ALICE, 30_000, operations).bytes().to_vec();
         if has(Fault::SenderSignature) {
             let at = bytes.windows(6).position(|window| window == b"honest").unwrap();
@@ -59,9 +56,7 @@ fn report(mut chain: ExportedChain, max_findings: usize) -> VerifyReport {
     let [serial, shared @ ..] = [(1, 1 << 25), (4, 4096), (3, three_blocks)].map(|(threads, sort_bytes)| {
         let mut job = stored.job();
         job.sort_bytes = sort_bytes;
-        job.run_locally(NonZeroUsize::new(threads).unwrap(), &|_| ())
-            .unwrap()
-            .report
+        job.run_locally(NonZeroUsize::new(threads).unwrap(), &|_| ()).unwrap().report
     });
     assert_eq!(shared, [serial.clone(), serial.clone()]);
     serial
@@ -70,10 +65,7 @@ fn report(mut chain: ExportedChain, max_findings: usize) -> VerifyReport {
 #[test]
 fn a_sound_segment_has_no_findings() {
     for seed in first_seed()..first_seed() + by_tier(1, 10) {
-        assert!(
-            report(random_chain(2 - (seed % 2) as u8, seed, 24).0, 10).ok(),
-            "seed {seed}"
-        );
+        assert!(report(random_chain(2 - (seed % 2) as u8, seed, 24).0, 10).ok(), "seed {seed}");
     }
 }
 
@@ -81,18 +73,11 @@ fn a_sound_segment_has_no_findings() {
 fn the_first_invalid_block_ends_the_chain_although_later_ones_have_been_read() {
     use Fault::{FalseOutcome, ProposerSignature, SenderSignature};
     for height in by_tier(5..9, 2..18) {
-        for (first, second) in [
-            (SenderSignature, ProposerSignature),
-            (ProposerSignature, SenderSignature),
-        ] {
+        for (first, second) in [(SenderSignature, ProposerSignature), (ProposerSignature, SenderSignature)] {
             let faults = [(height, first), (height + 1, second), (height + 2, FalseOutcome)];
             let report = report(chain_with(&faults), 10);
             let heights = Vec::from_iter(report.findings.iter().map(AuditFinding::height));
-            assert_eq!(
-                (heights, report.transactions),
-                (vec![Some(Height(height))], height - 2),
-                "{faults:?}"
-            );
+            assert_eq!((heights, report.transactions), (vec![Some(Height(height))], height - 2), "{faults:?}");
         }
     }
 }

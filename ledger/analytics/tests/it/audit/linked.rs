@@ -17,10 +17,7 @@ use crate::generated::names::{ALICE, CAROL, name};
 
 #[test]
 fn simulated_chains_have_no_findings() {
-    let options = Options {
-        has_shards: true,
-        ..Options::default()
-    };
+    let options = Options { has_shards: true, ..Options::default() };
     for seed in (first_seed()..).take(by_tier(1, 12)) {
         let ledgers = Simulation::new(seed, options).run().unwrap().ledgers;
         for mut ledger in ledgers.into_iter().take(by_tier(1, 4)) {
@@ -43,10 +40,7 @@ fn a_step_or_a_write_that_is_falsely_recorded_as_applied_is_found() {
         let mut keys = (0..100).map(|number| number.to_string());
         let key = keys.find(|key| planned.contains(Bucket::of(key.as_bytes()))).unwrap();
         let open = swap(other, ledger);
-        let own = intent(
-            ledger,
-            [leg(ledger, ALICE, [stored(SPREAD, &key, "v")]), leg(other, ALICE, [])],
-        );
+        let own = intent(ledger, [leg(ledger, ALICE, [stored(SPREAD, &key, "v")]), leg(other, ALICE, [])]);
         assert_eq!([ledger.prepare(&open), ledger.prepare(&own)], [Ok(()); 2]);
 
         let (sender, operations) = match code {
@@ -55,10 +49,7 @@ fn a_step_or_a_write_that_is_falsely_recorded_as_applied_is_found() {
             "not_prepared" => {
                 other.chain.clock = Some(own.intent.deadline);
                 assert_eq!(other.step(&Step::Refuse(own.clone(), name("intent_expired"))), Ok(()));
-                (
-                    CAROL,
-                    ledger.operations(&decide(&own.intent, Decision::Commit, [other])),
-                )
+                (CAROL, ledger.operations(&decide(&own.intent, Decision::Commit, [other])))
             }
             "link_in_use" => (CAROL, ledger.request(0, GovernanceAction::Unlink(other.network()))),
             _ => {
@@ -73,10 +64,7 @@ fn a_step_or_a_write_that_is_falsely_recorded_as_applied_is_found() {
         ledger.chain.false_outcome = Some((0, Outcome::Applied));
         assert_eq!(ledger.send(sender, operations), Ok(()));
         let first = &Stored::new(&mut ledger.chain).verdict().findings[0];
-        assert!(
-            first.kind == "wrong_executed" && first.detail.contains(code),
-            "{code}: {first:?}"
-        );
+        assert!(first.kind == "wrong_executed" && first.detail.contains(code), "{code}: {first:?}");
     }
 }
 
@@ -87,16 +75,9 @@ fn a_give_up_has_no_findings_unless_a_discard_is_falsely_recorded_as_applied() {
         let ring = Ring::new(vec![ledgers[0].network()]);
         shard(&mut ledgers, SPREAD, &ring, &ring);
         let ([ledger], put, buckets) = (&mut ledgers, stored(SPREAD, "key", ""), [Bucket::of(b"key")]);
-        let request = ledger.request(
-            0,
-            GovernanceAction::GiveUp(Box::new(giving_up(ledger, SPREAD, &buckets))),
-        );
+        let request = ledger.request(0, GovernanceAction::GiveUp(Box::new(giving_up(ledger, SPREAD, &buckets))));
         let (namespace, key) = (put.namespace().clone(), put.key().to_vec());
-        let delete = [
-            discard(ledger, SPREAD, &[], &buckets),
-            vec![Operation::Delete { namespace, key }],
-        ]
-        .concat();
+        let delete = [discard(ledger, SPREAD, &[], &buckets), vec![Operation::Delete { namespace, key }]].concat();
         let done = discard(ledger, SPREAD, &buckets, &[]);
         assert_eq!(ledger.send(ALICE, [put]), Ok(()));
         // The last step fails in the block of the request, and in that of the delete.

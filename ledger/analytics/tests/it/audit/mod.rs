@@ -97,26 +97,14 @@ impl Stored {
     #[track_caller]
     fn verdict(&self) -> VerifyReport {
         let (mut audit, verified) = (self.audit().unwrap(), self.verify());
-        let first = |audit: &ChainAudit| {
-            audit
-                .report
-                .findings
-                .first()
-                .map(|first| (first.kind, first.place.clone()))
-        };
+        let first = |audit: &ChainAudit| audit.report.findings.first().map(|first| (first.kind, first.place.clone()));
         assert_eq!(first(&audit), first(&verified), "{audit:?}\n{verified:?}");
-        assert_eq!(
-            (audit.report.height, audit.report.tip),
-            (verified.report.height, verified.report.tip)
-        );
+        assert_eq!((audit.report.height, audit.report.tip), (verified.report.height, verified.report.tip));
         let report = audit.report.clone();
         if report.ok() {
             audit.report.unchecked.clear();
             // Only the verifier collects the records of intents.
-            assert_eq!(
-                (audit.report, audit.protocol_level),
-                (verified.report, verified.protocol_level)
-            );
+            assert_eq!((audit.report, audit.protocol_level), (verified.report, verified.protocol_level));
         }
         report
     }

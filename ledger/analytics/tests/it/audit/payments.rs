@@ -15,11 +15,7 @@ fn random_chains_across_the_upgrade_have_no_findings() {
     for seed in 0..by_tier(2, 20) {
         let mut chain = Ledger::with_random_payments(seed, 16).chain;
         let certificate = chain.finish();
-        assert_eq!(
-            Stored::in_segments_of(16, &chain, &certificate).verdict().findings,
-            [],
-            "seed {seed}"
-        );
+        assert_eq!(Stored::in_segments_of(16, &chain, &certificate).verdict().findings, [], "seed {seed}");
     }
 }
 
@@ -33,10 +29,7 @@ fn a_new_action_that_is_falsely_recorded_as_applied_is_found() {
     ] {
         let mut ledger = Ledger::at_level(0, Level::PAYMENTS);
         if code != "no_controls" {
-            assert_eq!(
-                ledger.approve(GovernanceAction::AllowControls(namespace("cash"))),
-                Ok(())
-            );
+            assert_eq!(ledger.approve(GovernanceAction::AllowControls(namespace("cash"))), Ok(()));
             assert_eq!(ledger.act(CAROL, freeze("bob")), Ok(()));
         }
         assert_eq!(ledger.act(CAROL, nominate("alice")), Ok(()));
@@ -46,9 +39,6 @@ fn a_new_action_that_is_falsely_recorded_as_applied_is_found() {
         ledger.chain.false_outcome = Some((0, Outcome::Applied));
         assert_eq!(ledger.act(sender, action), Ok(()));
         let first = &Stored::new(&mut ledger.chain).verdict().findings[0];
-        assert!(
-            first.kind == "wrong_executed" && first.detail.contains(code),
-            "{code}: {first:?}"
-        );
+        assert!(first.kind == "wrong_executed" && first.detail.contains(code), "{code}: {first:?}");
     }
 }

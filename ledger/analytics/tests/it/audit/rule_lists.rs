@@ -40,10 +40,7 @@ fn a_false_verdict_of_a_rule_is_found() {
         ledger.run([transaction]);
         let place = format!("of block {} is recorded", ledger.chain.height());
         let first = &Stored::new(&mut ledger.chain).verdict().findings[0];
-        assert!(
-            first.detail.contains(&place) && first.detail.contains(truth),
-            "seed {seed}: {first:?}"
-        );
+        assert!(first.detail.contains(&place) && first.detail.contains(truth), "seed {seed}: {first:?}");
     }
 }
 

@@ -89,10 +89,7 @@ fn a_lost_or_doubled_packet_gives_no_verdict() {
                     input.extend(vec![last; if is_lost { 0 } else { 2 }]);
                 }
             });
-            assert!(
-                matches!(result, Err(AuditError::Packets(_))),
-                "{stage:?} {is_lost}: {result:?}"
-            );
+            assert!(matches!(result, Err(AuditError::Packets(_))), "{stage:?} {is_lost}: {result:?}");
         }
     }
 }
@@ -178,13 +175,7 @@ fn a_read_error_beyond_the_last_finding_does_not_replace_the_findings() {
 fn no_damaged_packet_causes_a_panic() {
     let stored = Stored::new(&mut random_chain(2, 6, 1).0);
     let job = job_of(&stored, 1);
-    let stages = prop::sample::select(vec![
-        Stage::Map,
-        Stage::Plan,
-        Stage::Reduce,
-        Stage::Replay,
-        Stage::Report,
-    ]);
+    let stages = prop::sample::select(vec![Stage::Map, Stage::Plan, Stage::Reduce, Stage::Replay, Stage::Report]);
     let config = ProptestConfig::with_cases(quipu_testkit::by_tier(20, 500));
     proptest!(config, |(stage in stages, packet: prop::sample::Index, at: prop::sample::Index, byte: u8)| {
         let _any_result = run(&job, |current, input| {

@@ -50,11 +50,7 @@ fn random_sound_chains_have_no_findings() {
         chain.certificate_lag = Some(1 + (seed % 7) as usize);
         traffic.fill(&mut chain, 24);
         let report = Stored::new(&mut chain).verdict();
-        assert_eq!(
-            (report.findings, report.height),
-            (vec![], Height(chain.height() as u64)),
-            "seed {seed}"
-        );
+        assert_eq!((report.findings, report.height), (vec![], Height(chain.height() as u64)), "seed {seed}");
         assert!(report.unchecked[1].contains(&format!("the last for height {}", chain.height() - 1)));
     }
 }
@@ -93,11 +89,7 @@ fn any_false_outcome_is_named_although_all_hashes_and_signatures_fit() {
         let id = chain.blocks[height].transactions()[position].id();
         let named = format!("transaction {position} ({id}) of block {height} is recorded as");
         let found = report.findings.iter().find(|finding| finding.detail.contains(&named));
-        assert_eq!(
-            found.map(|found| &found.place),
-            Some(&report.findings[0].place),
-            "seed {seed}: {report:?}"
-        );
+        assert_eq!(found.map(|found| &found.place), Some(&report.findings[0].place), "seed {seed}: {report:?}");
         kinds.insert(format!("{false_outcome:?}"));
     }
     assert_eq!(kinds.len(), 8);
@@ -124,10 +116,7 @@ fn voters_that_ignore_a_policy_are_found() {
     chain.send([(ALICE, put("notary", "deed", "first"))]);
     pad(&mut chain, 8);
     chain.ignores_policies = true;
-    assert_eq!(
-        chain.send([(ALICE, put("notary", "deed", "second"))]),
-        [Outcome::Applied]
-    );
+    assert_eq!(chain.send([(ALICE, put("notary", "deed", "second"))]), [Outcome::Applied]);
     assert_first(&Stored::new(&mut chain).verdict(), "wrong_executed", "already_written");
 }
 
@@ -146,11 +135,7 @@ fn a_transaction_that_is_applied_again_in_a_later_segment_is_found() {
         if is_honest {
             assert!(report.ok());
         } else {
-            assert_first(
-                &report,
-                "wrong_executed",
-                "recorded as applied, but executing it gives duplicate",
-            );
+            assert_first(&report, "wrong_executed", "recorded as applied, but executing it gives duplicate");
         }
     }
 }
@@ -181,10 +166,7 @@ fn a_false_outcome_after_the_last_commitment_is_found() {
     // Only the seal has this block, because no header commits to its own outcomes.
     pad(&mut chain, 1);
     let report = Stored::up_to(&chain, &chain.certificate(3)).verdict();
-    assert_eq!(
-        (report.height, report.findings[0].height()),
-        (Height(2), Some(Height(2)))
-    );
+    assert_eq!((report.height, report.findings[0].height()), (Height(2), Some(Height(2))));
 }
 
 #[test]
@@ -193,11 +175,7 @@ fn a_state_that_no_transaction_explains_is_found_by_its_digest() {
     pad(&mut chain, 4);
     let mut executed = chain.results.last().unwrap().0;
     executed.state_digest = Hash::ZERO;
-    chain.blocks.push(fixture::next_executed(
-        &tip_of(&chain),
-        executed,
-        fixture::transactions_of(Vec::new()),
-    ));
+    chain.blocks.push(fixture::next_executed(&tip_of(&chain), executed, fixture::transactions_of(Vec::new())));
     chain.results.push((executed, Vec::new()));
     let report = Stored::up_to(&chain, &chain.certificate(6)).verdict();
     assert_first(&report, "wrong_executed", "state digest for height 5");
@@ -233,10 +211,7 @@ fn the_commitments_in_a_segment_of_another_chain_are_no_findings() {
 #[test]
 fn a_forged_signature_ends_the_valid_chain() {
     let (mut chain, mut traffic) = random_chain(2, 1, 3);
-    let mut bytes = chain
-        .sign(ALICE, 30_000, vec![put("default", "key", "honest")])
-        .bytes()
-        .to_vec();
+    let mut bytes = chain.sign(ALICE, 30_000, vec![put("default", "key", "honest")]).bytes().to_vec();
     let at = bytes.windows(6).position(|window| window == b"honest").unwrap();
     bytes[at..at + 6].copy_from_slice(b"forged");
     chain.append(vec![SignedTransaction::decode(bytes).unwrap()]);
@@ -256,10 +231,7 @@ fn a_block_that_breaks_a_chain_rule_ends_the_valid_chain() {
     let forged = quipu_ledger::block::Block::new(block.header().clone(), Some(signature), block.body().clone());
     chain.blocks[5] = forged.unwrap();
     let report = Stored::new(&mut chain).verdict();
-    assert_eq!(
-        (report.height, report.findings[0].height()),
-        (Height(4), Some(Height(5)))
-    );
+    assert_eq!((report.height, report.findings[0].height()), (Height(4), Some(Height(5))));
 }
 
 #[test]

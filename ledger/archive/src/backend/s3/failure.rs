@@ -54,11 +54,7 @@ pub(super) struct Failure {
 
 impl Failure {
     pub(super) const fn permanent(kind: ErrorKind, reason: String) -> Self {
-        Self {
-            kind,
-            reason,
-            is_transient: false,
-        }
+        Self { kind, reason, is_transient: false }
     }
 
     /// A successful status with a body that does not answer the request.
@@ -75,17 +71,10 @@ impl Failure {
         let (kind, reason) = match error.kind() {
             HttpErrorKind::Timeout => (ErrorKind::TimedOut, format!("{server} did not answer in time")),
             HttpErrorKind::Connect => (ErrorKind::NotConnected, format!("no connection to {server}: {cause}")),
-            _ => (
-                ErrorKind::ConnectionAborted,
-                format!("the connection to {server} failed: {cause}"),
-            ),
+            _ => (ErrorKind::ConnectionAborted, format!("the connection to {server} failed: {cause}")),
         };
         let is_transient = !cause.starts_with("invalid peer certificate");
-        Self {
-            kind,
-            reason,
-            is_transient,
-        }
+        Self { kind, reason, is_transient }
     }
 
     /// Of the server's text, only the error code and the bucket's region are quoted.
@@ -109,22 +98,14 @@ impl Failure {
         let region = region.map_or_else(String::new, |region| format!(" (the bucket is in {region})"));
         let advice = if is_transient { "" } else { advice(number, code) };
         let reason = format!("{server} answered {number} {name}{advice}{region}");
-        Self {
-            kind,
-            reason,
-            is_transient,
-        }
+        Self { kind, reason, is_transient }
     }
 }
 
 /// `object_store` retries the kind `Request` for every method. All requests of an archive are safe to repeat.
 impl From<Failure> for HttpError {
     fn from(failure: Failure) -> Self {
-        let kind = if failure.is_transient {
-            HttpErrorKind::Request
-        } else {
-            HttpErrorKind::Unknown
-        };
+        let kind = if failure.is_transient { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
         Self::new(kind, failure)
     }
 }
@@ -154,10 +135,7 @@ pub(super) fn error_code(body: &[u8]) -> Option<&str> {
 }
 
 fn is_word(text: &str) -> bool {
-    (1..=64).contains(&text.len())
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+    (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
 }
 
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {

@@ -77,11 +77,7 @@ impl Service {
         let of_transport = |error| Failure::of_transport(server, &error);
         let (mut head, body) = self.0.execute(request).await.map_err(of_transport)?.into_parts();
         let is_success = head.status.is_success();
-        let limit = if is_get && is_success {
-            MAX_DOWNLOAD_BYTES
-        } else {
-            MAX_ANSWER_BYTES
-        };
+        let limit = if is_get && is_success { MAX_DOWNLOAD_BYTES } else { MAX_ANSWER_BYTES };
         let (mut chunks, mut bytes) = (body.bytes_stream(), Vec::new());
         while bytes.len() <= limit
             && let Some(chunk) = chunks.try_next().await.map_err(of_transport)?

@@ -30,17 +30,14 @@ pub(super) struct Entry {
 pub(super) fn parse_xml<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
     // A key can contain the null character, which XML cannot.
     let text = String::from_utf8_lossy(body).into_owned();
-    let text = ["&#0;", "&#x0;", "&#x00;"]
-        .iter()
-        .fold(text, |text, null| text.replace(null, "\u{fffd}"));
+    let text = ["&#0;", "&#x0;", "&#x00;"].iter().fold(text, |text, null| text.replace(null, "\u{fffd}"));
     quick_xml::de::from_str(&text).ok()
 }
 
 impl Page {
     pub(super) fn parse(body: &[u8]) -> Result<Self, &'static str> {
         let Document::ListBucketResult(mut page) = parse_xml(body).ok_or("it is not a complete listing of a bucket")?;
-        page.next_continuation_token
-            .take_if(|token| token.is_empty() || page.is_truncated == Some(false));
+        page.next_continuation_token.take_if(|token| token.is_empty() || page.is_truncated == Some(false));
         if page.is_truncated == Some(true) && page.next_continuation_token.is_none() {
             return Err(
                 "the listing is incomplete and has no continuation token; the server must support ListObjectsV2",

@@ -36,10 +36,7 @@ pub(super) fn extract(
     let mut response = HttpResponse::new(bytes.to_vec().into());
     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     response.headers_mut().extend([
-        (
-            CONTENT_RANGE,
-            content_range.parse().expect("the text is printable ASCII"),
-        ),
+        (CONTENT_RANGE, content_range.parse().expect("the text is printable ASCII")),
         (CONTENT_LENGTH, HeaderValue::from(bytes.len())),
     ]);
     if stated.is_none() {

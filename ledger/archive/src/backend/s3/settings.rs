@@ -15,11 +15,8 @@ const MAX_ENDPOINT_BYTES: usize = 1024;
 const MAX_CREDENTIAL_BYTES: usize = 16 * 1024;
 const MAX_KMS_KEY_ID_BYTES: usize = 2048;
 /// The pauses between attempts. Each is random, up to `base` times the previous one.
-const BACKOFF: BackoffConfig = BackoffConfig {
-    init_backoff: Duration::from_millis(200),
-    max_backoff: Duration::from_millis(2500),
-    base: 8.0,
-};
+const BACKOFF: BackoffConfig =
+    BackoffConfig { init_backoff: Duration::from_millis(200), max_backoff: Duration::from_millis(2500), base: 8.0 };
 /// A retry has the signature of the first attempt, which S3 accepts for 15 minutes.
 const MAX_RETRY_TIME: Duration = Duration::from_mins(14);
 /// The variables with which a cloud tells a container or pod where to get its role. `object_store` would read many
@@ -29,18 +26,9 @@ const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 7] = [
     ("AWS_ROLE_SESSION_NAME", AmazonS3ConfigKey::RoleSessionName),
     ("AWS_WEB_IDENTITY_TOKEN_FILE", AmazonS3ConfigKey::WebIdentityTokenFile),
     ("AWS_ENDPOINT_URL_STS", AmazonS3ConfigKey::StsEndpoint),
-    (
-        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-        AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
-    ),
-    (
-        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-        AmazonS3ConfigKey::ContainerCredentialsFullUri,
-    ),
-    (
-        "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-        AmazonS3ConfigKey::ContainerAuthorizationTokenFile,
-    ),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", AmazonS3ConfigKey::ContainerCredentialsRelativeUri),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", AmazonS3ConfigKey::ContainerCredentialsFullUri),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
 ];
 
 /// How to reach an S3 server.
@@ -159,12 +147,10 @@ impl S3Credentials {
                 token.into_iter().fold(builder, AmazonS3Builder::with_token)
             }
             Self::Anonymous => builder.with_skip_signature(true),
-            Self::Role => ROLE_VARIABLES
-                .into_iter()
-                .fold(builder, |builder, (name, key)| match variable(name) {
-                    Some(value) => builder.with_config(key, value),
-                    None => builder,
-                }),
+            Self::Role => ROLE_VARIABLES.into_iter().fold(builder, |builder, (name, key)| match variable(name) {
+                Some(value) => builder.with_config(key, value),
+                None => builder,
+            }),
         })
     }
 }
@@ -240,14 +226,11 @@ impl S3Settings {
         }
         let start = format!("://{bucket}.");
         let hosted = check_endpoint(&endpoint.replacen(&start, "://", 1).replacen("://", &start, 1));
-        let hosted = hosted
-            .ok()
-            .filter(|_| bucket.split('.').all(is_dns_label))
-            .ok_or_else(|| {
-                let reason =
-                    "virtual needs an endpoint with a host name, and a bucket's name that is valid in DNS; use path";
-                invalid("addressing", reason)
-            })?;
+        let hosted = hosted.ok().filter(|_| bucket.split('.').all(is_dns_label)).ok_or_else(|| {
+            let reason =
+                "virtual needs an endpoint with a host name, and a bucket's name that is valid in DNS; use path";
+            invalid("addressing", reason)
+        })?;
         Ok((hosted.trim_end_matches('/').to_owned(), S3Addressing::Virtual))
     }
 }
@@ -264,9 +247,7 @@ fn with_encryption(
 ) -> Result<AmazonS3Builder, ArchiveError> {
     let is_id =
         |id: &str| (1..=MAX_KMS_KEY_ID_BYTES).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
-    let kind = "server_side_encryption"
-        .parse()
-        .expect("`object_store` has this setting");
+    let kind = "server_side_encryption".parse().expect("`object_store` has this setting");
     match (encryption, key_id) {
         (None, None) => Ok(builder),
         (Some(S3Encryption::S3), None) => Ok(builder.with_config(kind, "AES256")),
@@ -286,18 +267,9 @@ fn with_encryption(
 fn check_endpoint(text: &str) -> Result<String, ArchiveError> {
     // This leaves out a user name, a query and a fragment.
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/[]".contains(&byte);
-    let url = Url::parse(text)
-        .ok()
-        .filter(|url| matches!(url.scheme(), "http" | "https"));
-    let url = url
-        .map(String::from)
-        .filter(|url| url.len() <= MAX_ENDPOINT_BYTES && url.bytes().all(is_allowed));
-    url.ok_or_else(|| {
-        invalid(
-            "endpoint",
-            "expected a URL such as https://HOST:PORT, without a user name or a query",
-        )
-    })
+    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.map(String::from).filter(|url| url.len() <= MAX_ENDPOINT_BYTES && url.bytes().all(is_allowed));
+    url.ok_or_else(|| invalid("endpoint", "expected a URL such as https://HOST:PORT, without a user name or a query"))
 }
 
 fn invalid(setting: &str, reason: &str) -> ArchiveError {
@@ -319,12 +291,7 @@ mod tests {
         let (path, hosted) = (Some(S3Addressing::Path), Some(S3Addressing::Virtual));
         for (region, style, bucket, url) in [
             ("eu-west-1", hosted, "old", "https://old.s3.eu-west-1.amazonaws.com"),
-            (
-                "cn-north-1",
-                hosted,
-                "old",
-                "https://old.s3.cn-north-1.amazonaws.com.cn",
-            ),
+            ("cn-north-1", hosted, "old", "https://old.s3.cn-north-1.amazonaws.com.cn"),
             ("eu-west-1", path, "old", "https://s3.eu-west-1.amazonaws.com/"),
             ("eu-west-1", None, "old", "https://s3.eu-west-1.amazonaws.com/"),
             ("us-east-1", None, "Old", "https://s3.us-east-1.amazonaws.com/"),

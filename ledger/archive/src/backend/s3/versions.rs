@@ -105,15 +105,10 @@ impl S3 {
         for number in 0_usize.. {
             // There is no delimiter, because with one SeaweedFS omits versions.
             let mut query = vec![("versions", ""), ("prefix", prefix.as_str())];
-            let start = ["key-marker", "version-id-marker"]
-                .into_iter()
-                .zip(after.iter().map(String::as_str));
+            let start = ["key-marker", "version-id-marker"].into_iter().zip(after.iter().map(String::as_str));
             query.extend(start.filter(|(_, value)| !value.is_empty()));
             let Some(Document::ListVersionsResult(mut page)) = self.document("list the versions", &query)? else {
-                return Err(failed(
-                    failure::BAD_REQUEST,
-                    "the server does not support ListObjectVersions",
-                ));
+                return Err(failed(failure::BAD_REQUEST, "the server does not support ListObjectVersions"));
             };
             for marker in &mut page.markers {
                 marker.is_marker = true;

@@ -1,8 +1,5 @@
 //! Parses a pattern, checks its limits and emits its automaton, in one pass.
-#![expect(
-    clippy::arithmetic_side_effects,
-    reason = "a size is checked against 1,024 before its states are counted"
-)]
+#![expect(clippy::arithmetic_side_effects, reason = "a size is checked against 1,024 before its states are counted")]
 
 use std::ops::RangeInclusive;
 
@@ -50,28 +47,17 @@ impl Compiler<'_> {
     fn grow(&mut self, size: usize, level_5_size: usize) -> Compiled {
         self.pattern.level_5_size += level_5_size;
         self.pattern.size += size;
-        if self.pattern.size <= MAX_SIZE {
-            Ok(())
-        } else {
-            Err("its size exceeds 1,024; use smaller counts")
-        }
+        if self.pattern.size <= MAX_SIZE { Ok(()) } else { Err("its size exceeds 1,024; use smaller counts") }
     }
 
     fn emit(&mut self, kind: Kind) -> u16 {
-        self.pattern.states.push(State {
-            kind,
-            skip: 0,
-            again: 0,
-            mark: 0,
-        });
+        self.pattern.states.push(State { kind, skip: 0, again: 0, mark: 0 });
         1
     }
 
     fn copy(&mut self, back: u16, count: u16) {
         let at = self.pattern.states.len();
-        self.pattern
-            .copies
-            .extend((count > 0).then_some(Copies { at, back, count }));
+        self.pattern.copies.extend((count > 0).then_some(Copies { at, back, count }));
     }
 
     /// Emits branches, in which groups may nest `depth` deep. Also returns whether there are several.
@@ -113,32 +99,18 @@ impl Compiler<'_> {
         };
         let (size, times) = (self.pattern.size - before.2, max.unwrap_or(min).max(1));
         let added = |atom: usize, repeat: usize| (atom + repeat) * usize::from(times) - atom;
-        self.grow(
-            added(size, repeat_size),
-            added(self.pattern.level_5_size - level_5_before, 1),
-        )?;
+        self.grow(added(size, repeat_size), added(self.pattern.level_5_size - level_5_before, 1))?;
         if max == Some(0) {
             self.pattern.states.truncate(before.0);
             self.pattern.copies.truncate(before.1);
             return Ok(0);
         }
         // `x{2,}` becomes `x+x+`, and `x{2,4}` becomes `xxx?x?`. The last state of `x` holds the `+` or `?`.
-        let mut last = self
-            .pattern
-            .states
-            .pop()
-            .expect("a repeated atom ends with a state of its own");
+        let mut last = self.pattern.states.pop().expect("a repeated atom ends with a state of its own");
         last.again = if max.is_none() { NOW } else { 0 };
         if min > 0 {
             self.pattern.states.push(last);
-            self.copy(
-                states,
-                if times > min {
-                    states * min - 1
-                } else {
-                    states * (min - 1)
-                },
-            );
+            self.copy(states, if times > min { states * min - 1 } else { states * (min - 1) });
         }
         if times > min {
             last.skip = NOW | NEXT;
@@ -156,11 +128,7 @@ impl Compiler<'_> {
         let (inside, rest) = self.rest.split_once('}')?;
         let (min, max) = inside.split_once(',').unwrap_or((inside, inside));
         let min = count(min)?;
-        let max = if max.is_empty() {
-            None
-        } else {
-            Some(count(max).filter(|max| min <= *max)?)
-        };
+        let max = if max.is_empty() { None } else { Some(count(max).filter(|max| min <= *max)?) };
         self.rest = rest;
         Some((min, max))
     }
@@ -183,11 +151,7 @@ impl Compiler<'_> {
         }
         // Needless parentheses would give two states for a size of one.
         self.pattern.states.remove(open);
-        self.pattern
-            .copies
-            .iter_mut()
-            .skip(copies)
-            .for_each(|copies| copies.at -= 1);
+        self.pattern.copies.iter_mut().skip(copies).for_each(|copies| copies.at -= 1);
         Ok(states)
     }
 
@@ -212,12 +176,7 @@ impl Compiler<'_> {
             let c = self.single(&REPEATS, "a repeat must follow a character, class or group")?;
             class.add(c..=c);
         }
-        let index = self
-            .pattern
-            .classes
-            .len()
-            .try_into()
-            .expect("each class adds to the size");
+        let index = self.pattern.classes.len().try_into().expect("each class adds to the size");
         self.pattern.classes.push(class);
         Ok(self.emit(Kind::Class(index)))
     }
@@ -229,11 +188,7 @@ impl Compiler<'_> {
             class.add('-'..='-');
         } else if !self.named_set(class) {
             let low = self.single(&['-'], HYPHEN)?;
-            let high = if !self.rest.starts_with("-]") && self.eat('-') {
-                self.single(&['-'], HYPHEN)?
-            } else {
-                low
-            };
+            let high = if !self.rest.starts_with("-]") && self.eat('-') { self.single(&['-'], HYPHEN)? } else { low };
             if low > high {
                 return Err("the range ends before it starts");
             }
@@ -258,10 +213,9 @@ impl Compiler<'_> {
     /// Reads a plain or escaped character. A plain one in `special` is refused with `reason`.
     fn single(&mut self, special: &[char], reason: &'static str) -> Compiled<char> {
         match self.next().ok_or("a class has no closing `]`")? {
-            '\\' => self
-                .next()
-                .filter(char::is_ascii_punctuation)
-                .ok_or(r"only \d, \w, \s and punctuation are escapes"),
+            '\\' => {
+                self.next().filter(char::is_ascii_punctuation).ok_or(r"only \d, \w, \s and punctuation are escapes")
+            }
             c if special.contains(&c) => Err(reason),
             '[' | ']' | '{' | '}' => Err("a literal bracket or brace must be escaped"),
             c => Ok(c),

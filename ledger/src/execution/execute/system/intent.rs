@@ -47,14 +47,9 @@ impl IntentRule {
     pub(super) fn add_keys(&self, keys: &mut KeySet) {
         let Some(intent) = self.step.intent() else { return };
         let id = intent.id();
-        keys.records
-            .extend([status_key(id), decision_key(id), link_key(intent.home)]);
+        keys.records.extend([status_key(id), decision_key(id), link_key(intent.home)]);
         keys.records.extend(intent.ledgers().into_iter().map(link_key));
-        if let Step::Finish {
-            authority: Authority::Request(sequence),
-            ..
-        } = self.step
-        {
+        if let Step::Finish { authority: Authority::Request(sequence), .. } = self.step {
             keys.records.insert(request_key(sequence));
         }
         self.legs.iter().for_each(|legs| legs.add_keys(keys));
@@ -71,27 +66,10 @@ impl IntentRule {
             (Step::Refuse(signed, code), Some(legs)) => {
                 check_new(signed, here, state)?;
                 let cause = check_acceptable(&signed.intent, legs, context, state).err();
-                ensure(
-                    cause.is_some_and(|cause| cause.code() == code.as_str()),
-                    Detail::NotRefused,
-                )
+                ensure(cause.is_some_and(|cause| cause.code() == code.as_str()), Detail::NotRefused)
             }
-            (
-                Step::Decide {
-                    intent,
-                    decision,
-                    proofs,
-                },
-                _,
-            ) => check_decision(intent, *decision, proofs, context, state),
-            (
-                Step::Finish {
-                    intent,
-                    decision,
-                    authority,
-                },
-                _,
-            ) => {
+            (Step::Decide { intent, decision, proofs }, _) => check_decision(intent, *decision, proofs, context, state),
+            (Step::Finish { intent, decision, authority }, _) => {
                 let status = own_status(intent.id(), state);
                 ensure(status == Some(IntentStatus::Prepared), Detail::NotPrepared)?;
                 let decided = learn_decision(intent, authority, context, state)?;
@@ -123,16 +101,9 @@ fn check_acceptable(
     if !intent.is_local() {
         // Writes check for locks only from the block after the first link on.
         ensure(context.governance.is_linked(), Detail::NotLinked)?;
-        let needed = if here == intent.home {
-            intent.ledgers()
-        } else {
-            [intent.home].into()
-        };
+        let needed = if here == intent.home { intent.ledgers() } else { [intent.home].into() };
         let mut others = needed.into_iter().filter(|network| *network != here);
-        ensure(
-            others.all(|network| state.exists(&link_key(network))),
-            Detail::NotLinked,
-        )?;
+        ensure(others.all(|network| state.exists(&link_key(network))), Detail::NotLinked)?;
     }
     legs.check(intent, context, state)
 }
@@ -162,14 +133,12 @@ fn check_decision(
             let mut statuses = proofs.iter().map(status_on);
             statuses.try_for_each(|status| ensure(status? == IntentStatus::Prepared, Detail::NotPrepared))
         }
-        (Decision::Abort, []) => ensure(
-            is_expired || matches!(own, Some(IntentStatus::Refused(_))),
-            Detail::NotRefused,
-        ),
-        (Decision::Abort, [proof]) if others.contains(&proof.0) => ensure(
-            matches!(status_on(proof)?, IntentStatus::Refused(_)),
-            Detail::NotRefused,
-        ),
+        (Decision::Abort, []) => {
+            ensure(is_expired || matches!(own, Some(IntentStatus::Refused(_))), Detail::NotRefused)
+        }
+        (Decision::Abort, [proof]) if others.contains(&proof.0) => {
+            ensure(matches!(status_on(proof)?, IntentStatus::Refused(_)), Detail::NotRefused)
+        }
         (Decision::Abort, _) => Err(Detail::Malformed),
     }
 }

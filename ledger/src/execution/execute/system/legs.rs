@@ -47,8 +47,7 @@ impl LegsRule {
             keys.records.extend(rule.iter().flat_map(|rule| rule.keys.clone()));
         }
         keys.records.extend(self.owners.iter().cloned());
-        keys.probes
-            .extend(self.locked.iter().map(|key| system_key(&lock_key(key))));
+        keys.probes.extend(self.locked.iter().map(|key| system_key(&lock_key(key))));
     }
 
     /// Checks that the legs would succeed now, and that their keys can be locked.
@@ -80,18 +79,10 @@ impl LegsRule {
             ensure(!state.exists(&system_key(&lock_key(key))), Detail::Locked)?;
         }
         for ((signer, operation), (key, rule)) in operations.iter().copied().zip(&self.operations) {
-            let (keys, written) = rule
-                .as_ref()
-                .map(|rule| (rule.keys.as_slice(), rule.written))
-                .unwrap_or_default();
+            let (keys, written) = rule.as_ref().map(|rule| (rule.keys.as_slice(), rule.written)).unwrap_or_default();
             let mut records: Vec<_> = keys.iter().map(|key| state.record(key)).collect();
             if let Some(rule) = rule {
-                rule.apply(
-                    (signer, membership),
-                    context.header.time,
-                    state.exists(key),
-                    &mut records,
-                )?;
+                rule.apply((signer, membership), context.header.time, state.exists(key), &mut records)?;
             }
             state.check_rules(key, operation, signer)?;
             for (key, record) in keys.iter().zip(records).take(written) {
@@ -131,10 +122,7 @@ fn status_record(key: &StateKey, context: RuleContext<'_>) -> Option<StateKey> {
     let (balances, RecordKey::Account(account, asset)) = level_4_record(key, context)? else {
         return None;
     };
-    Some(StateKey::new(
-        &balances,
-        &codec::encode(&RecordKey::Status(account, asset)),
-    ))
+    Some(StateKey::new(&balances, &codec::encode(&RecordKey::Status(account, asset))))
 }
 
 /// Whether one of `signers` could write `key`. Otherwise any member could freeze any key by reading it in a leg.

@@ -27,11 +27,7 @@ impl MoveRule {
     pub(super) fn new<V: GovernedView>(step: MoveStep, batch: Batch, view: &V) -> Result<Self, V::Error> {
         let is_emptying = step.kind == MoveKind::Ship && batch.0.is_empty();
         let outgoing = step.record.outgoing.as_ref().filter(|_| is_emptying);
-        let is_in_use = has_keys_or_locks(
-            &step.namespace,
-            outgoing.map_or(&[], |outgoing| &outgoing.buckets),
-            view,
-        )?;
+        let is_in_use = has_keys_or_locks(&step.namespace, outgoing.map_or(&[], |outgoing| &outgoing.buckets), view)?;
         Ok(Self { step, batch, is_in_use })
     }
 
@@ -50,10 +46,7 @@ impl MoveRule {
         let (here, MoveStep { namespace, peer, .. }) = (context.header.network, &self.step);
         let (own_key, ring_key) = (ShardRecord::key(namespace), Ring::key(namespace));
         let own = state.record(&system_key(&own_key)).ok_or(Detail::NotSharded)?;
-        ensure(
-            !state.exists(&system_key(&DiscardStep::key(namespace))),
-            Detail::OutOfTurn,
-        )?;
+        ensure(!state.exists(&system_key(&DiscardStep::key(namespace))), Detail::OutOfTurn)?;
         let own = ShardRecord::decode(&own).map_err(|_| Detail::Malformed)?;
         let ring = state.record(&system_key(&ring_key)).unwrap_or_default();
         let ring = Ring::decode(&ring).map_err(|_| Detail::Malformed)?;
@@ -62,10 +55,7 @@ impl MoveRule {
             ensure(Ring::decode(&their_ring).as_ref() == Ok(&ring), Detail::NotPlanned)?;
             let outgoing = self.step.record.outgoing.as_ref().ok_or(Detail::OutOfTurn)?;
             let planned = ring.buckets_of(*peer);
-            ensure(
-                outgoing.buckets.iter().all(|bucket| planned.contains(*bucket)),
-                Detail::NotPlanned,
-            )?;
+            ensure(outgoing.buckets.iter().all(|bucket| planned.contains(*bucket)), Detail::NotPlanned)?;
             own.after_freeze(*peer, &outgoing.buckets)
         } else {
             let theirs = state.proven(context, *peer, &self.step.proof, &own_key)?;
@@ -84,10 +74,7 @@ impl MoveRule {
         ensure(next.as_ref() == Some(&self.step.record), Detail::OutOfTurn)?;
         for (key, value) in self.shipped() {
             ensure(!state.exists(&system_key(&lock_key(&key))), Detail::Locked)?;
-            ensure(
-                state.satisfies(&key, &Condition::Value(value.to_vec())),
-                Detail::ConditionFailed,
-            )?;
+            ensure(state.satisfies(&key, &Condition::Value(value.to_vec())), Detail::ConditionFailed)?;
         }
         ensure(!self.is_in_use, Detail::NotEmpty)
     }

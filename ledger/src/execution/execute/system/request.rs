@@ -48,10 +48,8 @@ impl RequestRule {
     fn of<V: GovernedView>(request: &GovernanceRequest, context: RuleContext<'_>, view: &V) -> Result<Self, V::Error> {
         let (mut required, parameters) = (Vec::new(), &context.membership.parameters);
         let verdict = match &request.action {
-            GovernanceAction::Link(link, _) => ensure(link.network != request.network, Detail::Malformed).and(ensure(
-                parameters.certificates && parameters.state_proofs,
-                Detail::NoProofs,
-            )),
+            GovernanceAction::Link(link, _) => ensure(link.network != request.network, Detail::Malformed)
+                .and(ensure(parameters.certificates && parameters.state_proofs, Detail::NoProofs)),
             GovernanceAction::Unlink(network) => {
                 required.push((link_key(*network), Condition::Present, Detail::NotLinked));
                 let is_in_use = context.is_in_use(&system_key(&open_prefix(*network)), view)?;
@@ -59,11 +57,7 @@ impl RequestRule {
             }
             GovernanceAction::EndIntent(..) => Ok(()),
             GovernanceAction::Shard(namespace, ring, _) => {
-                required.push((
-                    system_key(&ShardRecord::key(namespace)),
-                    Condition::Absent,
-                    Detail::NamespaceInUse,
-                ));
+                required.push((system_key(&ShardRecord::key(namespace)), Condition::Absent, Detail::NamespaceInUse));
                 // A policy that an earlier transaction of the block has set is not in force yet.
                 let policy = match context.governance.policy(namespace) {
                     Some(Policy::WriteOnce) => Condition::Present,
@@ -77,24 +71,14 @@ impl RequestRule {
                     .and(ensure(!has_keys && !has_locks, Detail::NamespaceInUse))
             }
             GovernanceAction::SetRing(namespace, ring) => {
-                required.push((
-                    system_key(&ShardRecord::key(namespace)),
-                    Condition::Present,
-                    Detail::NotSharded,
-                ));
+                required.push((system_key(&ShardRecord::key(namespace)), Condition::Present, Detail::NotSharded));
                 ensure(ring.is_valid_on(request.network), Detail::Malformed)
             }
-            GovernanceAction::AllowControls(namespace) => ensure(
-                context.governance.policy(namespace) == Some(Policy::Assets),
-                Detail::NotAssets,
-            ),
+            GovernanceAction::AllowControls(namespace) => {
+                ensure(context.governance.policy(namespace) == Some(Policy::Assets), Detail::NotAssets)
+            }
             GovernanceAction::SetRules(namespace, rules) => {
-                let is_valid = || {
-                    rules
-                        .clone()
-                        .compile()
-                        .is_ok_and(|it| it.level() <= context.governance.level())
-                };
+                let is_valid = || rules.clone().compile().is_ok_and(|it| it.level() <= context.governance.level());
                 check_name(namespace).and_then(|()| ensure(is_valid(), Detail::Malformed))
             }
             GovernanceAction::GiveUp(request) => {
@@ -102,21 +86,13 @@ impl RequestRule {
                     [ShardRecord::key, DiscardStep::key].map(|key| system_key(&key(&request.namespace)));
                 // A discard step of this block would take an earlier record for proof that the buckets were closed.
                 let was_discarding = view.has_prefix(&discard)?;
-                required.push((
-                    record,
-                    Condition::Value(codec::encode(&request.before)),
-                    Detail::OutOfTurn,
-                ));
+                required.push((record, Condition::Value(codec::encode(&request.before)), Detail::OutOfTurn));
                 required.push((discard, Condition::Absent, Detail::OutOfTurn));
                 ensure(!was_discarding, Detail::OutOfTurn).and(ensure(request.is_valid(), Detail::Malformed))
             }
             GovernanceAction::SetPolicy(..) => Err(Detail::Malformed),
         };
-        Ok(Self {
-            sequence: request.sequence,
-            required,
-            verdict,
-        })
+        Ok(Self { sequence: request.sequence, required, verdict })
     }
 
     pub(super) fn add_keys(&self, keys: &mut KeySet) {

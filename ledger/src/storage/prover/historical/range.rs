@@ -66,9 +66,7 @@ impl HistoricalReader<'_> {
             };
             let version = exact.entry.link.version;
             let value = self.value(&key, version)?;
-            let value = value
-                .ok_or_else(|| self.view.missing_entry_error(self.height))?
-                .into_vec();
+            let value = value.ok_or_else(|| self.view.missing_entry_error(self.height))?.into_vec();
             bytes = bytes.saturating_add(key.as_bytes().len()).saturating_add(value.len());
             end = key.as_bytes().to_vec();
             let key = key.key().to_vec();

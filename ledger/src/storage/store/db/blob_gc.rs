@@ -100,11 +100,7 @@ struct Count {
 
 impl BlobGc {
     pub(super) const fn new(now: Instant) -> Self {
-        Self {
-            phase: Phase::Idle,
-            next_count: now,
-            next_copy: None,
-        }
+        Self { phase: Phase::Idle, next_count: now, next_copy: None }
     }
 
     /// Does the work that is due, if it needs at most `room()` bytes of disk. After an error, the same work stays due.
@@ -265,10 +261,7 @@ fn copy(database: &Database, room: impl Fn() -> Result<u64, StoreError>) -> Resu
     let cutoff = ((number(files_to_empty(&files, budget)) + 0.5) / number(files.len())).min(1.0);
     let state = database.family(Family::State)?;
     let set = |enabled, cutoff| {
-        let options = [
-            ("enable_blob_garbage_collection", enabled),
-            ("blob_garbage_collection_age_cutoff", cutoff),
-        ];
+        let options = [("enable_blob_garbage_collection", enabled), ("blob_garbage_collection_age_cutoff", cutoff)];
         database.db.set_options_cf(state, &options).map_err(StoreError::from)
     };
     // An option can take effect even if setting it fails.

@@ -38,13 +38,8 @@ use crate::storage::store::error::StoreError;
 use crate::storage::store::schema::Family;
 
 /// Families whose keys only grow. RocksDB empties level 0 of the last two itself, but never merges their tables.
-const APPEND_ONLY: [Family; 5] = [
-    Family::Headers,
-    Family::Bodies,
-    Family::Journal,
-    Family::Certificates,
-    Family::Results,
-];
+const APPEND_ONLY: [Family; 5] =
+    [Family::Headers, Family::Bodies, Family::Journal, Family::Certificates, Family::Results];
 /// How often the number of level-0 tables is checked. The Rust binding has no callback for flushes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long opening a store waits for a backlog to be compacted. The rest is done while the store is in use.
@@ -80,10 +75,7 @@ impl Shared {
             stopped: AtomicBool::new(false),
             pruned: Mutex::new(pruned),
             churn,
-            floor: Mutex::new(Floor {
-                bytes: min_free,
-                is_reached: false,
-            }),
+            floor: Mutex::new(Floor { bytes: min_free, is_reached: false }),
             deletion,
         })
     }
@@ -131,25 +123,16 @@ impl Compactor {
         let min_free = u64::try_from(options.write_buffers).unwrap_or(u64::MAX);
         let shared = Arc::new(Shared::new(database, pruned, min_free, deletion)?);
         let worker = CompactionWorker::new(Arc::clone(database), Arc::clone(&shared));
-        let has_backlog = worker
-            .level0_counts()
-            .into_iter()
-            .any(|tables| tables > MAX_ITERATED_TABLES);
+        let has_backlog = worker.level0_counts().into_iter().any(|tables| tables > MAX_ITERATED_TABLES);
         let (first_pass, first_pass_ended) = mpsc::channel();
         let thread = thread::Builder::new().name("compactor".to_owned());
         let thread = thread.spawn(move || worker.run(trigger, first_pass));
-        let thread = thread.map_err(|error| StoreError::System {
-            what: "starting the compaction thread",
-            error: error.to_string(),
-        })?;
+        let thread = thread
+            .map_err(|error| StoreError::System { what: "starting the compaction thread", error: error.to_string() })?;
         if has_backlog {
             let _ended_or_timed_out = first_pass_ended.recv_timeout(BACKLOG_WAIT);
         }
-        Ok(Self {
-            database: Arc::clone(database),
-            shared,
-            thread: Some(thread),
-        })
+        Ok(Self { database: Arc::clone(database), shared, thread: Some(thread) })
     }
 
     /// Abandons the compactions in progress, RocksDB's own included, and starts no more.

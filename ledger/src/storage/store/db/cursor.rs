@@ -24,15 +24,7 @@ pub(crate) struct Cursor<'d> {
 
 impl<'d> Cursor<'d> {
     pub(super) const fn new(stored: FamilyScan<'d>, overlay: OverlayView, family: Family) -> Self {
-        Self {
-            stored,
-            overlay,
-            family,
-            bounds: None,
-            direction: Direction::Forward,
-            ahead: None,
-            is_in_overlay: false,
-        }
+        Self { stored, overlay, family, bounds: None, direction: Direction::Forward, ahead: None, is_in_overlay: false }
     }
 
     /// Applies the bounds of the RocksDB iterator to the overlay too. The caller must not seek outside of them.

@@ -98,9 +98,7 @@ pub(crate) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
 fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     // A drain inserts in key order. With this, each insert searches the memtable from the previous one, not from its top.
     let from_previous = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.0";
-    let mut settings = Options::default()
-        .get_options_from_string(from_previous)
-        .expect("RocksDB knows this option");
+    let mut settings = Options::default().get_options_from_string(from_previous).expect("RocksDB knows this option");
     let mut table = table(family, cache);
     // An automatic compaction that meets a corrupt table stops all writes. `compactor` and `migrate` check first.
     settings.set_disable_auto_compactions(is_log(family) || matches!(family, Family::Places | Family::Pieces));
@@ -187,10 +185,7 @@ fn configure_compaction(settings: &mut Options, family: Family, merge_at: i32) {
     settings.set_level_zero_slowdown_writes_trigger(merge_at.saturating_mul(2).max(20));
     settings.set_level_zero_stop_writes_trigger(merge_at.saturating_mul(3).max(36));
     // Universal compaction has less write amplification than levelled compaction.
-    if matches!(
-        family,
-        Family::State | Family::Transactions | Family::Recent | Family::History
-    ) {
+    if matches!(family, Family::State | Family::Transactions | Family::Recent | Family::History) {
         settings.set_compaction_style(DBCompactionStyle::Universal);
     }
     // A full compaction frees overwritten records, but these families overwrite none, and any compaction drops expired

@@ -36,20 +36,12 @@ use crate::storage::store::tasks::Tasks;
 struct ByFamily<T>([T; Family::ALL.len()]);
 
 impl<T> ByFamily<T> {
-    #[expect(
-        clippy::indexing_slicing,
-        clippy::as_conversions,
-        reason = "there is an element for each variant"
-    )]
+    #[expect(clippy::indexing_slicing, clippy::as_conversions, reason = "there is an element for each variant")]
     const fn of(&self, family: Family) -> &T {
         &self.0[family as usize]
     }
 
-    #[expect(
-        clippy::indexing_slicing,
-        clippy::as_conversions,
-        reason = "there is an element for each variant"
-    )]
+    #[expect(clippy::indexing_slicing, clippy::as_conversions, reason = "there is an element for each variant")]
     const fn of_mut(&mut self, family: Family) -> &mut T {
         &mut self.0[family as usize]
     }
@@ -113,10 +105,7 @@ pub(crate) struct OverlayView {
 
 impl SharedOverlay {
     pub(super) fn new(tasks: Tasks) -> Self {
-        Self {
-            tasks,
-            ..Self::default()
-        }
+        Self { tasks, ..Self::default() }
     }
 
     /// Returns the current view, and the result of `read_database`, which runs before the view is replaced. So a
@@ -168,10 +157,8 @@ impl SharedOverlay {
         if full.is_empty() {
             return Ok(());
         }
-        *self.current.write() = OverlayView {
-            active: drained.map(Layer::emptied).unwrap_or_default(),
-            frozen: Some(full.clone()),
-        };
+        *self.current.write() =
+            OverlayView { active: drained.map(Layer::emptied).unwrap_or_default(), frozen: Some(full.clone()) };
         let (db, current, tasks) = (Arc::clone(db), Arc::clone(&self.current), self.tasks.clone());
         let spawned = thread::Builder::new().name("drain".to_owned()).spawn(move || {
             full.write(&db).inspect_err(|error| _ = tasks.failed("drain", error))?;
@@ -189,9 +176,7 @@ impl Drain {
         let Some(thread) = self.thread.take() else {
             return self.failure.clone().map_or(Ok(None), Err);
         };
-        let drained = thread
-            .join()
-            .unwrap_or_else(|_| Err(thread_error("it panicked".to_owned())));
+        let drained = thread.join().unwrap_or_else(|_| Err(thread_error("it panicked".to_owned())));
         drained.map(Some).map_err(|error| self.fail(error))
     }
 
@@ -225,8 +210,7 @@ impl OverlayView {
 
     /// Like [`Self::get_many`], for one key.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Lookup {
-        self.layers()
-            .find_map(|layer| layer.look_up(family, &layer.read(family), key))
+        self.layers().find_map(|layer| layer.look_up(family, &layer.read(family), key))
     }
 
     /// Like [`Self::get`], but fails with [`StoreError::NotAtHand`] rather than index many records, or wait for another
@@ -249,9 +233,7 @@ impl OverlayView {
         bound: Option<&[u8]>,
         direction: Direction,
     ) -> Option<OverlayRecord> {
-        let found = self
-            .layers()
-            .filter_map(|layer| layer.read(family).neighbour(bound, direction));
+        let found = self.layers().filter_map(|layer| layer.read(family).neighbour(bound, direction));
         // Of equal keys, `min_by` takes the first, which is the newer.
         found.min_by(|(left, _), (right, _)| match direction {
             Direction::Forward => left.cmp(right),

@@ -48,9 +48,7 @@ impl<'d> ScanSource<'d> {
     }
 
     pub(crate) fn level0_tables(self) -> usize {
-        let tables = self
-            .db
-            .property_int_value_cf(self.handle, "rocksdb.num-files-at-level0");
+        let tables = self.db.property_int_value_cf(self.handle, "rocksdb.num-files-at-level0");
         usize::try_from(tables.ok().flatten().unwrap_or(0)).unwrap_or(usize::MAX)
     }
 
@@ -80,9 +78,7 @@ impl<'d> ScanSource<'d> {
     fn nearest(self, first: Option<u64>, step: impl Fn(u64) -> Option<u64>) -> Result<Option<Item>, Error> {
         let reach = if self.family == Family::Journal { RUN_ENTRIES } else { 1 };
         let mut numbers = std::iter::successors(first, |number| step(*number)).zip(0..reach);
-        numbers
-            .find_map(|(number, _)| self.get(&number.to_be_bytes()).transpose())
-            .transpose()
+        numbers.find_map(|(number, _)| self.get(&number.to_be_bytes()).transpose()).transpose()
     }
 
     /// The first and last key of every table, and `in_memtable`, in order. Some may be deleted.
@@ -108,11 +104,7 @@ impl<'d> ScanSource<'d> {
         memtable.seek(from);
         let boundaries = self.boundaries(memtable.key())?;
         let above = boundaries.iter().filter(|key| key.as_slice() >= from);
-        self.end_of_run(above, |number| {
-            number
-                .checked_sub(1)
-                .filter(|below| below.to_be_bytes().as_slice() >= from)
-        })
+        self.end_of_run(above, |number| number.checked_sub(1).filter(|below| below.to_be_bytes().as_slice() >= from))
     }
 
     /// The last record whose key is at most `key`, if it is in the run that has `key` or in the last one.
@@ -178,10 +170,7 @@ impl FamilyScan<'_> {
         match self {
             Self::Iterator(iterator) if iterator.valid() => iterator.prev(),
             Self::Lookups(source, current @ Ok(Some(_))) => {
-                let key = current
-                    .as_ref()
-                    .ok()
-                    .and_then(|item| number(&item.as_ref()?.0)?.checked_sub(1));
+                let key = current.as_ref().ok().and_then(|item| number(&item.as_ref()?.0)?.checked_sub(1));
                 *current = key.map_or(Ok(None), |key| source.get(&key.to_be_bytes()));
             }
             Self::Iterator(_) | Self::Lookups(..) => {}

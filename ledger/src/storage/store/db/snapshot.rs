@@ -21,11 +21,7 @@ pub(crate) struct Snapshot<'d> {
 impl Database {
     pub(crate) fn snapshot(&self) -> Snapshot<'_> {
         let (overlay, stored) = self.overlay.view_with(|| self.db.snapshot());
-        Snapshot {
-            database: self,
-            stored,
-            overlay,
-        }
+        Snapshot { database: self, stored, overlay }
     }
 }
 
@@ -51,10 +47,7 @@ impl Snapshot<'_> {
 
     /// Like [`Database::scan`].
     pub(crate) fn scan(&self, family: Family, options: ReadOptions) -> Result<Cursor<'_>, StoreError> {
-        let source = ScanSource {
-            snapshot: Some(&self.stored),
-            ..self.database.scan_source(family)?
-        };
+        let source = ScanSource { snapshot: Some(&self.stored), ..self.database.scan_source(family)? };
         let stored = source.scan(MAX_ITERATED_TABLES, options);
         Ok(Cursor::new(stored, self.overlay.clone(), family))
     }

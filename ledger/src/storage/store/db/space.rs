@@ -19,10 +19,8 @@ pub(super) struct Floor {
 impl Database {
     /// The bytes available to this process on the database's file system.
     pub(crate) fn free_space(&self) -> Result<u64, StoreError> {
-        let stats = rustix::fs::statvfs(self.dir()).map_err(|error| StoreError::System {
-            what: "querying free disk space",
-            error: error.to_string(),
-        })?;
+        let stats = rustix::fs::statvfs(self.dir())
+            .map_err(|error| StoreError::System { what: "querying free disk space", error: error.to_string() })?;
         Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
@@ -88,10 +86,7 @@ impl Database {
         let (name, log) = (family.name(), self.dir().join("LOG"));
         StoreError::System {
             what: "compacting the store",
-            error: format!(
-                "RocksDB did not compact {name}; check the disk, and see {}",
-                log.display()
-            ),
+            error: format!("RocksDB did not compact {name}; check the disk, and see {}", log.display()),
         }
     }
 }

@@ -78,10 +78,7 @@ impl Cache {
     /// Reads the last `bytes` of the file into the page cache, in the background. After a reboot, each write would
     /// otherwise wait for a small read from the disk, and those take far longer to load the same pages.
     pub(super) fn prefetch(&self, bytes: u64) {
-        let (file, offsets) = (
-            Arc::downgrade(&self.file),
-            self.written.saturating_sub(bytes)..self.written,
-        );
+        let (file, offsets) = (Arc::downgrade(&self.file), self.written.saturating_sub(bytes)..self.written);
         let _lookups_work_without = thread::Builder::new().name("prefetch".to_owned()).spawn(move || {
             let mut buffer = vec![0; PREFETCH_STEP_BYTES];
             offsets
@@ -102,11 +99,7 @@ impl Cache {
     }
 
     pub(super) fn write_if_full(&mut self, trees: &Journal) -> io::Result<()> {
-        if self.tail.len() < TAIL_BYTES {
-            Ok(())
-        } else {
-            self.write(trees)
-        }
+        if self.tail.len() < TAIL_BYTES { Ok(()) } else { self.write(trees) }
     }
 
     /// Writes the records of full subtrees to the file, without an fsync.
@@ -148,8 +141,6 @@ impl Cache {
             bytes = &long;
         }
         let (index, body) = parse(bytes)?;
-        bytes
-            .starts_with(&checksum(bytes, trees)?)
-            .then(|| decode(index, body))?
+        bytes.starts_with(&checksum(bytes, trees)?).then(|| decode(index, body))?
     }
 }

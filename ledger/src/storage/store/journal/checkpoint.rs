@@ -176,10 +176,7 @@ fn install(database: &Database, cache: &File, checkpoint: &File) -> io::Result<(
     database.flush().map_err(io::Error::other)?;
     cache.sync_data()?;
     checkpoint.sync_data()?;
-    fs::rename(
-        database.dir().join(UNFINISHED_FILE),
-        database.dir().join(CHECKPOINT_FILE),
-    )
+    fs::rename(database.dir().join(UNFINISHED_FILE), database.dir().join(CHECKPOINT_FILE))
 }
 
 /// Removes the file of a failed attempt, and returns when to try again.
@@ -196,15 +193,11 @@ fn open(dir: &Path) -> Option<(Header, impl FnMut() -> Option<Vec<u8>>)> {
         let (mut length, mut stored) = ([0; 2], [0; 4]);
         file.read_exact(&mut length).ok()?;
         let mut bytes = vec![0; u16::from_le_bytes(length).into()];
-        file.read_exact(&mut bytes)
-            .and_then(|()| file.read_exact(&mut stored))
-            .ok()?;
+        file.read_exact(&mut bytes).and_then(|()| file.read_exact(&mut stored)).ok()?;
         checksum.update(&bytes);
         (checksum.clone().finalize().to_le_bytes() == stored).then_some(bytes)
     };
-    let header: Header = codec::decode(&frame()?, 4096)
-        .ok()
-        .filter(|header: &Header| header.version == VERSION)?;
+    let header: Header = codec::decode(&frame()?, 4096).ok().filter(|header: &Header| header.version == VERSION)?;
     Some((header, frame))
 }
 
@@ -231,11 +224,7 @@ pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
     let cache = File::options().read(true).write(true).open(dir.join(CACHE_FILE)).ok()?;
     (cache.metadata().ok()?.len() >= header.written).then(|| cache.set_len(header.written).ok())??;
     let cache = Cache::new(cache, header.written, tail);
-    cache.prefetch(
-        widen(header.leaves)
-            .saturating_mul(PREFETCH_BYTES_PER_LEAF)
-            .min(MAX_PREFETCH_BYTES),
-    );
+    cache.prefetch(widen(header.leaves).saturating_mul(PREFETCH_BYTES_PER_LEAF).min(MAX_PREFETCH_BYTES));
     Some(JournalIndex::new(trees, cache, keys))
 }
 
@@ -243,11 +232,7 @@ pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
 pub(super) fn create(dir: &Path, memory_limit: usize) -> Result<JournalIndex, StoreError> {
     remove_files(dir)?;
     let file = File::create_new(dir.join(CACHE_FILE)).map_err(|error| write_error(dir, &error))?;
-    Ok(JournalIndex::new(
-        Journal::empty(),
-        Cache::empty(file),
-        KeyTree::new(dir, memory_limit),
-    ))
+    Ok(JournalIndex::new(Journal::empty(), Cache::empty(file), KeyTree::new(dir, memory_limit)))
 }
 
 pub(super) fn remove_files(dir: &Path) -> Result<(), StoreError> {

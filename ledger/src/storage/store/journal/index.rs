@@ -67,22 +67,13 @@ fn is_within(key: &[u8], end: Bound<&[u8]>) -> bool {
 
 impl JournalIndex {
     pub(super) const fn new(trees: Journal, cache: Cache, keys: KeyTree) -> Self {
-        Self {
-            trees,
-            cache,
-            keys,
-            is_damaged: false,
-        }
+        Self { trees, cache, keys, is_damaged: false }
     }
 
     /// An empty index whose files are unlinked ones in `dir`.
     pub(super) fn temporary(dir: &Path, memory_limit: usize) -> Result<Self, StoreError> {
         let file = tempfile::tempfile_in(dir).map_err(|error| write_error(dir, &error))?;
-        Ok(Self::new(
-            Journal::empty(),
-            Cache::empty(file),
-            KeyTree::new(dir, memory_limit),
-        ))
+        Ok(Self::new(Journal::empty(), Cache::empty(file), KeyTree::new(dir, memory_limit)))
     }
 
     /// Builds a temporary index from a record for each entry.
@@ -142,11 +133,7 @@ impl JournalIndex {
     pub(crate) fn append(&mut self, entries: &[EntryRef<'_>]) -> Result<(), StoreError> {
         let from = self.trees.size();
         self.trees.extend(entries.iter().map(EntryRef::appended));
-        let updated = if self.is_damaged {
-            Err(Damaged)
-        } else {
-            self.update_keys(from, entries)
-        };
+        let updated = if self.is_damaged { Err(Damaged) } else { self.update_keys(from, entries) };
         self.is_damaged = updated.is_err();
         match updated {
             Ok(()) | Err(Damaged) => Ok(()),
@@ -158,25 +145,15 @@ impl JournalIndex {
         let (mut indexes, mut slots) = (from.., Vec::new());
         for group in entries.chunk_by(|_, entry| !entry.starts_group()) {
             slots.clear();
-            for (entry, index) in group
-                .iter()
-                .zip(&mut indexes)
-                .filter(|(entry, _)| entry.starts_active())
-            {
+            for (entry, index) in group.iter().zip(&mut indexes).filter(|(entry, _)| entry.starts_active()) {
                 let slot = leaf::slot(entry, self.cache.push(index, entry.bytes));
                 slots.push(slot.ok_or_else(|| write_error(self.keys.dir(), &io::ErrorKind::FileTooLarge.into()))?);
             }
-            let key_at = |offset| {
-                self.cache.read(offset, &self.trees, |_, bytes| {
-                    EntryRef::parse(bytes)?.key.map(Box::from)
-                })
-            };
+            let key_at =
+                |offset| self.cache.read(offset, &self.trees, |_, bytes| EntryRef::parse(bytes)?.key.map(Box::from));
             self.keys.apply(group, &slots, key_at)?;
         }
-        Ok(self
-            .cache
-            .write_if_full(&self.trees)
-            .map_err(|error| write_error(self.keys.dir(), &error))?)
+        Ok(self.cache.write_if_full(&self.trees).map_err(|error| write_error(self.keys.dir(), &error))?)
     }
 
     /// Appends a batch from `records`, which has one for each entry. Returns false if there were none left.

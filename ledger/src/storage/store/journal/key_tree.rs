@@ -87,9 +87,7 @@ impl KeyTree {
 
     /// All leaves in order, each like [`Self::leaf`].
     pub(super) fn leaves(&self) -> impl ExactSizeIterator<Item = Option<LeafRef<'_>>> {
-        self.leaves
-            .iter()
-            .map(|(first_key, leaf)| Some((&**first_key, self.slots(leaf)?)))
+        self.leaves.iter().map(|(first_key, leaf)| Some((&**first_key, self.slots(leaf)?)))
     }
 
     /// Applies a [group](EntryRef::starts_group) of entries. `active` has the slots of those that are active.
@@ -105,15 +103,10 @@ impl KeyTree {
             return self.split(Box::default(), active, key_at);
         };
         let position = |first_key: &[u8], slots: &[Slot]| {
-            Some(leaf::guess(first_key, slots, key))
-                .filter(|at| *at < slots.len())
-                .ok_or(Damaged)
+            Some(leaf::guess(first_key, slots, key)).filter(|at| *at < slots.len()).ok_or(Damaged)
         };
         // Most groups only add a key to a leaf that has room, or change a value.
-        let (added, others) = (
-            active.len().saturating_sub(1),
-            self.memory.saturating_sub(leaf.memory(first_key)),
-        );
+        let (added, others) = (active.len().saturating_sub(1), self.memory.saturating_sub(leaf.memory(first_key)));
         if let Leaf::Resident(slots) = leaf
             && active.len() == group.len()
             && slots.len().saturating_add(added) <= MAX_SLOTS
@@ -179,14 +172,9 @@ impl KeyTree {
             }
         };
         let page = self.free_pages.pop().unwrap_or(self.pages_end);
-        self.pages_end = self
-            .pages_end
-            .max(page.saturating_add(widen(size_of::<[Slot; MAX_SLOTS]>())));
+        self.pages_end = self.pages_end.max(page.saturating_add(widen(size_of::<[Slot; MAX_SLOTS]>())));
         file.write_all_at(slots.as_flattened(), page)?;
-        Ok(Leaf::Spilled {
-            page,
-            slots: slots.len(),
-        })
+        Ok(Leaf::Spilled { page, slots: slots.len() })
     }
 
     fn slots<'l>(&self, leaf: &'l Leaf) -> Option<Cow<'l, [Slot]>> {
@@ -194,10 +182,7 @@ impl KeyTree {
             Leaf::Resident(slots) => Some(slots.into()),
             Leaf::Spilled { page, slots } => {
                 let mut slots = vec![Slot::default(); *slots];
-                self.pages
-                    .as_ref()?
-                    .read_exact_at(slots.as_flattened_mut(), *page)
-                    .ok()?;
+                self.pages.as_ref()?.read_exact_at(slots.as_flattened_mut(), *page).ok()?;
                 Some(slots.into())
             }
         }

@@ -21,10 +21,7 @@ pub(super) fn slot(entry: &EntryRef<'_>, offset: u64) -> Option<Slot> {
     // No key is above this one, because the first byte is the length of a namespace.
     let next = entry.next.unwrap_or(&[u8::MAX]);
     let shared = common_prefix(entry.key.unwrap_or_default(), next);
-    let ([f, g], [h, i, j, _]) = (
-        u16::try_from(shared).ok()?.to_le_bytes(),
-        window(next, shared).to_be_bytes(),
-    );
+    let ([f, g], [h, i, j, _]) = (u16::try_from(shared).ok()?.to_le_bytes(), window(next, shared).to_be_bytes());
     Some([a, b, c, d, e, f, g, h, i, j])
 }
 

@@ -65,11 +65,7 @@ impl<'e> EntryRef<'e> {
     }
 
     pub(crate) const fn appended(&self) -> AppendedEntry<'e> {
-        AppendedEntry {
-            bytes: self.bytes,
-            is_active: self.starts_active(),
-            supersedes: self.supersedes,
-        }
+        AppendedEntry { bytes: self.bytes, is_active: self.starts_active(), supersedes: self.supersedes }
     }
 }
 
@@ -127,9 +123,7 @@ pub(crate) fn split<E>(runs: impl Iterator<Item = Result<RawRecord, E>>) -> impl
             && let Ok(first) = schema::decode_index(key)
         {
             let entries = entries_of(first, run);
-            return entries
-                .map(|(index, entry)| Ok((schema::index_key(index).into(), entry.into())))
-                .collect();
+            return entries.map(|(index, entry)| Ok((schema::index_key(index).into(), entry.into()))).collect();
         }
         vec![record]
     })
@@ -161,16 +155,10 @@ impl ReadView<'_> {
         runs.seek(run_before(from));
         let (mut entries, mut next) = (Vec::new(), from);
         while next < to {
-            let run = runs
-                .item()
-                .and_then(|(key, run)| Some((schema::decode_index(key).ok()?, run)));
+            let run = runs.item().and_then(|(key, run)| Some((schema::decode_index(key).ok()?, run)));
             let Some((first, run)) = run.filter(|(first, _)| *first <= next) else {
                 runs.status().map_err(|error| read_error(Family::Journal, error))?;
-                return Err(corrupt_record(
-                    Family::Journal,
-                    &schema::index_key(next),
-                    RecordCorruption::Missing,
-                ));
+                return Err(corrupt_record(Family::Journal, &schema::index_key(next), RecordCorruption::Missing));
             };
             let wanted = entries_of(first, run).skip_while(|(index, _)| *index < next);
             entries.extend((next..to).zip(wanted).map(|(_, (_, entry))| entry.to_vec()));
@@ -184,10 +172,7 @@ impl ReadView<'_> {
 
     /// A record for each journal entry from index `from` on.
     pub(crate) fn journal_entries(&self, from: u64) -> Result<RawRecords<'_>, StoreError> {
-        Ok(RawRecords::of_entries(
-            self.iterate(Family::Journal, bulk_read())?,
-            &schema::index_key(from),
-        ))
+        Ok(RawRecords::of_entries(self.iterate(Family::Journal, bulk_read())?, &schema::index_key(from)))
     }
 
     /// The number of journal entries.

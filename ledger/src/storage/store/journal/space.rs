@@ -57,9 +57,7 @@ impl Store {
             .min(options.max_wal)
             .saturating_add(MANIFEST_BYTES)
             .saturating_sub(preallocated(self.dir()));
-        Ok([pages, checkpoints, preallocation]
-            .into_iter()
-            .fold(cache, u64::saturating_add))
+        Ok([pages, checkpoints, preallocation].into_iter().fold(cache, u64::saturating_add))
     }
 }
 

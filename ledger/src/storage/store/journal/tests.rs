@@ -54,10 +54,7 @@ impl Pair {
             self.keys.extend(is_put.then(|| key.as_bytes().to_vec()));
             KeyChange {
                 key,
-                before: existed.then_some(PriorValue {
-                    version,
-                    stand_in: Vec::new(),
-                }),
+                before: existed.then_some(PriorValue { version, stand_in: Vec::new() }),
                 after: is_put.then_some(StoredRef { version, value: b"v" }),
                 written: Vec::new(),
             }
@@ -68,27 +65,14 @@ impl Pair {
     }
 
     fn deletes(&self) -> impl Iterator<Item = (StateKey, bool)> + use<> {
-        self.keys
-            .clone()
-            .into_iter()
-            .skip(1)
-            .map(|key| (StateKey::from_valid_bytes(&key), false))
+        self.keys.clone().into_iter().skip(1).map(|key| (StateKey::from_valid_bytes(&key), false))
     }
 
     fn check(&self, index: &JournalIndex, probes: &[StateKey]) {
-        for key in self
-            .keys
-            .iter()
-            .skip(1)
-            .map(Vec::as_slice)
-            .chain(probes.iter().map(StateKey::as_bytes))
-        {
+        for key in self.keys.iter().skip(1).map(Vec::as_slice).chain(probes.iter().map(StateKey::as_bytes)) {
             for end in [Included(key), Excluded(key)] {
                 let found = index.last_within(end).unwrap();
-                assert_eq!(
-                    found.key(),
-                    self.keys.range::<[u8], _>((Unbounded, end)).next_back().unwrap()
-                );
+                assert_eq!(found.key(), self.keys.range::<[u8], _>((Unbounded, end)).next_back().unwrap());
                 assert_eq!(found.entry, self.entries[usize::try_from(found.index).unwrap()]);
             }
         }
@@ -96,22 +80,13 @@ impl Pair {
 }
 
 fn build(entries: impl IntoIterator<Item = Vec<u8>>) -> Result<JournalIndex, StoreError> {
-    let records = (0..)
-        .zip(entries)
-        .map(|(index, entry)| Ok((index_key(index).into(), entry.into())));
+    let records = (0..).zip(entries).map(|(index, entry)| Ok((index_key(index).into(), entry.into())));
     JournalIndex::of(records, &std::env::temp_dir(), usize::MAX)
 }
 
 /// Keys that are prefixes of each other, end in zeros, and differ before and after long equal stretches.
 fn key() -> impl Strategy<Value = StateKey> {
-    let parts = [
-        vec![0],
-        vec![1],
-        vec![255],
-        vec![0; 3],
-        vec![1, 1, 1, 1, 0],
-        vec![1; 150],
-    ];
+    let parts = [vec![0], vec![1], vec![255], vec![0; 3], vec![1, 1, 1, 1, 0], vec![1; 150]];
     prop::collection::vec(prop::sample::select(parts.to_vec()), 1..7).prop_map(|parts| state_key(&parts.concat()))
 }
 
@@ -188,11 +163,8 @@ fn a_new_key_nearly_always_takes_one_read() {
         let end = Included(key.as_bytes());
         let (first_key, slots) = index.keys.leaf(end).unwrap();
         let guessed = slots.get(leaf::guess(first_key, &slots, key.as_bytes()));
-        guessed.and_then(|slot| {
-            index
-                .cache
-                .read(leaf::offset(slot), &index.trees, |index, _| Some(index))
-        }) != Some(index.last_within(end).unwrap().index)
+        guessed.and_then(|slot| index.cache.read(leaf::offset(slot), &index.trees, |index, _| Some(index)))
+            != Some(index.last_within(end).unwrap().index)
     });
     assert!(wrong.count() < 30);
 }
@@ -201,11 +173,7 @@ fn a_new_key_nearly_always_takes_one_read() {
 fn memory_follows_the_number_of_keys_and_the_limit() {
     let mut pair = filled(usize::MAX);
     assert!((200_000..250_000).contains(&pair.index.keys.memory()));
-    pair.execute(
-        pair.deletes()
-            .zip((0..100).cycle())
-            .filter_map(|(delete, at)| (at > 0).then_some(delete)),
-    );
+    pair.execute(pair.deletes().zip((0..100).cycle()).filter_map(|(delete, at)| (at > 0).then_some(delete)));
     assert!(pair.index.keys.memory() < 5000, "{}", pair.index.keys.memory());
     assert!(filled(50_000).index.keys.memory() < 80_000);
 }
@@ -217,8 +185,5 @@ fn a_stale_key_tree_gives_no_answer() {
     stale.execute([(key.clone(), true)]);
     (0..2).for_each(|_| pair.execute([(key.clone(), true)]));
     pair.index.keys = stale.index.keys;
-    assert!(matches!(
-        pair.index.last_within(Included(key.as_bytes())),
-        Err(IndexError::Damaged)
-    ));
+    assert!(matches!(pair.index.last_within(Included(key.as_bytes())), Err(IndexError::Damaged)));
 }

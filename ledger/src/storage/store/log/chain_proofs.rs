@@ -47,15 +47,9 @@ impl Store {
         let (mut subtree_roots, mut rest) = self.subtrees_below(executed)?;
         rest.extend(self.chain_leaves(executed.get(), fork.since(executed))?);
         rest.extend(fork_hashes.iter().map(rules::chain_leaf));
-        let (subtree, offset) = (
-            height.get().div_euclid(SUBTREE_BLOCKS),
-            height.get().rem_euclid(SUBTREE_BLOCKS),
-        );
+        let (subtree, offset) = (height.get().div_euclid(SUBTREE_BLOCKS), height.get().rem_euclid(SUBTREE_BLOCKS));
         let length = usize::try_from(SUBTREE_BLOCKS).unwrap_or(usize::MAX);
-        let leaves = match usize::try_from(subtree)
-            .unwrap_or(usize::MAX)
-            .checked_sub(subtree_roots.len())
-        {
+        let leaves = match usize::try_from(subtree).unwrap_or(usize::MAX).checked_sub(subtree_roots.len()) {
             None => self.chain_leaves(subtree.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?,
             Some(later) => rest.chunks(length).nth(later).unwrap_or_default().to_vec(),
         };
@@ -101,10 +95,7 @@ impl Store {
 
     /// For the blocks below `height`, returns the roots of the complete subtrees and the remaining leaves.
     fn subtrees_below(&self, height: Height) -> Result<(Vec<Hash>, Vec<Hash>), StoreError> {
-        debug_assert!(
-            height <= self.0.position.lock().executed,
-            "only executed blocks may be cached"
-        );
+        debug_assert!(height <= self.0.position.lock().executed, "only executed blocks may be cached");
         let complete = height.get().div_euclid(SUBTREE_BLOCKS);
         let mut cache = self.0.chain_subtrees.lock();
         let mut next = u64::try_from(cache.0.len()).unwrap_or(u64::MAX);
@@ -116,10 +107,8 @@ impl Store {
         let subtree_roots = cache.0.iter().take(usize::try_from(complete).unwrap_or(usize::MAX));
         let subtree_roots = subtree_roots.copied().collect();
         drop(cache);
-        let rest = self.chain_leaves(
-            complete.saturating_mul(SUBTREE_BLOCKS),
-            height.get().rem_euclid(SUBTREE_BLOCKS),
-        )?;
+        let rest =
+            self.chain_leaves(complete.saturating_mul(SUBTREE_BLOCKS), height.get().rem_euclid(SUBTREE_BLOCKS))?;
         Ok((subtree_roots, rest))
     }
 
@@ -136,10 +125,8 @@ impl Store {
             };
             // The stored hash is not checked against its header, because the path's recipient verifies it against a
             // root.
-            let record = decode_header_record(record).map_err(|error| StoreError::DamagedBlock {
-                height,
-                damage: BlockCorruption::Record(error),
-            })?;
+            let record = decode_header_record(record)
+                .map_err(|error| StoreError::DamagedBlock { height, damage: BlockCorruption::Record(error) })?;
             leaves.push(rules::chain_leaf(&record.hash));
             records.next();
         }
@@ -148,10 +135,7 @@ impl Store {
 }
 
 fn certified_at(records: &Cursor<'_>) -> Result<Option<Height>, StoreError> {
-    records
-        .status()
-        .map_err(|error| read_error(Family::Certificates, error))?;
+    records.status().map_err(|error| read_error(Family::Certificates, error))?;
     let key = records.key();
-    key.map(|key| decoded(Family::Certificates, key, decode_height_key(key)))
-        .transpose()
+    key.map(|key| decoded(Family::Certificates, key, decode_height_key(key))).transpose()
 }

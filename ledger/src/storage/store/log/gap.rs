@@ -37,19 +37,14 @@ impl MissingRanges {
     pub(crate) fn read(database: &Database) -> Result<Self, StoreError> {
         let gap = read_meta(database, meta::GAP, |bytes| codec::decode(bytes, 128))?;
         let pruned = read_meta(database, meta::PRUNED, decode_height_key)?;
-        Ok(Self {
-            gap,
-            pruned: pruned.unwrap_or_default(),
-        })
+        Ok(Self { gap, pruned: pruned.unwrap_or_default() })
     }
 
     /// If the body at `height` lies in an absent range, returns the first height above that range.
     fn next_available_body(&self, height: Height) -> Option<Height> {
         let gap = self.gap.filter(|gap| (gap.first..=gap.last.height).contains(&height));
         let above = gap.map(|gap| gap.last.height.next());
-        above
-            .or_else(|| (height < self.pruned).then_some(self.pruned))
-            .map(|from| from.max(self.pruned))
+        above.or_else(|| (height < self.pruned).then_some(self.pruned)).map(|from| from.max(self.pruned))
     }
 }
 
@@ -86,10 +81,7 @@ impl Store {
         while let Some(height) = at {
             let membership_height = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
             let block = self.block(membership_height)?;
-            let parameters = block
-                .as_ref()
-                .and_then(Block::membership)
-                .map(|membership| membership.parameters);
+            let parameters = block.as_ref().and_then(Block::membership).map(|membership| membership.parameters);
             let window_ms = parameters.map_or(0, |parameters| parameters.latest_expiry(TimeMs::ZERO).get());
             longest = longest.max(window_ms);
             at = membership_height.previous();
@@ -103,10 +95,9 @@ impl Store {
     /// [`StoreError::NotHere`] if one does.
     pub fn check_known(&self, first: Height, last: Height) -> Result<(), StoreError> {
         match self.gap() {
-            Some(gap) if gap.first <= last && first <= gap.last.height => Err(StoreError::NotHere {
-                height: gap.first.max(first),
-                from: gap.last.height.next(),
-            }),
+            Some(gap) if gap.first <= last && first <= gap.last.height => {
+                Err(StoreError::NotHere { height: gap.first.max(first), from: gap.last.height.next() })
+            }
             _ => Ok(()),
         }
     }

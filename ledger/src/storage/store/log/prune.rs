@@ -135,9 +135,7 @@ impl Store {
     /// The first height that no certificate covers. Such blocks keep their bodies, because only the votes in them prove
     /// that their leader was elected. Returns `Height::MAX` in a network without certificates.
     fn first_uncertified(&self) -> Result<Height, StoreError> {
-        let in_force = self
-            .header(self.tip().height)?
-            .map_or(Height::ZERO, |tip| tip.membership);
+        let in_force = self.header(self.tip().height)?.map_or(Height::ZERO, |tip| tip.membership);
         let in_force = self.block(in_force)?;
         let membership = in_force.as_ref().and_then(Block::membership);
         if membership.is_some_and(|membership| !membership.parameters.certificates) {

@@ -40,10 +40,7 @@ pub(crate) fn read_end(database: &Database, executed: Height) -> Result<LogEnd, 
     if let Some(last) = last {
         match log::read_id(database, last) {
             Ok(tip) => {
-                return Ok(LogEnd {
-                    tip,
-                    has_corrupt_tail: false,
-                });
+                return Ok(LogEnd { tip, has_corrupt_tail: false });
             }
             Err(error) if last <= executed || error.is_transient() => return Err(error),
             Err(_) => {}
@@ -55,10 +52,7 @@ pub(crate) fn read_end(database: &Database, executed: Height) -> Result<LogEnd, 
             Ok(next) => tip = next,
             Err(error) if error.is_transient() => return Err(error),
             Err(_) => {
-                return Ok(LogEnd {
-                    tip,
-                    has_corrupt_tail: true,
-                });
+                return Ok(LogEnd { tip, has_corrupt_tail: true });
             }
         }
     }
@@ -71,17 +65,9 @@ pub(crate) fn truncate_corrupt_tail(database: &Database, tip: BlockId) -> Result
     for family in [Family::Headers, Family::Bodies] {
         // Opening has flushed everything into tables. An open-ended deletion would overlap every future table, and
         // `compactor` could never separate those from the corrupt one.
-        let last = database
-            .tables(family)?
-            .into_iter()
-            .filter_map(|table| table.end_key)
-            .max();
+        let last = database.tables(family)?.into_iter().filter_map(|table| table.end_key).max();
         if let Some(last) = last.filter(|last| last.as_slice() >= first.as_slice()) {
-            batch.delete_range_cf(
-                database.family(family)?,
-                first.to_vec(),
-                [last.as_slice(), &[0]].concat(),
-            );
+            batch.delete_range_cf(database.family(family)?, first.to_vec(), [last.as_slice(), &[0]].concat());
         }
     }
     database.write(batch, Durability::Synced)
@@ -144,10 +130,7 @@ impl Store {
         expected_hashes: &mut ExpectedHashes,
     ) -> Result<(), StoreError> {
         let id = block.id();
-        let expected = expected_hashes
-            .get(&id.height)
-            .copied()
-            .or_else(|| self.expected_hash(id.height));
+        let expected = expected_hashes.get(&id.height).copied().or_else(|| self.expected_hash(id.height));
         // Headers 0 and 1 can be corrupt together, as they may share an SST block. The network id is a hash of the
         // whole genesis, so it identifies block 0.
         let is_genesis = id.height == Height::ZERO && expected.is_none() && block.header().network == self.network();
@@ -167,14 +150,8 @@ impl Store {
 pub(crate) fn block_read_error(height: Height, error: StoreError) -> StoreError {
     match error {
         error if error.is_environmental() && !error.is_device_error() => error,
-        StoreError::Database(text) => StoreError::DamagedBlock {
-            height,
-            damage: BlockCorruption::Unreadable(text),
-        },
-        StoreError::Disk(text) => StoreError::DamagedBlock {
-            height,
-            damage: BlockCorruption::NotRead(text),
-        },
+        StoreError::Database(text) => StoreError::DamagedBlock { height, damage: BlockCorruption::Unreadable(text) },
+        StoreError::Disk(text) => StoreError::DamagedBlock { height, damage: BlockCorruption::NotRead(text) },
         other => other,
     }
 }

@@ -54,10 +54,7 @@ impl Store {
     /// # Errors
     /// If the tables cannot be opened.
     pub fn tables(&self, scratch: &Path) -> Result<UncachedReader, OpenError> {
-        Ok(UncachedReader {
-            database: Mutex::new((open(self.dir(), scratch)?, expiry())),
-            scratch: scratch.to_owned(),
-        })
+        Ok(UncachedReader { database: Mutex::new((open(self.dir(), scratch)?, expiry())), scratch: scratch.to_owned() })
     }
 }
 
@@ -67,10 +64,7 @@ impl UncachedReader {
     /// # Errors
     /// [`StoreError::DamagedBlock`] if the stored block is corrupt or unreadable.
     pub fn check_block(&self, height: Height, hash: Hash) -> Result<OnDisk, StoreError> {
-        let read = |family| {
-            self.get(family, height)
-                .map_err(|error| block_read_error(height, error))
-        };
+        let read = |family| self.get(family, height).map_err(|error| block_read_error(height, error));
         let Some(header) = read(Family::Headers)? else {
             return Ok(OnDisk::NotYet);
         };
@@ -79,10 +73,7 @@ impl UncachedReader {
             return Ok(OnDisk::NotYet);
         };
         let block = Block::from_parts(record.header, record.signature, body);
-        let block = block.map_err(|error| StoreError::DamagedBlock {
-            height,
-            damage: error.into(),
-        })?;
+        let block = block.map_err(|error| StoreError::DamagedBlock { height, damage: error.into() })?;
         Ok(OnDisk::Sound(u64::try_from(block.size()).unwrap_or(u64::MAX)))
     }
 
@@ -115,11 +106,7 @@ fn expiry() -> Instant {
 }
 
 fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
-    let options = StoreOptions {
-        block_cache: CACHE_BYTES,
-        max_open_files: OPEN_FILES,
-        ..StoreOptions::default()
-    };
+    let options = StoreOptions { block_cache: CACHE_BYTES, max_open_files: OPEN_FILES, ..StoreOptions::default() };
     let open = |direct| Database::open(dir, &options, &OpenMode::Tables { scratch, direct });
     // Bypass the page cache too, if the file system supports direct I/O.
     let attempt = || open(true).or_else(|_| open(false));

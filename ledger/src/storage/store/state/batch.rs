@@ -23,11 +23,7 @@ impl DerivedWriter {
         if !matches!(policy, WriteOnlyPolicy::Stored) {
             store.0.database.use_as_scratch();
         }
-        Self {
-            store: store.clone(),
-            block: BlockRecords::default(),
-            write_only: policy,
-        }
+        Self { store: store.clone(), block: BlockRecords::default(), write_only: policy }
     }
 
     /// Stores, checksums or drops a record that execution never reads back, according to the policy.

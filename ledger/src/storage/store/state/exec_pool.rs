@@ -31,14 +31,10 @@ impl ExecutionPool {
         if threads == 1 {
             return Ok(Self::none());
         }
-        let pool = ThreadPoolBuilder::new()
-            .num_threads(threads)
-            .thread_name(|number| format!("execute-{number}"))
-            .build();
-        let pool = pool.map_err(|error| StoreError::System {
-            what: "starting threads for execution",
-            error: error.to_string(),
-        })?;
+        let pool =
+            ThreadPoolBuilder::new().num_threads(threads).thread_name(|number| format!("execute-{number}")).build();
+        let pool = pool
+            .map_err(|error| StoreError::System { what: "starting threads for execution", error: error.to_string() })?;
         Ok(Self(Some(pool)))
     }
 

@@ -166,10 +166,7 @@ impl Executor {
             store: store.clone(),
             derived,
             pool,
-            progress: ExecutionProgress {
-                executed,
-                lattice: lthash,
-            },
+            progress: ExecutionProgress { executed, lattice: lthash },
             frontier,
             last,
             time: header.time,
@@ -283,9 +280,7 @@ impl Executor {
         tx_index::put(&self.store, &mut self.derived, block, effects, self.time)?;
         let mut index = self.has_journal.then(|| self.store.lock_index()).transpose()?;
         let root = put_entries(&mut self.derived, index.as_deref_mut(), &entries);
-        let progress = self
-            .progress
-            .after(effects, root.map_err(|error| self.store.poison(error))?);
+        let progress = self.progress.after(effects, root.map_err(|error| self.store.poison(error))?);
         put_progress(&mut self.derived, &progress, &frontier, &effects.results);
         self.derived.finish_block(id.height)?;
         drop(write_guard);
@@ -301,10 +296,7 @@ impl Executor {
         if let Some(governance) = governed.governance {
             self.governance = governance;
         }
-        Ok(ExecutedBlock {
-            executed: self.progress.executed,
-            results: governed.effects.results,
-        })
+        Ok(ExecutedBlock { executed: self.progress.executed, results: governed.effects.results })
     }
 
     /// Ensures that the store has recorded the block's upgrades before they are executed. It already has, unless the
@@ -355,12 +347,7 @@ fn put_state(derived: &mut DerivedWriter, changes: &[KeyChange<'_>]) {
 fn put_history(derived: &mut DerivedWriter, height: Height, changes: &[KeyChange<'_>]) {
     let mut value = Vec::new();
     for change in changes {
-        for &KeyWrite {
-            position,
-            operation,
-            deleted,
-        } in &change.written
-        {
+        for &KeyWrite { position, operation, deleted } in &change.written {
             let key = schema::history_key(&change.key, Version { height, position });
             value.clear();
             codec::encode_into(&HistoryRecord { deleted, operation }, &mut value);
@@ -378,17 +365,9 @@ fn put_computed(derived: &mut DerivedWriter, height: Height, governed: &Governed
             derived.put_write_only(Family::History, &schema::history_key(&change.key, *version), &value);
         }
     }
-    let codes = governed
-        .details
-        .iter()
-        .map(|&(position, detail)| (position, Cow::from(detail.code())));
+    let codes = governed.details.iter().map(|&(position, detail)| (position, Cow::from(detail.code())));
     let mut texts: BTreeMap<_, _> = codes.collect();
-    texts.extend(
-        governed
-            .rule_details
-            .iter()
-            .map(|(position, named)| (*position, named.to_string().into())),
-    );
+    texts.extend(governed.rule_details.iter().map(|(position, named)| (*position, named.to_string().into())));
     for (position, text) in texts {
         let key = schema::detail_key(Version { height, position });
         derived.put_write_only(Family::Transactions, &key, text.as_bytes());
@@ -404,12 +383,7 @@ fn put_entries(
     let Some(index) = index.map(|open| &mut open.index) else {
         return Ok(Hash::ZERO);
     };
-    index.append(&runs::put(
-        &mut derived.block,
-        index.trees().size(),
-        entries,
-        &mut Vec::new(),
-    ))?;
+    index.append(&runs::put(&mut derived.block, index.trees().size(), entries, &mut Vec::new()))?;
     Ok(index.trees().root())
 }
 
@@ -441,10 +415,7 @@ impl Drop for Executor {
 impl Store {
     /// Tells readers whether to look for locks and shard records. It must precede the write of the first one.
     fn note_links(&self, governance: &Governance) {
-        let (has_shards, order) = (
-            !governance.links.sharded.is_empty(),
-            std::sync::atomic::Ordering::Release,
-        );
+        let (has_shards, order) = (!governance.links.sharded.is_empty(), std::sync::atomic::Ordering::Release);
         self.0.may_have_shards.store(has_shards, order);
         self.0.may_have_locks.store(governance.is_linked(), order);
     }

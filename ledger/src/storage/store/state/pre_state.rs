@@ -32,13 +32,7 @@ pub(crate) struct PreState<'d> {
 
 impl<'d> PreState<'d> {
     pub(crate) fn new(store: &'d Store, readers: &'d ReadPool, rule_cache: &'d RuleCache, has_journal: bool) -> Self {
-        Self {
-            store,
-            readers,
-            rule_cache,
-            has_journal,
-            read_entries: Mutex::default(),
-        }
+        Self { store, readers, rule_cache, has_journal, read_entries: Mutex::default() }
     }
 
     /// The entries that the block at `height` appends to the journal.
@@ -52,22 +46,13 @@ impl<'d> PreState<'d> {
         }
         let mut read = self.read_entries.into_inner();
         read.sort_by(|left, right| left.key().cmp(right.key()));
-        let mut active = ReadEntries {
-            store: self.store,
-            unused: read.into(),
-        };
+        let mut active = ReadEntries { store: self.store, unused: read.into() };
         let entries = journal::entries_for_block(&mut active, height, changes)?;
         // A link that does not point upwards means that `state` has lost a key which the journal has. Report that now,
         // or the journal would diverge from other nodes' with no clue why.
-        let mut links = entries
-            .iter()
-            .filter_map(|entry| entry.key.as_ref().zip(entry.link.next.as_ref()));
+        let mut links = entries.iter().filter_map(|entry| entry.key.as_ref().zip(entry.link.next.as_ref()));
         match links.find(|(key, next)| key >= next) {
-            Some((_, lost)) => Err(corrupt_record(
-                Family::State,
-                lost.as_bytes(),
-                RecordCorruption::Missing,
-            )),
+            Some((_, lost)) => Err(corrupt_record(Family::State, lost.as_bytes(), RecordCorruption::Missing)),
             None => Ok(entries),
         }
     }
@@ -82,24 +67,18 @@ impl<'d> PreState<'d> {
         let database = &self.store.0.database;
         // Index first, or the pool mistakes indexing for a slow disk.
         database.index_overlay(family);
-        self.readers
-            .read(keys, |chunk| database.get_many(family, chunk, &decode))
+        self.readers.read(keys, |chunk| database.get_many(family, chunk, &decode))
     }
 
     fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<PriorValue>>, StoreError> {
         self.store.read_index(|index| {
-            let (mut values, mut entries) = (
-                Vec::with_capacity(keys.len()),
-                Vec::<IndexedEntry>::with_capacity(keys.len()),
-            );
+            let (mut values, mut entries) =
+                (Vec::with_capacity(keys.len()), Vec::<IndexedEntry>::with_capacity(keys.len()));
             for key in keys.iter().map(StateKey::as_bytes) {
                 if !entries.last().is_some_and(|last| last.is_last_within(Included(key))) {
                     entries.push(index.last_within(Included(key))?);
                 }
-                let link = entries
-                    .last()
-                    .filter(|last| last.key() == key)
-                    .map(|own| &own.entry.link);
+                let link = entries.last().filter(|last| last.key() == key).map(|own| &own.entry.link);
                 values.push(link.and_then(|link| {
                     let (version, stand_in) = (link.version, link.value?.as_bytes().to_vec());
                     Some(PriorValue { version, stand_in })
@@ -191,17 +170,11 @@ impl ActiveEntries for ReadEntries<'_> {
 
     fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<ActiveEntry>>, StoreError> {
         let mut passed = Vec::new();
-        let entries = keys.iter().map(
-            |key| match self.take(Included(key.as_bytes()), |entry| passed.push(entry))? {
-                (Some(found), entry) if found == **key => Ok(Some(entry)),
-                // Treating the key as new would make this node's journal diverge.
-                _ => Err(corrupt_record(
-                    Family::State,
-                    key.as_bytes(),
-                    RecordCorruption::Dangling,
-                )),
-            },
-        );
+        let entries = keys.iter().map(|key| match self.take(Included(key.as_bytes()), |entry| passed.push(entry))? {
+            (Some(found), entry) if found == **key => Ok(Some(entry)),
+            // Treating the key as new would make this node's journal diverge.
+            _ => Err(corrupt_record(Family::State, key.as_bytes(), RecordCorruption::Dangling)),
+        });
         let entries = entries.collect();
         // The search for predecessors starts from the lowest key again.
         passed.into_iter().rev().for_each(|entry| self.unused.push_front(entry));

@@ -36,11 +36,7 @@ impl<'s> RawRecords<'s> {
         let mut cursor = Some(cursor);
         Self(Box::new(std::iter::from_fn(move || {
             let Some(record) = cursor.as_ref()?.item().map(|(key, value)| (key.into(), value.into())) else {
-                return cursor
-                    .take()?
-                    .status()
-                    .err()
-                    .map(|error| Err(read_error(family, error)));
+                return cursor.take()?.status().err().map(|error| Err(read_error(family, error)));
             };
             cursor.as_mut()?.next();
             Some(Ok(record))
@@ -49,9 +45,7 @@ impl<'s> RawRecords<'s> {
 
     /// A record for each entry of the journal.
     pub(crate) fn of_entries(runs: Cursor<'s>, from: &[u8]) -> Self {
-        let start = from
-            .first_chunk()
-            .map(|index| runs::run_before(u64::from_be_bytes(*index)));
+        let start = from.first_chunk().map(|index| runs::run_before(u64::from_be_bytes(*index)));
         let runs = Self::stored(Family::Journal, runs, start.as_ref().map_or(from, |start| start));
         Self(Box::new(runs::split(runs))).skip_to(from)
     }
@@ -78,19 +72,14 @@ impl<'s> RawRecords<'s> {
             let found = last_within(Bound::Included(&next.take()?));
             Some(found.map(|found| {
                 next = found.entry.link.next.as_ref().map(|next| next.as_bytes().to_vec());
-                (
-                    found.key().into(),
-                    schema::encode_place(found.index, &found.entry.link).into(),
-                )
+                (found.key().into(), schema::encode_place(found.index, &found.entry.link).into())
             }))
         })))
     }
 
     fn skip_to(self, from: &[u8]) -> Self {
         let from: Box<[u8]> = from.into();
-        Self(Box::new(self.skip_while(move |record| {
-            record.as_ref().is_ok_and(|(key, _)| *key < from)
-        })))
+        Self(Box::new(self.skip_while(move |record| record.as_ref().is_ok_and(|(key, _)| *key < from))))
     }
 
     fn new(
@@ -124,9 +113,7 @@ impl Store {
             && self.view()?.journal_size()? > 0
         {
             let subtrees = self.read_index(|index| Ok(index.trees().subtrees().to_vec()))?;
-            return Ok(RawRecords::derived_by(family, subtrees, |end| {
-                self.read_index(|index| index.last_within(end))
-            }));
+            return Ok(RawRecords::derived_by(family, subtrees, |end| self.read_index(|index| index.last_within(end))));
         }
         RawRecords::new(self, family, &[], |family| self.0.database.iterate(family))
     }

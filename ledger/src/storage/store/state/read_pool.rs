@@ -33,19 +33,12 @@ impl ReadPool {
         if rayon::current_thread_index().is_some() && rayon::current_num_threads() >= THREADS {
             return read(keys);
         }
-        let Some((probe, rest)) = keys
-            .split_at_checked(PROBE_KEYS)
-            .filter(|(_, rest)| rest.len() >= PROBE_KEYS)
-        else {
+        let Some((probe, rest)) = keys.split_at_checked(PROBE_KEYS).filter(|(_, rest)| rest.len() >= PROBE_KEYS) else {
             return read(keys);
         };
         let started = Instant::now();
         let mut results = read(probe)?;
-        let pool = if started.elapsed() < SLOW_PROBE {
-            None
-        } else {
-            self.pool()
-        };
+        let pool = if started.elapsed() < SLOW_PROBE { None } else { self.pool() };
         let batches = match pool {
             Some(pool) => pool.install(|| rest.par_chunks(rest.len().div_ceil(THREADS)).map(&read).collect()),
             None => vec![read(rest)],
@@ -94,9 +87,7 @@ mod tests {
     fn one_of_many_workers_reads_by_itself() {
         let workers = ThreadPoolBuilder::new().num_threads(THREADS).build().unwrap();
         let readers = ReadPool::default();
-        workers
-            .install(|| readers.read(&[0; 40], |run| slowly(run, 1)))
-            .unwrap();
+        workers.install(|| readers.read(&[0; 40], |run| slowly(run, 1))).unwrap();
         assert!(readers.0.get().is_none());
     }
 

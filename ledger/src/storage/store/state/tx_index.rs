@@ -46,9 +46,7 @@ pub(crate) fn put(
 ) -> Result<(), StoreError> {
     let height = block.header().height;
     let at = |position: u32| {
-        let transaction = usize::try_from(position)
-            .ok()
-            .and_then(|at| block.transactions().get(at));
+        let transaction = usize::try_from(position).ok().and_then(|at| block.transactions().get(at));
         transaction.map(|transaction| (ReplayKey::of(transaction), Version { height, position }))
     };
     let (previous_boundary, boundary) = (replay_boundary(previous_time), replay_boundary(block.header().time));
@@ -60,20 +58,14 @@ pub(crate) fn put(
     // Neighbouring keys are indexed faster.
     new_entries.sort_unstable_by_key(|(entry, _)| *entry);
     for (entry, version) in &new_entries {
-        derived.put_write_only(
-            Family::Transactions,
-            entry.id.0.as_bytes(),
-            &schema::encode_position(*version),
-        );
+        derived.put_write_only(Family::Transactions, entry.id.0.as_bytes(), &schema::encode_position(*version));
         derived.block.put(Family::Recent, &schema::recent_key(entry), Some(&[]));
     }
     // An expired transaction may have been executed before, so check the index: an id keeps its first position.
     for (entry, version) in effects.expired.iter().copied().filter_map(at) {
         let id = entry.id.0.as_bytes();
         if !store.0.database.contains(Family::Transactions, id)? {
-            derived
-                .block
-                .put(Family::Transactions, id, Some(&schema::encode_position(version)));
+            derived.block.put(Family::Transactions, id, Some(&schema::encode_position(version)));
         }
     }
     Ok(())

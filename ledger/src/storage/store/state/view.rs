@@ -100,16 +100,10 @@ impl Store {
     }
 
     fn new_view(&self, cache_only: bool) -> Result<ReadView<'_>, StoreError> {
-        let mut view = ReadView {
-            store: self,
-            snapshot: self.0.database.snapshot(),
-            executed: None,
-            cache_only,
-        };
+        let mut view = ReadView { store: self, snapshot: self.0.database.snapshot(), executed: None, cache_only };
         let executed = view.get_raw(Family::Meta, meta::EXECUTED)?;
-        view.executed = executed
-            .map(|bytes| decoded(Family::Meta, meta::EXECUTED, codec::decode(&bytes, 256)))
-            .transpose()?;
+        view.executed =
+            executed.map(|bytes| decoded(Family::Meta, meta::EXECUTED, codec::decode(&bytes, 256))).transpose()?;
         Ok(view)
     }
 
@@ -149,11 +143,7 @@ impl ReadView<'_> {
             return Ok(None);
         };
         let stored = decoded(Family::State, state_key.as_bytes(), schema::decode_state_value(&bytes))?;
-        Ok(Some(StateEntry {
-            key: key.to_vec(),
-            value: stored.value,
-            version: stored.version,
-        }))
+        Ok(Some(StateEntry { key: key.to_vec(), value: stored.value, version: stored.version }))
     }
 
     /// Reads the value that a key had after the block at `height`.
@@ -164,13 +154,7 @@ impl ReadView<'_> {
     pub fn get_at(&self, namespace: &Namespace, key: &[u8], height: Height) -> Result<Option<StateEntry>, StoreError> {
         let state_key = StateKey::new(namespace, key);
         let prefix = schema::history_prefix(&state_key);
-        let last = schema::history_key(
-            &state_key,
-            Version {
-                height,
-                position: u32::MAX,
-            },
-        );
+        let last = schema::history_key(&state_key, Version { height, position: u32::MAX });
         let mut records = self.iterate(Family::History, bulk_read())?;
         records.seek_for_prev(&last);
         let found = records.item().filter(|(key, _)| key.starts_with(&prefix));
@@ -192,20 +176,14 @@ impl ReadView<'_> {
         }
         let Some((bytes, value)) = found else {
             // The companion of an assets namespace was empty when it became one.
-            let empty_at = self
-                .balances_from(namespace.as_str())?
-                .filter(|from| *from <= height.next());
+            let empty_at = self.balances_from(namespace.as_str())?.filter(|from| *from <= height.next());
             self.store.check_known(empty_at.unwrap_or(Height::ZERO), height)?;
             return Ok(None);
         };
         self.store.check_known(written, height)?;
         let (version, write) = self.decode_write(bytes, value)?;
         let value = OldValueReader::new(self.store).value(bytes, version, write)?;
-        Ok(value.map(|value| StateEntry {
-            key: key.to_vec(),
-            value,
-            version,
-        }))
+        Ok(value.map(|value| StateEntry { key: key.to_vec(), value, version }))
     }
 
     /// Checks that no height in `first..=last` awaits backfill.
@@ -233,11 +211,7 @@ impl ReadView<'_> {
         {
             return Ok(Some(applied));
         }
-        Ok(Some(FoundTransaction {
-            version,
-            result: TransactionResult { id, outcome },
-            executed: self.height(),
-        }))
+        Ok(Some(FoundTransaction { version, result: TransactionResult { id, outcome }, executed: self.height() }))
     }
 
     /// The ids of up to `limit` executed transactions that start with `prefix`, in ascending order. Those of
@@ -256,9 +230,7 @@ impl ReadView<'_> {
             ids.extend(schema::decode_id(key));
             records.next();
         }
-        records
-            .status()
-            .map_err(|error| read_error(Family::Transactions, error))?;
+        records.status().map_err(|error| read_error(Family::Transactions, error))?;
         Ok(ids)
     }
 
@@ -269,17 +241,12 @@ impl ReadView<'_> {
     pub fn results(&self, height: Height) -> Result<Option<ResultsRecord>, StoreError> {
         let key = height_key(height);
         let bytes = self.get_raw(Family::Results, &key)?;
-        bytes
-            .map(|bytes| decoded(Family::Results, &key, schema::decode_results_record(&bytes)))
-            .transpose()
+        bytes.map(|bytes| decoded(Family::Results, &key, schema::decode_results_record(&bytes))).transpose()
     }
 
     /// The first block after `height` that wrote a key.
     pub(crate) fn first_written(&self, key: &StateKey, height: Height) -> Result<Option<Height>, StoreError> {
-        let first = Version {
-            height: height.next(),
-            position: 0,
-        };
+        let first = Version { height: height.next(), position: 0 };
         let mut records = self.iterate(Family::History, ReadOptions::default())?;
         records.seek(schema::history_key(key, first));
         let prefix = schema::history_prefix(key);
@@ -335,12 +302,7 @@ impl<'s> OldValueReader<'s> {
             Some(Operation::Delete { .. }) if deleted => None,
             _ => return Err(dangling()),
         };
-        Ok(HistoryItem {
-            version,
-            id: transaction.ok_or_else(dangling)?.id(),
-            deleted,
-            value,
-        })
+        Ok(HistoryItem { version, id: transaction.ok_or_else(dangling)?.id(), deleted, value })
     }
 
     fn block(&mut self, height: Height) -> Result<Block, StoreError> {

@@ -36,13 +36,8 @@ pub(super) fn after_block(cache: &RuleCache, changes: &[KeyChange<'_>], entries:
     }
     // The journal's entries already have the hashes.
     let hash_and_length = |entry: &JournalEntry| {
-        let index = changes
-            .binary_search_by_key(&entry.key.as_ref()?, |change| &change.key)
-            .ok()?;
-        let stored = changes
-            .get(index)?
-            .after
-            .filter(|stored| stored.version == entry.link.version)?;
+        let index = changes.binary_search_by_key(&entry.key.as_ref()?, |change| &change.key).ok()?;
+        let stored = changes.get(index)?.after.filter(|stored| stored.version == entry.link.version)?;
         Some((entry.link.value?, stored.value.len()))
     };
     for (hash, length) in entries.iter().filter_map(hash_and_length) {

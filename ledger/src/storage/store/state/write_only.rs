@@ -42,11 +42,7 @@ pub(crate) struct RecordChecksums {
 impl RecordChecksums {
     /// Creates empty checksums under `key`.
     pub(crate) fn new(key: MultisetChecksumKey) -> Self {
-        Self {
-            key,
-            tallies: <[MultisetChecksum; WRITE_ONLY_FAMILIES.len()]>::default(),
-            record: Vec::new(),
-        }
+        Self { key, tallies: <[MultisetChecksum; WRITE_ONLY_FAMILIES.len()]>::default(), record: Vec::new() }
     }
 
     /// Creates empty checksums under the same key, so that they can be compared with these.
@@ -88,12 +84,10 @@ impl WriteOnlyPolicy {
 
     /// The policy with which execution continues in `database`.
     pub(crate) fn read(database: &Database) -> Result<Self, StoreError> {
-        Ok(
-            match read_meta(database, RESUME_STATE_KEY, |bytes| codec::decode(bytes, 128))? {
-                None => Self::Stored,
-                Some(Some(checksums)) => Self::Checksummed(checksums),
-                Some(None) => Self::Dropped,
-            },
-        )
+        Ok(match read_meta(database, RESUME_STATE_KEY, |bytes| codec::decode(bytes, 128))? {
+            None => Self::Stored,
+            Some(Some(checksums)) => Self::Checksummed(checksums),
+            Some(None) => Self::Dropped,
+        })
     }
 }

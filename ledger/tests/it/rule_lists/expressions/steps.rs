@@ -24,9 +24,7 @@ use crate::payments::assert_verifiers_agree;
 /// Gives `space` a rule for each `on` and check, and sends Alice's `operations` on both sides of their budget.
 #[track_caller]
 pub fn send_at_budget(ledger: &mut Ledger, space: &str, checks: &[(u8, &str)], operations: &[Operation]) {
-    let rules = (0..)
-        .zip(checks)
-        .map(|(number, (on, check))| rule_on(*on, &format!("rule-{number}"), check));
+    let rules = (0..).zip(checks).map(|(number, (on, check))| rule_on(*on, &format!("rule-{number}"), check));
     let rules = Vec::from_iter(rules);
     let operations = [operations, &[put("notary", &ledger.chain.height().to_string(), "")]].concat();
     // The rule of `notary` takes 32 steps for each byte of its text, and one for each byte of the memo.
@@ -37,10 +35,7 @@ pub fn send_at_budget(ledger: &mut Ledger, space: &str, checks: &[(u8, &str)], o
     let compiled = lists(0).map(|(space, rules)| (namespace(space), Arc::new(RuleList(rules).compile().unwrap())));
     let members = &ledger.chain.tip.membership().members;
     let input = DryRunInput {
-        legs: &[(
-            members.iter().find(|member| member.name == "alice").unwrap(),
-            &operations,
-        )],
+        legs: &[(members.iter().find(|member| member.name == "alice").unwrap(), &operations)],
         rules: &compiled.into(),
         time: ledger.chain.next_time(),
         declare_reads: false,
@@ -60,17 +55,11 @@ pub fn send_at_budget(ledger: &mut Ledger, space: &str, checks: &[(u8, &str)], o
         SignedTransaction::sign(body, &key).unwrap()
     });
     let outcomes = ledger.chain.append(transactions.into());
-    assert!(
-        matches!(outcomes[..], [Outcome::Failed(_), Outcome::Applied]),
-        "{outcomes:?}"
-    );
+    assert!(matches!(outcomes[..], [Outcome::Failed(_), Outcome::Applied]), "{outcomes:?}");
 }
 
 fn send_writes(ledger: &mut Ledger) {
-    let (long, value) = (
-        "a/key-of-more-than-16-bytes",
-        r#"{"n": 1, "note": "more than 32 bytes, with [marks]"}"#,
-    );
+    let (long, value) = ("a/key-of-more-than-16-bytes", r#"{"n": 1, "note": "more than 32 bytes, with [marks]"}"#);
     let before = [long, "a/gone", "a/read", "b"].map(|key| put("default", key, value));
     assert_eq!(ledger.send(ALICE, before), Ok(()));
     let writes = [
@@ -86,34 +75,13 @@ fn send_writes(ledger: &mut Ledger) {
         stored(SPREAD, "z", "3"),
     ];
     let checks = [
-        (
-            32,
-            "changes('default', 'a/').map(c, c.old == c.new) == [true, false, true]",
-        ),
-        (
-            32,
-            "changes('default', b'a/k')[0].new == get('default', changes('default', 'a/k')[0].key)",
-        ),
-        (
-            32,
-            "get('default', 'a/read').n == 1 && raw('default', 'a/read') != null",
-        ),
-        (
-            32,
-            "get('default', 'a/read').n == 1 && get('default', 'a/gone') == null",
-        ),
-        (
-            32,
-            "changes('spread', '').map(c, c.key) == ['x', 'y', 'z'] && changes('No such!', '') == []",
-        ),
-        (
-            32,
-            "changes('default', '') == 0 || changes('default', 'c') == 0 || changes('default', 0) == 0 || true",
-        ),
-        (
-            32,
-            "op == 0 || key == 0 || old == 0 || new == 0 || old_raw == 0 || new_raw == 0 || true",
-        ),
+        (32, "changes('default', 'a/').map(c, c.old == c.new) == [true, false, true]"),
+        (32, "changes('default', b'a/k')[0].new == get('default', changes('default', 'a/k')[0].key)"),
+        (32, "get('default', 'a/read').n == 1 && raw('default', 'a/read') != null"),
+        (32, "get('default', 'a/read').n == 1 && get('default', 'a/gone') == null"),
+        (32, "changes('spread', '').map(c, c.key) == ['x', 'y', 'z'] && changes('No such!', '') == []"),
+        (32, "changes('default', '') == 0 || changes('default', 'c') == 0 || changes('default', 0) == 0 || true"),
+        (32, "op == 0 || key == 0 || old == 0 || new == 0 || old_raw == 0 || new_raw == 0 || true"),
         (7, "changes('default', 'a/') == 0 || true"),
     ];
     send_at_budget(ledger, "default", &checks, &writes);
@@ -122,73 +90,35 @@ fn send_writes(ledger: &mut Ledger) {
 fn send_claims(ledger: &mut Ledger) {
     let owner = |name| put_bytes("deeds.owner", b"field", &member(name).encode());
     let checks = [
-        (
-            8,
-            "op == 'claim' && old == null && old_raw == null && new == {'owner': 'member:alice'}",
-        ),
-        (
-            16,
-            "op == 'hand-over' && old == {'owner': 'member:alice'} && old_raw == raw('deeds.owner', key)",
-        ),
+        (8, "op == 'claim' && old == null && old_raw == null && new == {'owner': 'member:alice'}"),
+        (16, "op == 'hand-over' && old == {'owner': 'member:alice'} && old_raw == raw('deeds.owner', key)"),
         (24, "get('deeds.owner', key) == 0 || size(new_raw) > 0"),
         (32, "changes('deeds.owner', '') == 0 || size(changes('deeds', '')) == 1"),
     ];
-    send_at_budget(
-        ledger,
-        "deeds",
-        &checks,
-        &[owner("alice"), put("deeds", "field", "1"), owner("bob")],
-    );
+    send_at_budget(ledger, "deeds", &checks, &[owner("alice"), put("deeds", "field", "1"), owner("bob")]);
 }
 
 fn send_payments(ledger: &mut Ledger) {
     let (limit, deadline) = (Amount::MAX, ledger.chain.next_time().plus(u64::MAX / 2));
     let held = hold_action(payment("bob", "alice", 5), deadline);
-    assert_eq!(
-        ledger.send(BOB, [instruct(member("bob"), "order", "EUR", held)]),
-        Ok(())
-    );
+    assert_eq!(ledger.send(BOB, [instruct(member("bob"), "order", "EUR", held)]), Ok(()));
     let firm = Owner::Organisation(name("org-0"));
-    let allow = |grant| AssetAction::Allow {
-        account: account("alice"),
-        spender: firm.clone(),
-        grant,
-    };
+    let allow = |grant| AssetAction::Allow { account: account("alice"), spender: firm.clone(), grant };
     let own = |id, action| instruct(member("alice"), id, "EUR", action);
     let instructions = [
         own("grant", allow(Some(Grant { limit, deadline }))),
         pay("sale", "alice", "bob", 3),
-        instruct(
-            firm.clone(),
-            "sale",
-            "EUR",
-            AssetAction::Draw(payment("alice", "bob", 4)),
-        ),
+        instruct(firm.clone(), "sale", "EUR", AssetAction::Draw(payment("alice", "bob", 4))),
         own("post", post_action("order", payment("bob", "alice", 5))),
         own("refund", refund("alice", "alice", "carol", 1)),
         own("revoke", allow(None)),
     ];
     let checks = [
-        (
-            65,
-            "[new] != [] && paid('cash', 'EUR', {'owner': 'member:bob', 'label': null}, 'sale') == 7",
-        ),
-        (
-            64,
-            "op == 'allow' && new.deadline == 0x7fffffffffffffff && new.spender == 'organisation:org-0'",
-        ),
-        (
-            1,
-            "new.hold == 'order' || new.original == 'alice' || new.spender == 'organisation:org-0' || new.amount == 3",
-        ),
-        (
-            1,
-            "paid('cash', 'EUR', new.to, key) == (key == 'sale' ? 7 : 0) && paid('cash', 'USD', new.to, key) == 0",
-        ),
-        (
-            1,
-            "paid('default', 'EUR', new.to, key) == 1 || paid('cash', 'EUR', sender, key) == 1 || true",
-        ),
+        (65, "[new] != [] && paid('cash', 'EUR', {'owner': 'member:bob', 'label': null}, 'sale') == 7"),
+        (64, "op == 'allow' && new.deadline == 0x7fffffffffffffff && new.spender == 'organisation:org-0'"),
+        (1, "new.hold == 'order' || new.original == 'alice' || new.spender == 'organisation:org-0' || new.amount == 3"),
+        (1, "paid('cash', 'EUR', new.to, key) == (key == 'sale' ? 7 : 0) && paid('cash', 'USD', new.to, key) == 0"),
+        (1, "paid('default', 'EUR', new.to, key) == 1 || paid('cash', 'EUR', sender, key) == 1 || true"),
         (32, "changes('cash', '') == 0 || changes('cash.balance', '') == []"),
     ];
     send_at_budget(ledger, "cash", &checks, &instructions);

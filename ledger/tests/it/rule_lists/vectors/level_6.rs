@@ -65,15 +65,8 @@ fn lists() -> Vec<Value> {
 
 /// An allowance on Alice's account. A limit of 0 gives a revocation.
 fn allow(spender: Owner, limit: u128, deadline: TimeMs) -> AssetAction {
-    let (account, grant) = (
-        account("alice"),
-        Amount::new(limit).ok().map(|limit| Grant { limit, deadline }),
-    );
-    AssetAction::Allow {
-        account,
-        spender,
-        grant,
-    }
+    let (account, grant) = (account("alice"), Amount::new(limit).ok().map(|limit| Grant { limit, deadline }));
+    AssetAction::Allow { account, spender, grant }
 }
 
 fn draw(from: &str, units: u128) -> AssetAction {
@@ -95,19 +88,12 @@ fn give_up(before: ShardRecord, buckets: &[Bucket]) -> GovernanceAction {
 }
 
 fn discard(done: &[Bucket], rest: &[Bucket]) -> Step {
-    Step::Discard(DiscardStep {
-        namespace: namespace(SPREAD),
-        done: done.into(),
-        rest: rest.iter().copied().collect(),
-    })
+    Step::Discard(DiscardStep { namespace: namespace(SPREAD), done: done.into(), rest: rest.iter().copied().collect() })
 }
 
 fn asset_encodings() -> Vec<Value> {
     let [alice, carol] = ["alice", "carol"].map(|owner| json!({ "label": null, "owner": { "member": owner } }));
-    let (bob, terms) = (
-        json!({ "member": "bob" }),
-        json!({ "deadline": "1800000000000", "limit": "10000" }),
-    );
+    let (bob, terms) = (json!({ "member": "bob" }), json!({ "deadline": "1800000000000", "limit": "10000" }));
     let allowing =
         |spender: &Value, grant: &Value| json!({ "allow": { "account": alice, "grant": grant, "spender": spender } });
     let instruction = |action, fields: Value| {
@@ -116,26 +102,13 @@ fn asset_encodings() -> Vec<Value> {
     };
     let record = |left: u128| {
         let fields = json!({ "deadline": terms["deadline"], "left": left.to_string() });
-        example(
-            "Allowance",
-            &Allowance {
-                left,
-                deadline: DEADLINE,
-            },
-            &fields,
-        )
+        example("Allowance", &Allowance { left, deadline: DEADLINE }, &fields)
     };
     vec![
         instruction(allow(member("bob"), 10_000, DEADLINE), allowing(&bob, &terms)),
-        instruction(
-            allow(bank(), 10_000, DEADLINE),
-            allowing(&json!({ "organisation": "bank" }), &terms),
-        ),
+        instruction(allow(bank(), 10_000, DEADLINE), allowing(&json!({ "organisation": "bank" }), &terms)),
         instruction(allow(member("bob"), 0, DEADLINE), allowing(&bob, &Value::Null)),
-        instruction(
-            draw("alice", 3000),
-            json!({ "draw": { "amount": "3000", "payee": carol, "payer": alice } }),
-        ),
+        instruction(draw("alice", 3000), json!({ "draw": { "amount": "3000", "payee": carol, "payer": alice } })),
         example(
             "RecordKey",
             &RecordKey::Allowance(account("alice"), name("EUR"), member("bob")),
@@ -148,12 +121,7 @@ fn asset_encodings() -> Vec<Value> {
 
 fn shard_encodings() -> Vec<Value> {
     let buckets = [1, 300, 4095].map(|number| Bucket::all().nth(number).unwrap());
-    let before = ShardRecord {
-        serving: buckets.into_iter().collect(),
-        sent: 2,
-        outgoing: None,
-        received: Vec::new(),
-    };
+    let before = ShardRecord { serving: buckets.into_iter().collect(), sent: 2, outgoing: None, received: Vec::new() };
     let request = GovernanceRequest {
         network: Ledger::founded(0).network(),
         sequence: 3,
@@ -176,10 +144,7 @@ fn shard_encodings() -> Vec<Value> {
     hashed["context"] = Context::GovernanceRequest.string().into();
     hashed["hash"] = request.hash().to_string().into();
     let fields = json!({ "discard": { "done": ["300"], "namespace": SPREAD, "rest": ["4095"] } });
-    vec![
-        hashed,
-        example("SystemStep", &discard(&buckets[1..2], &buckets[2..]), &fields),
-    ]
+    vec![hashed, example("SystemStep", &discard(&buckets[1..2], &buckets[2..]), &fields)]
 }
 
 fn malformed() -> Vec<Value> {
@@ -192,10 +157,7 @@ fn malformed() -> Vec<Value> {
     vec![
         instruction("a limit of zero", granting(0)),
         instruction("a limit of 39 digits", granting(10_u128.pow(38))),
-        instruction(
-            "an unknown action",
-            codec::encode(&("EUR", 14_u8, payment("alice", "bob", 1))),
-        ),
+        instruction("an unknown action", codec::encode(&("EUR", 14_u8, payment("alice", "bob", 1)))),
         rejected::<Step>("SystemStep", "65 buckets that are done", &discarding(65)),
     ]
 }
@@ -214,14 +176,8 @@ fn readings() -> Vec<Value> {
         guarded("every action", &actions(member("bob"))),
         reading("no guard", &actions(member("bob"))),
         guarded("an organisation as the spender", &actions(bank())),
-        guarded(
-            "a spender that needs quotes",
-            &actions(member("bob on the account \"x\"\n")),
-        ),
-        guarded(
-            "a draw on the issuer's account",
-            &[instruct(bank(), "1", "EUR", draw("mint", 3000))],
-        ),
+        guarded("a spender that needs quotes", &actions(member("bob on the account \"x\"\n"))),
+        guarded("a draw on the issuer's account", &[instruct(bank(), "1", "EUR", draw("mint", 3000))]),
     ]
 }
 
@@ -229,19 +185,10 @@ fn readings() -> Vec<Value> {
 fn upgrade(ledger: &mut Ledger) {
     let bucket = [Bucket::of(b"stale")];
     let refused = [
-        (
-            vec![ledger.instruction(ALICE, allow(bank(), 0, DEADLINE))],
-            Err("malformed"),
-        ),
+        (vec![ledger.instruction(ALICE, allow(bank(), 0, DEADLINE))], Err("malformed")),
         (vec![ledger.instruction(ALICE, draw("bob", 1))], Err("malformed")),
-        (
-            ledger.request(0, set_rules("default", [rule_on(32, "new", "true")])),
-            Err("malformed"),
-        ),
-        (
-            ledger.request(0, give_up(ledger.shard_record(SPREAD), &bucket)),
-            Err("read_only"),
-        ),
+        (ledger.request(0, set_rules("default", [rule_on(32, "new", "true")])), Err("malformed")),
+        (ledger.request(0, give_up(ledger.shard_record(SPREAD), &bucket)), Err("read_only")),
         (ledger.operations(&discard(&bucket, &[])), Err("malformed")),
     ];
     assert_block(ledger, &refused);
@@ -253,32 +200,17 @@ fn upgrade(ledger: &mut Ledger) {
 
 fn use_rules(ledger: &mut Ledger) {
     let balanced = "changes('default', 'coin/').map(c, c.new == null ? -c.old : c.new).sum() == 0";
-    let coins = [
-        put("default", "coin/2", "4"),
-        delete("default", "coin/1"),
-        put("default", "coin/3", "6"),
-    ];
+    let coins = [put("default", "coin/2", "4"), delete("default", "coin/1"), put("default", "coin/3", "6")];
     send_at_budget(ledger, "default", &[(32, balanced)], &coins);
     let rules = [
         rule_on(8, "claim", "new.owner == 'member:' + sender.member"),
-        rule_on(
-            16,
-            "fee",
-            "paid('cash', 'EUR', {'owner': 'member:carol', 'label': null}, key) == 2",
-        ),
+        rule_on(16, "fee", "paid('cash', 'EUR', {'owner': 'member:carol', 'label': null}, key) == 2"),
     ];
     assert_eq!(ledger.approve(set_rules("deeds", rules)), PASS);
     let owner = |name| put_bytes("deeds.owner", b"field", &member(name).encode());
     let cases = [
         (vec![owner("bob")], FAILED),
-        (
-            vec![
-                owner("alice"),
-                put("default", "coin/4", "5"),
-                delete("default", "coin/2"),
-            ],
-            FAILED,
-        ),
+        (vec![owner("alice"), put("default", "coin/4", "5"), delete("default", "coin/2")], FAILED),
         (vec![owner("alice")], PASS),
         (vec![owner("bob"), pay("field", "alice", "carol", 1)], FAILED),
         (vec![owner("bob"), pay("field", "alice", "carol", 2)], PASS),
@@ -291,21 +223,14 @@ fn use_allowances(ledger: &mut Ledger) {
     let grant = |id, limit| own(id, allow(member("bob"), limit, DEADLINE));
     let drawn = |id, from, units| vec![instruct(member("bob"), id, "EUR", draw(from, units))];
     assert_eq!(ledger.send(ALICE, grant("1", 30)), Err("allowances_off"));
-    assert_eq!(
-        ledger.approve(set_rules("cash", [rule_on(64, "limit", "new.limit <= 30")])),
-        PASS
-    );
+    assert_eq!(ledger.approve(set_rules("cash", [rule_on(64, "limit", "new.limit <= 30")])), PASS);
     let mut refunded = refund("1", "carol", "alice", 5);
     if let AssetAction::Refund { original, .. } = &mut refunded {
         original.owner = member("bob");
     }
     let cases = [
         (ALICE, grant("1", 31), FAILED),
-        (
-            ALICE,
-            own("1", allow(bank(), 1, ledger.chain.next_time())),
-            Err("deadline_passed"),
-        ),
+        (ALICE, own("1", allow(bank(), 1, ledger.chain.next_time())), Err("deadline_passed")),
         (ALICE, grant("1", 30), PASS),
         (BOB, drawn("1", "dave", 1), Err("unknown_owner")),
         (BOB, drawn("1", "alice", 20), PASS),
@@ -323,11 +248,7 @@ fn use_allowances(ledger: &mut Ledger) {
 fn give_up_a_bucket(ledger: &mut Ledger) {
     let (bucket, write) = ([Bucket::of(b"stale")], vec![stored(SPREAD, "stale", "1")]);
     let (namespace, key) = (namespace(SPREAD), stored_key(b"stale"));
-    let deleting = [
-        ledger.operations(&discard(&[], &bucket)),
-        vec![Operation::Delete { namespace, key }],
-    ]
-    .concat();
+    let deleting = [ledger.operations(&discard(&[], &bucket)), vec![Operation::Delete { namespace, key }]].concat();
     let last = ledger.operations(&discard(&bucket, &[]));
     let cases = [
         (write.clone(), PASS),

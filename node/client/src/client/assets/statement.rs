@@ -72,21 +72,11 @@ impl Assets {
         at: Height,
     ) -> Result<i128, ReadError> {
         if time.is_some() {
-            let filter = StatementFilter {
-                since: time,
-                ..StatementFilter::default()
-            };
-            let options = ReadOptions {
-                at: Some(at),
-                limit: 1,
-                ..ReadOptions::default()
-            };
+            let filter = StatementFilter { since: time, ..StatementFilter::default() };
+            let options = ReadOptions { at: Some(at), limit: 1, ..ReadOptions::default() };
             let later = self.statement_lines(account, asset, filter, &options).await?;
             if let Some(StatementLine { posting, .. }) = later.as_ref().and_then(|later| later.items.first()) {
-                return Ok(posting
-                    .available
-                    .saturating_add(posting.held)
-                    .saturating_sub(posting.amount));
+                return Ok(posting.available.saturating_add(posting.held).saturating_sub(posting.amount));
             }
         }
         let found = self.balance(account, asset, Some(at)).await?;
@@ -113,28 +103,17 @@ impl Assets {
             };
             let Some(page) = page else {
                 // Even a closed account keeps its record, so only a node that lags can lack it on a later page.
-                return if after == options.after {
-                    Ok(None)
-                } else {
-                    Err(Unavailable::NoLeader.into())
-                };
+                return if after == options.after { Ok(None) } else { Err(Unavailable::NoLeader.into()) };
             };
             let (height, executed) = (*pinned.get_or_insert(page.height), page.height);
             if executed < height {
-                return Err(ReadError::NotExecuted {
-                    wanted: height,
-                    executed,
-                });
+                return Err(ReadError::NotExecuted { wanted: height, executed });
             }
             let is_stuck = |(next, after): (Version, Version)| if reverse { next >= after } else { next <= after };
             if page.next.zip(after).is_some_and(is_stuck) {
                 return Err(ReadError::Mismatch);
             }
-            items.extend(
-                page.lines
-                    .into_iter()
-                    .filter(|line| line.posting.version.height <= height),
-            );
+            items.extend(page.lines.into_iter().filter(|line| line.posting.version.height <= height));
             let next = page.next.filter(|next| next.height <= height);
             if next.is_none() || items.len() >= options.limit {
                 return Ok(Some(Listing { items, next, height }));

@@ -85,10 +85,7 @@ impl RuleCache {
     }
 
     fn current(&self) -> Option<Arc<KnownRules>> {
-        self.known
-            .read()
-            .clone()
-            .filter(|known| known.read_at.elapsed() < MAX_AGE)
+        self.known.read().clone().filter(|known| known.read_at.elapsed() < MAX_AGE)
     }
 }
 
@@ -137,8 +134,7 @@ impl Client {
         );
         for (namespace, mut list) in namespaces.iter().zip(lists) {
             known.all.insert(namespace.clone(), compile(list.clone())?);
-            list.0
-                .retain(|rule| compile(RuleList(vec![rule.clone()])).is_ok_and(|one| one.reads_other_keys()));
+            list.0.retain(|rule| compile(RuleList(vec![rule.clone()])).is_ok_and(|one| one.reads_other_keys()));
             if list.0.is_empty() {
                 self.0.rules.without_reads.write().insert(namespace.clone());
             } else {

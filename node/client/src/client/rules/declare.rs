@@ -61,9 +61,7 @@ pub(super) fn with_members<'a>(
     membership: &'a Membership,
 ) -> Result<Vec<(&'a Member, &'a [Operation])>, RulesError> {
     let member = |key| membership.member(key).ok_or(RulesError::UnknownSender(*key));
-    legs.iter()
-        .map(|(key, operations)| Ok((member(key)?, *operations)))
-        .collect()
+    legs.iter().map(|(key, operations)| Ok((member(key)?, *operations))).collect()
 }
 
 fn is_layout(key: &StateKey) -> bool {
@@ -165,8 +163,7 @@ impl Client {
         overrides: &BTreeMap<StateKey, Option<Vec<u8>>>,
         timeout: Duration,
     ) -> Result<DryRun, RulesError> {
-        self.try_rules_with_memo(sender, operations, &[], replaced, overrides, timeout)
-            .await
+        self.try_rules_with_memo(sender, operations, &[], replaced, overrides, timeout).await
     }
 
     /// Like [`Self::try_rules`], for a transaction with a memo.
@@ -192,8 +189,7 @@ impl Client {
             level = compiled.level();
             rules.insert(namespace.clone(), Arc::new(compiled));
         }
-        self.evaluate_now(&known, (&rules, level, true), &legs, memo, overrides, timeout)
-            .await
+        self.evaluate_now(&known, (&rules, level, true), &legs, memo, overrides, timeout).await
     }
 
     /// `None` if no rule reads keys, or the ledger will refuse the operations before it runs a rule.
@@ -207,16 +203,7 @@ impl Client {
         if !known.reading.values().any(|rules| rules.reads_other_keys()) {
             return Ok(None);
         }
-        match self
-            .evaluate_now(
-                known,
-                (&known.reading, Level::RULES, false),
-                legs,
-                memo,
-                &Values::new(),
-                timeout,
-            )
-            .await
+        match self.evaluate_now(known, (&known.reading, Level::RULES, false), legs, memo, &Values::new(), timeout).await
         {
             Err(RulesError::UnknownSender(_)) => Ok(None),
             Err(RulesError::Read(ReadError::Unavailable(cause))) if cause.is_wrong_shard() => Ok(None),
@@ -243,17 +230,7 @@ impl Client {
         };
         let (layout, before) = (&*known.layout, None);
         let run = self
-            .evaluate(
-                &input,
-                needed.max(*level),
-                memo,
-                &StateSource {
-                    overrides,
-                    layout,
-                    before,
-                },
-                timeout,
-            )
+            .evaluate(&input, needed.max(*level), memo, &StateSource { overrides, layout, before }, timeout)
             .await?;
         // A key of another shard looks absent here. The operations come last: a move can take all keys at any time.
         let mut stray = None;
@@ -265,10 +242,7 @@ impl Client {
         }
         for (_, operations) in legs {
             for operation in *operations {
-                if !self
-                    .is_served(layout, operation.namespace(), operation.key(), timeout)
-                    .await?
-                {
+                if !self.is_served(layout, operation.namespace(), operation.key(), timeout).await? {
                     return Err(ReadError::from(Unavailable::wrong_shard()).into());
                 }
             }
@@ -286,18 +260,14 @@ impl Client {
     ) -> Result<bool, ReadError> {
         let record_key = system_key(&ShardRecord::key(namespace));
         let serves = |values: &Values| {
-            let record = values
-                .get(&record_key)
-                .and_then(|bytes| ShardRecord::decode(bytes.as_ref()?).ok());
+            let record = values.get(&record_key).and_then(|bytes| ShardRecord::decode(bytes.as_ref()?).ok());
             record.is_none_or(|record| Bucket::of_stored(key).is_some_and(|bucket| record.serving.contains(bucket)))
         };
         if serves(&layout.read()) {
             return Ok(true);
         }
         let current = self.read_batched([record_key.clone()].into(), timeout).await?;
-        layout
-            .write()
-            .insert(record_key.clone(), current.get(&record_key).cloned().flatten());
+        layout.write().insert(record_key.clone(), current.get(&record_key).cloned().flatten());
         Ok(serves(&current))
     }
 
@@ -314,9 +284,7 @@ impl Client {
         loop {
             let known = |key: &StateKey| {
                 let found = source.overrides.get(key).or_else(|| values.get(key)).cloned();
-                found
-                    .or_else(|| source.layout.read().get(key).cloned())
-                    .map(Lookup::from)
+                found.or_else(|| source.layout.read().get(key).cloned()).map(Lookup::from)
             };
             let mut run = dry_run_with(input, level, memo, &mut |key| known(key).unwrap_or(Lookup::Unknown));
             if run.unknown.is_empty() {

@@ -64,20 +64,14 @@ impl Client {
         let step = Step::of(&body.operations);
         let legs = match &step {
             None => vec![(body.sender, body.operations.as_slice())],
-            Some(Step::Execute(signed) | Step::Prepare(signed) | Step::Refuse(signed, _)) => Vec::from_iter(
-                signed
-                    .intent
-                    .legs_on(body.network)
-                    .map(|leg| (leg.signer, leg.operations.as_slice())),
-            ),
+            Some(Step::Execute(signed) | Step::Prepare(signed) | Step::Refuse(signed, _)) => {
+                Vec::from_iter(signed.intent.legs_on(body.network).map(|leg| (leg.signer, leg.operations.as_slice())))
+            }
             Some(step) => {
                 if let Some(intent) = step.intent().filter(|_| follows_intent) {
                     let (system, key) = (system_namespace(), StatusRecord::key(intent.id()));
-                    if let Some(first) = self
-                        .history(&system, &key, &ReadOptions::default(), timeout)
-                        .await?
-                        .items
-                        .first()
+                    if let Some(first) =
+                        self.history(&system, &key, &ReadOptions::default(), timeout).await?.items.first()
                     {
                         return Box::pin(self.explain_transaction(first.id, false, timeout)).await;
                     }
@@ -96,9 +90,7 @@ impl Client {
         let records = self.scan(&system, b"level/", &all, timeout).await?.items;
         let earlier = records.iter().filter(|record| record.version.height < height);
         let upgrades = earlier.flat_map(|record| Approved::<Upgrade>::decode(&record.value));
-        Ok(upgrades
-            .map(|upgrade| upgrade.request.level)
-            .fold(Level::RULES, Level::max))
+        Ok(upgrades.map(|upgrade| upgrade.request.level).fold(Level::RULES, Level::max))
     }
 
     async fn explain_legs(
@@ -124,18 +116,11 @@ impl Client {
             declare_reads: false,
             trace: true,
         };
-        let source = StateSource {
-            overrides: &Values::new(),
-            layout: &RwLock::default(),
-            before: Some(status.version),
-        };
+        let source =
+            StateSource { overrides: &Values::new(), layout: &RwLock::default(), before: Some(status.version) };
         let level = self.rules_level_in(header.height, timeout).await?;
         let report = self.evaluate(&input, level, memo, &source, timeout).await?;
         let operations = legs.iter().flat_map(|(_, operations)| *operations).cloned().collect();
-        Ok(Explained {
-            status,
-            operations,
-            report,
-        })
+        Ok(Explained { status, operations, report })
     }
 }

@@ -88,18 +88,9 @@ impl Failure {
 }
 
 impl Retries {
-    pub(crate) const NONE: Self = Self {
-        locks: false,
-        corrections: 0,
-        claims: false,
-        by_caller: &[],
-        is_replayable: false,
-    };
-    pub(crate) const DEFAULT: Self = Self {
-        locks: true,
-        corrections: MAX_ATTEMPTS - 1,
-        ..Self::NONE
-    };
+    pub(crate) const NONE: Self =
+        Self { locks: false, corrections: 0, claims: false, by_caller: &[], is_replayable: false };
+    pub(crate) const DEFAULT: Self = Self { locks: true, corrections: MAX_ATTEMPTS - 1, ..Self::NONE };
 
     /// The next step. `proof` is `None` until the driver has carried out [`Step::Prove`]. A retry counts as used.
     pub(crate) fn decide(&mut self, failure: Failure, proof: Option<FailureCheck>) -> Step {
@@ -140,15 +131,8 @@ mod tests {
     use super::Remedy::{ByCaller, ClaimAgain, DeclareAgain, InvertRead, WaitForLock};
     use super::*;
 
-    const ALL: Retries = Retries {
-        claims: true,
-        by_caller: &[Detail::WrongShard],
-        ..Retries::DEFAULT
-    };
-    const REPLAYABLE: Retries = Retries {
-        is_replayable: true,
-        ..Retries::DEFAULT
-    };
+    const ALL: Retries = Retries { claims: true, by_caller: &[Detail::WrongShard], ..Retries::DEFAULT };
+    const REPLAYABLE: Retries = Retries { is_replayable: true, ..Retries::DEFAULT };
 
     /// A failure, and its remedy for a write with the default retries, with all of them, and for a replayable one.
     type Row = (Option<Detail>, Part, [Option<Remedy>; 3]);
@@ -174,23 +158,13 @@ mod tests {
 
     #[test]
     fn only_a_proven_failure_with_a_remedy_is_signed_again() {
-        let version = Version {
-            height: Height(7),
-            position: 1,
-        };
-        let proofs = [
-            None,
-            Some(FailureCheck::Unproven),
-            Some(FailureCheck::Applied(version)),
-            Some(FailureCheck::Failed),
-        ];
+        let version = Version { height: Height(7), position: 1 };
+        let proofs =
+            [None, Some(FailureCheck::Unproven), Some(FailureCheck::Applied(version)), Some(FailureCheck::Failed)];
         for &(detail, at, [default, all, replayable]) in TABLE {
-            for (retries, remedy) in [
-                (Retries::DEFAULT, default),
-                (ALL, all),
-                (REPLAYABLE, replayable),
-                (Retries::NONE, None),
-            ] {
+            for (retries, remedy) in
+                [(Retries::DEFAULT, default), (ALL, all), (REPLAYABLE, replayable), (Retries::NONE, None)]
+            {
                 let steps = proofs.map(|proof| { retries }.decide(Failure { detail, at }, proof));
                 let expected = remedy.map_or([Step::Done; 4], |remedy| {
                     [Step::Prove, Step::Unknown, Step::Applied(version), Step::Retry(remedy)]
@@ -203,23 +177,15 @@ mod tests {
     #[test]
     fn corrections_and_claims_run_out() {
         let steps = |mut retries: Retries, detail, at| {
-            [(); MAX_ATTEMPTS].map(
-                |()| match retries.decide(Failure { detail, at }, Some(FailureCheck::Failed)) {
-                    Step::Retry(remedy) => Some(remedy),
-                    _ => None,
-                },
-            )
+            [(); MAX_ATTEMPTS].map(|()| match retries.decide(Failure { detail, at }, Some(FailureCheck::Failed)) {
+                Step::Retry(remedy) => Some(remedy),
+                _ => None,
+            })
         };
         let (declare, invert) = (Some(DeclareAgain), Some(InvertRead));
         assert_eq!(steps(ALL, None, Part::Read), [declare, declare, declare, declare, None]);
-        assert_eq!(
-            steps(REPLAYABLE, None, Part::Read),
-            [invert, invert, invert, invert, None]
-        );
-        assert_eq!(
-            steps(ALL, None, Part::Claim),
-            [Some(ClaimAgain), None, None, None, None]
-        );
+        assert_eq!(steps(REPLAYABLE, None, Part::Read), [invert, invert, invert, invert, None]);
+        assert_eq!(steps(ALL, None, Part::Claim), [Some(ClaimAgain), None, None, None, None]);
         assert_eq!(steps(ALL, Some(Detail::WrongShard), Part::Read)[4], Some(ByCaller));
         assert_eq!(steps(ALL, Some(Detail::Locked), Part::Put), [Some(WaitForLock); 5]);
     }

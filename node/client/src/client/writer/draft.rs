@@ -51,14 +51,7 @@ impl Draft {
     }
 
     const fn new(content: Content, given: usize, retries: Retries) -> Self {
-        Self {
-            content,
-            claims: 0,
-            given,
-            undeclarable: None,
-            lookups: None,
-            retries,
-        }
+        Self { content, claims: 0, given, undeclarable: None, lookups: None, retries }
     }
 
     /// Lets the writer replace a [signed](Self::signed) transaction of its own key after a proven failure, as it would
@@ -89,10 +82,7 @@ impl Draft {
     /// The operations without the declared reads.
     #[must_use]
     pub fn claimed(&self) -> Claimed {
-        Claimed {
-            operations: self.operations().iter().take(self.given).cloned().collect(),
-            added: self.claims,
-        }
+        Claimed { operations: self.operations().iter().take(self.given).cloned().collect(), added: self.claims }
     }
 
     pub(super) fn operations(&self) -> &[Operation] {
@@ -114,16 +104,11 @@ impl Writer {
         let ((), claimed, mut reads) = tokio::join!(
             self.refresh_expiry(),
             self.claim(operations),
-            self.client
-                .declare_reads_with_memo(sender, operations, &self.memo, self.timeout)
+            self.client.declare_reads_with_memo(sender, operations, &self.memo, self.timeout)
         );
         let Claimed { operations, added } = claimed?;
         if added > 0 {
-            reads = Box::pin(
-                self.client
-                    .declare_reads_with_memo(sender, &operations, &self.memo, self.timeout),
-            )
-            .await;
+            reads = Box::pin(self.client.declare_reads_with_memo(sender, &operations, &self.memo, self.timeout)).await;
         }
         let undeclarable = reads.as_ref().err().cloned();
         let mut draft = Draft::declared(operations, reads.unwrap_or_default());

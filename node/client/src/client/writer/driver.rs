@@ -53,10 +53,7 @@ impl Delivery {
     /// The operations without the declared reads.
     #[must_use]
     pub fn claimed(&self) -> Claimed {
-        Claimed {
-            operations: self.operations().iter().take(self.given).cloned().collect(),
-            added: self.claims,
-        }
+        Claimed { operations: self.operations().iter().take(self.given).cloned().collect(), added: self.claims }
     }
 
     /// The operation at which the transaction has failed.
@@ -128,11 +125,7 @@ impl Writer {
     /// # Errors
     /// [`SendError`], which concerns the last transaction. All earlier ones have provably failed.
     pub async fn send(&self, draft: Draft) -> Result<Delivery, SendError> {
-        let mut progress = Progress {
-            retries: draft.retries,
-            backoff: Backoff::new(self.timeout),
-            has_waited: false,
-        };
+        let mut progress = Progress { retries: draft.retries, backoff: Backoff::new(self.timeout), has_waited: false };
         let mut delivery = self.attempt(draft).await?;
         while delivery.status.outcome != Outcome::Applied {
             let retry = async {

@@ -46,11 +46,7 @@ impl Search {
             }
             let read = async |ledger: &Ledger| {
                 let small_read = async {
-                    if follows_links {
-                        ledgers.add_linked(ledger).await
-                    } else {
-                        ledger.contacts().await.map(drop)
-                    }
+                    if follows_links { ledgers.add_linked(ledger).await } else { ledger.contacts().await.map(drop) }
                 };
                 tokio::join!(ledger.open_intents(), small_read)
             };
@@ -60,8 +56,7 @@ impl Search {
                     Err(error) => {
                         if small_read.is_err() {
                             self.down.insert(ledger.network(), error.clone());
-                            self.probes
-                                .insert(ledger.network(), tokio::spawn(probe(ledger.clone())));
+                            self.probes.insert(ledger.network(), tokio::spawn(probe(ledger.clone())));
                         }
                         self.failures.insert(ledger.network(), error);
                     }

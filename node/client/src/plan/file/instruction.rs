@@ -48,8 +48,7 @@ impl NamedFields<'_> {
     }
 
     pub(super) fn required(&mut self, name: &str) -> Result<String, String> {
-        self.optional(name)
-            .ok_or_else(|| format!("`{}` needs the field `{name}`", self.op))
+        self.optional(name).ok_or_else(|| format!("`{}` needs the field `{name}`", self.op))
     }
 
     /// Fails if a field was given but not read.
@@ -101,12 +100,7 @@ impl NamedFields<'_> {
             Some("account") => IdScope::Account,
             Some(_) => return Err(r#"`id_scope` is "owner" or "account""#.to_owned()),
         };
-        Ok(Draft {
-            namespace,
-            id,
-            id_scope,
-            action,
-        })
+        Ok(Draft { namespace, id, id_scope, action })
     }
 
     fn flag(&mut self, name: &str) -> bool {

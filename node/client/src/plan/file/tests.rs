@@ -20,22 +20,15 @@ fn parse(bytes: impl AsRef<[u8]>) -> Result<Vec<Operation>, String> {
 }
 
 fn operation() -> impl Strategy<Value = (Operation, Value)> {
-    let bytes = |least| {
-        prop_oneof![
-            prop::collection::vec(any::<u8>(), least..5),
-            ".{1,5}".prop_map(String::into_bytes)
-        ]
-    };
+    let bytes =
+        |least| prop_oneof![prop::collection::vec(any::<u8>(), least..5), ".{1,5}".prop_map(String::into_bytes)];
     let namespace = prop::option::of("[a-z]{1,3}");
     (0..8_usize, namespace, bytes(1), bytes(0), any::<(u64, u32)>()).prop_map(
         |(kind, name, key, value, (height, position))| {
             let namespace = Namespace::new(name.as_deref().unwrap_or("other")).unwrap();
             let op = ["put", "delete"].get(kind).unwrap_or(&"require");
             let mut object = json!({"op": op, "key": bytes_json(&key), "namespace": name});
-            let version = Version {
-                height: Height(height),
-                position,
-            };
+            let version = Version { height: Height(height), position };
             let (condition, field, content) = match kind {
                 0 => {
                     object["value"] = bytes_json(&value);
@@ -56,11 +49,7 @@ fn operation() -> impl Strategy<Value = (Operation, Value)> {
                 }
             };
             object[field] = content;
-            let require = Operation::Require {
-                namespace,
-                key,
-                condition,
-            };
+            let require = Operation::Require { namespace, key, condition };
             (require, object)
         },
     )
@@ -104,57 +93,27 @@ proptest! {
 #[test]
 fn a_wrong_operation_is_refused_with_its_index_and_line() {
     for (fields, problem) in [
-        (
-            r#""op":"put","key":"a","vaule":"1""#,
-            "column 33: unknown field `vaule`",
-        ),
-        (
-            r#""op":"put","key":"a","value":"1","value":"2""#,
-            "duplicate field `value`",
-        ),
-        (
-            r#""op":"put","key":"a","value":null,"value":"2""#,
-            "duplicate field `value`",
-        ),
+        (r#""op":"put","key":"a","vaule":"1""#, "column 33: unknown field `vaule`"),
+        (r#""op":"put","key":"a","value":"1","value":"2""#, "duplicate field `value`"),
+        (r#""op":"put","key":"a","value":null,"value":"2""#, "duplicate field `value`"),
         (r#""op":"put","key":"a","value":null"#, "a put needs a `value`"),
         (r#""op":"put","key":"a","value":1"#, "expected a string in quotes"),
         (r#""op":"put","key":"a","value":{"n":"1"}"#, "write it as a string"),
-        (
-            r#""op":"put","key":"a","value":{"hex":"00","hex":"01"}"#,
-            "must be {\"hex\"",
-        ),
+        (r#""op":"put","key":"a","value":{"hex":"00","hex":"01"}"#, "must be {\"hex\""),
         (r#""op":"put","key":{"hex":"0"},"value":"""#, "is not hex"),
-        (
-            r#""op":"put","key":"a","value":"1","absent":true"#,
-            "a put has no condition",
-        ),
-        (
-            r#""op":"delete","key":"a","version":"1.0""#,
-            "a delete has no condition",
-        ),
+        (r#""op":"put","key":"a","value":"1","absent":true"#, "a put has no condition"),
+        (r#""op":"delete","key":"a","version":"1.0""#, "a delete has no condition"),
         (r#""op":"delete","key":"a","value":"1""#, "a delete has no `value`"),
         (r#""op":"delete","key":"""#, "the key has 0 bytes"),
         (r#""op":"delete","key":"a","namespace":"A""#, "a namespace has"),
-        (
-            r#""op":"delete","key":"a","amount":"1""#,
-            "`delete` has no field `amount`",
-        ),
-        (
-            r#""op":"transfer","asset":"E","to":"b","amount":12.50"#,
-            "a string in quotes",
-        ),
+        (r#""op":"delete","key":"a","amount":"1""#, "`delete` has no field `amount`"),
+        (r#""op":"transfer","asset":"E","to":"b","amount":12.50"#, "a string in quotes"),
         (r#""op":"transfer","asset":"E","amount":"1""#, "needs the field `to`"),
-        (
-            r#""op":"issue","asset":"E","to":"b","amount":1,"from":"a""#,
-            "has no field `from`",
-        ),
+        (r#""op":"issue","asset":"E","to":"b","amount":1,"from":"a""#, "has no field `from`"),
         (r#""op":"open","asset":"E","key":"a""#, "only a hand-over has a `key`"),
         (r#""op":"delete""#, "missing field `key`"),
         (r#""op":"require","key":"a""#, "exactly one of"),
-        (
-            r#""op":"require","key":"a","present":true,"value":"1""#,
-            "exactly one of",
-        ),
+        (r#""op":"require","key":"a","present":true,"value":"1""#, "exactly one of"),
         (r#""op":"require","key":"a","absent":false"#, "can only be true"),
         (r#""op":"require","key":"a","version":12.10"#, "a version in quotes"),
         (r#""op":"require","key":"a","version":"12""#, "HEIGHT.POSITION"),
@@ -173,10 +132,7 @@ fn a_file_that_is_not_one_list_of_objects_is_refused() {
     assert_eq!(parse(deletes(1024)).unwrap().len(), 1024);
     for (bytes, problem) in [
         (deletes(1025).as_bytes(), "at most 1024 operations"),
-        (
-            deletes(1).repeat(2).as_bytes(),
-            "line 1, column 28: invalid JSON: trailing",
-        ),
+        (deletes(1).repeat(2).as_bytes(), "line 1, column 28: invalid JSON: trailing"),
         (b" \n", "is empty"),
         (b"// note\n[]", "JSON has no comments"),
         (b"```json\n[]", "Markdown code fence"),

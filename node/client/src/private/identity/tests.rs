@@ -8,13 +8,7 @@ use proptest::prelude::*;
 use super::*;
 
 const SSH_KEY: &str = "-----BEGIN OPENSSH PRIVATE KEY-----\nb3BlbnNzaC1rZXktdjE\n-----END OPENSSH PRIVATE KEY-----";
-const OTHER_LINES: [&str; 5] = [
-    "AGE-SECRET-KEY-PQ-1QQQQ",
-    "AGE-PLUGIN-YUBIKEY-1QQQQ",
-    SSH_KEY,
-    "# a note",
-    "",
-];
+const OTHER_LINES: [&str; 5] = ["AGE-SECRET-KEY-PQ-1QQQQ", "AGE-PLUGIN-YUBIKEY-1QQQQ", SSH_KEY, "# a note", ""];
 
 /// The line of a new key, and its recipient.
 fn generate() -> (String, String) {
@@ -25,13 +19,7 @@ fn generate() -> (String, String) {
 #[test]
 fn rotation_keeps_keys_of_other_kinds() {
     let (file, (line, old)) = (tempfile::NamedTempFile::new().unwrap(), generate());
-    let text = [
-        b"# M\xfchle\r\n",
-        line.as_bytes(),
-        b"\r\n",
-        OTHER_LINES.join("\r\n").trim().as_bytes(),
-    ]
-    .concat();
+    let text = [b"# M\xfchle\r\n", line.as_bytes(), b"\r\n", OTHER_LINES.join("\r\n").trim().as_bytes()].concat();
     fs::write(&file, &text).unwrap();
     assert_eq!(Identity::load(file.path()).unwrap().recipient(), old);
     let rotated = Identity::rotate(file.path()).unwrap();
@@ -60,12 +48,7 @@ fn a_pipe_is_loaded_repeatedly_but_never_rotated() {
     writer.write_all(line.as_bytes()).unwrap();
     drop(writer);
     let path = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
-    assert!(
-        Identity::rotate(&path)
-            .unwrap_err()
-            .to_string()
-            .contains("not in a pipe")
-    );
+    assert!(Identity::rotate(&path).unwrap_err().to_string().contains("not in a pipe"));
     for _ in 0..2 {
         assert_eq!(Identity::load(&path).unwrap().recipient(), recipient);
     }

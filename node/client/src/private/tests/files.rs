@@ -24,9 +24,7 @@ const READER: &str = "Mühle & Co/1";
 const NETWORK: NetworkId = NetworkId(Hash::from_bytes([7; 32]));
 
 fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/fixtures/private-format-1")
-        .join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/private-format-1").join(name)
 }
 
 fn key(key: &str) -> QualifiedKey {
@@ -53,10 +51,7 @@ fn vault(dir: &Path) -> Vault {
 
 async fn store(vault: &Vault, key: &QualifiedKey, value: &[u8]) -> String {
     let readers = vec![(READER.to_owned(), recipient(&identity()))];
-    vault
-        .store(key, Opening::new(key, [1; 32], value), readers)
-        .await
-        .unwrap()
+    vault.store(key, Opening::new(key, [1; 32], value), readers).await.unwrap()
 }
 
 async fn load(vault: &Vault, key: &QualifiedKey, hash: &str) -> Result<Vec<u8>, &'static str> {
@@ -80,10 +75,7 @@ fn _futures_are_send(values: PrivateNamespace, vault: Vault, identity: Identity)
 async fn format_1_is_read_and_written_unchanged() {
     let (key, value, stored) = (key("order/17"), b"412.50\n", fs::read(fixture("opening")).unwrap());
     assert_eq!(**Opening::new(&key, [1; 32], value).bytes, stored);
-    assert_eq!(
-        load(&vault(&fixture("vault")), &key, &sha256(stored)).await,
-        Ok(value.to_vec())
-    );
+    assert_eq!(load(&vault(&fixture("vault")), &key, &sha256(stored)).await, Ok(value.to_vec()));
 }
 
 #[tokio::test]
@@ -94,10 +86,7 @@ async fn values_are_read_up_to_the_limit() {
         let value = vec![0xff; size];
         let hash = store(&vault, &key, &value).await;
         assert!(load(&vault, &key, &hash).await == Ok(value), "{size}");
-        assert_eq!(
-            load(&limited, &key, &hash).await.err(),
-            (size > 100).then_some("value_too_large")
-        );
+        assert_eq!(load(&limited, &key, &hash).await.err(), (size > 100).then_some("value_too_large"));
     }
 }
 
@@ -129,9 +118,7 @@ async fn a_purge_deletes_all_versions_and_temporary_files_of_one_key() {
     let (dir, key, other) = (tempdir().unwrap(), key("k"), key("k2"));
     let (vault, mut upload) = (vault(dir.path()), Interrupted(dir.path(), PathBuf::new()));
     let backend = quipu_archive::directory_backend(dir.path());
-    backend
-        .write(&key.file_name(&sha256(""), READER), &mut upload)
-        .unwrap_err();
+    backend.write(&key.file_name(&sha256(""), READER), &mut upload).unwrap_err();
     fs::write(upload.1, "left by a kill").unwrap();
     store(&vault, &key, b"1").await;
     store(&vault, &key, b"2").await;
@@ -176,10 +163,7 @@ async fn a_file_that_cannot_be_deleted_does_not_protect_the_others() {
         }
     }
     let backend = Arc::new(Sticky::default());
-    let error = Vault::new(backend.clone())
-        .purge(key("k").file_prefix())
-        .await
-        .unwrap_err();
+    let error = Vault::new(backend.clone()).purge(key("k").file_prefix()).await.unwrap_err();
     assert!(error.to_string().contains(".a remains"), "{error}");
     assert!(error.to_string().contains("refused 2 requests"), "{error}");
     assert_eq!(backend.0.lock().len(), 2);

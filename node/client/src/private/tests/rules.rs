@@ -90,14 +90,8 @@ fn the_rules_bind_the_owner_too() {
         (".access/new", text(r#"{"owner":"a","readers":["a",1],"erased":false}"#)),
         (".access/new", text(r#"{"owner":"a","readers":{"a":1},"erased":false}"#)),
         (".access/new", text(r#"{"owner":"a","readers":["a"],"erased":0}"#)),
-        (
-            ".access/new",
-            text(r#"{"owner":"a","readers":["a"],"erased":false,"x":1}"#),
-        ),
-        (
-            ".access/new",
-            text(r#"{"owner":"b","owner":"a","readers":["a"],"erased":false}"#),
-        ),
+        (".access/new", text(r#"{"owner":"a","readers":["a"],"erased":false,"x":1}"#)),
+        (".access/new", text(r#"{"owner":"b","owner":"a","readers":["a"],"erased":false}"#)),
     ];
     let values = [
         ("k", None),
@@ -117,26 +111,12 @@ fn the_rules_bind_the_owner_too() {
 
 #[test]
 fn the_largest_records_stay_within_the_budget() {
-    for (name_bytes, key_bytes) in [
-        (2, 1),
-        (16, 1),
-        (64, 1),
-        (120, 1),
-        (2, MAX_KEY_BYTES),
-        (120, MAX_KEY_BYTES),
-    ] {
+    for (name_bytes, key_bytes) in [(2, 1), (16, 1), (64, 1), (120, 1), (2, MAX_KEY_BYTES), (120, MAX_KEY_BYTES)] {
         let names = Vec::from_iter((0..MAX_READERS).map(|number| format!("{number:0name_bytes$}")));
         let (names, key) = (Vec::from_iter(names.iter().map(String::as_str)), "k".repeat(key_bytes));
         let (owner, record, mut state) = (names[0], format!(".access/{key}"), State::new());
-        for (readers, value) in [
-            (MAX_READERS - 1, hash("0")),
-            (MAX_READERS, hash("1")),
-            (MAX_READERS, None),
-        ] {
-            let writes = [
-                (&*record, access(owner, &names[..readers], value.is_none())),
-                (&*key, value),
-            ];
+        for (readers, value) in [(MAX_READERS - 1, hash("0")), (MAX_READERS, hash("1")), (MAX_READERS, None)] {
+            let writes = [(&*record, access(owner, &names[..readers], value.is_none())), (&*key, value)];
             assert_eq!(apply(&mut state.clone(), owner, &writes[..1]), Ok(()), "{name_bytes}");
             assert_eq!(apply(&mut state, owner, &writes), Ok(()), "{name_bytes}");
         }
@@ -155,24 +135,12 @@ fn the_rules_are_those_of_the_specification() {
             "[rule.{}]\nprefix = \"{prefix}\"\ncheck = \"\"\"{}\"\"\"\nmessage = \"{}\"\n",
             rule.name, rule.check, rule.message
         );
-        assert!(
-            specification.contains(&text) && rule.on == 7,
-            "existing namespaces do not have {text}"
-        );
+        assert!(specification.contains(&text) && rule.on == 7, "existing namespaces do not have {text}");
     }
 }
 
 fn any_write() -> impl Strategy<Value = Write<'static>> {
-    let keys = &[
-        "k",
-        "gone",
-        "new",
-        ".access/k",
-        ".access/gone",
-        ".access/new",
-        ".reader/a",
-        ".reader/b",
-    ];
+    let keys = &["k", "gone", "new", ".access/k", ".access/gone", ".access/new", ".reader/a", ".reader/b"];
     let record = ("[ab]", any::<bool>()).prop_map(|(owner, erased)| access(&owner, &["a", "b"], erased));
     let value = prop_oneof![Just(None), Just(hash("1")), record, ".{0,80}".prop_map(Some)];
     (prop::sample::select(keys), value)

@@ -34,46 +34,31 @@ impl Issuer {
         let shared = Arc::clone(&answers);
         let server = ScriptedServer::start(move |_, head| shared.lock().get(head.split(' ').nth(1)?).cloned()).unwrap();
         let url = server.endpoint.clone();
-        let issuer = Self {
-            server,
-            answers,
-            dir: tempfile::tempdir().unwrap(),
-        };
+        let issuer = Self { server, answers, dir: tempfile::tempdir().unwrap() };
         issuer.serve(DISCOVERY, &json!({"issuer": url, "jwks_uri": format!("{url}/keys")}));
         Some(issuer)
     }
 
     fn serve(&self, path: &'static str, body: &Value) {
-        self.answers
-            .lock()
-            .insert(path, ScriptedServer::answer(200, "", &body.to_string()));
+        self.answers.lock().insert(path, ScriptedServer::answer(200, "", &body.to_string()));
     }
 
     /// Returns the public keys and the tokens. Each case says how its token differs from a valid one: see `sign.mjs`.
     fn sign(&self, cases: &Value) -> (Vec<Value>, Vec<String>) {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/tests/oidc/sign.mjs");
-        let output = Command::new("node")
-            .args([script, &self.server.endpoint, &cases.to_string()])
-            .output()
-            .unwrap();
+        let output = Command::new("node").args([script, &self.server.endpoint, &cases.to_string()]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
     fn gateway(&self, settings: &str) -> Authenticator {
-        let mut text = format!(
-            "[oidc]\nissuer = '{}'\naudience = 'gateway'\n{settings}",
-            self.server.endpoint
-        );
+        let mut text = format!("[oidc]\nissuer = '{}'\naudience = 'gateway'\n{settings}", self.server.endpoint);
         for (key, claims) in [
             ("subject", "sub = 'app'"),
             ("role", "'realm.roles' = 'payer', verified = 'true'"),
             ("scope", "scope = 'pay'"),
             ("team", "'example.org/team' = 'ops'"),
-            (
-                "nested",
-                "access.'a.b'.roles = 'payer', level = 3, tenant = '42', active = true",
-            ),
+            ("nested", "access.'a.b'.roles = 'payer', level = 3, tenant = '42', active = true"),
         ] {
             text.push_str(&format!("\n[[oidc.callers]]\nclaims = {{ {claims} }}\nkey = '/{key}'"));
             text.push_str("\nnamespaces = ['usd']\naccess = 'write'");
@@ -87,13 +72,7 @@ impl Issuer {
         let (keys, tokens) = self.sign(&cases.iter().map(|(case, _)| case.clone()).collect());
         self.serve("/keys", &json!({"keys": keys}));
         let auth = self.gateway("leeway_seconds = 300");
-        join_all(
-            tokens
-                .iter()
-                .zip(cases)
-                .map(|(token, (_, expected))| check_online(&auth, token, expected)),
-        )
-        .await;
+        join_all(tokens.iter().zip(cases).map(|(token, (_, expected))| check_online(&auth, token, expected))).await;
     }
 }
 
@@ -101,10 +80,7 @@ impl Issuer {
 async fn check_online(auth: &Authenticator, token: &str, expected: &str) {
     let attempt = || outcome(auth, token).map(|text| if text.starts_with("503") { Err(text) } else { Ok(text) });
     let outcome = wait_for_async("the issuer's keys", attempt).await;
-    assert!(
-        outcome.starts_with(expected),
-        "expected {expected}, got {outcome}, for {token}"
-    );
+    assert!(outcome.starts_with(expected), "expected {expected}, got {outcome}, for {token}");
 }
 
 #[tokio::test]
@@ -121,10 +97,7 @@ async fn only_a_signature_by_a_signing_key_of_the_issuer_counts() {
         (json!({"alg": "RS256", "bits": 1024}), NOT_SIGNED),
         (json!({"alg": "RS256", "jwk": {"alg": "PS256"}}), NOT_SIGNED),
         (json!({"alg": "RS256", "jwk": {"alg": "RSA-OAEP"}}), NOT_SIGNED),
-        (
-            json!({"jwk": {"alg": "ES256", "use": "sig", "key_ops": ["verify"]}}),
-            "200",
-        ),
+        (json!({"jwk": {"alg": "ES256", "use": "sig", "key_ops": ["verify"]}}), "200"),
         (json!({"jwk": {"use": "enc"}}), NOT_SIGNED),
         (json!({"jwk": {"key_ops": ["encrypt"]}}), NOT_SIGNED),
         (json!({"jwk": {"kty": "future"}}), NOT_SIGNED),
@@ -135,10 +108,7 @@ async fn only_a_signature_by_a_signing_key_of_the_issuer_counts() {
         (json!({"header": {"typ": "dpop+jwt"}}), OTHER_TYPE),
     ];
     for alg in "RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 EdDSA".split(' ') {
-        cases.extend([
-            (json!({"alg": alg}), "200"),
-            (json!({"alg": alg, "tamper": true}), NOT_SIGNED),
-        ]);
+        cases.extend([(json!({"alg": alg}), "200"), (json!({"alg": alg, "tamper": true}), NOT_SIGNED)]);
     }
     issuer.check_cases(&cases).await;
 }
@@ -165,13 +135,8 @@ async fn only_the_matching_entry_gives_the_private_scope() {
 async fn claims_are_validated_and_select_the_first_matching_caller() {
     let Some(issuer) = Issuer::start() else { return };
     let (now, url) = (get_current_timestamp(), &issuer.server.endpoint);
-    let [subject, role, scope, team] = [
-        "app with /subject",
-        "b with /role",
-        "b with /scope",
-        "b\\n\\u{e9} with /team",
-    ]
-    .map(|caller| format!("200 oidc:{url}#{caller}"));
+    let [subject, role, scope, team] = ["app with /subject", "b with /role", "b with /scope", "b\\n\\u{e9} with /team"]
+        .map(|caller| format!("200 oidc:{url}#{caller}"));
     let nested = |access: Value, level: Value| json!({"sub": "b", "access": access, "level": level, "tenant": 42, "active": true});
     let payer = || json!({"a.b": {"roles": ["payer"]}});
     let cases = [
@@ -184,22 +149,13 @@ async fn claims_are_validated_and_select_the_first_matching_caller() {
             "401 the token reports an event",
         ),
         (json!({"events": ["concert"]}), "200"),
-        (
-            json!({"sub": null, "client_id": "app", "scope": "pay"}),
-            "401 the token has no valid `sub`",
-        ),
-        (
-            json!({"aud": null, "client_id": "gateway"}),
-            "401 the token has no valid `aud`",
-        ),
+        (json!({"sub": null, "client_id": "app", "scope": "pay"}), "401 the token has no valid `sub`"),
+        (json!({"aud": null, "client_id": "gateway"}), "401 the token has no valid `aud`"),
         (json!({"scope": "pay", "aud": ["x", "gateway"]}), subject.as_str()),
         (json!({"exp": now - 70, "nbf": now + 200}), &subject),
         (json!({"exp": now - 301}), "401 the token has expired"),
         (json!({"nbf": now + 3000}), "401 the token is not valid yet"),
-        (
-            json!({"iss": format!("{url}/")}),
-            "401 the token is from another issuer",
-        ),
+        (json!({"iss": format!("{url}/")}), "401 the token is from another issuer"),
         (json!({"aud": "gateway2"}), "401 the token is for another audience"),
         (json!({"aud": []}), "401 the token is for another audience"),
         (json!({"exp": null}), "401 the token has no valid `exp`"),
@@ -208,21 +164,13 @@ async fn claims_are_validated_and_select_the_first_matching_caller() {
         (json!({"aud": null}), "401 the token has no valid `aud`"),
         (json!({"sub": null, "scope": "pay"}), "401 the token has no valid `sub`"),
         (json!({"sub": "a".repeat(256)}), "401 the token has no valid `sub`"),
-        (
-            json!({"sub": "b", "realm": {"roles": ["x", "payer"]}, "verified": true}),
-            &role,
-        ),
-        (
-            json!({"sub": "b", "realm": {"roles": ["payer"]}, "verified": false}),
-            "403",
-        ),
+        (json!({"sub": "b", "realm": {"roles": ["x", "payer"]}, "verified": true}), &role),
+        (json!({"sub": "b", "realm": {"roles": ["payer"]}, "verified": false}), "403"),
         (json!({"sub": "b", "scope": "openid pay"}), &scope),
         (json!({"sub": "b app", "scope": "payroll"}), "403"),
         (json!({"sub": "b\né", "example.org/team": "ops"}), &team),
     ];
-    issuer
-        .check_cases(&cases.map(|(claims, expected)| (json!({"claims": claims}), expected)))
-        .await;
+    issuer.check_cases(&cases.map(|(claims, expected)| (json!({"claims": claims}), expected))).await;
 }
 
 /// The manual's example for `provider`, with one caller, and with the keys of `issuer` in place of the provider's.
@@ -253,63 +201,29 @@ async fn the_examples_of_the_manual_admit_the_access_tokens_of_their_providers()
         (claims["iss"], claims["aud"], claims["scope"]) = (iss.into(), json!(aud), "pay".into());
         json!({"header": {"typ": typ}, "claims": claims})
     };
-    let cognito = |aud, client: Option<&str>| {
-        (
-            "Amazon Cognito",
-            token("JWT", COGNITO, aud, json!({"client_id": client})),
-        )
-    };
+    let cognito =
+        |aud, client: Option<&str>| ("Amazon Cognito", token("JWT", COGNITO, aud, json!({"client_id": client})));
     let duende = |typ, claims| ("Duende", token(typ, DUENDE, Some("quipu-gateway"), claims));
-    let ad_fs = |iss| {
-        (
-            "AD FS",
-            token(
-                "JWT",
-                iss,
-                Some("urn:quipu-gateway"),
-                json!({"sub": null, "appid": "app"}),
-            ),
-        )
-    };
+    let ad_fs = |iss| ("AD FS", token("JWT", iss, Some("urn:quipu-gateway"), json!({"sub": null, "appid": "app"})));
     let entra = |iss, aud| ("Microsoft Entra ID", token("JWT", iss, Some(aud), json!({})));
-    let (admitted, refused) = (
-        |id: &str, rest: &str| format!("200 oidc:{id}{rest} with"),
-        |why: &str| format!("401 the token {why}"),
-    );
+    let (admitted, refused) =
+        (|id: &str, rest: &str| format!("200 oidc:{id}{rest} with"), |why: &str| format!("401 the token {why}"));
     let cases = [
         (cognito(None, Some("CLIENT_ID")), admitted(COGNITO, "#app")),
         (cognito(None, Some("other")), refused("does not have the audience")),
         (cognito(Some("CLIENT_ID"), None), refused("does not have the audience")),
-        (
-            cognito(Some("other"), Some("CLIENT_ID")),
-            refused("is for another audience"),
-        ),
+        (cognito(Some("other"), Some("CLIENT_ID")), refused("is for another audience")),
         (duende("at+jwt", json!({"client_id": "web"})), admitted(DUENDE, "#app")),
-        (
-            duende("at+jwt", json!({"sub": null, "client_id": "app"})),
-            admitted(DUENDE, "?client_id#app"),
-        ),
-        (
-            duende("at+jwt", json!({"sub": "", "client_id": "app"})),
-            refused("has no valid `sub` claim"),
-        ),
-        (
-            duende("at+jwt", json!({"sub": null})),
-            refused("has no valid `sub` or `client_id`"),
-        ),
+        (duende("at+jwt", json!({"sub": null, "client_id": "app"})), admitted(DUENDE, "?client_id#app")),
+        (duende("at+jwt", json!({"sub": "", "client_id": "app"})), refused("has no valid `sub` claim")),
+        (duende("at+jwt", json!({"sub": null})), refused("has no valid `sub` or `client_id`")),
         (duende("JWT", json!({})), OTHER_TYPE.to_owned()),
         (ad_fs(AD_FS), admitted(AD_FS, "?appid#app")),
-        (
-            ad_fs("https://adfs.example.org/adfs"),
-            refused("is from another issuer"),
-        ),
+        (ad_fs("https://adfs.example.org/adfs"), refused("is from another issuer")),
         (entra(ENTRA_1, "api://CLIENT_ID"), admitted(ENTRA_1, "#app")),
         (entra(ENTRA_2, "CLIENT_ID"), admitted(ENTRA_2, "#app")),
         (entra(ENTRA_2, "other"), refused("is for another audience")),
-        (
-            entra("https://sts.windows.net/OTHER/", "CLIENT_ID"),
-            refused("is from another issuer"),
-        ),
+        (entra("https://sts.windows.net/OTHER/", "CLIENT_ID"), refused("is from another issuer")),
     ];
     let (keys, tokens) = issuer.sign(&cases.iter().map(|((_, token), _)| token.clone()).collect());
     issuer.serve("/keys", &json!({"keys": keys}));
@@ -373,10 +287,7 @@ async fn cached_keys_outlive_a_change_of_the_refresh_interval_but_not_of_their_a
     check_online(&auth, &tokens[0], "200").await;
     issuer.serve("/keys", &json!("down"));
     issuer.serve("/other", &json!("down"));
-    let (path, other) = (
-        auth.0.file.path(),
-        format!("60\njwks_uri = '{}/other'", issuer.server.endpoint),
-    );
+    let (path, other) = (auth.0.file.path(), format!("60\njwks_uri = '{}/other'", issuer.server.endpoint));
     let text = fs::read_to_string(path).unwrap();
     for (setting, expected) in [("600", "200"), (&other, "503")] {
         fs::write(path, text.replace("= 60", &format!("= {setting}"))).unwrap();
@@ -444,10 +355,8 @@ async fn no_changed_token_is_accepted() {
     issuer.serve("/keys", &json!({"keys": keys}));
     let (auth, token) = (issuer.gateway(""), &tokens[0]);
     check_online(&auth, token, "200").await;
-    let (damage, mut runner) = (
-        (0..token.len(), "[-_.a-zA-Z0-9]|[!-~é]{0,4}"),
-        prop::test_runner::TestRunner::default(),
-    );
+    let (damage, mut runner) =
+        ((0..token.len(), "[-_.a-zA-Z0-9]|[!-~é]{0,4}"), prop::test_runner::TestRunner::default());
     let changed = (0..256).map(|_| {
         let (at, text) = prop::strategy::ValueTree::current(&damage.new_tree(&mut runner).unwrap());
         [&token[..at], &text, &token[at + 1..]].concat()

@@ -28,8 +28,7 @@ pub(super) struct OwnMembers {
 impl OwnMembers {
     pub(super) fn add(&mut self, keys: &[PublicKey], membership: &Membership) {
         self.keys.extend(keys);
-        self.names
-            .extend(keys.iter().filter_map(|key| membership.member(key)).map(names));
+        self.names.extend(keys.iter().filter_map(|key| membership.member(key)).map(names));
     }
 
     /// The key outlasts a revocation, and the names outlast a key rotation.
@@ -58,9 +57,7 @@ impl Markers {
             }
             recorded => {
                 let recorded = recorded?;
-                let found = recorded
-                    .transactions()
-                    .find(|(position, ..)| *position == version.position);
+                let found = recorded.transactions().find(|(position, ..)| *position == version.position);
                 // With this check, the receipt of `wait=certified` is one of this request.
                 let found = found.filter(|(_, it, _)| it.body().operations.contains(put));
                 let (_, signed, _) = found.ok_or(ReadError::Mismatch)?;
@@ -94,9 +91,5 @@ async fn membership_block_at(reader: &Reader, height: Height) -> Result<Block, R
     }
     let batch = reader.headers(height).await?;
     let header = batch.and_then(|batch| codec::decode::<Header>(&batch.links.first()?.header, MAX_HEADER_BYTES).ok());
-    Ok(reader
-        .block(header.ok_or(ReadError::Mismatch)?.membership)
-        .await?
-        .block()
-        .clone())
+    Ok(reader.block(header.ok_or(ReadError::Mismatch)?.membership).await?.block().clone())
 }

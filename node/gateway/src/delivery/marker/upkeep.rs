@@ -44,10 +44,7 @@ pub(crate) async fn start(gateway: &Gateway, namespace: Namespace) -> Result<(),
     match check(gateway, &markers).await {
         Some(Ok(())) => *markers.fault.lock() = None,
         Some(Err(fault)) => {
-            return Err(format!(
-                "cannot keep idempotency keys in '{}': {fault}",
-                markers.namespace
-            ));
+            return Err(format!("cannot keep idempotency keys in '{}': {fault}", markers.namespace));
         }
         None => tracing::warn!("no node answers, so writes with an idempotency key get 503 until one does"),
     }
@@ -118,9 +115,7 @@ async fn inspect(member: &Member, markers: &Markers, own: &[PublicKey]) -> Resul
         && client.rules(namespace, None, CHECK_TIMEOUT).await?.0.is_empty()
         && member.ledgers.shards(namespace).await?.is_none();
     if !is_plain {
-        return Ok(Err(
-            "it has a policy, rules or shards; add a namespace without them".to_owned()
-        ));
+        return Ok(Err("it has a policy, rules or shards; add a namespace without them".to_owned()));
     }
     markers.own.lock().add(own, &membership);
     Ok(check_writers(&membership, namespace, own))
@@ -131,9 +126,7 @@ fn check_writers(membership: &Membership, namespace: &Namespace, own: &[PublicKe
     let ours = membership.members.iter().filter(|member| own.contains(&member.key));
     let grants = Vec::from_iter(ours.map(|member| format!("member:{}", member.name))).join(",");
     let refuse = |cause: &str, command: &str| {
-        Err(format!(
-            "{cause}; run `quipu namespace {command} {namespace} --writers {grants}`"
-        ))
+        Err(format!("{cause}; run `quipu namespace {command} {namespace} --writers {grants}`"))
     };
     let Some(rights) = membership.rights(namespace) else {
         return refuse("it does not exist", "add");
@@ -215,10 +208,7 @@ async fn delete(ledger: &Ledger, namespace: &Namespace, entries: Vec<Entry>) -> 
     match Box::pin(ledger.writer().apply(&operations)).await {
         Ok(applied) => tracing::info!(markers, version = %applied.version, "deleted expired markers"),
         // Another gateway is sweeping too.
-        Err(WriteError::Failed {
-            reason: Reason::RequirementFailed { .. },
-            ..
-        }) => {}
+        Err(WriteError::Failed { reason: Reason::RequirementFailed { .. }, .. }) => {}
         Err(error) => return Err(error),
     }
     Ok(())

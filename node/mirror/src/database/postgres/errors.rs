@@ -54,10 +54,7 @@ pub(super) fn classify_login(error: &Error, has_had_tables: bool) -> MirrorError
 fn describe(refusal: &DbError, is_transient: bool) -> MirrorError {
     let advice = (refusal.code().code() == "25P04").then_some("if this repeats, raise the role's transaction_timeout");
     let detail = refusal.detail().or(advice).map(|detail| format!(" ({detail})"));
-    MirrorError::of_database(
-        &format_args!("{}{}", refusal.message(), detail.unwrap_or_default()),
-        is_transient,
-    )
+    MirrorError::of_database(&format_args!("{}{}", refusal.message(), detail.unwrap_or_default()), is_transient)
 }
 
 pub(super) fn classify(error: &Error) -> MirrorError {
@@ -83,8 +80,5 @@ pub(super) fn classify(error: &Error) -> MirrorError {
         }
         _ => "",
     };
-    MirrorError::of_database(
-        &format_args!("{error}: {cause}{hint}"),
-        cause.downcast_ref().is_some_and(is_transient),
-    )
+    MirrorError::of_database(&format_args!("{error}: {cause}{hint}"), cause.downcast_ref().is_some_and(is_transient))
 }

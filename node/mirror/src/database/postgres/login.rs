@@ -56,10 +56,7 @@ async fn log_in(server: &Server, host: &Host, address: Option<IpAddr>, has_had_t
     address.map(|address| config.hostaddr(address));
     let connected = config.connect(tls::connector(server, host)?).await;
     let (client, socket) = connected.map_err(|error| classify_login(&error, has_had_tables))?;
-    if let Some(encoding) = socket
-        .parameter("server_encoding")
-        .filter(|name| !["UTF8", "SQL_ASCII"].contains(name))
-    {
+    if let Some(encoding) = socket.parameter("server_encoding").filter(|name| !["UTF8", "SQL_ASCII"].contains(name)) {
         return Err(MirrorError::Refused(format!(
             "the database's encoding {encoding:?} cannot hold every key and value; create one with ENCODING 'UTF8'"
         )));

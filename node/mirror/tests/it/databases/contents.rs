@@ -28,42 +28,26 @@ pub fn check_all(new: NewTables<'_>) {
 }
 
 fn account_id(Account { owner, label }: &Account) -> String {
-    let kind = if matches!(owner, Owner::Member(_)) {
-        "member"
-    } else {
-        "organisation"
-    };
+    let kind = if matches!(owner, Owner::Member(_)) { "member" } else { "organisation" };
     let label = label.as_ref().map(|label| format!("/{}", label.as_str()));
     format!("{kind}:{}{}", owner.name().as_str(), label.unwrap_or_default())
 }
 
 /// Compares `balances`, the statuses and `state` with what execution has computed.
 fn assert_equals_ledger(tables: &Tables<'_>, name: &str, ledger: &Ledger) {
-    let balances = ledger
-        .scan("cash.balance", RecordKey::ACCOUNTS)
-        .into_iter()
-        .map(|(key, value)| {
-            let Ok(RecordKey::Account(account, asset)) = asset::decode(key) else {
-                panic!("not an account")
-            };
-            let Balance { available, held, .. } = asset::decode(value).unwrap();
-            let row = format!("{}|{}|{available}|{held}", asset.as_str(), account_id(&account));
-            row.replace('\\', r"\\").replace('\0', r"\0")
-        });
+    let balances = ledger.scan("cash.balance", RecordKey::ACCOUNTS).into_iter().map(|(key, value)| {
+        let Ok(RecordKey::Account(account, asset)) = asset::decode(key) else { panic!("not an account") };
+        let Balance { available, held, .. } = asset::decode(value).unwrap();
+        let row = format!("{}|{}|{available}|{held}", asset.as_str(), account_id(&account));
+        row.replace('\\', r"\\").replace('\0', r"\0")
+    });
     let query = format!("SELECT asset, account_id, available, held FROM balances WHERE ledger = '{name}'");
     assert_eq!(tables.rows(&query), Vec::from_iter(BTreeSet::from_iter(balances)));
 
     let statuses = ledger.scan("cash.balance", RecordKey::STATUSES).into_iter();
     let statuses = statuses.map(|(key, value)| {
-        let Ok(RecordKey::Status(account, asset)) = asset::decode(key) else {
-            panic!("not a status")
-        };
-        format!(
-            "{}|{}|{}",
-            asset.as_str(),
-            account_id(&account),
-            AccountStatus::name(asset::decode(value).ok())
-        )
+        let Ok(RecordKey::Status(account, asset)) = asset::decode(key) else { panic!("not a status") };
+        format!("{}|{}|{}", asset.as_str(), account_id(&account), AccountStatus::name(asset::decode(value).ok()))
     });
     let query = format!("SELECT asset, account_id, status FROM account_statuses WHERE ledger = '{name}'");
     assert_eq!(tables.rows(&query), Vec::from_iter(BTreeSet::from_iter(statuses)));
@@ -106,18 +90,12 @@ fn random_payments_give_the_ledgers_balances(new: NewTables<'_>) {
         );
         kinds.extend(tables.rows("SELECT kind FROM postings UNION SELECT kind FROM holds"));
     }
-    assert_eq!(
-        Vec::from_iter(kinds),
-        ["hold", "order", "post", "refund", "takeover", "transfer", "void"]
-    );
+    assert_eq!(Vec::from_iter(kinds), ["hold", "order", "post", "refund", "takeover", "transfer", "void"]);
 }
 
 /// All shards ask for the same name.
 fn shards_share_the_tables(tables: &Tables<'_>) {
-    let options = Options {
-        has_shards: true,
-        ..Options::default()
-    };
+    let options = Options { has_shards: true, ..Options::default() };
     let ledgers = Simulation::new(1, options).run().unwrap().ledgers;
     let (mut database, shards) = (tables.open(), Vec::from_iter(ledgers.iter().map(Ledger::network)));
     for (index, ledger) in ledgers.iter().enumerate() {
@@ -136,44 +114,24 @@ fn shards_share_the_tables(tables: &Tables<'_>) {
 fn the_largest_amounts_and_odd_names_are_exact(tables: &Tables<'_>) {
     const MOST: u128 = 10_u128.pow(38) - 1;
     let (mut ledger, mut database) = (Ledger::new(0), tables.open());
-    ledger
-        .chain
-        .change_membership(|membership| membership.members[0].roles = vec!["a\0".into(), "b\\\"".into()]);
-    let definition = AssetDefinition {
-        issuer: account("carol"),
-        decimals: 0.try_into().unwrap(),
-        cap: None,
-    };
+    ledger.chain.change_membership(|membership| membership.members[0].roles = vec!["a\0".into(), "b\\\"".into()]);
+    let definition = AssetDefinition { issuer: account("carol"), decimals: 0.try_into().unwrap(), cap: None };
     let hold = hold_action(payment("alice", "carol", MOST), TimeMs(u64::MAX));
     let post = post_action("h\0'", payment("alice", "carol", 10_000));
     for (sender, owner, id, action) in [
         (CAROL, "carol", "1", AssetAction::Define(definition)),
         (ALICE, "alice", "2", AssetAction::Open(account("alice"))),
-        (
-            CAROL,
-            "carol",
-            "3",
-            AssetAction::Transfer(payment("carol", "alice", MOST)),
-        ),
+        (CAROL, "carol", "3", AssetAction::Transfer(payment("carol", "alice", MOST))),
         (ALICE, "alice", "h\0'", hold),
         (CAROL, "carol", "4", post),
     ] {
-        assert_eq!(
-            ledger.send(sender, [instruct(member(owner), id, "\0\\0", action)]),
-            Ok(())
-        );
+        assert_eq!(ledger.send(sender, [instruct(member(owner), id, "\0\\0", action)]), Ok(()));
         mirror(&mut database, &ledger.chain.recorded()).unwrap();
         assert_equals_ledger(tables, "main", &ledger);
     }
     let payments = tables.rows(r"SELECT account, counterparty, amount FROM payments WHERE asset = '\0\\0'");
-    assert_eq!(
-        payments,
-        [format!("alice|carol|{MOST}"), "carol|alice|10000".to_owned()]
-    );
-    assert_eq!(
-        tables.rows("SELECT hold_id FROM holds WHERE deadline = '9999-12-31T00:00:00.000Z'"),
-        [r"h\0'"]
-    );
+    assert_eq!(payments, [format!("alice|carol|{MOST}"), "carol|alice|10000".to_owned()]);
+    assert_eq!(tables.rows("SELECT hold_id FROM holds WHERE deadline = '9999-12-31T00:00:00.000Z'"), [r"h\0'"]);
     let [first, second] = tables.pick(["roles->>0", "roles->>1"], ["roles[1]", "roles[2]"]);
     let roles = tables.rows(&format!(r"SELECT DISTINCT {second} FROM members WHERE {first} = 'a\0'"));
     assert_eq!(roles, [r#"b\\""#]);
@@ -184,23 +142,13 @@ fn bytes_are_exact(tables: &Tables<'_>) {
     let (mut ledger, mut database) = (Ledger::founded(0), tables.open());
     let hashes = (0..32).map(|number| Hash::of(Context::Network, &[&[number]]).to_string());
     let longest = hex::decode(String::from_iter(hashes)).unwrap();
+    ledger.chain.send([&b"\0"[..], b"\xff", b"\\');--", &longest[..]].map(|key| (BOB, put_bytes(SPREAD, key, key))));
     ledger
         .chain
-        .send([&b"\0"[..], b"\xff", b"\\');--", &longest[..]].map(|key| (BOB, put_bytes(SPREAD, key, key))));
-    ledger.chain.send(
-        [
-            put(SPREAD, "empty", ""),
-            put(SPREAD, "gone", "1"),
-            delete(SPREAD, "gone"),
-        ]
-        .map(|write| (BOB, write)),
-    );
+        .send([put(SPREAD, "empty", ""), put(SPREAD, "gone", "1"), delete(SPREAD, "gone")].map(|write| (BOB, write)));
     // Together these need more than one statement.
     for number in 0..5 {
-        assert_eq!(
-            ledger.send(BOB, [put_bytes(SPREAD, &[0, number], &[0xff; 255 * 1024])]),
-            Ok(())
-        );
+        assert_eq!(ledger.send(BOB, [put_bytes(SPREAD, &[0, number], &[0xff; 255 * 1024])]), Ok(()));
     }
     let start = database.position(&"\0".repeat(255), ledger.network(), &[]).unwrap();
     assert!(database.commit(&batch(start, &ledger.chain.recorded())).unwrap());
@@ -220,18 +168,12 @@ fn only_json_within_the_limits_is_json(tables: &Tables<'_>) {
     let invalid = cases(invalid, [nested(101), nested(100_000), number(1001, "")]);
     // Whether or not these are JSON, the database must take them.
     let nearly_json = r#"\[("(\\u(0000|d83d|de00|00e9)|\\[\\"nx]|[é\x00\t\x7f\[]){0,4}"|-?[019]{1,3}(\.[01]?)?([eE][+-]?[019]{0,7})?)[ \n\x0c]?\]"#;
-    let (nearly_json, mut runner) = (
-        proptest::string::string_regex(nearly_json).unwrap(),
-        TestRunner::default(),
-    );
+    let (nearly_json, mut runner) = (proptest::string::string_regex(nearly_json).unwrap(), TestRunner::default());
     let random = Vec::from_iter((0..by_tier(500, 1000)).map(|_| nearly_json.new_tree(&mut runner).unwrap().current()));
 
     let mut ledger = Ledger::founded(0);
     for (prefix, values) in [("valid", &valid), ("invalid", &invalid), ("random", &random)] {
-        let puts = values
-            .iter()
-            .zip(0..)
-            .map(|(value, index)| put(SPREAD, &format!("{prefix}{index}"), value));
+        let puts = values.iter().zip(0..).map(|(value, index)| put(SPREAD, &format!("{prefix}{index}"), value));
         assert_eq!(ledger.send(BOB, Vec::from_iter(puts)), Ok(()));
     }
     mirror(&mut tables.open(), &ledger.chain.recorded()).unwrap();
@@ -253,28 +195,16 @@ fn json_is_normalised(tables: &Tables<'_>) {
     let object = |value: &str| format!(r"\{{ ?({name}({value}), ?){{0,4}}{name}({value})\}}");
     let pattern = object(&format!(r#"[0-9]|\[{},"a"\]"#, object(r#"[0-9]|"[},]"|\{\}"#)));
     let (values, mut runner) = (proptest::string::string_regex(&pattern).unwrap(), TestRunner::default());
-    let puts = (0..300).map(|key: u32| {
-        put(
-            SPREAD,
-            &key.to_string(),
-            &values.new_tree(&mut runner).unwrap().current(),
-        )
-    });
+    let puts = (0..300).map(|key: u32| put(SPREAD, &key.to_string(), &values.new_tree(&mut runner).unwrap().current()));
     let mut ledger = Ledger::founded(0);
     assert_eq!(ledger.send(BOB, Vec::from_iter(puts)), Ok(()));
     mirror(&mut tables.open(), &ledger.chain.recorded()).unwrap();
-    let rows = tables.rows(&format!(
-        "SELECT value_text, value_json FROM state WHERE namespace = '{SPREAD}'"
-    ));
+    let rows = tables.rows(&format!("SELECT value_text, value_json FROM state WHERE namespace = '{SPREAD}'"));
     assert_eq!(rows.len(), 300);
     for row in rows {
         let (raw, normal) = row.split_once('|').unwrap();
         let [expected, found] = [raw, normal].map(|text| text.parse::<serde_json::Value>().unwrap());
-        assert_eq!(
-            (found, normal.replace(' ', "").len()),
-            (expected.clone(), expected.to_string().len()),
-            "{row}"
-        );
+        assert_eq!((found, normal.replace(' ', "").len()), (expected.clone(), expected.to_string().len()), "{row}");
     }
 }
 

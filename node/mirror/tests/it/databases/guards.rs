@@ -71,15 +71,9 @@ fn a_users_index_can_stop_the_mirror_until_it_is_dropped(tables: &Tables<'_>, ch
         CREATE VIEW named AS SELECT key_text FROM state WHERE value_json->>'name' LIKE 'é_'",
     );
     let error = mirror(&mut database, chain).unwrap_err();
-    assert!(
-        error.to_string().contains("by_name") && !error.to_string().contains('\x1b'),
-        "{error:?}"
-    );
+    assert!(error.to_string().contains("by_name") && !error.to_string().contains('\x1b'), "{error:?}");
     assert_fails(Err::<(), _>(error), "Refused", "table `state`");
-    assert_eq!(
-        tables.rows("SELECT height FROM blocks UNION SELECT height FROM quipu_mirror"),
-        ["0"]
-    );
+    assert_eq!(tables.rows("SELECT height FROM blocks UNION SELECT height FROM quipu_mirror"), ["0"]);
     tables.execute("DROP INDEX by_name");
     mirror(&mut database, chain).unwrap();
     assert_eq!(tables.rows("SELECT * FROM named"), ["a", "b"]);
@@ -118,26 +112,16 @@ fn a_trigger_that_skips_the_position_is_an_error(new: NewTables<'_>, chain: &[Re
         assert!(database.commit(&first).unwrap());
         let skip = tables.pick("SELECT RAISE(IGNORE)", "NULL");
         create_trigger(&tables, &format!("BEFORE {event} ON quipu_mirror"), skip);
-        assert_fails(
-            mirror(&mut database, chain),
-            "Refused",
-            "`quipu_mirror`: the database ignored",
-        );
+        assert_fails(mirror(&mut database, chain), "Refused", "`quipu_mirror`: the database ignored");
     }
 }
 
 fn foreign_tables_are_left_alone(new: NewTables<'_>, chain: &[RecordedBlock]) {
     for name in ["Accounts", "payments", "quipu_mirror", "unrelated"] {
         let tables = new(&format!("with_{}", name.to_lowercase()));
-        tables.execute(&format!(
-            "CREATE TABLE {name} (id int PRIMARY KEY); INSERT INTO {name} VALUES (7)"
-        ));
+        tables.execute(&format!("CREATE TABLE {name} (id int PRIMARY KEY); INSERT INTO {name} VALUES (7)"));
         let file = || {
-            if let Tables::Sqlite(path) = &tables {
-                fs::read(path).ok()
-            } else {
-                None
-            }
+            if let Tables::Sqlite(path) = &tables { fs::read(path).ok() } else { None }
         };
         let (before, result) = (file(), mirror(&mut tables.open(), chain));
         if name == "unrelated" {
@@ -162,11 +146,7 @@ fn changed_tables_are_reported(new: NewTables<'_>, chain: &[RecordedBlock]) {
         ("UPDATE quipu_mirror SET hash = 'x'", "Damaged", "quipu_mirror"),
         ("UPDATE quipu_mirror SET height = 1", "Damaged", "quipu_mirror"),
         ("UPDATE quipu_mirror SET context = 'x'", "Damaged", "quipu_mirror"),
-        (
-            "UPDATE quipu_mirror SET schema_version = 3; DROP TABLE state",
-            "NewerSchema",
-            "version 3",
-        ),
+        ("UPDATE quipu_mirror SET schema_version = 3; DROP TABLE state", "NewerSchema", "version 3"),
     ];
     for (index, (change, variant, detail)) in cases.into_iter().enumerate() {
         let tables = new(&format!("changed{index}"));
@@ -209,11 +189,7 @@ fn a_file_that_is_not_a_database_is_left_alone() {
     let path = dir.path().join("notes");
     for text in ["x".to_owned(), "some notes".to_owned(), "x".repeat(8192)] {
         fs::write(&path, &text).unwrap();
-        assert_fails(
-            Tables::Sqlite(path.clone()).open().positions(),
-            "Refused",
-            "not a database",
-        );
+        assert_fails(Tables::Sqlite(path.clone()).open().positions(), "Refused", "not a database");
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
     }
 }

@@ -16,23 +16,14 @@ pub fn check_all(server: &PostgresServer) {
     mirror(&mut database, &chain[..chain.len() - 1]).unwrap();
     let last = batch(position(&mut idle, &chain).unwrap(), &chain);
     tables.execute("CREATE TABLE seen (height bigint)");
-    create_trigger(
-        &tables,
-        "AFTER INSERT ON writes",
-        "INSERT INTO seen VALUES (NEW.height)",
-    );
+    create_trigger(&tables, "AFTER INSERT ON writes", "INSERT INTO seen VALUES (NEW.height)");
     let dump = server.client("pg_dump").args(["--inserts", "--schema=dumped"]).output();
     let dump = String::from_utf8(dump.unwrap().stdout).unwrap();
     // The lines with a backslash are commands of psql.
     let dump = String::from_iter(dump.split_inclusive('\n').filter(|line| !line.starts_with('\\')));
     server.sql("DROP SCHEMA dumped CASCADE").unwrap();
     let mut rest = dump.as_str();
-    for next in [
-        "CREATE SCHEMA",
-        "CREATE TABLE dumped.state",
-        "INSERT INTO dumped.writes",
-        "CREATE TRIGGER",
-    ] {
+    for next in ["CREATE SCHEMA", "CREATE TABLE dumped.state", "INSERT INTO dumped.writes", "CREATE TRIGGER"] {
         let step;
         (step, rest) = rest.split_at(rest.find(next).unwrap());
         server.sql(step).unwrap();
@@ -45,15 +36,9 @@ pub fn check_all(server: &PostgresServer) {
     server.sql(rest).unwrap();
 
     let mut psql = server.client("psql");
-    let mut restore = psql
-        .env("PGAPPNAME", "pg_restore")
-        .stdin(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut restore = psql.env("PGAPPNAME", "pg_restore").stdin(Stdio::piped()).spawn().unwrap();
     let is_restoring = |error: MirrorError| error.to_string().contains("pg_restore");
-    wait_until("the restore is connected", || {
-        tables.open().positions().is_err_and(is_restoring)
-    });
+    wait_until("the restore is connected", || tables.open().positions().is_err_and(is_restoring));
     assert_fails(mirror(&mut database, &chain), "Unavailable", "pg_restore");
     restore.wait().unwrap();
     wait_until("the mirror continues", || mirror(&mut database, &chain).is_ok());
@@ -70,9 +55,7 @@ fn a_deleted_file_is_awaited_and_its_log_does_not_reach_the_backup() {
     tables.execute(&format!("VACUUM INTO '{}'", backup.display()));
     mirror(&mut database, &chain).unwrap();
     let report = rusqlite::Connection::open(&file).unwrap();
-    report
-        .execute_batch("BEGIN; SELECT 1 FROM blocks WHERE height < 0")
-        .unwrap();
+    report.execute_batch("BEGIN; SELECT 1 FROM blocks WHERE height < 0").unwrap();
     fs::remove_file(&file).unwrap();
     for _ in 0..2 {
         assert_fails(database.positions(), "Unavailable", "deleted or replaced");

@@ -33,27 +33,14 @@ fn a_role_needs_only_its_schema(server: &PostgresServer, chain: &[RecordedBlock]
     server.admin_sql(&role).unwrap();
     let url = format!("{}?user=poor&host={}", server.url(), server.socket_dir().display());
     mirror(&mut open(&url, schema), chain).unwrap();
-    assert_eq!(
-        server
-            .admin_sql(&format!("SELECT count(*) FROM {quoted}.balances"))
-            .unwrap(),
-        "3"
-    );
-    assert_fails(
-        open(&url, "other").positions(),
-        "Refused",
-        "schema \"other\": permission denied",
-    );
+    assert_eq!(server.admin_sql(&format!("SELECT count(*) FROM {quoted}.balances")).unwrap(), "3");
+    assert_fails(open(&url, "other").positions(), "Refused", "schema \"other\": permission denied");
     mirror(&mut open(&server.url(), &schema.repeat(2)), chain).unwrap();
 }
 
 fn the_encoding_must_hold_any_text(server: &PostgresServer, chain: &[RecordedBlock]) {
     let [ascii, latin] = ["sql_ascii", "latin1"].map(|name| {
-        server
-            .admin_sql(&format!(
-                "CREATE DATABASE {name} OWNER quipu TEMPLATE template0 ENCODING {name}"
-            ))
-            .unwrap();
+        server.admin_sql(&format!("CREATE DATABASE {name} OWNER quipu TEMPLATE template0 ENCODING {name}")).unwrap();
         mirror(&mut open(&format!("{}?dbname={name}", server.url()), "quipu"), chain)
     });
     ascii.unwrap();
@@ -86,20 +73,10 @@ fn views_and_new_tables_keep_row_level_security(server: &PostgresServer) {
     tables.execute("ALTER TABLE writes FORCE ROW LEVEL SECURITY");
     assert_fails(tables.open().positions(), "Refused", "row-level security");
     tables.execute("ALTER TABLE writes NO FORCE ROW LEVEL SECURITY");
-    open(&format!("{}?user=postgres", server.url()), "secured")
-        .positions()
-        .unwrap();
+    open(&format!("{}?user=postgres", server.url()), "secured").positions().unwrap();
     let has_invoker = tables.rows("SELECT current_setting('server_version_num')::int >= 150000") == ["t"];
-    for (name, is_hidden) in [
-        ("payments", has_invoker),
-        ("history", has_invoker),
-        ("json_omissions", true),
-    ] {
-        let sees_none = |role| {
-            tables
-                .rows(&format!("SET ROLE {role}; SELECT 1 FROM {name}"))
-                .is_empty()
-        };
+    for (name, is_hidden) in [("payments", has_invoker), ("history", has_invoker), ("json_omissions", true)] {
+        let sees_none = |role| tables.rows(&format!("SET ROLE {role}; SELECT 1 FROM {name}")).is_empty();
         assert_eq!(["quipu", "reader"].map(sees_none), [false, is_hidden], "{name}");
     }
 }
@@ -107,17 +84,10 @@ fn views_and_new_tables_keep_row_level_security(server: &PostgresServer) {
 fn errors_have_their_class(server: &PostgresServer, chain: &[RecordedBlock]) {
     let tables = Tables::Postgres(server, "classes".to_owned());
     tables.open().positions().unwrap();
-    create_trigger(
-        &tables,
-        "AFTER INSERT ON blocks",
-        "RAISE USING ERRCODE = current_setting('application_name')",
-    );
-    for (code, variant) in [
-        ("25P04", "Unavailable"),
-        ("58030", "Unavailable"),
-        ("55000", "Refused"),
-        ("XX002", "Damaged"),
-    ] {
+    create_trigger(&tables, "AFTER INSERT ON blocks", "RAISE USING ERRCODE = current_setting('application_name')");
+    for (code, variant) in
+        [("25P04", "Unavailable"), ("58030", "Unavailable"), ("55000", "Refused"), ("XX002", "Damaged")]
+    {
         let url = format!("{}?application_name={code}", server.url());
         assert_fails(mirror(&mut open(&url, "classes"), chain), variant, code);
     }
@@ -128,9 +98,7 @@ fn errors_have_their_class(server: &PostgresServer, chain: &[RecordedBlock]) {
     let url = format!("{}?dbname=sql_ascii", server.url());
     let mut running = open(&url, "quipu");
     running.positions().unwrap();
-    server
-        .admin_sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'sql_ascii'")
-        .unwrap();
+    server.admin_sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'sql_ascii'").unwrap();
     wait_until("the connection ends", || running.positions().is_err());
     for (statement, at_the_start) in [
         ("ALTER DATABASE sql_ascii ALLOW_CONNECTIONS false", "Unavailable"),
@@ -145,19 +113,10 @@ fn errors_have_their_class(server: &PostgresServer, chain: &[RecordedBlock]) {
 fn the_first_host_that_answers_is_used(server: &PostgresServer, chain: &[RecordedBlock]) {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let hosts = format!("{},localhost:{}", reserve_address(), server.port());
-    let url = format!(
-        "postgres://quipu@{},{hosts}?connect_timeout=1",
-        silent.local_addr().unwrap()
-    );
-    wait_until("a login takes less than a second", || {
-        mirror(&mut open(&url, "hosts"), chain).is_ok()
-    });
+    let url = format!("postgres://quipu@{},{hosts}?connect_timeout=1", silent.local_addr().unwrap());
+    wait_until("a login takes less than a second", || mirror(&mut open(&url, "hosts"), chain).is_ok());
     let read_only = format!("postgres://quipu@{hosts}?options=-c%20default_transaction_read_only%3Don");
-    assert_fails(
-        open(&read_only, "hosts").positions(),
-        "Unavailable",
-        "does not allow writes",
-    );
+    assert_fails(open(&read_only, "hosts").positions(), "Unavailable", "does not allow writes");
 }
 
 fn a_lost_connection_is_transient(server: &mut PostgresServer, chain: &[RecordedBlock]) {
@@ -188,39 +147,22 @@ fn tls_is_verified_and_never_given_up(server: &mut PostgresServer) {
         assert_fails(connect("127.0.0.1&sslmode=verify-ca", &wrong), "Refused", "certificate");
     };
     check(&server.root_certificate());
-    assert_fails(
-        connect("localhost", &data.join("PG_VERSION")),
-        "Refused",
-        "no usable root",
-    );
+    assert_fails(connect("localhost", &data.join("PG_VERSION")), "Refused", "no usable root");
     // The resolver reads `127.1` as the loopback address, but to the mirror it is the name of any other host.
     for query in ["host=localhost&sslmode=require", "host=127.1"] {
         assert_fails(open(&format!("{url}?{query}"), "tls").positions(), "Refused", "");
     }
-    open(&format!("{url}?host=127.1&sslmode=disable"), "tls")
-        .positions()
-        .unwrap();
+    open(&format!("{url}?host=127.1&sslmode=disable"), "tls").positions().unwrap();
 
     let self_signed =
         "req -x509 -key server.key -out server.crt -subj /CN=localhost -addext subjectAltName=DNS:localhost";
-    assert!(
-        Command::new("openssl")
-            .args(self_signed.split(' '))
-            .current_dir(&data)
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(Command::new("openssl").args(self_signed.split(' ')).current_dir(&data).status().unwrap().success());
     server.restart();
     check(&data.join("server.crt"));
 
     server.admin_sql("ALTER SYSTEM SET ssl = off").unwrap();
     server.restart();
-    assert_fails(
-        connect("localhost", &data.join("server.crt")),
-        "Refused",
-        "sslmode=disable",
-    );
+    assert_fails(connect("localhost", &data.join("server.crt")), "Refused", "sslmode=disable");
 }
 
 #[test]
@@ -241,14 +183,8 @@ mod full_tier {
     fn hang_after(server: &PostgresServer, statements: &str) -> Child {
         let mut psql = server.client("psql");
         psql.args(["-c", &format!("{statements}; COPY blocks FROM STDIN")]);
-        let hung = psql
-            .env("PGAPPNAME", "quipu mirror")
-            .stdin(Stdio::piped())
-            .spawn()
-            .unwrap();
-        wait_until("the copy begins", || {
-            server.sql("SELECT count(*) FROM pg_stat_progress_copy").unwrap() == "1"
-        });
+        let hung = psql.env("PGAPPNAME", "quipu mirror").stdin(Stdio::piped()).spawn().unwrap();
+        wait_until("the copy begins", || server.sql("SELECT count(*) FROM pg_stat_progress_copy").unwrap() == "1");
         hung
     }
 
@@ -261,9 +197,7 @@ mod full_tier {
         create_trigger(&tables, "AFTER INSERT ON quipu_mirror", "PERFORM pg_sleep(65)");
         let mut stalled = open(&format!("{}?application_name=stalled", server.url()), "quipu");
         stalled.positions().unwrap();
-        let backend = server
-            .sql("SELECT pid FROM pg_stat_activity WHERE application_name = 'stalled'")
-            .unwrap();
+        let backend = server.sql("SELECT pid FROM pg_stat_activity WHERE application_name = 'stalled'").unwrap();
         let signal = |name: &str| assert!(Command::new("kill").args([name, &backend]).status().unwrap().success());
         signal("-STOP");
         let waiting = std::thread::spawn(move || stalled.positions());
@@ -287,18 +221,11 @@ mod full_tier {
             server.port(),
             address.port()
         );
-        for (name, text) in [
-            ("ini", &*settings),
-            ("users", "\"quipu\" \"right\"\n"),
-            ("right", "right"),
-        ] {
+        for (name, text) in [("ini", &*settings), ("users", "\"quipu\" \"right\"\n"), ("right", "right")] {
             fs::write(dir.join(name), text).unwrap();
         }
         let mut command = Command::new("pgbouncer");
-        command
-            .current_dir(dir)
-            .args(is_root.then_some("--user=nobody"))
-            .arg("ini");
+        command.current_dir(dir).args(is_root.then_some("--user=nobody")).arg("ini");
         let pooler = Process::spawn(command, &dir.join("pooler.log"));
         pooler.wait_for_log("process up");
         let pooled = |name: &str, file: &str| {
@@ -320,19 +247,13 @@ mod full_tier {
         mirror(&mut database, &chain[..1]).unwrap();
         mirror(&mut open(&server.url(), "other"), &chain[..1]).unwrap();
         let key = i64::from_be_bytes(*b"quipusql");
-        let mut hung = hang_after(
-            &server,
-            &format!("LOCK quipu_mirror; SELECT pg_advisory_xact_lock({key})"),
-        );
+        let mut hung = hang_after(&server, &format!("LOCK quipu_mirror; SELECT pg_advisory_xact_lock({key})"));
         mirror(&mut open(&server.url(), "other"), &chain).unwrap();
         // The first call has a connection, and the second opens one.
         for _ in 0..2 {
             assert_fails(database.positions(), "Unavailable", "lock timeout");
         }
-        assert_eq!(
-            server.sql("SELECT count(*) FROM pg_locks WHERE NOT granted").unwrap(),
-            "0"
-        );
+        assert_eq!(server.sql("SELECT count(*) FROM pg_locks WHERE NOT granted").unwrap(), "0");
         hung.wait().unwrap();
         mirror(&mut database, &chain).unwrap();
     }

@@ -17,14 +17,10 @@ use crate::generated::names::ALICE;
 
 /// One block in hex on each line. All transactions are applied.
 const BLOCKS: &str = include_str!("../../fixtures/schema-1/blocks.txt");
-pub const VERSION_1: [&str; 2] = [
-    include_str!("../../fixtures/schema-1/sqlite.sql"),
-    include_str!("../../fixtures/schema-1/postgres.sql"),
-];
-const VERSION_2: [&str; 2] = [
-    include_str!("../../fixtures/schema-2/sqlite.sql"),
-    include_str!("../../fixtures/schema-2/postgres.sql"),
-];
+pub const VERSION_1: [&str; 2] =
+    [include_str!("../../fixtures/schema-1/sqlite.sql"), include_str!("../../fixtures/schema-1/postgres.sql")];
+const VERSION_2: [&str; 2] =
+    [include_str!("../../fixtures/schema-2/sqlite.sql"), include_str!("../../fixtures/schema-2/postgres.sql")];
 const NAMES: &str =
     "blocks transactions members writes assets accounts postings holds state balances quipu_mirror history payments";
 const ADDED: &str = "refunded_payments status_changes issuer_changes json_omissions";
@@ -39,11 +35,7 @@ pub fn check_all(new: NewTables<'_>) {
     mirror(&mut fresh.open(), &chain).unwrap();
     for (stored, [sqlite, postgres]) in [(new("stored"), VERSION_1), (new("stored2"), VERSION_2)] {
         // Servers before version 15 lack this option, and the mirror sets it again on the others.
-        stored.execute(
-            &stored
-                .pick(sqlite, postgres)
-                .replace("WITH (security_invoker='true')", ""),
-        );
+        stored.execute(&stored.pick(sqlite, postgres).replace("WITH (security_invoker='true')", ""));
         let next = position(&mut stored.open(), &chain).unwrap().next_height();
         assert_eq!(next, chain.last().unwrap().height());
         mirror(&mut stored.open(), &chain).unwrap();

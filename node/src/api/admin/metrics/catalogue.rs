@@ -482,13 +482,7 @@ const fn histogram(name: &'static str, help: &'static str, read: ReadFn) -> Metr
 
 const fn metric(kind: MetricKind, name: &'static str, help: &'static str, read: ReadFn) -> Metric {
     let labels = &[];
-    Metric {
-        name,
-        kind,
-        labels,
-        help,
-        read,
-    }
+    Metric { name, kind, labels, help, read }
 }
 
 impl Metric {

@@ -30,11 +30,7 @@ impl LinkedScrape {
         let view = node.store.view()?;
         let records = LinkRecords::new(&node.store, &view);
         let open = records.scan(OPEN_PREFIX, None, SCAN_LIMITS)?.items;
-        let mut scrape = Self {
-            intents: open.len(),
-            shards: records.shards()?,
-            ..Self::default()
-        };
+        let mut scrape = Self { intents: open.len(), shards: records.shards()?, ..Self::default() };
         if let Some(oldest) = open.iter().map(|entry| entry.version.height).min() {
             scrape.locks = records.scan(LOCK_PREFIX, None, SCAN_LIMITS)?.items.len();
             let header = node.store.header(oldest)?;

@@ -89,11 +89,7 @@ impl ArchiveScrape {
         let lag_blocks = status.executed.height.next().since(stats.next_height());
         let oldest = node.store.header(stats.next_height()).ok().flatten();
         let oldest = oldest.filter(|_| lag_blocks > 0);
-        Some(Self {
-            lag_blocks,
-            lag_ms: oldest.map_or(0, |oldest| node.status.time().since(oldest.time)),
-            stats,
-        })
+        Some(Self { lag_blocks, lag_ms: oldest.map_or(0, |oldest| node.status.time().since(oldest.time)), stats })
     }
 }
 
@@ -117,10 +113,7 @@ impl Scrape {
                 };
                 NodeScrape {
                     engine: running.status.engine(),
-                    links: others
-                        .clone()
-                        .map(|node| (node.name.clone(), link(node.slot)))
-                        .collect(),
+                    links: others.clone().map(|node| (node.name.clone(), link(node.slot))).collect(),
                     chain_level: running.chain_level(),
                     executed_time: running.status.executed_time().get(),
                     chain_ahead_ms: running.status.chain_ahead_ms(),

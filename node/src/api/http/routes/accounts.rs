@@ -85,9 +85,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     let (owner, query) = (params.take_bytes("owner")?, ListQuery::from_params(&api, &mut params)?);
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
-    let owner = owner
-        .map(|owner| names::owner(&owner, &namespace.membership))
-        .transpose()?;
+    let owner = owner.map(|owner| names::owner(&owner, &namespace.membership)).transpose()?;
     let prefix = key_prefix(RecordKey::ACCOUNTS, owner.as_ref());
     let is_wanted = |key: &RecordKey, _: &Entry| matches!(key, RecordKey::Account(_, of) if *of == asset);
     let page = namespace.list(&api, prefix, &query, &is_wanted).await?;
@@ -130,10 +128,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let (definition, _) = namespace.definition(&records, &asset)?;
     let holder = records.lock_holder(&namespace.balances, &account_key(&account, &asset))?;
     let balance = namespace.balance(&records, &account, &asset)?.ok_or_else(|| {
-        let detail = format!(
-            "the account '{account}' is not open in '{asset}' after block {}",
-            records.height
-        );
+        let detail = format!("the account '{account}' is not open in '{asset}' after block {}", records.height);
         Problem::new(NOT_FOUND, detail).with_lock_holder(holder)
     })?;
     memory.json(&AccountAtHeight {
@@ -168,9 +163,7 @@ pub(in crate::api::http) async fn holds(api: Api, memory: MemoryReservation, mut
     let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
     let membership = &*namespace.membership;
     let owner = owner.map(|owner| names::owner(&owner, membership)).transpose()?;
-    let account = account
-        .map(|account| names::account(&account, membership))
-        .transpose()?;
+    let account = account.map(|account| names::account(&account, membership)).transpose()?;
     // A record that cannot be decoded passes, and is reported below.
     let is_wanted = |_: &RecordKey, entry: &Entry| {
         asset::decode(&entry.value).ok().is_none_or(|hold: OpenHold| {

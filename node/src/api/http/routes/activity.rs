@@ -71,19 +71,9 @@ struct ActivityItem {
     ),
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (filter, member) = (
-        EventFilter::of_namespace_and_status(&mut params)?,
-        params.take_parsed("member")?,
-    );
+    let (filter, member) = (EventFilter::of_namespace_and_status(&mut params)?, params.take_parsed("member")?);
     let page = DescendingPage::open(&api, params).await?;
-    let mut scan = Scan {
-        api: &api,
-        filter,
-        member: None,
-        page,
-        found: Vec::new(),
-        bytes_read: 0,
-    };
+    let mut scan = Scan { api: &api, filter, member: None, page, found: Vec::new(), bytes_read: 0 };
     scan.resolve_names(member).await?;
     let started = Instant::now();
     while let Some(height) = scan.page.first_height() {
@@ -94,10 +84,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
             Ok(()) | Err(_) => break,
         }
     }
-    memory.json(&ActivityPage {
-        next: scan.page.next(),
-        transactions: scan.found,
-    })
+    memory.json(&ActivityPage { next: scan.page.next(), transactions: scan.found })
 }
 
 /// A page under construction.
@@ -125,10 +112,7 @@ impl Scan<'_> {
         if let Some(namespace) = &self.filter.namespace
             && !names.namespaces.contains(namespace)
             && namespace.as_str() != SYSTEM_NAMESPACE
-            && !self
-                .api
-                .service
-                .read_store(|| is_companion(&self.api.service.store, namespace))?
+            && !self.api.service.read_store(|| is_companion(&self.api.service.store, namespace))?
         {
             return Err(unknown("namespace", namespace.as_str()));
         }
@@ -151,11 +135,7 @@ impl Scan<'_> {
         let Some(height) = api.service.read_store(|| self.skip_blocks(store, first))? else {
             return Ok(());
         };
-        let permits = if height < store.pruned() {
-            &api.archive_scan_permit
-        } else {
-            &api.scan_permit
-        };
+        let permits = if height < store.pruned() { &api.archive_scan_permit } else { &api.scan_permit };
         let _permit = permits.acquire().await;
         let cached = api.blocks.read_explained(height)?;
         let cached = cached.ok_or_else(|| Problem::new(NOT_FOUND, format!("this node lacks block {height}")))?;

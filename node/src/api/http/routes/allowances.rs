@@ -99,9 +99,5 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
         }
     }
     let (next, height) = (page.next, page.height.into());
-    memory.json(&AllowancePage {
-        allowances,
-        next,
-        height,
-    })
+    memory.json(&AllowancePage { allowances, next, height })
 }

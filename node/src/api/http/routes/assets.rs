@@ -60,9 +60,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     let (namespace, query) = (params.dotted_namespace(2)?, ListQuery::from_params(&api, &mut params)?);
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
-    let page = namespace
-        .list(&api, RecordKey::ASSETS.to_vec(), &query, &|_, _| true)
-        .await?;
+    let page = namespace.list(&api, RecordKey::ASSETS.to_vec(), &query, &|_, _| true).await?;
     let (records, mut assets) = (api.records(Some(page.height))?, Vec::new());
     for (key, entry) in &page.records {
         if let RecordKey::Asset(asset) = key {
@@ -113,11 +111,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     responses((status = 200, description = "The matches, which may be none", body = NameMatches)),
 )]
 pub(in crate::api::http) async fn find(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (name, limit, consistency) = (
-        params.take_bytes("name")?,
-        params.take_limit()?,
-        params.take_consistency()?,
-    );
+    let (name, limit, consistency) = (params.take_bytes("name")?, params.take_limit()?, params.take_consistency()?);
     params.reject_unknown()?;
     let name = name.ok_or_else(|| Problem::invalid("'name' is missing: give the name of an asset or an account"))?;
     let governance = api.governance(consistency).await?;
@@ -128,23 +122,12 @@ pub(in crate::api::http) async fn find(api: Api, memory: MemoryReservation, mut 
         account: names::account(&name, &membership).ok(),
         limit: usize::try_from(limit).unwrap_or(usize::MAX),
     };
-    let mut matches = NameMatches {
-        assets: Vec::new(),
-        accounts: Vec::new(),
-        more: false,
-        height: records.height.into(),
-    };
+    let mut matches =
+        NameMatches { assets: Vec::new(), accounts: Vec::new(), more: false, height: records.height.into() };
     for (name, policy) in governance.policies {
         if let (Policy::Assets, Some(balances)) = (policy, policy.companion(&name)) {
             let membership = membership.clone();
-            search.run(
-                &AssetNamespace {
-                    name,
-                    balances,
-                    membership,
-                },
-                &mut matches,
-            )?;
+            search.run(&AssetNamespace { name, balances, membership }, &mut matches)?;
         }
     }
     memory.json(&matches)
@@ -166,9 +149,7 @@ impl NameSearch<'_> {
             && let Some(definition) = namespace.find_definition(self.records, asset)?
         {
             if matches.assets.len() < self.limit {
-                matches
-                    .assets
-                    .push(namespace.asset_view(self.records, asset, definition)?);
+                matches.assets.push(namespace.asset_view(self.records, asset, definition)?);
             } else {
                 matches.more = true;
             }

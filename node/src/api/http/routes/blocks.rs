@@ -159,10 +159,7 @@ impl Api {
     async fn height_of(&self, hash: Hash, newest: Height) -> Result<Height, Problem> {
         let found = self.hashes.find(&self.service, hash, newest).await?;
         found.ok_or_else(|| {
-            let text = format!(
-                "no block with the hash {hash} is among the newest {}",
-                hash_index::INDEXED_BLOCKS
-            );
+            let text = format!("no block with the hash {hash} is among the newest {}", hash_index::INDEXED_BLOCKS);
             Problem::new(NOT_FOUND, text)
         })
     }

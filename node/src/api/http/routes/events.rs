@@ -89,10 +89,7 @@ pub(in crate::api::http) async fn follow(
 ) -> ApiResult {
     let from = params.take_parsed::<Height>("from")?.map(EventCursor::from);
     let filter = EventFilter::from_params(&api, &mut params).await?;
-    let choices = [
-        ("blocks", EventKinds::Blocks),
-        ("transactions", EventKinds::Transactions),
-    ];
+    let choices = [("blocks", EventKinds::Blocks), ("transactions", EventKinds::Transactions)];
     let kinds = params.take_choice("only", &choices)?.unwrap_or(EventKinds::Both);
     params.reject_unknown()?;
     let last = headers.get("last-event-id").filter(|last| !last.is_empty());
@@ -124,10 +121,7 @@ pub(in crate::api::http) async fn follow(
     });
     let events = Body::from_stream(events.take_until(grant.revoked()));
     // Without the second header, nginx holds events back until they fill its buffer.
-    let headers = [
-        (header::CONTENT_TYPE.as_str(), "text/event-stream"),
-        ("x-accel-buffering", "no"),
-    ];
+    let headers = [(header::CONTENT_TYPE.as_str(), "text/event-stream"), ("x-accel-buffering", "no")];
     Ok((headers, events).into_response())
 }
 
@@ -159,11 +153,7 @@ struct EventStream {
 
 impl From<Height> for EventCursor {
     fn from(height: Height) -> Self {
-        Self {
-            height,
-            position: 0,
-            has_match: false,
-        }
+        Self { height, position: 0, has_match: false }
     }
 }
 
@@ -177,9 +167,7 @@ impl EventCursor {
         let version = parse_version(id).ok_or_else(|| Problem::invalid("'Last-Event-ID' is not a valid event id"))?;
         Ok(Self {
             height: version.height,
-            position: usize::try_from(version.position)
-                .unwrap_or(usize::MAX)
-                .saturating_add(1),
+            position: usize::try_from(version.position).unwrap_or(usize::MAX).saturating_add(1),
             has_match: true,
         })
     }

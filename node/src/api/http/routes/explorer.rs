@@ -22,10 +22,7 @@ pub(in crate::api::http) async fn serve(request: Request) -> Response {
         return ([(header::ALLOW, "GET, HEAD")], problem).into_response();
     }
     // Another version of the node has different files under the same names, so browsers must revalidate.
-    let headers = [
-        (header::CONTENT_TYPE, content_type(name)),
-        (header::CACHE_CONTROL, "no-cache"),
-    ];
+    let headers = [(header::CONTENT_TYPE, content_type(name)), (header::CACHE_CONTROL, "no-cache")];
     (headers, bytes).into_response()
 }
 

@@ -58,15 +58,13 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let governance = api.governance(consistency).await?;
-    let policies = governance.policies.iter().map(|(namespace, policy)| PolicyView {
-        namespace: namespace.to_string(),
-        policy: policy.name(),
-    });
+    let policies = governance
+        .policies
+        .iter()
+        .map(|(namespace, policy)| PolicyView { namespace: namespace.to_string(), policy: policy.name() });
     let (store, mut shards) = (&api.service.store, Vec::new());
     if governance.level >= Level::SHARDS {
-        shards = api
-            .service
-            .read_store(|| LinkRecords::new(store, &store.view()?).shards())?;
+        shards = api.service.read_store(|| LinkRecords::new(store, &store.view()?).shards())?;
     }
     memory.json(&GovernanceView {
         level: governance.level.0.into(),

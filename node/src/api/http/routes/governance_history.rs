@@ -52,16 +52,11 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, para
     let (mut entries, mut bytes, started) = (Vec::new(), 0_usize, Instant::now());
     while let Some(first) = page.first_height() {
         let membership = api.blocks.memberships.height_before(first.next())?.unwrap_or_default();
-        let record = api
-            .service
-            .read_store(|| record_before(&api.service.store, page.before))?;
+        let record = api.service.read_store(|| record_before(&api.service.store, page.before))?;
         let change;
         (page.before, change) = match record.filter(|record| record.version.height > membership) {
             Some(record) => (record.version, describe_record(&api, &record)?),
-            None => (
-                start_of(membership),
-                describe_membership(&api, membership, page.executed)?,
-            ),
+            None => (start_of(membership), describe_membership(&api, membership, page.executed)?),
         };
         let Some(change) = change else { continue };
         bytes = change.lines.iter().map(String::len).fold(bytes, usize::saturating_add);
@@ -71,10 +66,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, para
         }
         tokio::task::yield_now().await;
     }
-    memory.json(&GovernancePage {
-        entries,
-        next: page.next(),
-    })
+    memory.json(&GovernancePage { entries, next: page.next() })
 }
 
 /// The last upgrade or request that was applied before `before`.
@@ -96,10 +88,7 @@ fn record_before(store: &Store, before: Version) -> Result<Option<StateEntry>, S
 
 fn describe_record(api: &Api, record: &StateEntry) -> Result<Option<Change>, Problem> {
     let (store, height) = (&api.service.store, record.version.height);
-    let header = api
-        .service
-        .read_store(|| store.header(height))?
-        .ok_or_else(|| missing(height))?;
+    let header = api.service.read_store(|| store.header(height))?.ok_or_else(|| missing(height))?;
     let in_force = api.blocks.memberships.get(header.membership)?;
     let id = api.service.read_store(|| transaction_at(store, record.version))?;
     Ok(changes::of_record(&header, id, &record.key, &record.value, &in_force))
@@ -117,16 +106,10 @@ fn transaction_at(store: &Store, version: Version) -> Result<Option<TransactionI
 /// `None` for the first block of a change that has taken effect by the block `executed`.
 fn describe_membership(api: &Api, height: Height, executed: Height) -> Result<Option<Change>, Problem> {
     let store = &api.service.store;
-    if api
-        .service
-        .read_store(|| is_followed_by_final(store, height, executed))?
-    {
+    if api.service.read_store(|| is_followed_by_final(store, height, executed))? {
         return Ok(None);
     }
-    let block = api
-        .service
-        .read_store(|| store.block(height))?
-        .ok_or_else(|| missing(height))?;
+    let block = api.service.read_store(|| store.block(height))?.ok_or_else(|| missing(height))?;
     Ok(api.changes_in(&block, &[])?.pop())
 }
 
@@ -134,19 +117,15 @@ fn describe_membership(api: &Api, height: Height, executed: Height) -> Result<Op
 fn is_followed_by_final(store: &Store, height: Height, executed: Height) -> Result<bool, StoreError> {
     // If there is no later membership, the search ends at `executed`.
     let next = partition_point(height.get()..executed.get(), |later| {
-        Ok(store
-            .header(Height(later))?
-            .is_some_and(|header| header.membership == height))
+        Ok(store.header(Height(later))?.is_some_and(|header| header.membership == height))
     })?;
     let Some(header) = store.header(Height(next))? else {
         return Ok(false);
     };
-    Ok(store
-        .block(header.membership)?
-        .is_some_and(|block| match &block.body().items {
-            Items::Membership(record) => matches!(**record, MembershipRecord::Final { joint, .. } if joint == height),
-            Items::Votes(_) | Items::Transactions(_) => false,
-        }))
+    Ok(store.block(header.membership)?.is_some_and(|block| match &block.body().items {
+        Items::Membership(record) => matches!(**record, MembershipRecord::Final { joint, .. } if joint == height),
+        Items::Votes(_) | Items::Transactions(_) => false,
+    }))
 }
 
 /// Like [`slice::partition_point`], for numbers and a predicate that reads the store.

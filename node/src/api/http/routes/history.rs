@@ -109,10 +109,7 @@ pub(in crate::api::http) async fn history(api: Api, memory: MemoryReservation, m
         bytes_listed: 0,
     };
     let deadline = api.service.store.page_deadline();
-    let end = cursor.at.filter(|_| reverse).map(|height| Version {
-        height,
-        position: u32::MAX,
-    });
+    let end = cursor.at.filter(|_| reverse).map(|height| Version { height, position: u32::MAX });
     let start = cursor.after.into_iter().chain(end).min();
     let (mut versions, mut next, executed) = page.read_batch(start, consistency).await?;
     let height = cursor.at.unwrap_or(executed);
@@ -167,11 +164,7 @@ impl HistoryPageBuilder<'_> {
     ) -> Result<(Vec<VersionEntry>, Option<Version>, Height), Problem> {
         let (service, key) = (&self.api.service, (&self.namespace, self.key.as_slice()));
         let limit = self.remaining.min(BATCH_VERSIONS);
-        match available(
-            service
-                .serve_history(key, (after, self.reverse), limit, consistency)
-                .await,
-        )? {
+        match available(service.serve_history(key, (after, self.reverse), limit, consistency).await)? {
             ResponseBody::Versions { versions, next, height } => Ok((versions, next, height)),
             _ => Err(unexpected_response()),
         }

@@ -76,10 +76,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let put = instruction.to_put(&namespace.name, &id);
     let mut found = asset::instructions_in(&[put]).pop().ok_or_else(unexpected_response)?;
     let (definition, _) = namespace.definition(&records, &instruction.asset)?;
-    let is_refundable = matches!(
-        instruction.action,
-        AssetAction::Transfer(_) | AssetAction::Draw(_) | AssetAction::Post { .. }
-    );
+    let is_refundable =
+        matches!(instruction.action, AssetAction::Transfer(_) | AssetAction::Draw(_) | AssetAction::Post { .. });
     let refunded_key = codec::encode(&RecordKey::Refunded(id));
     let refunded = records.get::<Amount>(&namespace.balances, &refunded_key)?;
     let refunded = Decimal::new(definition.decimals, refunded.map_or(0, |(sum, _)| sum.units()));
@@ -93,9 +91,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     })?;
     let position = usize::try_from(version.position).unwrap_or(usize::MAX);
     let transaction = block.as_ref().and_then(|block| block.transactions().get(position));
-    let body = transaction
-        .map(SignedTransaction::body)
-        .filter(|body| !body.memo.is_empty() && !is_step(&body.operations));
+    let body =
+        transaction.map(SignedTransaction::body).filter(|body| !body.memo.is_empty() && !is_step(&body.operations));
     memory.json(&StoredInstruction {
         content: InstructionContent::new(&found, Some(&namespace.membership)),
         value: hex::encode(codec::encode(&instruction)),

@@ -151,9 +151,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let (id, consistency): (IntentId, _) = (params.parse_segment(2, "id")?, params.take_consistency()?);
     params.reject_unknown()?;
     let state = api.latest_records(consistency).await?;
-    let (record, version) = state
-        .system_record(&StatusRecord::key(id), StatusRecord::decode)?
-        .unzip();
+    let (record, version) = state.system_record(&StatusRecord::key(id), StatusRecord::decode)?.unzip();
     let decision = state.system_value(&DecisionRecord::key(id), DecisionRecord::decode)?;
     if record.is_none() && decision.is_none() {
         let detail = format!("this ledger has not prepared, refused or decided the intent {id}");
@@ -190,22 +188,13 @@ struct IntentDescriber<'a> {
 
 impl<'a> IntentDescriber<'a> {
     fn new(api: &'a Api, state: &Records<'_>) -> Result<Self, Problem> {
-        Ok(Self {
-            api,
-            governance: state.governance()?,
-            membership: api.service.members.now(),
-        })
+        Ok(Self { api, governance: state.governance()?, membership: api.service.members.now() })
     }
 
     fn describe(&self, intent: &Intent, prepared: Version) -> Result<OpenIntentView, Problem> {
         let service = &self.api.service;
-        let header = service
-            .read_store(|| service.store.header(prepared.height))
-            .ok()
-            .flatten();
-        let locked = intent.locked_keys(self.api.node_info.network, &|namespace| {
-            self.governance.policy(namespace)
-        });
+        let header = service.read_store(|| service.store.header(prepared.height)).ok().flatten();
+        let locked = intent.locked_keys(self.api.node_info.network, &|namespace| self.governance.policy(namespace));
         let legs = intent.legs.iter().map(|leg| self.leg(leg, prepared));
         Ok(OpenIntentView {
             id: intent.id().into(),
@@ -247,11 +236,6 @@ impl<'a> IntentDescriber<'a> {
             }
             _ => (None, None),
         };
-        LockView {
-            namespace: key.namespace().to_owned(),
-            key: key.key().into(),
-            account,
-            asset,
-        }
+        LockView { namespace: key.namespace().to_owned(), key: key.key().into(), account, asset }
     }
 }

@@ -66,10 +66,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
         let (key, contact) = (format!("{LINK_PREFIX}{}", listed.name), listed.value);
         let link = state.system_value(key.as_bytes(), Link::decode)?;
         let link = link.ok_or_else(|| Problem::new(INTERNAL, format!("the system record '{key}' is missing")))?;
-        let nodes = contact.nodes.into_iter().map(|(key, address)| LinkedNode {
-            key: key.into(),
-            address,
-        });
+        let nodes = contact.nodes.into_iter().map(|(key, address)| LinkedNode { key: key.into(), address });
         links.push(LinkView {
             network: link.network.into(),
             name: contact.name.as_str().to_owned(),
@@ -78,10 +75,5 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
             membership_height: link.membership.height.into(),
         });
     }
-    memory.json(&LinkPage {
-        network: api.node_info.network.into(),
-        links,
-        next,
-        height: state.height.into(),
-    })
+    memory.json(&LinkPage { network: api.node_info.network.into(), links, next, height: state.height.into() })
 }

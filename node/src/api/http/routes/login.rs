@@ -48,10 +48,7 @@ pub(in crate::api::http) async fn log_in(
 ) -> ApiResult {
     params.reject_unknown()?;
     if body::body_format(&headers)? != BodyFormat::Json {
-        return Err(Problem::new(
-            WRONG_MEDIA_TYPE,
-            "send the token as JSON: {\"token\": \"...\"}",
-        ));
+        return Err(Problem::new(WRONG_MEDIA_TYPE, "send the token as JSON: {\"token\": \"...\"}"));
     }
     let Login { token } = body::json(&body::read(body, MAX_BODY_BYTES, &mut memory).await?)?;
     Ok(match api.access.log_in(token.as_bytes(), &headers)? {

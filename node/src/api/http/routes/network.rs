@@ -210,9 +210,7 @@ pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, p
         true => Some(api.governance(Consistency::Local).await?),
         false => None,
     };
-    let level = governance
-        .as_ref()
-        .map_or(Level::INITIAL, |governance| governance.level);
+    let level = governance.as_ref().map_or(Level::INITIAL, |governance| governance.level);
     let rules = api.rules_in_force()?;
     let namespace = |rights: &NamespaceRights| {
         NamespaceView::new(rights, governance.as_ref(), rules.get(&rights.name).map(Arc::as_ref))
@@ -269,10 +267,7 @@ pub(in crate::api::http) async fn status(api: Api, memory: MemoryReservation, pa
 pub(in crate::api::http) async fn nodes(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     params.reject_unknown()?;
     let (own, members) = (api.service.status.get(), api.service.members.now());
-    let others = api
-        .peer_statuses
-        .get_or_fetch(&api.service.members, own.slot.get())
-        .await;
+    let others = api.peer_statuses.get_or_fetch(&api.service.members, own.slot.get()).await;
     let links = api.service.status.links();
     let status = |node: &Node| {
         let others = others.iter().find(|status| status.slot == node.slot);
@@ -303,10 +298,7 @@ impl PeerStatusCache {
     /// Returns the statuses of the other nodes that responded, from the cache if it is fresh.
     async fn get_or_fetch(&self, current: &CurrentMembership, own_slot: u32) -> Arc<[NodeStatus]> {
         let mut cached = self.cached.lock().await;
-        if let Some((_, statuses)) = cached
-            .as_ref()
-            .filter(|(fetched_at, _)| fetched_at.elapsed() < STATUS_CACHE_TTL)
-        {
+        if let Some((_, statuses)) = cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < STATUS_CACHE_TTL) {
             return Arc::clone(statuses);
         }
         let members = current.now();
@@ -403,10 +395,7 @@ impl StatusView {
 
 impl From<&Organisation> for OrganisationView {
     fn from(organisation: &Organisation) -> Self {
-        Self {
-            name: organisation.name.clone(),
-            key: organisation.key.into(),
-        }
+        Self { name: organisation.name.clone(), key: organisation.key.into() }
     }
 }
 
@@ -432,41 +421,27 @@ impl NamespaceView {
         Self {
             name: namespace.name.to_string(),
             writers: namespace.writers.iter().map(writer).collect(),
-            rules: rules.map(|rules| RulesSummary {
-                count: rules.list().0.len().into(),
-                reads: rules.reads_other_keys(),
-            }),
-            policy: governance
-                .and_then(|governance| governance.policy(&namespace.name))
-                .map(Policy::name),
+            rules: rules
+                .map(|rules| RulesSummary { count: rules.list().0.len().into(), reads: rules.reads_other_keys() }),
+            policy: governance.and_then(|governance| governance.policy(&namespace.name)).map(Policy::name),
         }
     }
 }
 
 impl From<&DiskStatus> for DiskView {
     fn from(disk: &DiskStatus) -> Self {
-        Self {
-            free: disk.free.into(),
-            floor: disk.floor.into(),
-            full: disk.full,
-        }
+        Self { free: disk.free.into(), floor: disk.floor.into(), full: disk.full }
     }
 }
 
 impl From<&ClockStatus> for ClockView {
     fn from(clock: &ClockStatus) -> Self {
-        Self {
-            ahead_ms: clock.ahead_ms.to_string(),
-            wrong: clock.wrong,
-        }
+        Self { ahead_ms: clock.ahead_ms.to_string(), wrong: clock.wrong }
     }
 }
 
 impl From<&MisbehavingNode> for AccusedView {
     fn from(accused: &MisbehavingNode) -> Self {
-        Self {
-            slot: accused.slot.into(),
-            lie: accused.lie.clone(),
-        }
+        Self { slot: accused.slot.into(), lie: accused.lie.clone() }
     }
 }

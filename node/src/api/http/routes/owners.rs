@@ -50,11 +50,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let records = api.records(at)?;
     let holder = records.lock_holder(&owners, &key)?;
     let (owner, version): (Owner, _) = records.get(&owners, &key)?.ok_or_else(|| {
-        Problem::new(
-            NOT_FOUND,
-            format!("the key has no owner after block {}", records.height),
-        )
-        .with_lock_holder(holder)
+        Problem::new(NOT_FOUND, format!("the key has no owner after block {}", records.height)).with_lock_holder(holder)
     })?;
     memory.json(&OwnerView {
         namespace: namespace.to_string(),

@@ -163,31 +163,22 @@ fn parse(bytes: &[u8]) -> Result<(Vec<Leg>, Vec<u8>), Problem> {
         return Err(Problem::invalid(format!("'memo' has more than {MAX_MEMO_BYTES} bytes")));
     }
     if request.legs.is_some() && !memo.is_empty() {
-        return Err(Problem::invalid(
-            "an intent has no memo; give 'memo' only with 'operations'",
-        ));
+        return Err(Problem::invalid("an intent has no memo; give 'memo' only with 'operations'"));
     }
     let legs = match (request.sender, request.operations, request.legs) {
         (Some(sender), Some(operations), None) => vec![TrialLeg { sender, operations }],
         (None, None, Some(legs)) if legs.len() <= MAX_LEGS => legs,
         _ => {
-            return Err(Problem::invalid(format!(
-                "give either 'sender' and 'operations', or 1 to {MAX_LEGS} 'legs'"
-            )));
+            return Err(Problem::invalid(format!("give either 'sender' and 'operations', or 1 to {MAX_LEGS} 'legs'")));
         }
     };
     let count = legs.iter().flat_map(|leg| &leg.operations).count();
     if !(1..=MAX_OPERATIONS).contains(&count) {
-        return Err(Problem::invalid(format!(
-            "give 1 to {MAX_OPERATIONS} operations, not {count}"
-        )));
+        return Err(Problem::invalid(format!("give 1 to {MAX_OPERATIONS} operations, not {count}")));
     }
     let mut room = MAX_TRANSACTION_BYTES;
     let parse_leg = |leg: TrialLeg| {
-        let sender = leg
-            .sender
-            .parse()
-            .map_err(|error| Problem::invalid(format!("'sender' is invalid: {error}")))?;
+        let sender = leg.sender.parse().map_err(|error| Problem::invalid(format!("'sender' is invalid: {error}")))?;
         let operations = leg.operations.into_iter().map(|operation| operation.parse(&mut room));
         Ok((sender, operations.collect::<Result<_, _>>()?))
     };
@@ -200,9 +191,7 @@ impl TrialOperation {
         let mut bytes = |text| {
             let bytes = bytes_of(text)?;
             let too_large = || format!("the keys and values have more than {MAX_TRANSACTION_BYTES} bytes");
-            *room = room
-                .checked_sub(bytes.len())
-                .ok_or_else(|| Problem::new(TOO_LARGE, too_large()))?;
+            *room = room.checked_sub(bytes.len()).ok_or_else(|| Problem::new(TOO_LARGE, too_large()))?;
             Ok::<_, Problem>(bytes)
         };
         let (namespace, key) = (params::namespace(self.namespace.as_bytes())?, bytes(self.key)?);
@@ -213,14 +202,8 @@ impl TrialOperation {
         match (self.kind, self.value.map(bytes).transpose()?, self.condition) {
             (OperationKind::Put, Some(value), None) => Ok(Operation::Put { namespace, key, value }),
             (OperationKind::Delete, None, None) => Ok(Operation::Delete { namespace, key }),
-            (OperationKind::Require, None, _) => Ok(Operation::Require {
-                namespace,
-                key,
-                condition,
-            }),
-            _ => Err(Problem::invalid(
-                "a put, and only a put, has a 'value', and only a require has a 'condition'",
-            )),
+            (OperationKind::Require, None, _) => Ok(Operation::Require { namespace, key, condition }),
+            _ => Err(Problem::invalid("a put, and only a put, has a 'value', and only a require has a 'condition'")),
         }
     }
 }
@@ -228,10 +211,7 @@ impl TrialOperation {
 fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg], memo: &[u8]) -> Result<DryRun, Problem> {
     let (membership, mut senders, mut written) = (api.service.members.now(), Vec::new(), BTreeSet::new());
     for (sender, operations) in legs {
-        senders.push((
-            membership.member(sender).ok_or(Rejection::UnknownMember)?,
-            operations.as_slice(),
-        ));
+        senders.push((membership.member(sender).ok_or(Rejection::UnknownMember)?, operations.as_slice()));
         for operation in operations {
             let refusal = records.read(|view| check_served(view, operation.namespace(), operation.key(), None))?;
             refusal.map_or(Ok(()), Err)?;
@@ -252,10 +232,7 @@ fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg], memo: &[u8]) -> Resu
     };
     let run = run_on_store(records, &input, api.service.store.level_at(records.height), memo)?;
     for read in run.reads.iter().filter(|read| read.is_sharded) {
-        if records
-            .read(|view| check_served(view, &read.namespace, &read.key, None))?
-            .is_some()
-        {
+        if records.read(|view| check_served(view, &read.namespace, &read.key, None))?.is_some() {
             let error = RulesError::OtherShard(read.namespace.clone(), read.key.get(2..).unwrap_or_default().to_vec());
             return Err(Problem::new(READ_ON_OTHER_SHARD, error.to_string()));
         }

@@ -39,15 +39,7 @@ pub(in crate::api::http) async fn by_id_prefix(api: Api, memory: MemoryReservati
     let prefix =
         prefix.ok_or_else(|| Problem::invalid("'prefix' is missing: give the beginning of a transaction id"))?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let find = || {
-        api.service
-            .store
-            .view()?
-            .transactions_with_prefix(&prefix, limit.saturating_add(1))
-    };
+    let find = || api.service.store.view()?.transactions_with_prefix(&prefix, limit.saturating_add(1));
     let ids = api.service.read_store(find)?;
-    memory.json(&IdPage {
-        more: ids.len() > limit,
-        ids: ids.into_iter().take(limit).map(Digest::from).collect(),
-    })
+    memory.json(&IdPage { more: ids.len() > limit, ids: ids.into_iter().take(limit).map(Digest::from).collect() })
 }

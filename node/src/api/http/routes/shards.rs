@@ -131,11 +131,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
         serving: Buckets::from(&record.serving),
         outgoing: record.outgoing.map(MoveView::from),
         sent: record.sent.into(),
-        received: record
-            .received
-            .iter()
-            .map(|(source, number)| (source.to_string(), (*number).into()))
-            .collect(),
+        received: record.received.iter().map(|(source, number)| (source.to_string(), (*number).into())).collect(),
         height: state.height.into(),
     })
 }
@@ -182,9 +178,7 @@ pub(in crate::api::http) async fn keys(api: Api, memory: MemoryReservation, mut 
     let page = state.read(|view| view.scan_buckets(&range, &covered, after.as_deref(), limits))?;
     let entries = page.items.into_iter().map(Entry::from);
     memory.json(&ShardEntryPage {
-        entries: entries
-            .map(|entry| EntryView::new(namespace.as_str(), &entry))
-            .collect(),
+        entries: entries.map(|entry| EntryView::new(namespace.as_str(), &entry)).collect(),
         next: page.next.map(hex::encode),
         buckets: Buckets::from(&covered),
         height: state.height.into(),

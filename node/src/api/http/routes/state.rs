@@ -97,10 +97,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
         _ => return Err(unexpected_response()),
     };
     memory.json(&EntryPage {
-        entries: entries
-            .into_iter()
-            .map(|entry| EntryView::new(namespace.as_str(), &entry))
-            .collect(),
+        entries: entries.into_iter().map(|entry| EntryView::new(namespace.as_str(), &entry)).collect(),
         next: next.map(|key| cursor.next(hex::encode(key), height)),
         height: height.into(),
         namespace_exists: namespace_exists(&api, &namespace)?,
@@ -132,12 +129,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;
     let (response, holder) = if at.is_some() {
-        let request = RequestBody::Get {
-            namespace: namespace.clone(),
-            key,
-            at,
-            consistency,
-        };
+        let request = RequestBody::Get { namespace: namespace.clone(), key, at, consistency };
         (api.service.handle_request(request).await, None)
     } else {
         api.service.get_with_lock(&namespace, &key, consistency).await
@@ -191,9 +183,7 @@ pub(in crate::api::http) async fn proof(api: Api, memory: MemoryReservation, mut
     params.reject_unknown()?;
     if let Some(max_age) = max_age {
         if at.is_some() {
-            return Err(Problem::invalid(
-                "'max_age' applies to the latest state; omit it or 'at'",
-            ));
+            return Err(Problem::invalid("'max_age' applies to the latest state; omit it or 'at'"));
         }
         api.await_fresh_block(max_age).await?;
     }
@@ -246,9 +236,7 @@ impl EntryView {
 }
 
 pub(in crate::api::http) fn not_executed(last: Height) -> Problem {
-    Problem::invalid(format!(
-        "'at' is above the last block that this node has executed, which is {last}"
-    ))
+    Problem::invalid(format!("'at' is above the last block that this node has executed, which is {last}"))
 }
 
 /// The problem for a response of the wrong type, which would be a bug in the client service.

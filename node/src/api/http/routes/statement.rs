@@ -105,24 +105,14 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let ((definition, _), height) = (namespace.definition(&records, &asset)?, records.height);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let page = records
-        .read(|view| {
-            view.statement_lines(
-                &namespace.name,
-                (&account, &asset),
-                filter,
-                (cursor.after, height),
-                limit,
-            )
-        })?
+        .read(|view| view.statement_lines(&namespace.name, (&account, &asset), filter, (cursor.after, height), limit))?
         .ok_or_else(|| Problem::new(NOT_FOUND, format!("the account '{account}' is not open in '{asset}'")))?;
     let view = |line| PostingView::of_line(line, definition.decimals, &namespace.membership);
     let total = |time| {
-        records.read(
-            |view| match total_before(view, &namespace, (&account, &asset), time, height) {
-                Err(error) if matches!(error, StoreError::NotHere { .. }) || error.is_archive_failure() => Ok(None),
-                total => total,
-            },
-        )
+        records.read(|view| match total_before(view, &namespace, (&account, &asset), time, height) {
+            Err(error) if matches!(error, StoreError::NotHere { .. }) || error.is_archive_failure() => Ok(None),
+            total => total,
+        })
     };
     let opening = filter.since.map_or(Ok(Some(0)), |since| total(Some(since)))?;
     let decimal = |units| Decimal::new(definition.decimals, units);
@@ -143,19 +133,13 @@ fn total_before(
     time: Option<TimeMs>,
     at: Height,
 ) -> Result<Option<i128>, StoreError> {
-    let filter = StatementFilter {
-        since: time,
-        ..StatementFilter::default()
-    };
+    let filter = StatementFilter { since: time, ..StatementFilter::default() };
     let (mut after, mut has_more) = (None, time.is_some());
     while has_more
         && let Some(page) = view.statement_lines(&namespace.name, (account, asset), filter, (after, at), 1)?
     {
         if let Some(StatementLine { posting, .. }) = page.items.first() {
-            return Ok(posting
-                .available
-                .saturating_add(posting.held)
-                .checked_sub(posting.amount));
+            return Ok(posting.available.saturating_add(posting.held).checked_sub(posting.amount));
         }
         (after, has_more) = (page.next, page.next.is_some());
     }
@@ -198,10 +182,7 @@ impl PostingView {
         Self {
             memo: (!line.memo.is_empty()).then(|| line.memo.as_slice().into()),
             original: line.original.as_ref().map(|original| original.id.as_str().to_owned()),
-            original_owner: line
-                .original
-                .as_ref()
-                .map(|original| original.owner.to_text(membership)),
+            original_owner: line.original.as_ref().map(|original| original.owner.to_text(membership)),
             ..Self::new(&line.posting, decimals, membership)
         }
     }

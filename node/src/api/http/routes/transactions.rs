@@ -51,11 +51,8 @@ enum WaitLevel {
     Certified,
 }
 
-const WAIT_LEVELS: [(&str, WaitLevel); 3] = [
-    ("committed", WaitLevel::Committed),
-    ("certified", WaitLevel::Certified),
-    ("none", WaitLevel::Nothing),
-];
+const WAIT_LEVELS: [(&str, WaitLevel); 3] =
+    [("committed", WaitLevel::Committed), ("certified", WaitLevel::Certified), ("none", WaitLevel::Nothing)];
 
 /// A signed transaction in JSON.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -138,11 +135,7 @@ pub(in crate::api::http) async fn submit(
     let reply = Responder::new(|result| drop(sender.send(result))).with_ids(ids);
     api.service.submit_from(client.address(), transaction, reply);
     // Even with `wait=none`, wait briefly: a rejection is known almost at once, and the client should get it.
-    let deadline = if wait == WaitLevel::Nothing {
-        deadline_after(REJECTION_WAIT)
-    } else {
-        deadline_after(wait_time)
-    };
+    let deadline = if wait == WaitLevel::Nothing { deadline_after(REJECTION_WAIT) } else { deadline_after(wait_time) };
     let response = timeout_at(deadline, receiver).await.ok().and_then(Result::ok);
     match response {
         Some(ResponseBody::Executed(receipt)) => {
@@ -187,9 +180,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let id = TransactionId(params.parse_segment(2, "id")?);
     let (wait, deadline) = take_wait(&mut params, WaitLevel::Nothing)?;
     params.reject_unknown()?;
-    let receipt = api
-        .find_transaction(id, (wait != WaitLevel::Nothing).then_some(deadline))
-        .await?;
+    let receipt = api.find_transaction(id, (wait != WaitLevel::Nothing).then_some(deadline)).await?;
     let (height, position) = (receipt.version.height, receipt.version.position);
     if wait == WaitLevel::Certified {
         api.await_certified(height, deadline).await;
@@ -239,11 +230,10 @@ pub(in crate::api::http) async fn receipt(api: Api, memory: MemoryReservation, m
     let since = None;
     match api.prove(RequestBody::Prove { id, newest, since }).await? {
         ResponseBody::Proof { receipt } => memory.raw(receipt.into_vec(), []),
-        ResponseBody::NotCertified => Err(Problem::new(
-            NOT_CERTIFIED,
-            format!("transaction {id} is executed, but not certified yet"),
-        )
-        .with_retry_after(100)),
+        ResponseBody::NotCertified => {
+            Err(Problem::new(NOT_CERTIFIED, format!("transaction {id} is executed, but not certified yet"))
+                .with_retry_after(100))
+        }
         _ => Err(not_found(id)),
     }
 }
@@ -254,10 +244,7 @@ fn take_wait(params: &mut Params, default: WaitLevel) -> Result<(WaitLevel, Inst
     let seconds: Option<u32> = params.take_parsed("timeout")?;
     let wait = seconds.map_or(MAX_WAIT, |seconds| Duration::from_secs(seconds.into()));
     if wait > MAX_WAIT {
-        return Err(Problem::invalid(format!(
-            "'timeout' must be 0 to {} seconds",
-            MAX_WAIT.as_secs()
-        )));
+        return Err(Problem::invalid(format!("'timeout' must be 0 to {} seconds", MAX_WAIT.as_secs())));
     }
     Ok((level, deadline_after(wait)))
 }
@@ -268,10 +255,7 @@ fn deadline_after(wait: Duration) -> Instant {
 }
 
 fn not_found(id: TransactionId) -> Problem {
-    Problem::new(
-        NOT_FOUND,
-        format!("transaction {id} is in no block that this node has executed"),
-    )
+    Problem::new(NOT_FOUND, format!("transaction {id} is in no block that this node has executed"))
 }
 
 impl Api {
@@ -284,9 +268,8 @@ impl Api {
         let (mut executed, mut poll_interval) = (self.service.status.watch_executed(), INITIAL_POLL_INTERVAL);
         while let Some(deadline) = deadline {
             executed.mark_unchanged();
-            if let Some(receipt) = self
-                .service
-                .read_store(|| admission::find_transaction_status(&self.service.store, id))?
+            if let Some(receipt) =
+                self.service.read_store(|| admission::find_transaction_status(&self.service.store, id))?
             {
                 return Ok(receipt);
             }
@@ -313,9 +296,7 @@ impl Api {
         submitted: Option<Vec<u8>>,
     ) -> Result<TransactionResult, Problem> {
         let submitted = submitted.and_then(|bytes| SignedTransaction::decode(bytes).ok());
-        let operations = submitted
-            .as_ref()
-            .map_or(&[][..], |submitted| &submitted.body().operations);
+        let operations = submitted.as_ref().map_or(&[][..], |submitted| &submitted.body().operations);
         let explained = explanation::explain(&self.service, &[(receipt.version, operations, receipt.outcome)])?;
         let explanation = explained.values().next().unwrap_or(Explanation::EMPTY);
         let members = match explanation.instructions.as_slice() {

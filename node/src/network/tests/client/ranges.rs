@@ -28,9 +28,7 @@ impl RequestHandler for Growing {
         _: PublicKey,
         call: ExtendedRequestBody,
     ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        let ExtendedRequestBody::ScanRange { after, at, .. } = call else {
-            panic!("unexpected call {call:?}")
-        };
+        let ExtendedRequestBody::ScanRange { after, at, .. } = call else { panic!("unexpected call {call:?}") };
         let height = at.unwrap_or(Height(self.0.fetch_add(1, Ordering::Relaxed)));
         let key = vec![after.map_or(3, |after| after[0] - 1)];
         let next = (key != [1]).then(|| key.clone().into());
@@ -55,20 +53,11 @@ fn start_old_node(slot: u32) -> Endpoint {
         let mut frames = FrameReader::new(receiving, MAX_REQUEST_BYTES);
         while let Ok(Some(frame)) = frames.next().await {
             let Request { number, .. } = codec::decode(&frame, MAX_REQUEST_BYTES).unwrap();
-            let answer = ResponseBody::Entries {
-                entries: Vec::new(),
-                next: None,
-                height: Height(1),
-            };
+            let answer = ResponseBody::Entries { entries: Vec::new(), next: None, height: Height(1) };
             sending.write_all(&framed(&Response { number, answer })).await.unwrap();
         }
     });
-    Endpoint {
-        slot: Slot(slot),
-        name: "old".to_owned(),
-        address,
-        key: key(slot).public(),
-    }
+    Endpoint { slot: Slot(slot), name: "old".to_owned(), address, key: key(slot).public() }
 }
 
 fn reversed() -> KeyRange {
@@ -82,10 +71,7 @@ async fn a_reverse_scan_skips_an_old_node_and_stays_at_one_height() {
     let new = node(2, Arc::new(Growing(AtomicU64::new(5))));
     let client = client_of(vec![start_old_node(1), endpoint(&new)]);
     client.call_node(Slot(1), RequestBody::Status, LONG).await.unwrap();
-    let listing = client
-        .scan_range(&reversed(), &ReadOptions::default(), LONG)
-        .await
-        .unwrap();
+    let listing = client.scan_range(&reversed(), &ReadOptions::default(), LONG).await.unwrap();
     let entries: Vec<_> = listing.items.iter().map(|it| (it.key[0], it.value[0])).collect();
     assert_eq!(entries, [(3, b'5'), (2, b'5'), (1, b'5')]);
 }
@@ -95,10 +81,7 @@ async fn old_nodes_alone_give_an_error_and_keep_their_connection() {
     let client = client_of(vec![start_old_node(1)]);
     let (range, options) = (reversed(), ReadOptions::default());
     let error = client.scan_range(&range, &options, LONG).await.unwrap_err();
-    assert!(
-        matches!(error, ReadError::Client(ClientError::Protocol { .. })),
-        "{error}"
-    );
+    assert!(matches!(error, ReadError::Client(ClientError::Protocol { .. })), "{error}");
     assert!(error.to_string().contains("older release"), "{error}");
     let plain = client.scan(&range.namespace, b"", &options, LONG).await.unwrap();
     assert_eq!(plain.height, Height(1));

@@ -7,9 +7,7 @@ use super::*;
 use crate::sync::peer_set::tests::chain::{Chain, LAST};
 
 fn requested(request: &RequestBody) -> usize {
-    let RequestBody::Block { height: Some(height) } = request else {
-        panic!("unexpected request {request:?}")
-    };
+    let RequestBody::Block { height: Some(height) } = request else { panic!("unexpected request {request:?}") };
     height.get().try_into().unwrap()
 }
 
@@ -62,14 +60,8 @@ async fn each_wrong_block_is_an_error_at_its_own_height() {
     let mut error = async || stream.next().await.unwrap().unwrap_err();
     let moved = error().await.to_string();
     assert_eq!(moved, "the node sent an invalid block 1: it has the height 5");
-    assert!(matches!(
-        error().await,
-        ReadError::InvalidBlock { height: Height(2), .. }
-    ));
-    assert!(matches!(
-        error().await,
-        ReadError::NotExecuted { wanted: Height(3), .. }
-    ));
+    assert!(matches!(error().await, ReadError::InvalidBlock { height: Height(2), .. }));
+    assert!(matches!(error().await, ReadError::NotExecuted { wanted: Height(3), .. }));
     assert_eq!(error().await, ReadError::Mismatch);
     let unchecked = reader.encoded_blocks(Height(1)..=Height(1)).next().await;
     assert_eq!(unchecked, Some(Ok(misplaced)));
@@ -92,12 +84,7 @@ async fn a_reader_of_one_node_does_not_fail_over() {
 #[tokio::test]
 async fn a_lookup_refuses_the_status_of_another_transaction() {
     let [id, other] = [1, 2].map(|byte| TransactionId(Hash::from_bytes([byte; 32])));
-    let status = TransactionStatus {
-        id,
-        version: Version::default(),
-        outcome: Outcome::Applied,
-        block: Hash::ZERO,
-    };
+    let status = TransactionStatus { id, version: Version::default(), outcome: Outcome::Applied, block: Hash::ZERO };
     let node = answering(1, move |_| ResponseBody::Executed(status));
     let reader = client(&[&node]).reader(LONG);
 

@@ -59,30 +59,20 @@ impl Chain {
             let header = tip.next(term, time, Slot(NODES[0]), executed, &body);
             let block = rules::seal(header, body, &key(NODES[0])).unwrap();
             tip = tip.check(&block).unwrap();
-            let kept = [
-                LogChange::Append(block.clone()),
-                LogChange::Certify(certificate_of(block.header())),
-            ];
+            let kept = [LogChange::Append(block.clone()), LogChange::Certify(certificate_of(block.header()))];
             store.write_log(&kept, false).unwrap();
             executor.execute(&block).unwrap();
             blocks.push(block);
         }
         drop(executor);
-        Self {
-            blocks,
-            store,
-            _dir: dir,
-        }
+        Self { blocks, store, _dir: dir }
     }
 
     /// Creates the store of a node that has the blocks up to `last`.
     pub(crate) fn begun(&self, data: &std::path::Path, last: Height) -> Store {
         let store = store(data, &self.blocks[0]);
         let mut executor = Executor::open(&store).unwrap();
-        for block in self.blocks[1..]
-            .iter()
-            .take_while(|block| block.header().height <= last)
-        {
+        for block in self.blocks[1..].iter().take_while(|block| block.header().height <= last) {
             store.write_log(&[LogChange::Append(block.clone())], true).unwrap();
             executor.execute(block).unwrap();
         }
@@ -104,14 +94,7 @@ fn genesis() -> Block {
 }
 
 fn store(data: &std::path::Path, genesis: &Block) -> Store {
-    Store::create_with(
-        data,
-        genesis.header().network,
-        genesis,
-        Incarnation([9; 16]),
-        &small_store(),
-    )
-    .unwrap()
+    Store::create_with(data, genesis.header().network, genesis, Incarnation([9; 16]), &small_store()).unwrap()
 }
 
 fn votes(tip: &ChainTip) -> Vec<SignatureEntry> {
@@ -121,11 +104,7 @@ fn votes(tip: &ChainTip) -> Vec<SignatureEntry> {
 
 fn put(tip: &ChainTip, time: TimeMs) -> SignedTransaction {
     let height = tip.id().height.get();
-    let put = put_bytes(
-        development::NAMESPACE,
-        format!("key{}", height % 50).as_bytes(),
-        &[7; 200],
-    );
+    let put = put_bytes(development::NAMESPACE, format!("key{}", height % 50).as_bytes(), &[7; 200]);
     let mut body = body_of(&key(WRITER), tip.network(), time.plus(10_000), vec![put]);
     body.nonce[..8].copy_from_slice(&height.to_le_bytes());
     SignedTransaction::sign(body, &key(WRITER)).unwrap()

@@ -34,24 +34,17 @@ const WRITE_BOUND: Duration = Duration::from_secs(14);
 async fn make_first_node_lead(network: &Processes, client: &Client) -> (ChainTip, Block) {
     let endpoints = network.genesis.membership().nodes.iter().map(Endpoint::from).collect();
     let administrator = Client::new(endpoints, &SecretKey::from_seed([201; 32]), ClientSettings::default()).unwrap();
-    let transfer = async |leader, to| {
-        administrator
-            .call_node(leader, RequestBody::Transfer { to }, WAIT)
-            .await
-    };
-    let last = wait_for_async(
-        "the first node leads, and refuses a successor out of turn",
-        async || {
-            let status = network.converged(client).await.remove(0);
-            let leader = status.leader.unwrap();
-            match transfer(leader, (leader == slot(0)).then_some(slot(2))).await {
-                Ok(ResponseBody::Unavailable(Unavailable::Invalid(why))) if why.contains("slot 2 is next") => {
-                    Ok(status.tip)
-                }
-                other => Err(other),
+    let transfer = async |leader, to| administrator.call_node(leader, RequestBody::Transfer { to }, WAIT).await;
+    let last = wait_for_async("the first node leads, and refuses a successor out of turn", async || {
+        let status = network.converged(client).await.remove(0);
+        let leader = status.leader.unwrap();
+        match transfer(leader, (leader == slot(0)).then_some(slot(2))).await {
+            Ok(ResponseBody::Unavailable(Unavailable::Invalid(why))) if why.contains("slot 2 is next") => {
+                Ok(status.tip)
             }
-        },
-    );
+            other => Err(other),
+        }
+    });
     let mut block = network.genesis.block();
     let mut tip = ChainTip::genesis(&block).unwrap();
     for height in (1..=last.await.height.get()).map(Height).map(Some) {
@@ -103,19 +96,9 @@ impl Script {
                 executed: ExecutionReport::default(),
             }))
         };
-        let forged = |node| VoterSignature {
-            slot: slot(node),
-            outgoing: false,
-            signature: key.sign(&id.hash),
-        };
+        let forged = |node| VoterSignature { slot: slot(node), outgoing: false, signature: key.sign(&id.hash) };
         let flood = vec![
-            status(
-                Term(u64::MAX),
-                BlockId {
-                    height: Height::MAX,
-                    ..id
-                },
-            ),
+            status(Term(u64::MAX), BlockId { height: Height::MAX, ..id }),
             encode(BftMessage::Certified(QuorumCertificate {
                 phase: Phase::Prepare,
                 block: id,
@@ -182,13 +165,8 @@ async fn a_leader_that_equivocates_and_floods_is_named_and_delays_no_write() {
     while term <= tip.id().term.plus(4) {
         for node in 1..4 {
             let (transaction, since) = (network.put("key", "value").bytes().to_vec(), Instant::now());
-            let result = client
-                .call_node(slot(node), RequestBody::Submit { transaction }, WRITE_BOUND)
-                .await;
-            assert!(
-                matches!(result, Ok(ResponseBody::Executed(_))),
-                "node {node}: {result:?}"
-            );
+            let result = client.call_node(slot(node), RequestBody::Submit { transaction }, WRITE_BOUND).await;
+            assert!(matches!(result, Ok(ResponseBody::Executed(_))), "node {node}: {result:?}");
             slowest = slowest.max(since.elapsed());
         }
         term = client.reader(WAIT).node(slot(1)).status().await.unwrap().term;
@@ -217,8 +195,5 @@ fn assert_command_names_first_node(network: &Processes, file: &str) {
         return quipu_testkit::skip("the program `quipu` is not built");
     };
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        output.status.success() && text.contains("node1 of development"),
-        "{output:?}"
-    );
+    assert!(output.status.success() && text.contains("node1 of development"), "{output:?}");
 }

@@ -27,15 +27,9 @@ pub(super) async fn a_chain_at_level_0_has_no_rules(bank: &Bank) {
 
 pub(super) fn a_trial_lists_the_missing_reads(bank: &Bank) {
     let [known, unknown] = [shipment("8", "booked", "o1"), shipment("9", "booked", "o9")].map(|write| trial(&write));
-    assert_eq!(
-        row(&bank.try_rules(&known).expect(200), "verdict detail rule"),
-        "pass - -"
-    );
+    assert_eq!(row(&bank.try_rules(&known).expect(200), "verdict detail rule"), "pass - -");
     let refused = bank.try_rules(json!({"legs": [known, unknown]})).expect(200);
-    assert_eq!(
-        row(&refused, "verdict detail failed_operation"),
-        "refused rule_failed 1"
-    );
+    assert_eq!(row(&refused, "verdict detail failed_operation"), "refused rule_failed 1");
     assert_eq!(row(&refused["rule"], "namespace name"), "trade order-exists");
     let read = |leg, key, present| json!({"leg": leg, "namespace": "orders", "key": key, "present": present});
     assert_eq!(refused["reads"], json!([read("0", "o1", true), read("1", "o9", false)]));
@@ -66,8 +60,7 @@ pub(super) async fn a_trial_checks_a_claim_with_its_memo(bank: &Bank) {
     let refused = with_memo(json!({"hex": "61".repeat(1024)})).expect(200);
     assert_eq!(row(&refused["rule"], "namespace name"), "land permit");
     with_memo(json!("a".repeat(1025))).refused(400, "invalid_request");
-    bank.try_rules(json!({"legs": [claim], "memo": "o1"}))
-        .refused(400, "invalid_request");
+    bank.try_rules(json!({"legs": [claim], "memo": "o1"})).refused(400, "invalid_request");
 }
 
 pub(super) async fn a_trial_has_the_limits_of_a_transaction(bank: &Bank) {
@@ -76,28 +69,15 @@ pub(super) async fn a_trial_has_the_limits_of_a_transaction(bank: &Bank) {
         bank.try_rules(request(limit)).expect(200);
         bank.try_rules(request(limit + 1)).expect(status);
     };
-    check(MAX_OPERATIONS, 400, &|count| {
-        trial(&vec![delete("trade", "k"); count]).to_string()
-    });
+    check(MAX_OPERATIONS, 400, &|count| trial(&vec![delete("trade", "k"); count]).to_string());
     check(MAX_LEGS, 400, &|count| json!({"legs": vec![&small; count]}).to_string());
-    check(MAX_KEY_BYTES, 400, &|bytes| {
-        trial(&[delete("trade", &"k".repeat(bytes))]).to_string()
-    });
-    check(MAX_TRANSACTION_BYTES, 413, &|bytes| {
-        trial(&[put("trade", "k", vec![0; bytes - 1])]).to_string()
-    });
-    check(2 << 20, 413, &|bytes| {
-        small.to_string() + &" ".repeat(bytes - small.to_string().len())
-    });
-    for (old, new) in [
-        ("delete", "put"),
-        ("\"k\"", "\"\""),
-        ("\"k\"", r#"{"hex":"f"}"#),
-        ("trade", "no name"),
-        ("sender", "signer"),
-    ] {
-        bank.try_rules(small.to_string().replace(old, new))
-            .refused(400, "invalid_request");
+    check(MAX_KEY_BYTES, 400, &|bytes| trial(&[delete("trade", &"k".repeat(bytes))]).to_string());
+    check(MAX_TRANSACTION_BYTES, 413, &|bytes| trial(&[put("trade", "k", vec![0; bytes - 1])]).to_string());
+    check(2 << 20, 413, &|bytes| small.to_string() + &" ".repeat(bytes - small.to_string().len()));
+    for (old, new) in
+        [("delete", "put"), ("\"k\"", "\"\""), ("\"k\"", r#"{"hex":"f"}"#), ("trade", "no name"), ("sender", "signer")]
+    {
+        bank.try_rules(small.to_string().replace(old, new)).refused(400, "invalid_request");
     }
     bank.try_rules(trial(&[])).refused(400, "invalid_request");
     let stranger = json!({"sender": key_of("eve").public().to_string(), "operations": small["operations"]});
@@ -105,9 +85,7 @@ pub(super) async fn a_trial_has_the_limits_of_a_transaction(bank: &Bank) {
 
     let endless = rule("endless", "new.all(a, new.all(b, new.all(c, new.all(d, true))))");
     bank.governor.set_rules("default", vec![endless]).await;
-    let stopped = bank
-        .try_rules(trial(&[put("default", "k", json!(vec![0; 1000]).to_string())]))
-        .expect(200);
+    let stopped = bank.try_rules(trial(&[put("default", "k", json!(vec![0; 1000]).to_string())])).expect(200);
     assert_eq!(stopped["rule"]["name"], "endless");
     assert_eq!(stopped["steps"], stopped["budget"]);
 }
@@ -131,31 +109,19 @@ pub(super) async fn a_refusal_keeps_the_message_of_its_block(bank: &Bank) {
         events.next().unwrap().data,
     ] {
         assert_eq!(outcome["detail"], "rule_failed");
-        assert_eq!(
-            outcome["rule"],
-            json!({"namespace": "default", "name": "closed", "message": closed.message})
-        );
+        assert_eq!(outcome["rule"], json!({"namespace": "default", "name": "closed", "message": closed.message}));
     }
     let (_, refusal) = governor.client.refusal(&status, &write, WAIT).await.unwrap();
-    assert_eq!(
-        refusal.unwrap().to_string(),
-        "rule 'closed' of namespace default: Closed\\u{1b}[2J"
-    );
+    assert_eq!(refusal.unwrap().to_string(), "rule 'closed' of namespace default: Closed\\u{1b}[2J");
 
     let (request, current) = (events.next().unwrap().data, bank.read("/v1/rules/default"));
     let on = ["create", "update", "delete"];
     let rules = json!([{"name": "closed", "prefix": "", "on": on, "check": "false", "message": "Mind closed."}]);
     assert_eq!(request["set_rules"], json!({"namespace": "default", "rules": rules}));
-    assert_eq!(
-        (&current["rules"], &current["version"]["height"]),
-        (&rules, &request["height"])
-    );
+    assert_eq!((&current["rules"], &current["version"]["height"]), (&rules, &request["height"]));
     let earlier = bank.read(&format!("/v1/rules/default?at={height}"));
     assert_eq!(text(&earlier["rules"][0]["message"]), closed.message);
-    assert_eq!(
-        governor.client.rules(&namespace("default"), Some(height), WAIT).await,
-        Ok(RuleList(vec![closed]))
-    );
+    assert_eq!(governor.client.rules(&namespace("default"), Some(height), WAIT).await, Ok(RuleList(vec![closed])));
 }
 
 #[test]
@@ -163,19 +129,11 @@ fn a_trial_needs_the_token_and_the_origin_of_a_read() {
     let bank = Bank::start(|http| http.tokens = vec![token("secret")]);
     let mut request = trial(&[delete("default", "k")]);
     request["sender"] = json!(bank.governor.key.public().to_string());
-    let headers = [
-        ("Content-Type", "application/json"),
-        ("Authorization", "Bearer secret"),
-        ("Origin", "https://other.example"),
-    ];
+    let headers =
+        [("Content-Type", "application/json"), ("Authorization", "Bearer secret"), ("Origin", "https://other.example")];
     let post = |count| {
-        http::request(
-            bank.served.address,
-            "POST /v1/rules/try",
-            &headers[..count],
-            request.to_string().as_bytes(),
-        )
-        .unwrap()
+        http::request(bank.served.address, "POST /v1/rules/try", &headers[..count], request.to_string().as_bytes())
+            .unwrap()
     };
     post(1).refused(401, "unauthorized");
     assert_eq!(post(2).expect(200)["verdict"], "pass");
@@ -198,16 +156,11 @@ mod full_tier {
                 governor.apply(vec![put("default", key.as_str(), vec![0; bytes])]).await;
                 updates.push(put("default", key, ""));
             }
-            governor
-                .set_rules("default", vec![rule("exists", "op == 'update'")])
-                .await;
+            governor.set_rules("default", vec![rule("exists", "op == 'update'")]).await;
             assert_eq!(bank.try_rules(trial(&updates[..256])).expect(200)["verdict"], "pass");
             let refused = bank.try_rules(trial(&updates)).expect(413);
             assert!(text(&refused["detail"]).contains("32 MiB"), "{refused}");
-            let run = governor
-                .client
-                .try_rules(governor.key.public(), &updates[..256], None, &[].into(), WAIT)
-                .await;
+            let run = governor.client.try_rules(governor.key.public(), &updates[..256], None, &[].into(), WAIT).await;
             assert!(run.unwrap().refusal.is_none());
         });
     }

@@ -63,42 +63,20 @@ mod full_tier {
         let governor = Governor::new(&network, network.client());
         let client = &governor.client;
         governor.open_trade().await;
-        let old = governor
-            .writer("ann")
-            .apply(&shipment("1", "booked", "o1"))
-            .await
-            .unwrap();
+        let old = governor.writer("ann").apply(&shipment("1", "booked", "o1")).await.unwrap();
         network.stop_and_skip_replay_window();
         network.launch(0);
         for _ in 0..10 {
             let (key, expires_at) = (&governor.key, network.now().plus(SHORT_LIFETIME_MS - 1000));
-            let body = TransactionBody {
-                expires_at,
-                ..body(key, governor.network, "k", "v")
-            };
-            client
-                .submit(&SignedTransaction::sign(body, key).unwrap(), WAIT)
-                .await
-                .unwrap();
+            let body = TransactionBody { expires_at, ..body(key, governor.network, "k", "v") };
+            client.submit(&SignedTransaction::sign(body, key).unwrap(), WAIT).await.unwrap();
         }
         network.wait_until("the node has pruned", || network.deleted_below(0) > old.version.height);
 
         let rules = client.rules(&namespace("trade"), Some(old.version.height), WAIT).await;
         assert_eq!(rules.unwrap().0, trade_rules());
-        let booked = governor
-            .writer("ann")
-            .apply(&shipment("2", "booked", "o1"))
-            .await
-            .unwrap();
-        assert!(
-            client
-                .explain_rules(booked.id.unwrap(), WAIT)
-                .await
-                .unwrap()
-                .report
-                .refusal
-                .is_none()
-        );
+        let booked = governor.writer("ann").apply(&shipment("2", "booked", "o1")).await.unwrap();
+        assert!(client.explain_rules(booked.id.unwrap(), WAIT).await.unwrap().report.refusal.is_none());
         let update = shipment("1", "in-transit", "o1");
         assert_eq!(verdict(governor.writer("ann").apply(&update).await), "next-status");
         // The block of the first is gone, and with it the old value of the second.

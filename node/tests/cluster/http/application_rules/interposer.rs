@@ -62,12 +62,7 @@ impl Interposer {
             (state_reads.swap(0, Ordering::Relaxed) > 0).then_some(client).ok_or(())
         })
         .await;
-        Self {
-            client,
-            submissions,
-            state_reads,
-            _listener: listener,
-        }
+        Self { client, submissions, state_reads, _listener: listener }
     }
 
     /// The number of reads of keys, levels and details since the last call.

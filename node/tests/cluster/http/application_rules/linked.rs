@@ -21,12 +21,7 @@ use crate::http::bank::{Bank, row};
 /// The ledger of `bank`, from which others are found by their links.
 fn ledgers_from(bank: &Bank) -> Ledgers {
     let network = &bank.served.network;
-    Ledgers::new(Ledger::new(
-        network.genesis.clone(),
-        network.client(),
-        network.client_key.clone(),
-        WAIT,
-    ))
+    Ledgers::new(Ledger::new(network.genesis.clone(), network.client(), network.client_key.clone(), WAIT))
 }
 
 async fn open_with_link(bank: &Bank, other: &Bank) {
@@ -39,16 +34,9 @@ async fn open_with_link(bank: &Bank, other: &Bank) {
     };
     bank.governor.open_trade().await;
     if other.genesis.is_bft() {
-        bank.governor
-            .apply(vec![bank.governor.upgrade(quipu_ledger::governance::Level::BFT_LINKS)])
-            .await;
+        bank.governor.apply(vec![bank.governor.upgrade(quipu_ledger::governance::Level::BFT_LINKS)]).await;
     }
-    bank.governor
-        .approve(GovernanceAction::Link(
-            Link::to(&other.genesis.block()),
-            Box::new(contact),
-        ))
-        .await;
+    bank.governor.approve(GovernanceAction::Link(Link::to(&other.genesis.block()), Box::new(contact))).await;
 }
 
 #[test]
@@ -56,23 +44,15 @@ fn rules_hold_in_intents_and_on_shards() {
     let (here, there) = (Bank::start(|_| {}), Bank::start(|_| {}));
     here.runtime.block_on(async {
         tokio::join!(open_with_link(&here, &there), open_with_link(&there, &here));
-        tokio::join!(
-            an_intent_declares_reads_and_names_its_rule(&here, &there),
-            check_shards(&here, &there)
-        );
+        tokio::join!(an_intent_declares_reads_and_names_its_rule(&here, &there), check_shards(&here, &there));
     });
 }
 
 async fn an_intent_declares_reads_and_names_its_rule(here: &Bank, there: &Bank) {
     let ledgers = ledgers_from(here);
     let relay = async |id: &str, order: &str, declares: bool| {
-        let leg = |bank: &Bank, order| {
-            leg_of(
-                bank.governor.network,
-                &key_of("ann"),
-                shipment(id, "booked", order).into(),
-            )
-        };
+        let leg =
+            |bank: &Bank, order| leg_of(bank.governor.network, &key_of("ann"), shipment(id, "booked", order).into());
         let mut signed = SignedIntent::new(Intent {
             nonce: [7; 16],
             deadline: clock::wall().plus(600_000),
@@ -110,24 +90,16 @@ async fn check_shards(here: &Bank, there: &Bank) {
     let ring = Ring::new(vec![first.network, second.network]);
     let [mut ours, mut theirs] = [first, second].map(|governor| ring.buckets_of(governor.network));
     let [near, far] = [&ours, &theirs].map(|buckets| {
-        (0..1000)
-            .map(|tag| format!("{{{tag}}}"))
-            .find(|tag| buckets.contains(Bucket::of(tag.as_bytes())))
-            .unwrap()
+        (0..1000).map(|tag| format!("{{{tag}}}")).find(|tag| buckets.contains(Bucket::of(tag.as_bytes()))).unwrap()
     });
     // The bucket of `far` has yet to move.
     ours.set(Bucket::of(far.as_bytes()), true);
     theirs.set(Bucket::of(far.as_bytes()), false);
     for (governor, buckets) in [(first, ours), (second, theirs)] {
-        governor
-            .approve(GovernanceAction::Shard(default.clone(), ring.clone(), buckets))
-            .await;
+        governor.approve(GovernanceAction::Shard(default.clone(), ring.clone(), buckets)).await;
     }
     let shards = Shards::new(ledgers_from(here), default.clone(), ring);
-    shards
-        .apply(&[&near, &far].map(|tag| put("default", tag.as_str(), "root")))
-        .await
-        .unwrap();
+    shards.apply(&[&near, &far].map(|tag| put("default", tag.as_str(), "root"))).await.unwrap();
 
     let rules = vec![rule("parent", "raw('default', new_raw) != null")];
     first.set_rules("default", rules.clone()).await;
@@ -141,41 +113,23 @@ async fn check_shards(here: &Bank, there: &Bank) {
     let written = shards.apply(&[child(&near, &near), child(&far, &far)]).await;
     assert!(matches!(written, Ok(Written::Intent(..))), "{written:?}");
     let (shared, write) = (shards.clone(), [child(&far, &far)]);
-    tokio::spawn(async move { shared.apply(&write).await.unwrap() })
-        .await
-        .unwrap();
+    tokio::spawn(async move { shared.apply(&write).await.unwrap() }).await.unwrap();
     let orphan = child(&far, &format!("{far}/none"));
     let error = shards.apply(&[child(&near, &near), orphan.clone()]).await.unwrap_err();
-    assert_eq!(
-        error.rule().unwrap().to_string(),
-        "rule 'parent' of namespace default: Mind parent."
-    );
+    assert_eq!(error.rule().unwrap().to_string(), "rule 'parent' of namespace default: Mind parent.");
     assert!(error.to_string().starts_with("Mind parent. (rule"), "{error}");
 
     let error = shards.apply(&[orphan]).await.unwrap_err();
     assert!(error.to_string().starts_with("Mind parent. (rule"), "{error}");
-    let LinkedError::Write(_, WriteError::RuleFailed { id, .. }) = error else {
-        panic!("{error}")
-    };
+    let LinkedError::Write(_, WriteError::RuleFailed { id, .. }) = error else { panic!("{error}") };
     let fresh = ledgers_from(here);
-    let (ledger, explained) = tokio::spawn(async move { fresh.explain_rules(id).await.unwrap() })
-        .await
-        .unwrap();
-    assert_eq!(
-        (ledger.network(), explained.report.refusal.unwrap().detail),
-        (second.network, Detail::RuleFailed)
-    );
+    let (ledger, explained) = tokio::spawn(async move { fresh.explain_rules(id).await.unwrap() }).await.unwrap();
+    assert_eq!((ledger.network(), explained.report.refusal.unwrap().detail), (second.network, Detail::RuleFailed));
     let unknown = shards.ledgers().explain_rules(TransactionId(Hash::ZERO)).await;
-    assert!(
-        matches!(unknown, Err(LinkedError::Rules(_, RulesError::UnknownTransaction(_)))),
-        "{unknown:?}"
-    );
+    assert!(matches!(unknown, Err(LinkedError::Rules(_, RulesError::UnknownTransaction(_)))), "{unknown:?}");
 
     let stray = WriteError::Rules(RulesError::OtherShard(default, near.clone().into()));
-    assert_eq!(
-        shards.apply(&[child(&far, &near)]).await.unwrap_err(),
-        LinkedError::Write(ledger.name, stray)
-    );
+    assert_eq!(shards.apply(&[child(&far, &near)]).await.unwrap_err(), LinkedError::Write(ledger.name, stray));
     let request = trial(&[put("default", stored_key(far.as_bytes()), near)]);
     here.try_rules(&request).refused(409, "wrong_shard");
     there.try_rules(&request).refused(422, "read_on_other_shard");

@@ -22,12 +22,7 @@ use serde_json::{Value, json};
 use super::bank::Bank;
 use crate::governed::{Governor, WAIT, namespace, put};
 
-const MEMBERS: [(&str, &str); 4] = [
-    ("ann", "shipper"),
-    ("bob", "carrier"),
-    ("cat", "approver"),
-    ("dan", "approver"),
-];
+const MEMBERS: [(&str, &str); 4] = [("ann", "shipper"), ("bob", "carrier"), ("cat", "approver"), ("dan", "approver")];
 const NO_ORDER: &str = "rule 'order-exists' of namespace trade: The shipment must name an existing order.";
 
 fn key_of(member: &str) -> SecretKey {
@@ -36,36 +31,27 @@ fn key_of(member: &str) -> SecretKey {
 
 /// A rule for every write.
 fn rule(name: &str, check: &str) -> NamedRule {
-    NamedRule {
-        message: format!("Mind {name}."),
-        ..quipu_fixtures::linked::rule(name, check)
-    }
+    NamedRule { message: format!("Mind {name}."), ..quipu_fixtures::linked::rule(name, check) }
 }
 
 /// The example rules of the manual.
 fn trade_rules() -> Vec<NamedRule> {
     let file: Value = toml::from_str(include_str!("../../../../../tools/data/trade-rules.toml")).unwrap();
-    Vec::from(
-        ["booked-first", "next-status", "order-exists", "four-eyes"].map(|name| {
-            let table = &file["rule"][name];
-            let text = |field: &str| table[field].as_str().unwrap();
-            let is_on = |kind: &WriteKind| table["on"].as_array().is_none_or(|on| on.contains(&json!(kind.name())));
-            NamedRule {
-                prefix: text("prefix").into(),
-                on: WriteKind::ALL.into_iter().filter(is_on).map(WriteKind::bit).sum(),
-                message: text("message").to_owned(),
-                ..rule(name, text("check"))
-            }
-        }),
-    )
+    Vec::from(["booked-first", "next-status", "order-exists", "four-eyes"].map(|name| {
+        let table = &file["rule"][name];
+        let text = |field: &str| table[field].as_str().unwrap();
+        let is_on = |kind: &WriteKind| table["on"].as_array().is_none_or(|on| on.contains(&json!(kind.name())));
+        NamedRule {
+            prefix: text("prefix").into(),
+            on: WriteKind::ALL.into_iter().filter(is_on).map(WriteKind::bit).sum(),
+            message: text("message").to_owned(),
+            ..rule(name, text("check"))
+        }
+    }))
 }
 
 fn shipment(id: &str, status: &str, order: &str) -> [Operation; 1] {
-    [put(
-        "trade",
-        format!("shipment/{id}"),
-        json!({"status": status, "order": order}).to_string(),
-    )]
+    [put("trade", format!("shipment/{id}"), json!({"status": status, "order": order}).to_string())]
 }
 
 /// `applied`, or the name of the rule that refused.
@@ -89,9 +75,7 @@ impl Governor {
                 roles: vec![role.to_owned()],
             }));
             membership.members.sort_by_key(|member| member.key);
-            membership
-                .namespaces
-                .extend(["orders", "trade"].map(|name| rights(name, &[Grant::Everyone])));
+            membership.namespaces.extend(["orders", "trade"].map(|name| rights(name, &[Grant::Everyone])));
         })
         .await;
         self.set_rules("trade", trade_rules()).await;
@@ -99,8 +83,7 @@ impl Governor {
     }
 
     async fn set_rules(&self, space: &str, rules: Vec<NamedRule>) {
-        self.approve(GovernanceAction::SetRules(namespace(space), RuleList(rules)))
-            .await;
+        self.approve(GovernanceAction::SetRules(namespace(space), RuleList(rules))).await;
     }
 
     fn writer(&self, member: &str) -> Writer {
@@ -116,13 +99,7 @@ fn trial(operations: &[Operation]) -> Value {
 impl Bank {
     fn try_rules(&self, request: impl std::fmt::Display) -> Response {
         let json = [("Content-Type", "application/json")];
-        http::request(
-            self.served.address,
-            "POST /v1/rules/try",
-            &json,
-            request.to_string().as_bytes(),
-        )
-        .unwrap()
+        http::request(self.served.address, "POST /v1/rules/try", &json, request.to_string().as_bytes()).unwrap()
     }
 }
 

@@ -40,10 +40,7 @@ async fn write(
             signed += 1;
             if matches!(fault, Fault::Flips(count) if signed <= count) {
                 let flip = match &transaction.body().operations[1] {
-                    Operation::Require {
-                        condition: Condition::Absent,
-                        ..
-                    } => put("orders", "flag", "1"),
+                    Operation::Require { condition: Condition::Absent, .. } => put("orders", "flag", "1"),
                     _ => delete("orders", "flag"),
                 };
                 governor.apply(vec![flip]).await;
@@ -74,47 +71,19 @@ pub(super) async fn check_all(bank: &Bank) {
     }
 
     // The client still believes that there are no rules.
-    governor
-        .set_rules("default", vec![rule("open", "get('orders', 'flag') != 'closed'")])
-        .await;
-    for (fault, expected) in [
-        (Fault::None, 2),
-        (Fault::None, 1),
-        (Fault::Flips(1), 2),
-        (Fault::Lies, 1),
-    ] {
+    governor.set_rules("default", vec![rule("open", "get('orders', 'flag') != 'closed'")]).await;
+    for (fault, expected) in [(Fault::None, 2), (Fault::None, 1), (Fault::Flips(1), 2), (Fault::Lies, 1)] {
         let (result, signed) = write(governor, node, &one, fault).await;
         assert_eq!((result.map(drop), signed), (Ok(()), expected));
     }
     let endless = write(governor, node, &one, Fault::Flips(MAX_ATTEMPTS)).await;
-    assert!(
-        matches!(
-            endless,
-            (Err(WriteError::Failed { reason: OUTDATED, .. }), MAX_ATTEMPTS)
-        ),
-        "{endless:?}"
-    );
+    assert!(matches!(endless, (Err(WriteError::Failed { reason: OUTDATED, .. }), MAX_ATTEMPTS)), "{endless:?}");
 
     let own = [one[0].clone(), require("orders", "o1", Condition::Absent)];
     let failed = write(governor, node, &own, Fault::None).await;
-    assert!(
-        matches!(failed, (Err(WriteError::Failed { reason: OUTDATED, .. }), 1)),
-        "{failed:?}"
-    );
+    assert!(matches!(failed, (Err(WriteError::Failed { reason: OUTDATED, .. }), 1)), "{failed:?}");
     let full = write(governor, node, &vec![one[0].clone(); MAX_OPERATIONS], Fault::None).await;
-    assert!(
-        matches!(
-            full,
-            (
-                Err(WriteError::Failed {
-                    detail: Some(Detail::UndeclaredRead),
-                    ..
-                }),
-                1
-            )
-        ),
-        "{full:?}"
-    );
+    assert!(matches!(full, (Err(WriteError::Failed { detail: Some(Detail::UndeclaredRead), .. }), 1)), "{full:?}");
 
     concurrent_declarations_share_their_requests(node);
     the_references_in_a_list_are_read_together(governor, node).await;
@@ -122,22 +91,11 @@ pub(super) async fn check_all(bank: &Bank) {
 
 async fn the_references_in_a_list_are_read_together(governor: &Governor, node: &Interposer) {
     let lines = Vec::from_iter((0..100).map(|number| format!("line/{number}")));
-    governor
-        .apply(lines.iter().map(|line| put("orders", line.as_str(), "{}")).collect())
-        .await;
-    governor
-        .set_rules(
-            "default",
-            vec![rule("lines", "new.all(line, get('orders', line) != null)")],
-        )
-        .await;
+    governor.apply(lines.iter().map(|line| put("orders", line.as_str(), "{}")).collect()).await;
+    governor.set_rules("default", vec![rule("lines", "new.all(line, get('orders', line) != null)")]).await;
     node.client.forget_rules();
     let write = [put("default", "k", format!("{lines:?}"))];
-    let requires = node
-        .client
-        .declare_reads(governor.key.public(), &write, WAIT)
-        .await
-        .unwrap();
+    let requires = node.client.declare_reads(governor.key.public(), &write, WAIT).await.unwrap();
     let requests = node.take_reads();
     assert!(requests < 10, "{requests}");
     governor.apply([&write[..], &requires].concat()).await;
@@ -147,34 +105,17 @@ async fn the_references_in_a_list_are_read_together(governor: &Governor, node: &
 fn concurrent_declarations_share_their_requests(node: &Interposer) {
     let orders = Vec::from_iter((0..1500).map(|number| format!("o{number}")));
     let sender = key_of("ann").public();
-    let declare = async |order: &String| {
-        node.client
-            .declare_reads(sender, &shipment(order, "booked", order), WAIT)
-            .await
-    };
+    let declare =
+        async |order: &String| node.client.declare_reads(sender, &shipment(order, "booked", order), WAIT).await;
     node.take_reads();
     let declared = tokio::task::block_in_place(|| {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(join_all(orders.iter().map(declare)))
     });
     for (order, requires) in orders.into_iter().zip(declared) {
-        let condition = if ["o1", "o2"].contains(&order.as_str()) {
-            Condition::Present
-        } else {
-            Condition::Absent
-        };
+        let condition = if ["o1", "o2"].contains(&order.as_str()) { Condition::Present } else { Condition::Absent };
         let (namespace, key) = (namespace("orders"), order.into());
-        assert_eq!(
-            requires,
-            Ok(vec![Operation::Require {
-                namespace,
-                key,
-                condition
-            }])
-        );
+        assert_eq!(requires, Ok(vec![Operation::Require { namespace, key, condition }]));
     }
     let requests = node.take_reads();
     assert!(requests < 150, "{requests}");

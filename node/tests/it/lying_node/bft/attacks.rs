@@ -16,11 +16,7 @@ fn neither_a_voter_nor_a_learner_stalls_the_network_by_deposing_leaders() {
     for liar in [0, 4] {
         let (mut cluster, honest, tip) = with_liar(Founding::bft(4, 1), liar);
         let (term, commit) = (Term(u64::MAX), Height::MAX);
-        cluster.repeat_status(Status {
-            term,
-            commit,
-            ..cluster.status_like(liar)
-        });
+        cluster.repeat_status(Status { term, commit, ..cluster.status_like(liar) });
         for _ in 0..11 {
             cluster.lie_append(&honest, Term(1 << 32), tip.id(), &[], tip.id());
             assert!(cluster.elect_liar(&honest, Term(9), &tip).is_none());
@@ -94,10 +90,7 @@ fn the_old_and_the_new_voters_do_not_each_continue_a_branch() {
     let rival = write_on(&mut cluster, &tip, |_| ());
     assert!(!cluster.certify(&old, &rival));
     // One of the candidates on the way is cut off, so its term has to time out.
-    cluster.repeat_status(Status {
-        wanted: Term(5),
-        ..cluster.status_like(leaving)
-    });
+    cluster.repeat_status(Status { wanted: Term(5), ..cluster.status_like(leaving) });
     cluster.skip_to_liars_turn(&old);
     cluster.run(700);
     assert_eq!(cluster.term(b), Term(5));
@@ -146,10 +139,7 @@ fn a_voter_that_signs_a_block_and_votes_as_if_it_lacked_it_misleads_no_leader() 
     assert_eq!(cluster.value(LEADER, "key").unwrap(), b"acknowledged");
     cluster.mend();
     cluster.separate(LEADER, &honest);
-    cluster.repeat_status(Status {
-        wanted: Term(2),
-        ..cluster.status_like(successor)
-    });
+    cluster.repeat_status(Status { wanted: Term(2), ..cluster.status_like(successor) });
     time_to_write(&mut cluster, &honest[1..], |cluster| {
         cluster.separate(LEADER, &honest);
         cluster.support(successor);
@@ -162,37 +152,19 @@ fn a_voter_that_signs_a_block_and_votes_as_if_it_lacked_it_misleads_no_leader() 
 #[test]
 fn a_false_report_of_lost_writes_does_not_keep_a_restarted_voter_from_voting() {
     let (mut cluster, honest, tip) = led_by_liar(4);
-    let accepted = BlockId {
-        height: Height(1_000),
-        ..tip.id()
-    };
+    let accepted = BlockId { height: Height(1_000), ..tip.id() };
     let welcome = Welcome {
         nonce: 0,
         term: accepted.term,
         tip: accepted,
         takes_part: true,
-        remembered: Watermark {
-            accepted,
-            start: 1_000,
-            ..Watermark::default()
-        },
+        remembered: Watermark { accepted, start: 1_000, ..Watermark::default() },
         membership: Default::default(),
     };
-    cluster.repeat_status(Status {
-        commit: accepted.height,
-        lock: accepted,
-        ..cluster.status_like(LEADER)
-    });
+    cluster.repeat_status(Status { commit: accepted.height, lock: accepted, ..cluster.status_like(LEADER) });
     cluster.crash_during_write(honest[0], 0, &honest[..1]);
     cluster.lie(&honest, &encode_frame(&PeerFrame::Engine(Message::Welcome(welcome))));
-    assert!(
-        !cluster
-            .liar()
-            .heard
-            .iter()
-            .any(|(_, frame)| matches!(frame, PeerFrame::Engine(_))),
-        "it asks no peer"
-    );
+    assert!(!cluster.liar().heard.iter().any(|(_, frame)| matches!(frame, PeerFrame::Engine(_))), "it asks no peer");
     // The liar signs nothing, so every quorum has the restarted voter.
     assert_unharmed(&mut cluster, &honest);
 }
@@ -220,10 +192,7 @@ fn a_false_certificate_neither_locks_nor_commits_in_any_message() {
     cluster.separate(victim[0], &honest);
     cluster.propose(victim, &block);
     assert!(cluster.certify(&honest[1..], &block));
-    for forged in [Prepare, Commit]
-        .map(|phase| false_certificates(&cluster, phase, &block))
-        .concat()
-    {
+    for forged in [Prepare, Commit].map(|phase| false_certificates(&cluster, phase, &block)).concat() {
         let mut branch = cluster.proposal(&block);
         branch.certificates.push(forged.clone());
         let mut messages = vec![BftMessage::Propose(branch.clone()), BftMessage::Blocks(branch)];

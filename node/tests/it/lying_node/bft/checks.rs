@@ -47,9 +47,7 @@ fn true_results_are_refused_above_the_certificate_in_the_block() {
 #[test]
 fn results_wait_for_execution_or_for_more_voters_than_can_lie() {
     let (mut cluster, honest, tip) = with_liar(Founding::bft(4, 1), LEADER);
-    let [resumed, stalled, _, learner] = honest[..] else {
-        panic!()
-    };
+    let [resumed, stalled, _, learner] = honest[..] else { panic!() };
     cluster.stall_execution(resumed);
     cluster.stall_execution(stalled);
     let write = write_on(&mut cluster, &tip, |_| ());
@@ -60,11 +58,7 @@ fn results_wait_for_execution_or_for_more_voters_than_can_lie() {
     cluster.repeat_status(cluster.status_like(learner));
     cluster.run(300);
     let appended = |cluster: &Cluster| [learner, resumed, stalled].map(|node| has(cluster, node, &block));
-    assert_eq!(
-        appended(&cluster),
-        [true, false, false],
-        "the leader and a learner are not enough"
-    );
+    assert_eq!(appended(&cluster), [true, false, false], "the leader and a learner are not enough");
     cluster.resume_execution(resumed);
     assert_eq!(appended(&cluster), [true, true, false]);
     cluster.run(300);
@@ -129,11 +123,7 @@ fn only_a_block_in_which_nothing_expires_may_be_over_thirty_seconds_old() {
     let old = [
         (0, write_on(&mut cluster, &tip, |header| header.time.0 += 10), true),
         (2, write_on(&mut cluster, &tip, |_| ()), false),
-        (
-            3,
-            change_on(&mut cluster, &tip, |membership| _ = membership.nodes.pop()),
-            false,
-        ),
+        (3, change_on(&mut cluster, &tip, |membership| _ = membership.nodes.pop()), false),
         (4, cluster.build(&tip, EMPTY, |_| ()), true),
     ];
     cluster.skip(30_010);

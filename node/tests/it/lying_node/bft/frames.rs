@@ -18,9 +18,7 @@ fn validator(cluster: &Cluster, node: usize) -> impl FnMut(Slot, WireMessage) ->
     let (slot, tip) = (cluster.slot(node), cluster.last_block(node));
     let mut validator = MessageValidator::new(slot, Arc::default(), tip, std::iter::empty()).with_cache_limit(2);
     move |from, message| {
-        let PeerFrameV3::Bft(passed) = validator
-            .validate_v3_from(&stored, from, PeerFrameV3::Bft(message))
-            .ok()??
+        let PeerFrameV3::Bft(passed) = validator.validate_v3_from(&stored, from, PeerFrameV3::Bft(message)).ok()??
         else {
             panic!()
         };
@@ -40,9 +38,7 @@ fn signed_parts(message: &WireMessage) -> Vec<String> {
         BftMessage::Certified(certificate) => vec![format!("{certificate:?}")],
         BftMessage::Propose(branch) | BftMessage::Blocks(branch) => {
             let certificates = branch.certificates.iter().map(|each| format!("{each:?}"));
-            certificates
-                .chain(branch.blocks.iter().map(|each| format!("{each:?}")))
-                .collect()
+            certificates.chain(branch.blocks.iter().map(|each| format!("{each:?}"))).collect()
         }
         _ => Vec::new(),
     }
@@ -51,11 +47,7 @@ fn signed_parts(message: &WireMessage) -> Vec<String> {
 #[test]
 fn a_changed_frame_has_one_encoding_and_passes_nothing_that_was_not_signed() {
     let (mut cluster, honest, tip) = with_liar(Founding::bft(4, 0), 0);
-    let (validate, liar, after) = (
-        RefCell::new(validator(&cluster, LEADER)),
-        cluster.liars_slot(),
-        tip.id(),
-    );
+    let (validate, liar, after) = (RefCell::new(validator(&cluster, LEADER)), cluster.liars_slot(), tip.id());
     let term = cluster.skip_to_liars_turn(&honest);
     let opening = cluster.open(term, &tip, |_| ());
     let (child, mut branch) = (write_on(&mut cluster, &opening, |_| ()), cluster.proposal(&opening));
@@ -67,11 +59,7 @@ fn a_changed_frame_has_one_encoding_and_passes_nothing_that_was_not_signed() {
         BftMessage::Proposed(after),
         BftMessage::Signed(cluster.liars_signature(Prepare, &tip)),
         BftMessage::Certified(cluster.signatures(Commit, &tip)),
-        BftMessage::Fetch(Fetch {
-            after,
-            commit: after.height,
-            to_tip: true,
-        }),
+        BftMessage::Fetch(Fetch { after, commit: after.height, to_tip: true }),
         BftMessage::Blocks(branch),
         BftMessage::ReadRequest(7),
         BftMessage::ReadResponse(7, after),
@@ -122,15 +110,9 @@ fn a_peer_evicts_only_its_own_blocks_and_cannot_send_overlong_lists() {
         blocks: vec![cluster.proposal(&blocks[3]).blocks.remove(0); block_count],
         certificates: vec![cluster.signatures(Commit, &tip); certificate_count],
     };
-    assert!(passes(
-        liar,
-        BftMessage::Blocks(branch(MAX_BRANCH_BLOCKS, MAX_BRANCH_CERTIFICATES))
-    ));
+    assert!(passes(liar, BftMessage::Blocks(branch(MAX_BRANCH_BLOCKS, MAX_BRANCH_CERTIFICATES))));
     assert!(!passes(liar, BftMessage::Blocks(branch(MAX_BRANCH_BLOCKS + 1, 0))));
-    assert!(!passes(
-        liar,
-        BftMessage::Blocks(branch(1, MAX_BRANCH_CERTIFICATES + 1))
-    ));
+    assert!(!passes(liar, BftMessage::Blocks(branch(1, MAX_BRANCH_CERTIFICATES + 1))));
     assert!(!passes(liar, BftMessage::Propose(branch(2, 0))));
 
     let large = cluster.sign(put_operation("key", &"x".repeat(50_000)));

@@ -52,11 +52,7 @@ fn change_on(cluster: &mut Cluster, parent: &ChainTip, change: impl FnOnce(&mut 
     let mut membership = parent.membership().as_ref().clone();
     change(&mut membership);
     let request = change_request::request(&cluster.block(0, Height::ZERO), membership, cluster.time());
-    cluster.build(
-        parent,
-        Items::Membership(Box::new(parent.begin_change(request))),
-        |_| (),
-    )
+    cluster.build(parent, Items::Membership(Box::new(parent.begin_change(request))), |_| ())
 }
 
 /// The last transaction that was forwarded to the liar.
@@ -76,16 +72,12 @@ fn has(cluster: &Cluster, node: usize, block: &ChainTip) -> bool {
 /// Invalid certificates: too short; filled up with a repeated signature, or with the liar's in other names; and with the
 /// signatures of the other phase.
 fn false_certificates(cluster: &Cluster, phase: Phase, block: &ChainTip) -> [QuorumCertificate; 4] {
-    let (own, voters) = (
-        cluster.liars_signature(phase, block).signatures[0],
-        Vec::from_iter(block.membership().voters()),
-    );
+    let (own, voters) =
+        (cluster.liars_signature(phase, block).signatures[0], Vec::from_iter(block.membership().voters()));
     let mut short = cluster.signatures(phase, block);
     short.signatures.truncate((2 * voters.len() - 1) / 3);
     let (mut repeated, mut forged) = (short.clone(), short.clone());
-    repeated
-        .signatures
-        .resize(voters.len(), *short.signatures.last().unwrap());
+    repeated.signatures.resize(voters.len(), *short.signatures.last().unwrap());
     forged.signatures = vec![own; voters.len()];
     for (signature, voter) in forged.signatures.iter_mut().zip(voters) {
         signature.slot = voter.slot;
@@ -101,30 +93,18 @@ fn assert_safe(cluster: &Cluster, honest: &[usize]) {
     let certified = Vec::from_iter(blocks.filter(|block| cluster.quorum(Commit, block).is_some()));
     let highest = certified.iter().max_by_key(|block| block.id().height).unwrap();
     let is_in_chain = |id| cluster.ancestry(highest.id().hash).any(|block| block.id() == id);
-    assert!(
-        certified.iter().all(|block| is_in_chain(block.id())),
-        "conflicting certificates"
-    );
+    assert!(certified.iter().all(|block| is_in_chain(block.id())), "conflicting certificates");
     for executed in cluster.ancestry(highest.id().hash).map(|block| block.header().executed) {
         let is_computed = |node: &usize| cluster.history.computed.contains(&(*node, executed));
-        assert!(
-            executed.height == Height::ZERO || honest.iter().any(is_computed),
-            "a false result"
-        );
+        assert!(executed.height == Height::ZERO || honest.iter().any(is_computed), "a false result");
     }
-    assert!(
-        honest.iter().all(|node| is_in_chain(committed(cluster, *node))),
-        "a node was misled"
-    );
+    assert!(honest.iter().all(|node| is_in_chain(committed(cluster, *node))), "a node was misled");
     assert!(cluster.contradicted.is_empty() && cluster.diverged.is_empty() && cluster.warned_of_fork.is_empty());
     let accused = cluster.accused.iter().map(|(_, evidence)| evidence.slot);
     let distrusted = cluster.distrusted.iter().map(|(_, leader)| *leader);
     let faulty = cluster.engines.faulty.iter().map(|(sender, _)| cluster.slot(*sender));
     assert!(
-        accused
-            .chain(distrusted)
-            .chain(faulty)
-            .all(|slot| slot == cluster.liars_slot()),
+        accused.chain(distrusted).chain(faulty).all(|slot| slot == cluster.liars_slot()),
         "an honest node is blamed"
     );
 }
@@ -133,11 +113,7 @@ fn assert_safe(cluster: &Cluster, honest: &[usize]) {
 /// every 100 ms.
 fn time_to_write(cluster: &mut Cluster, honest: &[usize], mut meanwhile: impl FnMut(&mut Cluster)) -> u64 {
     cluster.mend();
-    let tickets = Vec::from_iter(
-        honest
-            .iter()
-            .map(|node| (*node, cluster.put(*node, "after", "the lies"))),
-    );
+    let tickets = Vec::from_iter(honest.iter().map(|node| (*node, cluster.put(*node, "after", "the lies"))));
     let time = (100..=20_000).step_by(100).find(|_| {
         meanwhile(cluster);
         cluster.run(100);

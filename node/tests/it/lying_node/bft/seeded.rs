@@ -11,15 +11,7 @@ use super::*;
 use crate::lying_node::seeded::{bend, falsify, pick, run_seeds};
 
 fn bend_status(random: &mut SimRng, status: &mut Status) {
-    let Status {
-        term,
-        wanted,
-        tip,
-        commit,
-        lock,
-        executed,
-        ..
-    } = status;
+    let Status { term, wanted, tip, commit, lock, executed, .. } = status;
     let numbers = [
         &mut term.0,
         &mut wanted.0,
@@ -72,10 +64,7 @@ impl Run {
     /// An honest node, a group that has it, and the other honest nodes.
     fn split(&mut self) -> (usize, Vec<usize>, Vec<usize>) {
         let node = pick(&mut self.random, &self.honest);
-        let (some, rest) = self
-            .honest
-            .iter()
-            .partition(|other| **other == node || self.random.chance(650));
+        let (some, rest) = self.honest.iter().partition(|other| **other == node || self.random.chance(650));
         (node, some, rest)
     }
 
@@ -95,9 +84,7 @@ impl Run {
                 let highest = self.honest.iter().map(|node| committed(cluster, *node).height).max();
                 self.reads.push((node, cluster.read(node), highest.unwrap()));
             }
-            9 if random.chance(400) => some
-                .iter()
-                .for_each(|node| cluster.ask_to_change(*node, toggle_fifth_voter)),
+            9 if random.chance(400) => some.iter().for_each(|node| cluster.ask_to_change(*node, toggle_fifth_voter)),
             10 if random.chance(700) => cluster.stall_disk(node),
             10 => cluster.stall_execution(node),
             11 | 12 => resume(cluster, &some, pick(random, &[1, 2, 3, u64::MAX])),
@@ -127,13 +114,7 @@ impl Run {
             }
             9 => {
                 let whole = cluster.history.blocks[&id.hash].clone();
-                cluster.lie_append(
-                    &some,
-                    cluster.term(node).next(),
-                    committed(cluster, node),
-                    &[&whole],
-                    id,
-                );
+                cluster.lie_append(&some, cluster.term(node).next(), committed(cluster, node), &[&whole], id);
                 reply_with_commit(cluster, node, id);
                 cluster.show_certificate(&some, &whole, &for_ledger(&block, &cluster.signatures(phase, &block)));
             }
@@ -170,14 +151,10 @@ impl Run {
             (header.time, header.executed) = (TimeMs(header.time.0.saturating_add(ahead)), executed);
         };
         if tip.id().term < cluster.term(node) {
-            let parent = pick(
-                random,
-                &[cluster.lock(node), cluster.lock(node), committed(cluster, node)],
-            );
+            let parent = pick(random, &[cluster.lock(node), cluster.lock(node), committed(cluster, node)]);
             cluster.open(cluster.term(node), &cluster.tip_at(parent), edit)
-        } else if let Some(record) = cluster
-            .quorum(Commit, &tip)
-            .and_then(|quorum| tip.end_change(&for_ledger(&tip, &quorum)))
+        } else if let Some(record) =
+            cluster.quorum(Commit, &tip).and_then(|quorum| tip.end_change(&for_ledger(&tip, &quorum)))
         {
             cluster.build(&tip, Items::Membership(Box::new(record)), edit)
         } else if tip.membership_height() == Height::ZERO && random.chance(80) {
@@ -190,17 +167,11 @@ impl Run {
     fn check(&self, cluster: &Cluster) {
         for node in &self.honest {
             let time = cluster.last_block(*node).header().time;
-            assert!(
-                time.since(cluster.time()) <= MAX_TIME_AHEAD_MS,
-                "a block from the future"
-            );
+            assert!(time.since(cluster.time()) <= MAX_TIME_AHEAD_MS, "a block from the future");
         }
         for (node, ticket, height) in &self.reads {
             let is_confirmed = cluster.read_answer(*node, *ticket) == Some(true);
-            assert!(
-                !is_confirmed || cluster.executed(*node).height >= *height,
-                "a stale read"
-            );
+            assert!(!is_confirmed || cluster.executed(*node).height >= *height, "a stale read");
         }
     }
 }
@@ -214,31 +185,19 @@ fn resume(cluster: &mut Cluster, nodes: &[usize], writes: u64) {
 
 fn toggle_fifth_voter(membership: &mut Membership) {
     let role = &mut membership.nodes[4].role;
-    *role = if *role == NodeRole::Voter {
-        NodeRole::Learner
-    } else {
-        NodeRole::Voter
-    };
+    *role = if *role == NodeRole::Voter { NodeRole::Learner } else { NodeRole::Voter };
 }
 
 /// Runs a seed, checks the properties of `docs/security.md`, and returns what has happened in it.
 fn run_seed(seed: u64) -> Vec<&'static str> {
     let mut random = SimRng::new(seed);
-    let (learners, liar) = (
-        u8::from(seed.is_multiple_of(2)),
-        pick(&mut random, &[LEADER, LEADER, LEADER, 0, 2, 3]),
-    );
+    let (learners, liar) = (u8::from(seed.is_multiple_of(2)), pick(&mut random, &[LEADER, LEADER, LEADER, 0, 2, 3]));
     let (mut cluster, honest, _) = with_liar(Founding::bft(5 - learners, learners), liar);
     if random.chance(500) {
         let (mut lies, permille) = (random.split(), pick(&mut random, &[20, 200, 600]));
         cluster.liar().rewrite = Box::new(move |frame| falsify_bft(&mut lies, frame, permille));
     }
-    let mut run = Run {
-        random,
-        honest: honest.clone(),
-        forged: Vec::new(),
-        reads: Vec::new(),
-    };
+    let mut run = Run { random, honest: honest.clone(), forged: Vec::new(), reads: Vec::new() };
     for _ in 0..run.random.between(15, 50) {
         if run.random.chance(400) {
             run.disturb(&mut cluster);
@@ -267,22 +226,13 @@ fn run_seed(seed: u64) -> Vec<&'static str> {
             "a block with a prepare certificate was replaced",
             abandoned.iter().any(|block| cluster.quorum(Prepare, block).is_some()),
         ),
-        (
-            "the voters changed",
-            cluster.last_block(4).membership_height() > Height::ZERO,
-        ),
-        (
-            "the liar was accused",
-            cluster.accused.iter().any(|(by, _)| *by != liar),
-        ),
+        ("the voters changed", cluster.last_block(4).membership_height() > Height::ZERO),
+        ("the liar was accused", cluster.accused.iter().any(|(by, _)| *by != liar)),
     ];
     if time > PROMISED_MS {
         println!("seed {seed}: a write took {time} ms");
     }
-    facts
-        .into_iter()
-        .filter_map(|(name, holds)| holds.then_some(name))
-        .collect()
+    facts.into_iter().filter_map(|(name, holds)| holds.then_some(name)).collect()
 }
 
 #[test]

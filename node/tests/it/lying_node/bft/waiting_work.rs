@@ -24,11 +24,7 @@ fn established() -> (Cluster, Arc<ChainTip>) {
 fn is_deposed(cluster: &mut Cluster, edit: impl Fn(&mut Cluster, &mut Header, &Header)) -> bool {
     let round = (1..=10).find(|_| {
         let tip = cluster.last_block(0);
-        let mut next = Header {
-            time: cluster.time(),
-            executed: cluster.executed(0),
-            ..tip.header().clone()
-        };
+        let mut next = Header { time: cluster.time(), executed: cluster.executed(0), ..tip.header().clone() };
         edit(cluster, &mut next, tip.header());
         let block = cluster.build(&tip, EMPTY, |header| {
             (header.time, header.executed) = (next.time, next.executed);
@@ -38,10 +34,7 @@ fn is_deposed(cluster: &mut Cluster, edit: impl Fn(&mut Cluster, &mut Header, &H
         cluster.term(0) > Term(1)
     });
     let mut ended = cluster.replica(0).bft_status().unwrap().ended_terms.keys();
-    assert_eq!(
-        round,
-        ended.any(|(reason, _)| *reason == Complaint::Rotation).then_some(7)
-    );
+    assert_eq!(round, ended.any(|(reason, _)| *reason == Complaint::Rotation).then_some(7));
     round.is_some()
 }
 
@@ -51,18 +44,8 @@ fn a_censored_transaction_ends_the_term_whatever_the_leader_answers() {
     let ticket = cluster.put(VICTIM, "key", "censored");
     let id = last_forwarded(&mut cluster).id();
     let (transactions, retry_after_ms) = (vec![id], 100);
-    cluster.lie(
-        &[VICTIM],
-        &encode_frame(&PeerFrame::Busy {
-            transactions,
-            retry_after_ms,
-        }),
-    );
-    let blockers = UpgradeBlockers {
-        level: Level::HIGHEST,
-        too_old: vec![cluster.slot(0)],
-        disconnected: Vec::new(),
-    };
+    cluster.lie(&[VICTIM], &encode_frame(&PeerFrame::Busy { transactions, retry_after_ms }));
+    let blockers = UpgradeBlockers { level: Level::HIGHEST, too_old: vec![cluster.slot(0)], disconnected: Vec::new() };
     cluster.lie(&[VICTIM], &ExtendedPeerFrame::UpgradeRefused(id, blockers).encode());
     assert!(is_deposed(&mut cluster, |_, _, _| ()));
     assert!(cluster.is_answered(VICTIM, ticket));
@@ -108,10 +91,7 @@ fn a_frozen_time_ends_the_term_if_a_client_waits_for_a_block() {
 
     cluster.ask_for_block(VICTIM);
     cluster.run(10);
-    assert!(
-        cluster.time().since(cluster.last_block(VICTIM).header().time) <= 10,
-        "the next leader serves it"
-    );
+    assert!(cluster.time().since(cluster.last_block(VICTIM).header().time) <= 10, "the next leader serves it");
 }
 
 #[test]

@@ -59,16 +59,10 @@ impl ProofArgs {
         let fetch = async |key: Option<StateKey>, at| {
             let key = key.ok_or_else(|| CliError::usage(format!("'{namespace}' cannot be an assets namespace")))?;
             let query = StateQuery::Key(key);
-            let (state, bytes) = self
-                .fetch_unsaved(session, Consistency::Linearizable, &query, at, 1)
-                .await?;
+            let (state, bytes) = self.fetch_unsaved(session, Consistency::Linearizable, &query, at, 1).await?;
             Ok::<_, CliError>((state, StateProof::decode(&bytes)?))
         };
-        let balance = fetch(
-            record_key(namespace, &RecordKey::Account(account.clone(), asset.clone())),
-            at,
-        )
-        .await?;
+        let balance = fetch(record_key(namespace, &RecordKey::Account(account.clone(), asset.clone())), at).await?;
         let policy = fetch(Some(policy_key(namespace)), None).await?;
         let definition = fetch(record_key(namespace, &RecordKey::Asset(asset.clone())), None).await?;
         let proven = ProvenBalance::combine(&policy.0, &definition.0, &balance.0).ok_or_else(|| {
@@ -104,24 +98,16 @@ pub(super) fn verify(
     let verify = |part: &StateProof| {
         // Decoding a part alone also checks its version.
         let part = StateProof::decode(&part.encode()).map_err(|error| invalid(&error.to_string()))?;
-        part.verify(genesis, demanded)
-            .map_err(|error| verification_error(source, "proof", &error))
+        part.verify(genesis, demanded).map_err(|error| verification_error(source, "proof", &error))
     };
-    let (policy, definition, balance) = (
-        verify(&proof.policy)?,
-        verify(&proof.definition)?,
-        verify(&proof.balance)?,
-    );
+    let (policy, definition, balance) = (verify(&proof.policy)?, verify(&proof.definition)?, verify(&proof.balance)?);
     ProvenBalance::combine(&policy, &definition, &balance).ok_or_else(|| {
         invalid("it does not show an account of a defined asset in a namespace with the policy `assets`")
     })
 }
 
 fn record_key(namespace: &Namespace, key: &RecordKey) -> Option<StateKey> {
-    Some(StateKey::new(
-        &Policy::Assets.companion(namespace)?,
-        &codec::encode(key),
-    ))
+    Some(StateKey::new(&Policy::Assets.companion(namespace)?, &codec::encode(key)))
 }
 
 impl ProvenBalance {
@@ -137,10 +123,7 @@ impl ProvenBalance {
         let balances = Namespace::new(key.namespace()).ok()?;
         let namespace = Policy::base_of(&balances).filter(|base| Policy::Assets.companion(base) == Some(balances))?;
         let value = |proven: &VerifiedState, key: StateKey| {
-            let entry = proven
-                .entries
-                .first()
-                .filter(|_| proven.question == StateQuery::Key(key))?;
+            let entry = proven.entries.first().filter(|_| proven.question == StateQuery::Key(key))?;
             (entry.version.height <= state.height).then(|| entry.value.clone())
         };
         value(policy, policy_key(&namespace)).filter(|value| *value == codec::encode(&Policy::Assets))?;
@@ -168,11 +151,7 @@ impl ProvenBalance {
             Some([available, held]) => format!("{available} {asset} available and {held} {asset} held"),
             None => format!("no {asset} account"),
         };
-        let (height, issuer, certified) = (
-            self.state.height,
-            self.definition.issuer.quoted(),
-            &self.state.certified,
-        );
+        let (height, issuer, certified) = (self.state.height, self.definition.issuer.quoted(), &self.state.certified);
         format!(
             "proven        after block {height}, {account} had {had} (namespace {namespace}, first issuer {issuer}). \
              {certified}"
@@ -183,11 +162,7 @@ impl ProvenBalance {
         let (available, held) = self.amounts().map(|[available, held]| (available, held)).unzip();
         // Without a membership, a bare name is a member.
         let text = |account: &Account| {
-            let prefix = if matches!(account.owner, Owner::Member(_)) {
-                ""
-            } else {
-                "organisation:"
-            };
+            let prefix = if matches!(account.owner, Owner::Member(_)) { "" } else { "organisation:" };
             let label = account.label.as_ref().map(|label| format!("/{}", label.as_str()));
             format!("{prefix}{}{}", account.owner.name().as_str(), label.unwrap_or_default())
         };

@@ -40,10 +40,7 @@ impl ProofArgs {
                 keys: StateProof::decode(&keys)?,
             };
             match proof.verify(&session.genesis.block(), &verify_policy(self.trust, None)) {
-                Ok(state) => Ok(Some(ProvenRead {
-                    shard: Some(ledger),
-                    ..self.unsaved(state, proof.encode())
-                })),
+                Ok(state) => Ok(Some(ProvenRead { shard: Some(ledger), ..self.unsaved(state, proof.encode()) })),
                 Err(ShardProofError::NotServed) if at.is_none() => Ok(None),
                 Err(ShardProofError::NotServed) => Err(LinkedError::NotServed.into()),
                 Err(error) => Err(rejection("the node's response", error)),
@@ -81,9 +78,7 @@ pub(super) fn verify(
     source: &str,
 ) -> Result<VerifiedState, CliError> {
     let proof = ShardProof::decode(bytes).map_err(|error| not_a_proof(source, error))?;
-    proof
-        .verify(genesis, demanded)
-        .map_err(|error| rejection(source, error))
+    proof.verify(genesis, demanded).map_err(|error| rejection(source, error))
 }
 
 fn rejection(source: &str, error: ShardProofError) -> CliError {

@@ -69,27 +69,17 @@ impl Get {
             };
             let rings = rings?;
             let Some((shard, _)) = rings.find_transaction(ledgers, (id, None), output).await? else {
-                let others = rings
-                    .shard_name(given)
-                    .map(|name| format!(" of {name}, nor on another shard"));
+                let others = rings.shard_name(given).map(|name| format!(" of {name}, nor on another shard"));
                 let message = failure.message + &others.unwrap_or_default();
                 return Err(CliError { message, ..failure });
             };
-            let fetched = self
-                .fetch_verified(&Session::of_ledger(&shard, global), id, timeout)
-                .await?;
+            let fetched = self.fetch_verified(&Session::of_ledger(&shard, global), id, timeout).await?;
             Ok((fetched, Some(shard)))
         })?;
-        let path = self
-            .out
-            .clone()
-            .unwrap_or_else(|| format!("{}.receipt", proven.transaction.id()).into());
+        let path = self.out.clone().unwrap_or_else(|| format!("{}.receipt", proven.transaction.id()).into());
         let witnessed = policy.map(|policy| {
             require_network(&policy, proven.transaction.body().network).map_err(|error| match &shard {
-                Some(shard) => error.hint(format!(
-                    "the transaction is on {}; pass that shard's policy",
-                    shard.name
-                )),
+                Some(shard) => error.hint(format!("the transaction is on {}; pass that shard's policy", shard.name)),
                 None => error,
             })?;
             Witnessed::collect(&policy, Some(proven.certified.block), global, output)
@@ -134,10 +124,7 @@ impl Get {
         timeout: Duration,
     ) -> Result<(VerifiedReceipt, Vec<u8>), CliError> {
         let newest = self.newest || self.max_age.is_some();
-        let (wanted, subject) = (
-            (id, newest, self.trust.map(|(height, _)| height)),
-            format!("transaction {id}"),
-        );
+        let (wanted, subject) = ((id, newest, self.trust.map(|(height, _)| height)), format!("transaction {id}"));
         let absent = |height| {
             let text = format!("{subject} is not in any block up to {height}");
             CliError::not_found(text).hint("`quipu tx show` shows whether it can still be executed")
@@ -161,10 +148,7 @@ fn verify(
     policy: &VerifyPolicy,
 ) -> Result<ProofResult<(VerifiedReceipt, Vec<u8>)>, CliError> {
     let receipt = Receipt::decode(&bytes).map_err(|error| {
-        CliError::general(
-            "protocol",
-            format!("the node sent a receipt that cannot be decoded: {error}"),
-        )
+        CliError::general("protocol", format!("the node sent a receipt that cannot be decoded: {error}"))
     })?;
     let verified = match receipt.verify(genesis, policy) {
         Ok(verified) => verified,
@@ -194,10 +178,7 @@ mod tests {
         let (receipt, policy) = (bytes(&sample["receipt"]), VerifyPolicy::default());
         let check = |id| verify(receipt.clone(), TransactionId(id), &genesis, &policy);
 
-        assert!(matches!(
-            check(sample["id"].as_str().unwrap().parse().unwrap()),
-            Ok(Ok(_))
-        ));
+        assert!(matches!(check(sample["id"].as_str().unwrap().parse().unwrap()), Ok(Ok(_))));
         let refused = check(Hash::ZERO).err().unwrap();
         assert_eq!(refused.exit, ExitKind::Verification);
         assert!(refused.message.contains("instead of 0000"), "{refused:?}");

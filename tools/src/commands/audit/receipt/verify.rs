@@ -72,10 +72,7 @@ impl Verify {
         }
         let (mut json, mut text) = (proven_json(&proven), proven_text(&proven));
         if let Some(policy) = &self.witnesses {
-            let file = self
-                .cosignatures
-                .clone()
-                .unwrap_or_else(|| cosignatures_of(&self.offline.file));
+            let file = self.cosignatures.clone().unwrap_or_else(|| cosignatures_of(&self.offline.file));
             let (network, block) = (proven.transaction.body().network, proven.certified.block);
             let witnessed = Witnessed::read(&file, policy, network, Some(block))?;
             text += &format!("\n{witnessed}");
@@ -122,10 +119,7 @@ impl Verify {
         if !self.committed || committed.is_some() {
             return Ok(());
         }
-        let problem = match (
-            intent,
-            step.and_then(|step| intents::decision_of(step, Some(proven.outcome))),
-        ) {
+        let problem = match (intent, step.and_then(|step| intents::decision_of(step, Some(proven.outcome)))) {
             (Some(intent), Some(Decision::Abort)) => format!("intent {intent} was aborted"),
             (Some(intent), _) => format!("it does not prove the decision on intent {intent}"),
             (None, _) => format!("transaction {id} is not the decision on an intent"),
@@ -137,10 +131,7 @@ impl Verify {
     fn check_requirements(&self, proven: &VerifiedReceipt) -> Result<(), (&'static str, String)> {
         let id = proven.transaction.id();
         if self.id.is_some_and(|expected| expected != id.0) {
-            return Err((
-                "another_transaction",
-                format!("the receipt is valid, but for transaction {id}"),
-            ));
+            return Err(("another_transaction", format!("the receipt is valid, but for transaction {id}")));
         }
         match proven.outcome {
             Outcome::Failed(reason) if self.applied || self.document.is_some() => {
@@ -175,9 +166,8 @@ fn find_hash<'p>(
         .chain(legs.map(|leg| (leg.network, &leg.operations)))
         .flat_map(|(network, operations)| operations.iter().map(move |operation| (network, operation)))
         .filter(|(_, operation)| operation.writes());
-    let last_writes: BTreeMap<_, _> = writes
-        .map(|(network, write)| ((write.namespace(), write.key(), network), write))
-        .collect();
+    let last_writes: BTreeMap<_, _> =
+        writes.map(|(network, write)| ((write.namespace(), write.key(), network), write)).collect();
     let stores_hash = |write: &Operation| matches!(write, Operation::Put { value, .. } if value == hash.as_bytes());
     match last_writes.into_iter().find(|(_, write)| stores_hash(write)) {
         Some(((namespace, key, _), _)) => Ok((hash, namespace, key)),

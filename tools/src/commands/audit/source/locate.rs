@@ -55,8 +55,7 @@ impl Locator<'_> {
             }
             Err(error @ ExportSourceError::Place(VerifyError::NoStore { .. })) => {
                 let hint = "give the directory of a node, a backup, a development network or an archive";
-                self.development_network(dir)
-                    .unwrap_or_else(|| Err(open_error(error).hint(hint)))
+                self.development_network(dir).unwrap_or_else(|| Err(open_error(error).hint(hint)))
             }
             Err(error) => Err(open_error(error)),
         }
@@ -93,9 +92,7 @@ impl Locator<'_> {
                 Some(node) => node.into(),
                 None => Endpoint {
                     name: file.name,
-                    ..read_contact(&format!("{}@{}", file.key, file.address))
-                        .map_err(CliError::usage)?
-                        .endpoint()
+                    ..read_contact(&format!("{}@{}", file.key, file.address)).map_err(CliError::usage)?.endpoint()
                 },
             };
             // A node accepts its own key, so its operator needs no member's key.
@@ -106,11 +103,7 @@ impl Locator<'_> {
     }
 
     fn named_node(&self, text: &str) -> Result<ChainSource, CliError> {
-        let beside_genesis = self
-            .args
-            .genesis
-            .iter()
-            .map(|file| file.with_file_name(CLIENT_KEY_FILE));
+        let beside_genesis = self.args.genesis.iter().map(|file| file.with_file_name(CLIENT_KEY_FILE));
         let in_network = self.global.network.iter().map(|dir| dir.join(CLIENT_KEY_FILE));
         let keys = beside_genesis.chain(in_network);
         let genesis = match (&self.args.genesis, &self.global.network) {

@@ -30,12 +30,7 @@ impl ChainSource {
     /// The source has every transaction that was acknowledged before this call, and the certificate that covers them,
     /// unless the network cannot make one within the node's timeout.
     pub(super) fn of_node(name: String, node: Reader) -> Result<Self, CliError> {
-        let mut source = NodeSource {
-            runtime: runtime()?,
-            node,
-            last: Height::ZERO,
-            certificate: None,
-        };
+        let mut source = NodeSource { runtime: runtime()?, node, last: Height::ZERO, certificate: None };
         let (last, certificate) = source.runtime.block_on(find_end(&source.node))?;
         (source.last, source.certificate) = (last.height(), certificate);
         Ok(Self {
@@ -52,11 +47,7 @@ impl NodeSource {
         let mut blocks = self.node.blocks(from..=self.last);
         (from.get()..).map_while(move |height| {
             let fetched = self.runtime.block_on(blocks.next())?;
-            let certificate = self
-                .certificate
-                .as_ref()
-                .filter(|newest| newest.height.get() == height)
-                .cloned();
+            let certificate = self.certificate.as_ref().filter(|newest| newest.height.get() == height).cloned();
             let fetched = fetched.map_err(|error| fetch_error(error, Height(height)));
             Some(fetched.map(|recorded| SourceBlock { recorded, certificate }))
         })
@@ -101,11 +92,7 @@ async fn await_cover(node: &Reader, target: &Header) -> Result<Height, CliError>
     loop {
         let status = node.status().await?;
         let (certified, executed) = (status.certified, status.executed.height);
-        let newest = if has_certificates {
-            certified.min(executed)
-        } else {
-            executed
-        };
+        let newest = if has_certificates { certified.min(executed) } else { executed };
         let is_covered = newest >= target.height && header(node, newest).await?.executed.height >= needed;
         // A node that knows no leader cannot expect another certificate.
         if is_covered || status.leader.is_none() || !backoff.wait().await {
@@ -120,11 +107,7 @@ async fn header(node: &Reader, height: Height) -> Result<Header, CliError> {
 
 /// Fetches a block that the node has executed, and waits for a busy node.
 async fn fetch(node: &Reader, height: Height) -> Result<RecordedBlock, CliError> {
-    let fetched = node
-        .blocks(height..=height)
-        .next()
-        .await
-        .unwrap_or(Err(ReadError::Mismatch));
+    let fetched = node.blocks(height..=height).next().await.unwrap_or(Err(ReadError::Mismatch));
     fetched.map_err(|error| fetch_error(error, height))
 }
 

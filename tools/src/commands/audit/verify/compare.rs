@@ -55,23 +55,13 @@ pub(super) fn compare<'p>(
     output: Output,
 ) -> Result<ChainPair<'p>, CliError> {
     let level = Level::Headers;
-    let options = VerifyOptions {
-        level,
-        ..VerifyOptions::default()
-    };
+    let options = VerifyOptions { level, ..VerifyOptions::default() };
     let (report, comparison) = ours.read(genesis, remote_access, level, |our_blocks| {
         other.read(genesis, remote_access, level, |their_blocks| {
-            Ok(with_progress(output, |progress| {
-                verify::compare(our_blocks, their_blocks, genesis, options, progress)
-            })?)
+            Ok(with_progress(output, |progress| verify::compare(our_blocks, their_blocks, genesis, options, progress))?)
         })
     })?;
-    Ok(ChainPair {
-        ours,
-        name: other.to_string(),
-        report,
-        comparison,
-    })
+    Ok(ChainPair { ours, name: other.to_string(), report, comparison })
 }
 
 impl Equivocator {
@@ -127,12 +117,7 @@ impl ComparisonReport {
         genesis: &Block,
         evidence: Option<&Path>,
     ) -> Result<Self, CliError> {
-        let ChainPair {
-            name,
-            report,
-            comparison,
-            ..
-        } = pair;
+        let ChainPair { name, report, comparison, .. } = pair;
         let dir = match pair.ours {
             ChainLocation::Copy(dir) => Some(dir.as_path()),
             ChainLocation::Export(_) | ChainLocation::Archive(_) | ChainLocation::Node(_) => None,
@@ -154,14 +139,12 @@ impl ComparisonReport {
     /// Fails on the first of: a conflict between the chains, a finding in the other chain, or proven misbehaviour.
     pub(super) fn check(&self) -> Result<(), CliError> {
         let (finding, hint) = match (&self.conflict, self.report.findings.first()) {
-            (Some(finding), _) => (
-                finding,
-                "one of the two chains is forged: compare with the other organisations' copies",
-            ),
-            (None, Some(finding)) => (
-                finding,
-                "the problem is in the other source, not in this copy: compare with a different one",
-            ),
+            (Some(finding), _) => {
+                (finding, "one of the two chains is forged: compare with the other organisations' copies")
+            }
+            (None, Some(finding)) => {
+                (finding, "the problem is in the other source, not in this copy: compare with a different one")
+            }
             (None, None) => {
                 return self
                     .equivocators
@@ -219,22 +202,11 @@ impl ComparisonReport {
 
     /// The text that follows the report `ours` on this chain.
     pub(super) fn text(&self, ours: &VerifyReport) -> String {
-        let Comparison {
-            common,
-            ours: here,
-            theirs: there,
-            ..
-        } = &self.comparison;
-        let common = common.map_or_else(
-            || "no block".to_owned(),
-            |height| format!("the same up to block {height}"),
-        );
+        let Comparison { common, ours: here, theirs: there, .. } = &self.comparison;
+        let common = common.map_or_else(|| "no block".to_owned(), |height| format!("the same up to block {height}"));
         let relation = match (here, there) {
             (None, None) => format!("{common}, where both end"),
-            (None, Some(_)) => format!(
-                "{common}, where this one ends; it goes on up to block {}",
-                self.report.height
-            ),
+            (None, Some(_)) => format!("{common}, where this one ends; it goes on up to block {}", self.report.height),
             (Some(_), None) => format!("{common}, where it ends"),
             (Some(first), Some(_)) => format!("{common}, ANOTHER CHAIN from block {} on", first.id.height),
         };
@@ -267,8 +239,5 @@ fn describe_branch(first: &DivergentBlock, report: &VerifyReport) -> String {
         (None, _) => "none of these blocks is known to be final".to_owned(),
     };
     let time = time_text(*time);
-    format!(
-        "block {} {} of term {}, proposed by node {proposer} at {time}; {finality}",
-        id.height, id.hash, id.term
-    )
+    format!("block {} {} of term {}, proposed by node {proposer} at {time}; {finality}", id.height, id.hash, id.term)
 }

@@ -22,10 +22,9 @@ impl From<VerifyError> for CliError {
                 "forbidden",
                 "verify as a user who can read all files of the copy, such as the user that runs the node",
             ),
-            VerifyError::InUse { .. } => (
-                "in_use",
-                "stop the node, or verify a copy that was made while it was stopped",
-            ),
+            VerifyError::InUse { .. } => {
+                ("in_use", "stop the node, or verify a copy that was made while it was stopped")
+            }
             VerifyError::Format { .. } => ("format", "use the quipu binary from the node's release"),
             VerifyError::Backup(_) => ("file", ENVIRONMENT_HINT),
             VerifyError::Genesis(_) => ("genesis", "give the genesis file of this network"),

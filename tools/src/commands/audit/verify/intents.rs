@@ -63,9 +63,9 @@ impl<'a> IntentReport<'a> {
         let mut text =
             format!("\nintents       {committed} committed, {aborted} aborted, {open} open, {conflicts} in conflict");
         for intent in &self.audit.open {
-            let decision = intent.decision.map_or("no decision is known".to_owned(), |it| {
-                format!("the decision is {}", it.name())
-            });
+            let decision = intent
+                .decision
+                .map_or("no decision is known".to_owned(), |it| format!("the decision is {}", it.name()));
             text += &format!("\nopen          {}: {decision}", intent.id);
             for name in intent.prepared.iter().map(|network| self.name(*network)) {
                 text += &format!("; it is in doubt on {name}");
@@ -91,13 +91,8 @@ impl<'a> IntentReport<'a> {
 
     fn conflicts(&self) -> impl Iterator<Item = String> {
         let conflicts = self.audit.conflicts.iter();
-        conflicts.map(|(id, yes, no)| {
-            format!(
-                "{id} is committed on {}, but not on {}",
-                self.name(*yes),
-                self.name(*no)
-            )
-        })
+        conflicts
+            .map(|(id, yes, no)| format!("{id} is committed on {}, but not on {}", self.name(*yes), self.name(*no)))
     }
 
     fn name(&self, network: NetworkId) -> String {

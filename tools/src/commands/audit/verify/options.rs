@@ -85,9 +85,7 @@ impl VerifyOptionArgs {
     /// Verifies the copy at `path` and prints the report.
     pub(crate) fn run(&self, path: &Path, verifier: VerifyFn, output: Output) -> Result<(), CliError> {
         require_one_ledger(path, linked_hint)?;
-        let audit = self.verify(output, |genesis, options, progress| {
-            verifier(path, genesis, options, progress)
-        })?;
+        let audit = self.verify(output, |genesis, options, progress| verifier(path, genesis, options, progress))?;
         output.data(&report_json(&audit), report_text(&audit))?;
         self.check_report(&audit.report)
     }
@@ -117,13 +115,9 @@ impl VerifyOptionArgs {
         output: Output,
         verifier: impl FnOnce(&Block, VerifyOptions, &mut dyn FnMut(verify::VerifyProgress)) -> Result<ChainAudit, E>,
     ) -> Result<ChainAudit, CliError> {
-        let options = VerifyOptions {
-            level: self.level.into(),
-            scratch: self.scratch.clone(),
-            ..self.against.options()
-        };
-        self.against
-            .verify(output, |genesis, progress| verifier(genesis, options, progress))
+        let options =
+            VerifyOptions { level: self.level.into(), scratch: self.scratch.clone(), ..self.against.options() };
+        self.against.verify(output, |genesis, progress| verifier(genesis, options, progress))
     }
 }
 
@@ -146,11 +140,7 @@ impl TrustArgs {
 
     /// The options for a full verification.
     pub(crate) fn options(&self) -> VerifyOptions {
-        VerifyOptions {
-            expect: self.expect,
-            max_findings: self.max_findings.max(1),
-            ..VerifyOptions::default()
-        }
+        VerifyOptions { expect: self.expect, max_findings: self.max_findings.max(1), ..VerifyOptions::default() }
     }
 
     /// Reads the genesis and runs `verifier` with a progress bar.

@@ -29,10 +29,7 @@ impl<'a> ReportPage<'a> {
     /// Checks that `path` may be written, and writes a page without a verdict to it.
     pub(super) fn begin(path: &'a Path, command: &'a Verify) -> Result<Self, CliError> {
         let (target, name) = (resolve(path), path.display());
-        if let Some(source) = command
-            .sources()
-            .find(|source| target.starts_with(resolve(Path::new(source))))
-        {
+        if let Some(source) = command.sources().find(|source| target.starts_with(resolve(Path::new(source)))) {
             let text = format!("{name}: writing the report there would change {source}, which is being verified");
             return Err(CliError::usage(text).hint("give --report a file outside the source"));
         }
@@ -68,21 +65,13 @@ impl<'a> ReportPage<'a> {
     }
 
     fn passed(&self, done: &Verification) -> Html {
-        let mut page = if done
-            .ledgers
-            .iter()
-            .all(|ledger| scope::is_replayed(&ledger.audit.report))
-        {
+        let mut page = if done.ledgers.iter().all(|ledger| scope::is_replayed(&ledger.audit.report)) {
             start("passed", "Verification passed", "The checks below found no fault.")
         } else {
             let text = "The checks below found no fault, but the transactions were not executed again.";
             start("limited", "Verification passed in part", text)
         };
-        for warning in done
-            .ledgers
-            .iter()
-            .flat_map(|ledger| scope::warnings(title(done, ledger), ledger))
-        {
+        for warning in done.ledgers.iter().flat_map(|ledger| scope::warnings(title(done, ledger), ledger)) {
             page.element("aside", &warning);
         }
         for (index, ledger) in done.ledgers.iter().enumerate() {
@@ -107,11 +96,7 @@ fn start(class: &'static str, verdict: &str, explanation: &str) -> Html {
 }
 
 fn unfinished(reason: &str) -> Html {
-    let mut page = start(
-        "limited",
-        "Verification not completed",
-        "This page says nothing about the ledger.",
-    );
+    let mut page = start("limited", "Verification not completed", "This page says nothing about the ledger.");
     page.element("p", reason);
     page
 }
@@ -130,11 +115,7 @@ fn failed(error: &CliError) -> Html {
 
 /// The name in the genesis. Shards and linked ledgers can share that, so they keep the names of the verifier's output.
 fn title<'a>(done: &Verification, ledger: &'a AuditedLedger) -> &'a str {
-    if done.ledgers.len() > 1 || ledger.audit.is_shard {
-        &ledger.name
-    } else {
-        ledger.genesis.name()
-    }
+    if done.ledgers.len() > 1 || ledger.audit.is_shard { &ledger.name } else { ledger.genesis.name() }
 }
 
 fn identify(page: &mut Html, done: &Verification, ledger: &AuditedLedger) {
@@ -155,15 +136,7 @@ fn is_replaceable(path: &Path) -> bool {
 
 /// The absolute form of `path` without symbolic links. Its last component need not exist.
 fn resolve(path: &Path) -> PathBuf {
-    let in_parent = || {
-        Some(
-            Path::new(".")
-                .join(path.parent()?)
-                .canonicalize()
-                .ok()?
-                .join(path.file_name()?),
-        )
-    };
+    let in_parent = || Some(Path::new(".").join(path.parent()?).canonicalize().ok()?.join(path.file_name()?));
     let resolved = path.canonicalize().ok().or_else(in_parent);
     resolved.unwrap_or_else(|| Path::new(".").join(path))
 }

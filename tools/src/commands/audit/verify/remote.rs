@@ -55,14 +55,7 @@ impl RemoteChain {
                 let _closed = sender.send(Err(error)).await;
             }
         });
-        Ok(Self {
-            runtime,
-            node,
-            last,
-            batches,
-            buffered: VecDeque::new(),
-            error: None,
-        })
+        Ok(Self { runtime, node, last, batches, buffered: VecDeque::new(), error: None })
     }
 
     /// Closes the connection. Fails if a request failed.
@@ -81,11 +74,7 @@ impl BlockSource for RemoteChain {
                 Some(Err(failure)) => {
                     let detail = failure.message.clone();
                     self.error = Some(failure);
-                    return Err(AuditFinding {
-                        place: FindingLocation::Height(height),
-                        kind: "unavailable",
-                        detail,
-                    });
+                    return Err(AuditFinding { place: FindingLocation::Height(height), kind: "unavailable", detail });
                 }
                 None => return Ok(None),
             }
@@ -107,10 +96,7 @@ impl BlockSource for RemoteChain {
         let finding = is_truncated.then(|| AuditFinding {
             place: FindingLocation::Height(end),
             kind: "truncated",
-            detail: format!(
-                "the node does not serve this block, but reports that it has executed block {}",
-                self.last
-            ),
+            detail: format!("the node does not serve this block, but reports that it has executed block {}", self.last),
         });
         finding.into_iter().collect()
     }

@@ -92,12 +92,10 @@ impl<'a> ShardReport<'a> {
     pub(super) fn check(&self) -> Result<(), CliError> {
         let first = self.audits.iter().flat_map(|audit| self.problems(audit)).next();
         first.map_or(Ok(()), |(code, problem)| {
-            Err(
-                CliError::verification(code, format!("verification failed: {problem}; {CAUSES}")).hint(
-                    "verify copies that were all taken after the last move; if that fails too, stop the shard that has \
+            Err(CliError::verification(code, format!("verification failed: {problem}; {CAUSES}")).hint(
+                "verify copies that were all taken after the last move; if that fails too, stop the shard that has \
                  lost blocks, and restore it from a later backup or an archive",
-                ),
-            )
+            ))
         })
     }
 
@@ -105,27 +103,18 @@ impl<'a> ShardReport<'a> {
     fn problems(&self, audit: &ShardAudit) -> Vec<(&'static str, String)> {
         let describe = |buckets: &BucketSet| {
             let (count, first) = (buckets.len(), buckets.iter().next()?);
-            Some(format!(
-                "{count} buckets of namespace '{}', such as bucket {first},",
-                audit.namespace
-            ))
+            Some(format!("{count} buckets of namespace '{}', such as bucket {first},", audit.namespace))
         };
         let doubled = audit.conflicts.iter().filter_map(|(one, other, buckets)| {
             let (one, other) = (self.name(*one), self.name(*other));
-            Some((
-                "two_owners",
-                format!("{} have two owners: {one} and {other}", describe(buckets)?),
-            ))
+            Some(("two_owners", format!("{} have two owners: {one} and {other}", describe(buckets)?)))
         });
         let unowned = describe(&audit.unowned).map(|buckets| ("no_owner", format!("{buckets} have no owner")));
         doubled.chain(unowned).collect()
     }
 
     fn name(&self, network: NetworkId) -> String {
-        let mut linked = self
-            .ledgers
-            .iter()
-            .filter_map(|ledger| ledger.audit.shards.name_of(network));
+        let mut linked = self.ledgers.iter().filter_map(|ledger| ledger.audit.shards.name_of(network));
         let name = given_name(self.ledgers, network).or_else(|| linked.next().map(ToString::to_string));
         name.unwrap_or_else(|| network.to_string())
     }

@@ -67,10 +67,7 @@ struct FindingView<'a> {
 }
 
 pub(crate) fn finding_json(finding: &AuditFinding) -> Value {
-    let json = to_json(FindingView {
-        kind: finding.kind,
-        detail: &finding.detail,
-    });
+    let json = to_json(FindingView { kind: finding.kind, detail: &finding.detail });
     match &finding.place {
         verify::FindingLocation::Height(height) => with_fields(json, [("height", to_json(height.to_string()))]),
         verify::FindingLocation::Key(key) => with_fields(json, [("key", to_json(key))]),
@@ -82,9 +79,7 @@ pub(crate) fn finding_json(finding: &AuditFinding) -> Value {
 /// The text form of a report.
 pub(crate) fn report_text(audit: &ChainAudit) -> String {
     let report = &audit.report;
-    let certified = report
-        .certified
-        .map_or_else(|| "none".to_owned(), |height| height.to_string());
+    let certified = report.certified.map_or_else(|| "none".to_owned(), |height| height.to_string());
     let mut text = format!(
         "verified      {}\ntip           {} {}\ntransactions  {}\nexecuted      {}\ncertified     {certified} \
          ({} not certified)",
@@ -114,10 +109,7 @@ pub(crate) fn report_text(audit: &ChainAudit) -> String {
         text.push_str(&format!("\nlevel         {}", report.level.name()));
     }
     if report.resumed > Height::ZERO {
-        text.push_str(&format!(
-            "\nresumed       blocks up to {} were checked by an earlier run",
-            report.resumed
-        ));
+        text.push_str(&format!("\nresumed       blocks up to {} were checked by an earlier run", report.resumed));
     }
     if report.level == Level::Replay && report.not_executed() > 0 {
         text.push_str(&format!(
@@ -128,9 +120,7 @@ pub(crate) fn report_text(audit: &ChainAudit) -> String {
     }
     if report.not_committed() > 0 {
         let open = counted(report.not_committed(), "block");
-        text.push_str(&format!(
-            "\nnot final     this copy does not show the commit of its last {open}"
-        ));
+        text.push_str(&format!("\nnot final     this copy does not show the commit of its last {open}"));
     }
     for open in &report.unchecked {
         text.push_str(&format!("\nnot checked   {open}"));

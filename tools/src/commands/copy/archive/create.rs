@@ -98,12 +98,7 @@ fn update(archive: &Archive, source: &ChainSource, output: Output) -> Result<Sum
         bytes = bytes.saturating_add(writer.totals().bytes);
         if is_at_end {
             let after = writer.archive().list()?;
-            return Ok(Summary {
-                before,
-                after,
-                segments,
-                bytes,
-            });
+            return Ok(Summary { before, after, segments, bytes });
         }
     }
 }
@@ -190,10 +185,7 @@ impl Summary {
                 "nothing: the archive is up to date".to_owned()
             }
             0 => "nothing".to_owned(),
-            count => format!(
-                "{count} block(s); wrote {} segment(s), {} bytes",
-                self.segments, self.bytes
-            ),
+            count => format!("{count} block(s); wrote {} segment(s), {} bytes", self.segments, self.bytes),
         };
         let mut lines = vec![
             format!("archive       {archive}"),
@@ -202,9 +194,7 @@ impl Summary {
         ];
         let (behind, waiting) = (self.source_behind(source), self.waiting(source));
         if behind > 0 {
-            lines.push(format!(
-                "source        {source} is {behind} block(s) shorter than the archive"
-            ));
+            lines.push(format!("source        {source} is {behind} block(s) shorter than the archive"));
         }
         if waiting > 0 {
             lines.push(format!("waiting       {waiting} newer block(s) wait for a certificate"));

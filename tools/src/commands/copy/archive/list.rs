@@ -66,11 +66,7 @@ impl List {
 impl Contents {
     fn read(archive: Archive, output: Output) -> Result<Self, CliError> {
         let listing = archive.list()?;
-        let progress = Progress::new(
-            output,
-            "segments",
-            u64::try_from(listing.segments.len()).unwrap_or(u64::MAX),
-        );
+        let progress = Progress::new(output, "segments", u64::try_from(listing.segments.len()).unwrap_or(u64::MAX));
         let pool = rayon::ThreadPoolBuilder::new().num_threads(CONCURRENT_READS).build();
         let pool = pool.map_err(|error| CliError::general("system", format!("cannot start threads: {error}")))?;
         let read = listing.segments.par_iter().map(|entry| {
@@ -88,11 +84,7 @@ impl Contents {
             }
         }
         findings.extend(listing.strays);
-        Ok(Self {
-            archive,
-            rows,
-            findings,
-        })
+        Ok(Self { archive, rows, findings })
     }
 
     fn total(&self, of: impl Fn(&Row) -> u64) -> u64 {

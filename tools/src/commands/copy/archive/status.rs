@@ -55,29 +55,18 @@ impl Status {
             return Err(CliError::usage(format!("{place} is not a ring of archive peers"))
                 .hint("give ring://HOST:PORT; `quipu archive list` shows an archive in a directory or in S3"));
         };
-        let access = RingAccess {
-            genesis: self.genesis.as_deref(),
-            identity: &self.identity,
-            global,
-            output,
-        };
+        let access = RingAccess { genesis: self.genesis.as_deref(), identity: &self.identity, global, output };
         let (sender, found) = mpsc::channel();
         let collect = move |damage: &Damage| drop(sender.send(damage.clone()));
         let ring = access
             .connect(peers, collect)?
             .status()
-            .map_err(|error| ArchiveError::Unavailable {
-                place: place.clone(),
-                error,
-            })?;
+            .map_err(|error| ArchiveError::Unavailable { place: place.clone(), error })?;
         let found = found.try_iter().collect();
         let report = Report { place, ring, found };
         output.data(&report.json(), report.text())?;
         report.ring.missing().first().map_or(Ok(()), |missing| {
-            let text = format!(
-                "no peer has a sound copy of the blocks {} to {}",
-                missing.first, missing.last
-            );
+            let text = format!("no peer has a sound copy of the blocks {} to {}", missing.first, missing.last);
             Err(CliError::verification("archive_damaged", text)
                 .hint("start the peers that are down, or run `quipu archive create` with a source that has the blocks"))
         })
@@ -131,9 +120,8 @@ impl Report {
                 "reported_by": Vec::from_iter(suspect.reporters.iter().map(|peer| peer.address())),
             })
         });
-        let ranges = missing
-            .iter()
-            .map(|range| json!({"first": range.first.to_string(), "last": range.last.to_string()}));
+        let ranges =
+            missing.iter().map(|range| json!({"first": range.first.to_string(), "last": range.last.to_string()}));
         json!({
             "ok": missing.is_empty() && self.under_replicated().next().is_none() && self.found.is_empty(),
             "archive": self.place,
@@ -148,16 +136,7 @@ impl Report {
     }
 
     fn text(&self) -> String {
-        let mut peers = table(&[
-            "PEER",
-            "MEMBER",
-            "INDEX",
-            "ORGANISATION",
-            "STATE",
-            "SEGMENTS",
-            "BYTES",
-            "FREE",
-        ]);
+        let mut peers = table(&["PEER", "MEMBER", "INDEX", "ORGANISATION", "STATE", "SEGMENTS", "BYTES", "FREE"]);
         peers.add_rows(self.ring.peers.iter().map(|peer| {
             [
                 peer.contact.to_string(),
@@ -172,34 +151,21 @@ impl Report {
         }));
         let (segments, short) = (&self.ring.segments, self.under_replicated().count());
         let blocks = segments.last().map(|last| format!(", up to block {}", last.name.last));
-        let mut lines = vec![
-            peers.trim_fmt(),
-            format!("segments      {}{}", segments.len(), blocks.unwrap_or_default()),
-        ];
+        let mut lines =
+            vec![peers.trim_fmt(), format!("segments      {}{}", segments.len(), blocks.unwrap_or_default())];
         if short > 0 {
             lines.push(format!("copies        {short} segment(s) under-replicated"));
         } else if !segments.is_empty() && self.ring.missing().is_empty() {
             lines.push(format!("copies        every segment has {COPIES}"));
         }
         lines.extend(self.under_replicated().take(MAX_LISTED_SEGMENTS).map(|segment| {
-            let copies = segment
-                .copies
-                .iter()
-                .map(|copy| format!("{} ({})", copy.peer, copy.organisation));
+            let copies = segment.copies.iter().map(|copy| format!("{} ({})", copy.peer, copy.organisation));
             let copies = Some(Vec::from_iter(copies).join(", ")).filter(|copies| !copies.is_empty());
-            format!(
-                "too few       {}: {}",
-                segment.name,
-                copies.as_deref().unwrap_or("no sound copy")
-            )
+            format!("too few       {}: {}", segment.name, copies.as_deref().unwrap_or("no sound copy"))
         }));
         let missing = self.ring.missing().into_iter();
         lines.extend(missing.map(|range| format!("missing       blocks {} to {}", range.first, range.last)));
-        let failures = self
-            .ring
-            .peers
-            .iter()
-            .filter_map(|peer| Some((&peer.contact, peer.failure.as_ref()?)));
+        let failures = self.ring.peers.iter().filter_map(|peer| Some((&peer.contact, peer.failure.as_ref()?)));
         lines.extend(failures.map(|(peer, failure)| format!("unreachable   {peer}: {failure}")));
         lines.extend(self.suspects().iter().map(Suspect::line));
         lines.join("\n")
@@ -218,26 +184,17 @@ impl Report {
 
 impl Suspect<'_> {
     fn line(&self) -> String {
-        let Damage {
-            peer, segment, reason, ..
-        } = self.example;
+        let Damage { peer, segment, reason, .. } = self.example;
         let name = |reporter: &&PeerContact| {
-            if *reporter == peer {
-                "itself".to_owned()
-            } else {
-                reporter.to_string()
-            }
+            if *reporter == peer { "itself".to_owned() } else { reporter.to_string() }
         };
         let reporters = Vec::from_iter(self.reporters.iter().map(name)).join(", ");
         let evidence = match self.failed_checks {
             0 => format!("reported within the last hour by {reporters}"),
             count => format!("{count} of its copies failed just now"),
         };
-        let reason = if reason.contains(&segment.to_string()) {
-            reason.clone()
-        } else {
-            format!("{segment}: {reason}")
-        };
+        let reason =
+            if reason.contains(&segment.to_string()) { reason.clone() } else { format!("{segment}: {reason}") };
         format!("damaged       {peer}, {evidence}: {reason}")
     }
 }

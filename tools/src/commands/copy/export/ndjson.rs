@@ -93,10 +93,6 @@ fn change_json(record: &MembershipRecord) -> Value {
     };
     let membership = record.membership();
     let outgoing = membership.outgoing.iter().map(node_json).collect::<Vec<_>>();
-    let fields = [
-        ("step", json!(step)),
-        ("approved_by", approved),
-        ("outgoing", json!(outgoing)),
-    ];
+    let fields = [("step", json!(step)), ("approved_by", approved), ("outgoing", json!(outgoing))];
     with_fields(membership_json(membership), fields)
 }

@@ -41,17 +41,12 @@ pub(super) fn export_shards(
     output: Output,
 ) -> Result<(), CliError> {
     if access.genesis.is_some() {
-        return Err(
-            CliError::usage("--genesis names one ledger, but the source is a sharded network")
-                .hint("omit it, or export each shard with its own genesis"),
-        );
+        return Err(CliError::usage("--genesis names one ledger, but the source is a sharded network")
+            .hint("omit it, or export each shard with its own genesis"));
     }
     // Queries would read those tables, and none of the shards'.
     if dir.join(Table::Blocks.name()).exists() {
-        let text = format!(
-            "{} has the tables of one ledger, but the source is a sharded network",
-            dir.display()
-        );
+        let text = format!("{} has the tables of one ledger, but the source is a sharded network", dir.display());
         return Err(CliError::general("not_tables", text).hint(
             "give --out a new directory; to continue these tables, first move them to its subdirectory for their \
              shard, such as shard1",
@@ -64,10 +59,7 @@ pub(super) fn export_shards(
             let source = access.open(&shard.to_string_lossy(), global, output)?;
             Ok(describe(update(&source, &target, output)?, &source, &target))
         };
-        let incomplete = format!(
-            "the tables are incomplete, because the export stopped at {}",
-            shard.display()
-        );
+        let incomplete = format!("the tables are incomplete, because the export stopped at {}", shard.display());
         let (json, text) = export().map_err(|error: CliError| error.context(incomplete))?;
         objects.push(json);
         texts.push(text);
@@ -134,9 +126,7 @@ fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value,
         lines.push(format!("restored      {} missing file(s)", summary.restored_files));
     }
     if behind > 0 {
-        lines.push(format!(
-            "source        {source} is {behind} block(s) shorter than the tables"
-        ));
+        lines.push(format!("source        {source} is {behind} block(s) shorter than the tables"));
     }
     if not_executed > 0 {
         lines.push(format!(
@@ -149,14 +139,10 @@ fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value,
         "an export to a new directory has them"
     };
     if !summary.has_ledger_columns {
-        lines.push(format!(
-            "columns       those for shards and intents are missing; {remedy}"
-        ));
+        lines.push(format!("columns       those for shards and intents are missing; {remedy}"));
     }
     if !summary.has_level_4_tables {
-        lines.push(format!(
-            "missing       the tables of refunds, statuses and issuers; {remedy}"
-        ));
+        lines.push(format!("missing       the tables of refunds, statuses and issuers; {remedy}"));
     }
     (json, lines.join("\n") + shard_line(summary.is_shard))
 }
@@ -165,11 +151,9 @@ impl From<TablesError> for CliError {
     fn from(error: TablesError) -> Self {
         match &error {
             TablesError::Io { path, source } => Self::file(path, "write", source),
-            TablesError::NewerFormat(_)
-            | TablesError::Block {
-                source: ContextError::UpgradeNeeded(_),
-                ..
-            } => Self::upgrade_needed(error),
+            TablesError::NewerFormat(_) | TablesError::Block { source: ContextError::UpgradeNeeded(_), .. } => {
+                Self::upgrade_needed(error)
+            }
             TablesError::InUse(_) => Self::general("in_use", error).hint("wait until it has finished"),
             TablesError::Unrelated(_) => Self::general("not_tables", error)
                 .hint("give --out a new or empty directory, or tables whose folders have no other files"),

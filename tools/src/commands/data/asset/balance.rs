@@ -44,9 +44,7 @@ pub(crate) struct ShowBalance {
 
 impl ShowBalance {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        self.reading.run(global, async |session, context| {
-            self.show(session, context, output).await
-        })
+        self.reading.run(global, async |session, context| self.show(session, context, output).await)
     }
 
     async fn show(&self, session: &Session, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
@@ -100,10 +98,7 @@ impl ShowBalance {
         let lines = String::from_iter(lines);
         let view = |(spender, allowance)| allowance_json(&account, &spender, allowance, decimals, &context.membership);
         let allowances = allowances.map(|all| Value::from_iter(all.into_iter().map(view)));
-        let json = with_fields(
-            json,
-            [("height", height.to_string().into()), ("allowances", allowances.into())],
-        );
+        let json = with_fields(json, [("height", height.to_string().into()), ("allowances", allowances.into())]);
         let json = match proof {
             Some(proof) => with_fields(json, [("proof", proof)]),
             None => json,

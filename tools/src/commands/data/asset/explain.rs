@@ -12,12 +12,7 @@ use crate::rpc::refusal::payments_hint;
 pub(super) async fn refusal_error(client: &Client, context: &mut AssetContext, refusal: Refusal<'_>) -> CliError {
     let detail = refusal.detail;
     if detail == Detail::Locked {
-        let holder = LockHolder(
-            client
-                .reader(context.timeout)
-                .blocking_intent(&[refusal.refused.to_put()])
-                .await,
-        );
+        let holder = LockHolder(client.reader(context.timeout).blocking_intent(&[refusal.refused.to_put()]).await);
         let cause = format!(
             "an intent that is in doubt has locked an account{}, which `quipu relay --once` finishes",
             holder.suffix()

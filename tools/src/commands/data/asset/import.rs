@@ -131,11 +131,7 @@ fn summary_json(summary: &ImportSummary) -> Value {
 fn summary_text(summary: &ImportSummary, count: usize) -> String {
     let ImportSummary { paid, already, .. } = *summary;
     let refused = summary.refused.len();
-    let rest = match count
-        .saturating_sub(paid)
-        .saturating_sub(already)
-        .saturating_sub(refused)
-    {
+    let rest = match count.saturating_sub(paid).saturating_sub(already).saturating_sub(refused) {
         0 => String::new(),
         rest => format!(", {rest} unknown or not sent"),
     };
@@ -145,31 +141,17 @@ fn summary_text(summary: &ImportSummary, count: usize) -> String {
 fn dry_run(unpaid: &[&PaymentRow], summary: &ImportSummary) -> (Value, String) {
     let mut sums = BTreeMap::new();
     for row in unpaid {
-        let (sum, _) = sums
-            .entry(row.prepared.instruction.asset.as_str())
-            .or_insert((0_i128, row));
+        let (sum, _) = sums.entry(row.prepared.instruction.asset.as_str()).or_insert((0_i128, row));
         *sum = sum.saturating_add(row.payment.amount.units());
     }
     let shown = || unpaid.iter().take(SHOWN_PAYMENTS);
     let mut lines = Vec::from_iter(shown().map(|row| format!("line {:<8} {}", row.line, row.prepared.words())));
     if unpaid.len() > SHOWN_PAYMENTS {
-        lines.push(format!(
-            "...           {} more",
-            unpaid.len().saturating_sub(SHOWN_PAYMENTS)
-        ));
+        lines.push(format!("...           {} more", unpaid.len().saturating_sub(SHOWN_PAYMENTS)));
     }
-    lines.extend(
-        sums.values()
-            .map(|(sum, row)| format!("total         {}", row.prepared.money(*sum))),
-    );
-    lines.push(format!(
-        "dry run: {} to pay, {} already paid; nothing was sent",
-        unpaid.len(),
-        summary.already
-    ));
-    let totals = sums
-        .iter()
-        .map(|(asset, (sum, row))| (*asset, row.prepared.definition.decimals.format(*sum)));
+    lines.extend(sums.values().map(|(sum, row)| format!("total         {}", row.prepared.money(*sum))));
+    lines.push(format!("dry run: {} to pay, {} already paid; nothing was sent", unpaid.len(), summary.already));
+    let totals = sums.iter().map(|(asset, (sum, row))| (*asset, row.prepared.definition.decimals.format(*sum)));
     let first = shown().map(|row| json!({"line": row.line.to_string(), "text": row.prepared.words()}));
     let fields = [
         ("dry_run", json!(true)),

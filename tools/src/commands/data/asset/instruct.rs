@@ -398,10 +398,7 @@ impl InstructionCommand {
             Self::Hold(Hold { transfer, deadline }) => {
                 (&transfer.instruction, DraftAction::Hold(transfer.draft(), *deadline))
             }
-            Self::Post(it) => (
-                &it.instruction,
-                DraftAction::Post(it.filter.reference(&it.hold), it.amount.clone()),
-            ),
+            Self::Post(it) => (&it.instruction, DraftAction::Post(it.filter.reference(&it.hold), it.amount.clone())),
             Self::Void(it) => match &it.hold {
                 Some(hold) => (&it.instruction, DraftAction::Void(it.filter.reference(hold))),
                 None => return it.expired().void(&it.instruction.sending, global, output),
@@ -412,14 +409,8 @@ impl InstructionCommand {
             Self::Unfreeze(it) => it.freeze(None),
             Self::ForceTransfer(it) => (&it.instruction, DraftAction::Order(it.payment.draft(Some(&it.from)))),
             Self::Close(it) => (&it.instruction, DraftAction::Close(it.asset.name(), it.account.clone())),
-            Self::SetIssuer(it) => (
-                &it.instruction,
-                DraftAction::Nominate(it.asset.name(), it.account.clone()),
-            ),
-            Self::AcceptIssuer(it) => (
-                &it.instruction,
-                DraftAction::TakeOver(it.asset.clone(), it.account.clone()),
-            ),
+            Self::SetIssuer(it) => (&it.instruction, DraftAction::Nominate(it.asset.name(), it.account.clone())),
+            Self::AcceptIssuer(it) => (&it.instruction, DraftAction::TakeOver(it.asset.clone(), it.account.clone())),
             Self::Allow(it) => (&it.instruction, it.action()),
             Self::Draw(it) => (&it.instruction, it.action()),
         };

@@ -47,8 +47,7 @@ type Rows = (Vec<Value>, Height);
 
 impl List {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        self.reading
-            .run(global, async |_, context| self.show(context, output).await)
+        self.reading.run(global, async |_, context| self.show(context, output).await)
     }
 
     async fn show(&self, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
@@ -56,10 +55,7 @@ impl List {
         if let Some(asset) = &self.asset {
             context.definition(namespace, asset).await?;
         }
-        let owner = self
-            .owner
-            .as_ref()
-            .map(|text| parse_owner("--owner", text, &context.membership));
+        let owner = self.owner.as_ref().map(|text| parse_owner("--owner", text, &context.membership));
         let owner = owner.transpose()?;
         let (name, columns, (rows, height)): (_, &[&str], _) = if self.accounts {
             let rows = self.account_rows(context, owner.as_ref()).await?;
@@ -129,10 +125,7 @@ impl List {
             let decimals = context.definition(namespace, asset).await?.decimals;
             let view = AccountView::new(namespace, account, asset, decimals, *balance, &context.membership)
                 .with_status(statuses.get(&(account, asset)).copied());
-            rows.push(Value::from_iter(pick(
-                view,
-                ["account", "asset", "available", "held", "status"],
-            )));
+            rows.push(Value::from_iter(pick(view, ["account", "asset", "available", "held", "status"])));
         }
         Ok((rows, listing.height))
     }

@@ -33,10 +33,7 @@ pub(crate) async fn online_context(session: &Session) -> Result<AssetContext, Cl
 /// Like [`online_context`], but with --offline it reads nothing, and has the membership of the genesis.
 pub(crate) async fn context_for(session: &Session, sending: &SendArgs) -> Result<AssetContext, CliError> {
     match sending.offline_file() {
-        Some(_) => Ok(AssetContext::offline(
-            session.genesis.membership().clone(),
-            session.key.public(),
-        )),
+        Some(_) => Ok(AssetContext::offline(session.genesis.membership().clone(), session.key.public())),
         None => online_context(session).await,
     }
 }
@@ -122,12 +119,7 @@ impl UserPlan {
 
     fn json(&self, status: &TransactionStatus, operations: &[Operation]) -> Value {
         let json = with_fields(status_json(status), [("already", json!(false))]);
-        instructions::add_to(
-            json,
-            operations,
-            Some(status.outcome),
-            Some(&self.plan.context().membership),
-        )
+        instructions::add_to(json, operations, Some(status.outcome), Some(&self.plan.context().membership))
     }
 
     /// Reports that the operation with this index in the transaction failed.
@@ -140,9 +132,7 @@ impl UserPlan {
     ) -> Result<(), CliError> {
         let (status, detail, sent) = (&executed.status, executed.detail, &executed.claimed.operations);
         let index = usize::try_from(index).unwrap_or(usize::MAX);
-        let number = index
-            .checked_sub(executed.claimed.added)
-            .and_then(|index| self.plan.step_numbers().nth(index));
+        let number = index.checked_sub(executed.claimed.added).and_then(|index| self.plan.step_numbers().nth(index));
         let Some((number, instruction)) = number.and_then(|number| self.plan.instructions().enumerate().nth(number))
         else {
             // A claim or a guard failed, which the user did not write.
@@ -180,15 +170,8 @@ impl UserPlan {
         ];
         let json = with_fields(with_detail(self.json(status, sent), detail, rule), fields);
         let (id, version) = (status.id, status.version);
-        let text = format!(
-            "{id}  height {}  position {}  refused",
-            version.height, version.position
-        );
-        output.done(
-            &executed.certification.add_to(json),
-            text,
-            format!("transaction {id} had no effect"),
-        )?;
+        let text = format!("{id}  height {}  position {}  refused", version.height, version.position);
+        output.done(&executed.certification.add_to(json), text, format!("transaction {id} had no effect"))?;
         Err(locate(failure, number, line))
     }
 

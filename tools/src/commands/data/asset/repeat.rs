@@ -38,11 +38,7 @@ impl Repeat {
             Operation::Put { value, .. } => Some(value.clone()),
             _ => None,
         };
-        Self {
-            original,
-            has_other_writes: false,
-            records: vec![(StateKey::new(put.namespace(), put.key()), value)],
-        }
+        Self { original, has_other_writes: false, records: vec![(StateKey::new(put.namespace(), put.key()), value)] }
     }
 
     /// The receipt of the `refused` transaction does not show that it was a repetition. This withdraws its
@@ -64,9 +60,7 @@ impl Repeat {
         }
         for (key, value) in &self.records {
             let proof = session.client.proven_record(key.clone(), at, timeout);
-            certification
-                .require(proof, |proven| value.as_ref().is_none_or(|value| *value == proven))
-                .await;
+            certification.require(proof, |proven| value.as_ref().is_none_or(|value| *value == proven)).await;
         }
     }
 
@@ -97,9 +91,7 @@ pub(super) async fn find(session: &Session, plan: &mut Plan) -> Result<Option<Re
     let original = writer(session, &last.namespace, &last.key, versions, plan.context().timeout).await;
     let other_writes = plan.other_writes();
     let was_made = |write: &&Operation| original.as_ref().is_some_and(|(_, made)| made.contains(write));
-    let records = records
-        .into_iter()
-        .map(|it| (StateKey::new(&it.namespace, &it.key), it.value));
+    let records = records.into_iter().map(|it| (StateKey::new(&it.namespace, &it.key), it.value));
     Ok(other_writes.iter().all(was_made).then_some(Repeat {
         original,
         records: records.collect(),
@@ -118,11 +110,7 @@ async fn writer(
     let mut first = ReadOptions::default();
     first.limit = versions;
     let history = session.client.history(namespace, key, &first, timeout).await.ok()?;
-    let lookup = session
-        .client
-        .reader(timeout)
-        .lookup(history.items.last()?.id, None)
-        .await;
+    let lookup = session.client.reader(timeout).lookup(history.items.last()?.id, None).await;
     let status = lookup.ok()?.executed()?;
     let origin = OriginFetcher::new(session, timeout).of_status(&status).await.ok()??;
     Some((status, origin.transaction.body().operations.clone()))

@@ -35,22 +35,13 @@ impl Review {
             return Ok(Self::default());
         };
         let assets = context.assets(&prepared.namespace).await?;
-        let reviewer = Reviewer {
-            context,
-            assets,
-            prepared,
-        };
+        let reviewer = Reviewer { context, assets, prepared };
         let mut review = match &prepared.instruction.action {
             AssetAction::Freeze(account, scope) => reviewer.status(account, scope.map(Into::into), may_weaken).await?,
-            AssetAction::Allow {
-                account,
-                spender,
-                grant,
-            } => reviewer.allowance(account, spender, *grant).await?,
-            AssetAction::Close(account) => Self {
-                warnings: Vec::from_iter(reviewer.holds_warning(account).await),
-                ..Self::default()
-            },
+            AssetAction::Allow { account, spender, grant } => reviewer.allowance(account, spender, *grant).await?,
+            AssetAction::Close(account) => {
+                Self { warnings: Vec::from_iter(reviewer.holds_warning(account).await), ..Self::default() }
+            }
             _ => Self::default(),
         };
         if let Some(require) = review.precondition.take() {
@@ -142,25 +133,17 @@ impl Reviewer<'_> {
     async fn organisation_warning(&self, account: &Account, spender: &Owner) -> Option<String> {
         let Owner::Member(_) = spender else { return None };
         let (context, asset) = (&self.context, &self.prepared.instruction.asset);
-        let member = context
-            .membership
-            .members
-            .iter()
-            .find(|it| spender.is_represented_by(it))?;
+        let member = context.membership.members.iter().find(|it| spender.is_represented_by(it))?;
         let owner = Owner::Organisation(Name::new(member.organisation.as_str()).ok()?);
         let [name, organisation] = [spender, &owner].map(|it| context.show_owner(it));
         let shared = match self.assets.allowance(account, asset, &owner, None).await {
             Ok(shared) => shared.filter(|it| it.left > 0 && it.deadline > clock::wall())?,
             Err(error) => {
-                return Some(format!(
-                    "cannot check whether {name} can draw for {organisation}: {error}"
-                ));
+                return Some(format!("cannot check whether {name} can draw for {organisation}: {error}"));
             }
         };
         let shared = allowance_text(&organisation, shared, asset, self.prepared.definition.decimals);
-        Some(format!(
-            "{name} can still draw through its organisation's allowance: {shared}"
-        ))
+        Some(format!("{name} can still draw through its organisation's allowance: {shared}"))
     }
 
     /// Warns of the holds that are payable to `account`. A failed read does not stop the closing.

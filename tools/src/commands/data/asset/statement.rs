@@ -92,33 +92,21 @@ impl Statement {
             return Err(CliError::usage("--until must be later than --since")
                 .hint("--until is exclusive, so for one day give the date of the next"));
         }
-        self.reading
-            .run(global, async |_, context| self.show(context, output).await)
+        self.reading.run(global, async |_, context| self.show(context, output).await)
     }
 
     async fn show(&self, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
         let (namespace, asset) = (&self.reading.namespace, &self.asset);
         let account = context.account(self.account.as_deref())?;
-        let (assets, decimals) = (
-            context.assets(namespace).await?,
-            context.definition(namespace, asset).await?.decimals,
-        );
+        let (assets, decimals) =
+            (context.assets(namespace).await?, context.definition(namespace, asset).await?.decimals);
         let format = match (self.csv, output.is_json()) {
             (true, _) => Format::Csv,
             (false, true) => Format::Json,
             (false, false) => Format::Text,
         };
         let mut pending = match format {
-            Format::Text => text_line([
-                "time",
-                "kind",
-                "amount",
-                "balance",
-                "held",
-                "counterparty",
-                "id",
-                "memo",
-            ]),
+            Format::Text => text_line(["time", "kind", "amount", "balance", "held", "counterparty", "id", "memo"]),
             Format::Csv => CSV_HEADER.to_owned(),
             Format::Json => {
                 let [account, asset] = [account.to_text(&context.membership).as_str(), asset.as_str()].map(Value::from);
@@ -131,11 +119,7 @@ impl Statement {
         let mut totals = None;
         let (next, height) = loop {
             let wanted = limit.saturating_sub(count);
-            options.limit = if self.memo.is_some() {
-                PAGE_POSTINGS
-            } else {
-                wanted.min(PAGE_POSTINGS)
-            };
+            options.limit = if self.memo.is_some() { PAGE_POSTINGS } else { wanted.min(PAGE_POSTINGS) };
             let page = self.read_page(&assets, &account, &options).await?;
             let mut page = page.ok_or_else(|| self.reading.no_account(context, asset, &account, self.reading.at))?;
             if totals.is_none() {
@@ -254,11 +238,7 @@ impl Statement {
         let (counterparty, hold) = (posting.counterparty.to_text(membership), posting.hold.as_ref());
         match format {
             Format::Text => {
-                let payer = if posting.amount < 0 {
-                    account
-                } else {
-                    &posting.counterparty
-                };
+                let payer = if posting.amount < 0 { account } else { &posting.counterparty };
                 let id = match (hold, original) {
                     (Some(hold), _) => format!("{id} (hold {hold})"),
                     (_, Some(original)) => format!("{id} (for {original})"),
@@ -298,18 +278,13 @@ impl Statement {
 
 impl Page {
     fn from_listing(listing: Listing<impl Into<StatementLine>, Version>) -> Self {
-        Self {
-            items: listing.items.into_iter().map(Into::into).collect(),
-            next: listing.next,
-            height: listing.height,
-        }
+        Self { items: listing.items.into_iter().map(Into::into).collect(), next: listing.next, height: listing.height }
     }
 
     /// Keeps the lines whose memo contains `text`, up to the end of the transaction that reaches `limit`.
     fn keep_matches(&mut self, text: &str, limit: usize) {
         let text = text.to_lowercase();
-        self.items
-            .retain(|line| String::from_utf8_lossy(&line.memo).to_lowercase().contains(&text));
+        self.items.retain(|line| String::from_utf8_lossy(&line.memo).to_lowercase().contains(&text));
         let last = self.items.get(limit.saturating_sub(1)).map(|line| line.posting.version);
         let mut surplus = self.items.iter().enumerate().skip(limit);
         if let Some((end, _)) = surplus.find(|(_, line)| Some(line.posting.version) != last) {
@@ -372,11 +347,7 @@ mod tests {
 
     #[test]
     fn times_have_one_width() {
-        for text in [
-            "2030-01-31T17:00:00.000Z",
-            "2030-01-31T17:00:00.500Z",
-            "9999-12-31T00:00:00.000Z",
-        ] {
+        for text in ["2030-01-31T17:00:00.000Z", "2030-01-31T17:00:00.500Z", "9999-12-31T00:00:00.000Z"] {
             assert_eq!(sortable_time(read_time(text).unwrap()), text);
         }
     }

@@ -80,13 +80,7 @@ impl History {
                 let is_discard = origin.is_some_and(TransactionOrigin::is_discard);
                 let is_listed = !is_move && !is_discard || version.value.is_some();
                 let row = is_listed.then(|| self.row(output, key, (version, origin), false, Some(&ledger.name)));
-                (
-                    origin.map(TransactionOrigin::time),
-                    version.version,
-                    row,
-                    is_move,
-                    is_discard,
-                )
+                (origin.map(TransactionOrigin::time), version.version, row, is_move, is_discard)
             };
             let session = Session::of_ledger(ledger, global);
             let mut origins =
@@ -94,12 +88,7 @@ impl History {
             let mut time = TimeMs::ZERO;
             for (known, version, row, is_arrival, is_discard) in origins.map_versions(versions, describe).await? {
                 time = known.unwrap_or(time);
-                merged.extend(row.map(|row| MergedVersion {
-                    time,
-                    version,
-                    is_arrival,
-                    row,
-                }));
+                merged.extend(row.map(|row| MergedVersion { time, version, is_arrival, row }));
                 if is_discard {
                     keeps_arrivals = true;
                     output.warn(format_args!(
@@ -124,12 +113,7 @@ impl History {
                 .hint("omit --after to list them")
         })?;
         let rows = merged.into_iter().skip(skipped).take(count).map(|entry| entry.row);
-        Ok(Page {
-            rows: rows.collect(),
-            next,
-            height: None,
-            missing: Vec::new(),
-        })
+        Ok(Page { rows: rows.collect(), next, height: None, missing: Vec::new() })
     }
 }
 

@@ -71,10 +71,7 @@ pub(super) async fn warn_if_new(vault: &Vault, output: Output, effect: &str) {
     // The command's own use of the vault reports a failure.
     if vault.exists().await.is_ok_and(|exists| !exists) {
         let place = vault.to_string();
-        output.warn(format_args!(
-            "there is no vault at {}, so {effect}; check --vault",
-            quote_word(&place)
-        ));
+        output.warn(format_args!("there is no vault at {}, so {effect}; check --vault", quote_word(&place)));
     }
 }
 

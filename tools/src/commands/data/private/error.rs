@@ -37,10 +37,8 @@ pub(crate) fn refuse_identities(args: &[OsString]) -> Result<(), CliError> {
     let variables = ["QUIPU_IDENTITY", "QUIPU_KEY", "QUIPU_VAULT"].map(std::env::var_os);
     let mut given = args.iter().chain(variables.iter().flatten());
     if given.any(|text| has_key(&text.to_string_lossy())) {
-        return Err(
-            CliError::usage("an argument or a QUIPU_ variable contains a secret key")
-                .hint("pass the path of its file with --identity or --key; other users can see a command line"),
-        );
+        return Err(CliError::usage("an argument or a QUIPU_ variable contains a secret key")
+            .hint("pass the path of its file with --identity or --key; other users can see a command line"));
     }
     Ok(())
 }

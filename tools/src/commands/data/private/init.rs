@@ -63,9 +63,7 @@ impl Init {
         if file.parent().is_some_and(|dir| dir != "" && !dir.is_dir()) {
             return Err(CliError::usage("the directory of --identity does not exist").hint("create it first"));
         }
-        let existing = (file.exists() && !self.rotate)
-            .then(|| Identity::load(file))
-            .transpose()?;
+        let existing = (file.exists() && !self.rotate).then(|| Identity::load(file)).transpose()?;
         let session = Session::open(global, member)?;
         let current = session.run(FetchedMembership::read(&session.client, global.read_timeout()))?;
         let is_new = current.membership.rights(name).is_none();
@@ -77,9 +75,7 @@ impl Init {
             let requested = self.request_namespace(global, output.as_notes());
             requested.map_err(|error| error.context(format_args!("cannot create the namespace '{name}'")))?;
         }
-        let session = session
-            .reopen_with(&session.connection_key())?
-            .signing_with(session.key);
+        let session = session.reopen_with(&session.connection_key())?.signing_with(session.key);
         let mut warnings = Vec::new();
         let (applied, organisation, recipient) = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
             private.check().await?;
@@ -108,18 +104,9 @@ impl Init {
             }
             Ok((applied, organisation, recipient))
         })?;
-        let text = format!(
-            "the recipient of {} in namespace {name} is {recipient}",
-            quote_word(&organisation)
-        );
+        let text = format!("the recipient of {} in namespace {name} is {recipient}", quote_word(&organisation));
         let (name, file) = (name.as_str(), file.to_string_lossy());
-        let json = to_json(InitView {
-            namespace: name,
-            organisation,
-            identity: &file,
-            recipient,
-            warnings,
-        });
+        let json = to_json(InitView { namespace: name, organisation, identity: &file, recipient, warnings });
         print_write(output, applied, json, &text)
     }
 
@@ -135,9 +122,7 @@ impl Init {
             return Err(PrivateError::Identity(format!("{} {text}", file.display())));
         }
         let (identity, name) = (Identity::create(file)?, input::name(file));
-        output.note(format_args!(
-            "created the identity {name}; keep it secret, and back it up"
-        ));
+        output.note(format_args!("created the identity {name}; keep it secret, and back it up"));
         Ok(identity)
     }
 

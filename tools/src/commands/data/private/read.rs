@@ -45,10 +45,7 @@ struct PositionView {
 impl Source {
     fn json(&self, found: &PrivateValue) -> Value {
         let Version { height, position } = found.version;
-        let version = to_json(PositionView {
-            height: height.to_string(),
-            position: position.to_string(),
-        });
+        let version = to_json(PositionView { height: height.to_string(), position: position.to_string() });
         let json = access_json(&self.args.namespace, &self.key, &found.access);
         with_fields(json, [("hash", to_json(&found.hash)), ("version", version)])
     }

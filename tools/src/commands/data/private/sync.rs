@@ -64,9 +64,7 @@ impl SyncVault {
         }
         if !report.damaged_earlier.is_empty() {
             let keys = counted(report.damaged_earlier.len(), "key");
-            output.warn(format_args!(
-                "an earlier version of {keys} is damaged; {REPAIR}, with --at"
-            ));
+            output.warn(format_args!("an earlier version of {keys} is damaged; {REPAIR}, with --at"));
         }
         let json = to_json(SyncView {
             namespace: self.args.namespace.as_str(),
@@ -78,19 +76,11 @@ impl SyncVault {
             damaged_earlier: &report.damaged_earlier,
         });
         let (checked, copied) = (counted(report.checked, "value"), counted(report.copied, "file"));
-        let mut lines = vec![format!(
-            "{checked} checked, {copied} copied, {} deleted",
-            report.deleted
-        )];
-        for (label, keys) in [
-            ("missing", &report.missing),
-            ("damaged", &report.damaged),
-            ("damaged earlier", &report.damaged_earlier),
-        ] {
-            lines.extend(
-                keys.iter()
-                    .map(|key| format!("{label}  {}", escape_inline(key.as_bytes()))),
-            );
+        let mut lines = vec![format!("{checked} checked, {copied} copied, {} deleted", report.deleted)];
+        for (label, keys) in
+            [("missing", &report.missing), ("damaged", &report.damaged), ("damaged earlier", &report.damaged_earlier)]
+        {
+            lines.extend(keys.iter().map(|key| format!("{label}  {}", escape_inline(key.as_bytes()))));
         }
         output.data(&json, lines.join("\n"))?;
         if identity.is_ok() || from.is_some() {
@@ -98,10 +88,7 @@ impl SyncVault {
         }
         // The library treats a missing directory as an empty source.
         if let Some(from) = from.filter(Vault::is_absent) {
-            let text = format!(
-                "the vault {} does not exist; check its path",
-                quote_word(&from.to_string())
-            );
+            let text = format!("the vault {} does not exist; check its path", quote_word(&from.to_string()));
             return Err(CliError::new(ExitKind::Unavailable, "vault_unavailable", text));
         }
         let (exit, code, count, problem) = match (report.damaged.len(), report.missing.len()) {

@@ -20,12 +20,7 @@ struct AccessView<'a> {
 }
 
 pub(super) fn access_json(namespace: &Namespace, key: &str, access: &Access) -> Value {
-    to_json(AccessView {
-        namespace: namespace.as_str(),
-        key,
-        owner: &access.owner,
-        readers: &access.readers,
-    })
+    to_json(AccessView { namespace: namespace.as_str(), key, owner: &access.owner, readers: &access.readers })
 }
 
 pub(super) fn access_text(access: &Access) -> String {

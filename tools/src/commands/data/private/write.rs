@@ -39,9 +39,7 @@ impl Put {
         let (vault, identity) = self.args.open()?;
         // The path is left out of errors, because it may be the value itself.
         let value = input::read(&self.value_file, MAX_VALUE_BYTES).map_err(|mut error| {
-            error.message = error
-                .message
-                .replacen(&input::name(&self.value_file), "--value-file", 1);
+            error.message = error.message.replacen(&input::name(&self.value_file), "--value-file", 1);
             error.hint("pass the path of a file, or `-` and the value on standard input")
         })?;
         let too_large = || CliError::usage("--value-file: the value exceeds 64 MiB").hint("split it over several keys");
@@ -79,9 +77,7 @@ impl Share {
         let (vault, identity) = self.args.open()?;
         let session = Session::open(global, &self.member)?;
         let shared = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
-            private
-                .share_versions(&vault, &identity, &self.key, &self.with, &self.at)
-                .await
+            private.share_versions(&vault, &identity, &self.key, &self.with, &self.at).await
         })?;
         let json = access_json(&self.args.namespace, &self.key, &shared.access);
         print_write(output, shared.applied, json, &access_text(&shared.access))
@@ -124,11 +120,7 @@ impl Erase {
         if erased.deleted == 0 && erased.applied.is_some() {
             output.warn("the vault had no file of this key; check --vault, and erase again in the right one");
         }
-        let json = to_json(EraseView {
-            namespace,
-            key: &self.key,
-            deleted: erased.deleted.to_string(),
-        });
+        let json = to_json(EraseView { namespace, key: &self.key, deleted: erased.deleted.to_string() });
         let files = counted(erased.deleted, "file");
         let text = format!("deleted {files} in {vault}; other vaults follow at their next `quipu private sync`");
         print_write(output, erased.applied, json, &text)

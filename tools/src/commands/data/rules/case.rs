@@ -49,11 +49,7 @@ struct Scenario {
 
 impl TestCase {
     pub(super) fn read(node: &Node<'_>, namespace: &Namespace, rules: &RuleList) -> Result<Self, Problem> {
-        let known = [
-            &["name"],
-            WRITE_FIELDS,
-            &["writes", "sender", "time", "memo", "state", "expect"],
-        ];
+        let known = [&["name"], WRITE_FIELDS, &["writes", "sender", "time", "memo", "state", "expect"]];
         let (fields, mut scenario) = (Fields::of(node, &known.concat())?, Scenario::default());
         let expect = fields.required("expect")?;
         let expected = Some(string(expect)?).filter(|name| name != PASS);
@@ -126,10 +122,7 @@ impl Scenario {
         };
         let implied = self.policies.entry(namespace).or_insert(policy);
         if (*implied == Some(Policy::Assets)) != (policy == Some(Policy::Assets)) {
-            return Err(problem(
-                node,
-                "a namespace with payments has no other writes; give the payment a `namespace`",
-            ));
+            return Err(problem(node, "a namespace with payments has no other writes; give the payment a `namespace`"));
         }
         *implied = implied.or(policy);
         Ok(())
@@ -207,9 +200,7 @@ fn value(node: &Node<'_>) -> Result<Vec<u8>, Problem> {
 }
 
 fn sender(node: Option<&Node<'_>>) -> Result<Member, Problem> {
-    let fields = node
-        .map(|node| Fields::of(node, &["member", "organisation", "roles"]))
-        .transpose()?;
+    let fields = node.map(|node| Fields::of(node, &["member", "organisation", "roles"])).transpose()?;
     let get = |name| fields.as_ref()?.get(name);
     let roles = get("roles").map(array).transpose()?.unwrap_or_default();
     let mut roles = roles.iter().map(string).collect::<Result<Vec<_>, _>>()?;
@@ -226,15 +217,8 @@ fn sender(node: Option<&Node<'_>>) -> Result<Member, Problem> {
 /// Milliseconds, or a date as rules read it.
 fn time(node: &Node<'_>) -> Result<TimeMs, Problem> {
     let given = Value::from_json(json(node)?.as_bytes()).unwrap_or(Value::Null);
-    match cel::eval(
-        "type(t) == int ? t : unix_ms(t)",
-        &[("t", given)],
-        &mut Budget::new(EVAL_STEPS),
-    ) {
+    match cel::eval("type(t) == int ? t : unix_ms(t)", &[("t", given)], &mut Budget::new(EVAL_STEPS)) {
         Ok(Ok(Value::Int(ms @ 0..))) => Ok(TimeMs(ms.unsigned_abs())),
-        _ => Err(problem(
-            node,
-            "expected a time from 1970 on: 2027-01-31, 2027-01-31T12:00:00Z, or milliseconds",
-        )),
+        _ => Err(problem(node, "expected a time from 1970 on: 2027-01-31, 2027-01-31T12:00:00Z, or milliseconds")),
     }
 }

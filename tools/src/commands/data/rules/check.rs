@@ -73,18 +73,11 @@ struct KeyView {
 impl Check {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (namespace, timeout) = (&self.namespace, global.read_timeout());
-        let file = self
-            .file
-            .as_ref()
-            .map(|path| RuleFile::read(path, namespace))
-            .transpose()?;
+        let file = self.file.as_ref().map(|path| RuleFile::read(path, namespace)).transpose()?;
         let session = Session::open(global, &self.identity)?;
         let (view, remark) = run_with_ledgers(&session, global, timeout, async |ledgers| {
             let current = FetchedMembership::read(&session.client, timeout).await?;
-            current
-                .membership
-                .rights(namespace)
-                .ok_or_else(|| missing_error(namespace))?;
+            current.membership.rights(namespace).ok_or_else(|| missing_error(namespace))?;
             let chain = read_governance(&session.client, &current, timeout).await?;
             let rules = match &file {
                 Some(file) => Arc::clone(&file.rules),
@@ -104,22 +97,9 @@ impl Check {
                 let _progress = Progress::spinner(output, "checking");
                 let shards = find_shards(ledgers, namespace, Consistency::Linearizable, timeout).await?;
                 let replaced = file.as_ref().map(|file| file.rules.list());
-                (
-                    Scan {
-                        ledgers,
-                        shards,
-                        namespace,
-                        replaced,
-                    }
-                    .run()
-                    .await?,
-                    "",
-                )
+                (Scan { ledgers, shards, namespace, replaced }.run().await?, "")
             } else {
-                (
-                    ReportView::new(0, 0, Vec::new()),
-                    "; the namespace's policy allows no updates or deletes",
-                )
+                (ReportView::new(0, 0, Vec::new()), "; the namespace's policy allows no updates or deletes")
             };
             view.warnings = rules.warnings(policy, chain.level.max(rules.level()));
             if policy == Some(Policy::Assets) {
@@ -129,10 +109,7 @@ impl Check {
         })?;
         let (lines, ReportView { checked, failed, .. }) =
             (String::from_iter(view.keys.iter().map(|key| key.line.as_str())), &view);
-        output.data(
-            &to_json(&view),
-            format!("{lines}{checked} checked, {failed} failed{remark}"),
-        )?;
+        output.data(&to_json(&view), format!("{lines}{checked} checked, {failed} failed{remark}"))?;
         output.warn_all(&view.warnings);
         if view.keys.is_empty() {
             return Ok(());
@@ -149,12 +126,7 @@ impl Check {
 
 impl ReportView {
     fn new(checked: usize, failed: usize, keys: Vec<KeyView>) -> Self {
-        Self {
-            checked: checked.to_string(),
-            failed: failed.to_string(),
-            keys,
-            warnings: Vec::new(),
-        }
+        Self { checked: checked.to_string(), failed: failed.to_string(), keys, warnings: Vec::new() }
     }
 }
 
@@ -189,9 +161,7 @@ impl Scan<'_> {
     async fn next_page(&self, options: &mut ReadOptions<Vec<u8>>) -> Result<Vec<(NetworkId, Entry)>, CliError> {
         if let Some(shards) = &self.shards {
             let range = KeyRange::new(self.namespace.clone(), "");
-            let page = shards
-                .scan(&range, options.after.as_deref(), options.limit, options.consistency)
-                .await?;
+            let page = shards.scan(&range, options.after.as_deref(), options.limit, options.consistency).await?;
             options.after = page.next;
             return Ok(page.items);
         }
@@ -204,27 +174,13 @@ impl Scan<'_> {
     /// `Some` if the rules refuse both an unchanged put and a delete, at least one of them with an error.
     async fn check(&self, network: NetworkId, entry: Entry) -> Result<Option<KeyView>, CliError> {
         let (ledger, namespace) = (self.ledgers.get(network).await?, self.namespace.clone());
-        let key = if self.shards.is_some() {
-            stored_key(&entry.key)
-        } else {
-            entry.key.clone()
-        };
+        let key = if self.shards.is_some() { stored_key(&entry.key) } else { entry.key.clone() };
         let stored = BTreeMap::from([(StateKey::new(&namespace, &key), Some(entry.value.clone()))]);
-        let put = Operation::Put {
-            namespace: namespace.clone(),
-            key: key.clone(),
-            value: entry.value,
-        };
-        let (sender, replaced) = (
-            ledger.signer().public(),
-            self.replaced.map(|list| (self.namespace, list)),
-        );
+        let put = Operation::Put { namespace: namespace.clone(), key: key.clone(), value: entry.value };
+        let (sender, replaced) = (ledger.signer().public(), self.replaced.map(|list| (self.namespace, list)));
         let mut first_error = None;
         for write in [put, Operation::Delete { namespace, key }] {
-            let tried = ledger
-                .client
-                .try_rules(sender, &[write], replaced, &stored, ledger.timeout)
-                .await;
+            let tried = ledger.client.try_rules(sender, &[write], replaced, &stored, ledger.timeout).await;
             first_error = first_error.or(match tried.map(|report| report.refusal) {
                 Ok(None) => return Ok(None),
                 Ok(Some(refusal)) => refusal.error.map(|error| (Some(refusal.rule.name), error)),

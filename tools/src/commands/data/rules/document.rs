@@ -25,10 +25,7 @@ pub(super) struct Problem {
 }
 
 pub(super) fn problem<T>(at: &Spanned<T>, message: impl Display) -> Problem {
-    Problem {
-        offset: at.span().start,
-        message: message.to_string(),
-    }
+    Problem { offset: at.span().start, message: message.to_string() }
 }
 
 /// A place in a text. Lines and columns count from 1.
@@ -63,10 +60,7 @@ impl<'t> Fields<'t> {
             return Ok(Self(node));
         };
         let name = quoted(key.get_ref().as_bytes());
-        Err(problem(
-            key,
-            format!("unknown field {name}; expected {}", known.join(", ")),
-        ))
+        Err(problem(key, format!("unknown field {name}; expected {}", known.join(", "))))
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&'t Node<'t>> {
@@ -74,8 +68,7 @@ impl<'t> Fields<'t> {
     }
 
     pub(super) fn required(&self, name: &str) -> Result<&'t Node<'t>, Problem> {
-        self.get(name)
-            .ok_or_else(|| problem(self.0, format!("the field `{name}` is missing")))
+        self.get(name).ok_or_else(|| problem(self.0, format!("the field `{name}` is missing")))
     }
 
     pub(super) fn optional<T>(
@@ -88,9 +81,7 @@ impl<'t> Fields<'t> {
 }
 
 pub(super) fn table<'t>(node: &'t Node<'t>) -> Result<&'t DeTable<'t>, Problem> {
-    node.get_ref()
-        .as_table()
-        .ok_or_else(|| problem(node, "expected a table, such as [rule.NAME] or { field = value }"))
+    node.get_ref().as_table().ok_or_else(|| problem(node, "expected a table, such as [rule.NAME] or { field = value }"))
 }
 
 pub(super) fn array<'t>(node: &'t Node<'t>) -> Result<&'t [Node<'t>], Problem> {
@@ -120,16 +111,14 @@ pub(super) fn json(node: &Node<'_>) -> Result<String, Problem> {
         DeValue::String(text) => quote(text),
         DeValue::Datetime(time) => quote(&time.to_string()),
         DeValue::Boolean(value) => value.to_string(),
-        DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
-            .map_err(|error| problem(node, error))?
-            .to_string(),
+        DeValue::Integer(number) => {
+            i128::from_str_radix(number.as_str(), number.radix()).map_err(|error| problem(node, error))?.to_string()
+        }
         DeValue::Float(number) if number.as_str().contains('n') => return Err(problem(node, "JSON has no inf or nan")),
         DeValue::Float(number) => number.as_str().trim_start_matches('+').to_owned(),
         DeValue::Array(items) => format!("[{}]", join(items.iter().map(json).collect())?),
         DeValue::Table(fields) => {
-            let fields = fields
-                .iter()
-                .map(|(name, value)| Ok(format!("{}:{}", quote(name.get_ref()), json(value)?)));
+            let fields = fields.iter().map(|(name, value)| Ok(format!("{}:{}", quote(name.get_ref()), json(value)?)));
             format!("{{{}}}", join(fields.collect())?)
         }
     })

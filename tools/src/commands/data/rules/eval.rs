@@ -47,10 +47,7 @@ struct EntryView<'v> {
 
 impl<'v> From<&'v Value> for ValueView<'v> {
     fn from(value: &'v Value) -> Self {
-        let entry = |(key, value): &'v (Value, Value)| EntryView {
-            key: key.into(),
-            value: value.into(),
-        };
+        let entry = |(key, value): &'v (Value, Value)| EntryView { key: key.into(), value: value.into() };
         match value {
             Value::Null => Self::Null(()),
             Value::Bool(value) => Self::Bool(*value),

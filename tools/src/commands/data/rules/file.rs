@@ -57,10 +57,7 @@ impl RuleFile {
     /// The error follows the file's name and a colon.
     fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Self, String> {
         // A check of several lines must be the same rule on every operating system.
-        let text = input::decode(bytes)
-            .map_err(|error| format!(" {error}"))?
-            .replace("\r\n", "\n")
-            .replace('\r', "\n");
+        let text = input::decode(bytes).map_err(|error| format!(" {error}"))?.replace("\r\n", "\n").replace('\r', "\n");
         Self::from_toml(&text, namespace).map_err(|Problem { offset, message }| {
             let Position { line, column, excerpt } = Position::of(&text, offset);
             format!("{line}:{column}: {}{excerpt}", printable(&message))
@@ -71,24 +68,14 @@ impl RuleFile {
         let root = DeTable::parse(text).map_err(|error| syntax_problem(text, &error))?;
         let root = Node::new(0..0, DeValue::Table(root.into_inner()));
         let fields = Fields::of(&root, &["rule", "test"])?;
-        let missing = || {
-            problem(
-                &root,
-                "the file has no [rule.NAME]; to remove all rules, write the line [rule]",
-            )
-        };
+        let missing = || problem(&root, "the file has no [rule.NAME]; to remove all rules, write the line [rule]");
         let rules = compile(text, fields.get("rule").ok_or_else(missing)?)?;
         let line_ends = Vec::from_iter(text.match_indices('\n').map(|(offset, _)| offset));
         let tests = fields.optional("test", array)?.unwrap_or_default().iter().map(|node| {
-            let line = line_ends
-                .partition_point(|end| *end < node.span().start)
-                .saturating_add(1);
+            let line = line_ends.partition_point(|end| *end < node.span().start).saturating_add(1);
             Ok((line, TestCase::read(node, namespace, rules.list())?))
         });
-        Ok(Self {
-            tests: tests.collect::<Result<_, Problem>>()?,
-            rules: Arc::new(rules),
-        })
+        Ok(Self { tests: tests.collect::<Result<_, Problem>>()?, rules: Arc::new(rules) })
     }
 }
 
@@ -100,10 +87,7 @@ fn syntax_problem(text: &str, error: &toml::de::Error) -> Problem {
         (_, after) if after.starts_with('\u{a0}') => "; replace the no-break space with a space",
         _ => "",
     };
-    Problem {
-        offset,
-        message: format!("invalid TOML: {}{advice}", error.message()),
-    }
+    Problem { offset, message: format!("invalid TOML: {}{advice}", error.message()) }
 }
 
 fn compile(text: &str, rules: &Node<'_>) -> Result<CompiledRules, Problem> {
@@ -114,9 +98,7 @@ fn compile(text: &str, rules: &Node<'_>) -> Result<CompiledRules, Problem> {
         let Some((name, node)) = error.rule.and_then(|index| nodes.get(index)) else {
             return problem(rules, error);
         };
-        let in_check = error
-            .offset
-            .and_then(|offset| offset_in_string(text, node.get_ref().get("check")?, offset));
+        let in_check = error.offset.and_then(|offset| offset_in_string(text, node.get_ref().get("check")?, offset));
         Problem {
             offset: in_check.unwrap_or(name.span().start),
             message: format!("rule {}: {error}", quoted(name.get_ref().as_bytes())),
@@ -129,9 +111,7 @@ fn read_rule(name: &str, node: &Node<'_>) -> Result<NamedRule, Problem> {
     let bit = |node: &Node<'_>| {
         let found = on_values().find(|(name, _)| node.get_ref().as_str() == Some(name));
         let names = || Vec::from_iter(on_values().map(|(name, _)| name)).join("\" or \"");
-        found
-            .map(|(_, bit)| bit)
-            .ok_or_else(|| problem(node, format!("expected \"{}\"", names())))
+        found.map(|(_, bit)| bit).ok_or_else(|| problem(node, format!("expected \"{}\"", names())))
     };
     let bits = match fields.optional("on", array)? {
         Some(nodes) => nodes.iter().map(bit).collect::<Result<_, _>>()?,

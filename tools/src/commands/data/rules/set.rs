@@ -48,32 +48,31 @@ impl Set {
         require_passing(&file, file.rules.level()).or(at_highest.clone())?;
         let goal = Goal::Rules(name.clone(), file.rules.list().clone());
         let exists = |membership: &Membership| membership.rights(name).is_some();
-        self.asking
-            .request(global, output, Some(&goal), async |membership, context| {
-                if !exists(membership) && !context.any_shard(&exists) {
-                    return Err(missing_error(name));
+        self.asking.request(global, output, Some(&goal), async |membership, context| {
+            if !exists(membership) && !context.any_shard(&exists) {
+                return Err(missing_error(name));
+            }
+            let chain = context.governance().await?;
+            let (policy, level) = (chain.policy(name), chain.level.max(file.rules.level()));
+            require_passing(&file, level).map_err(|error| match at_highest {
+                Ok(()) => {
+                    error.hint(format!("they ran at protocol level {level}, and pass after `quipu network upgrade`"))
                 }
-                let chain = context.governance().await?;
-                let (policy, level) = (chain.policy(name), chain.level.max(file.rules.level()));
-                require_passing(&file, level).map_err(|error| match at_highest {
-                    Ok(()) => error.hint(format!(
-                        "they ran at protocol level {level}, and pass after `quipu network upgrade`"
-                    )),
-                    Err(_) => error,
-                })?;
-                let (rules, mut lines) = (&file.rules.list().0, file.warnings(policy, level));
-                lines.extend(rules.iter().flat_map(|rule| warnings(rule, membership, policy)));
-                if !rules.is_empty()
-                    && values_can_change(policy)
-                    && has_keys(context.client, name, global.read_timeout()).await?
-                {
-                    lines.push(format!(
-                        "existing values are not checked; `quipu rules check FILE --namespace {name}` lists those that \
+                Err(_) => error,
+            })?;
+            let (rules, mut lines) = (&file.rules.list().0, file.warnings(policy, level));
+            lines.extend(rules.iter().flat_map(|rule| warnings(rule, membership, policy)));
+            if !rules.is_empty()
+                && values_can_change(policy)
+                && has_keys(context.client, name, global.read_timeout()).await?
+            {
+                lines.push(format!(
+                    "existing values are not checked; `quipu rules check FILE --namespace {name}` lists those that \
                          these rules cannot handle"
-                    ));
-                }
-                Ok(lines)
-            })
+                ));
+            }
+            Ok(lines)
+        })
     }
 }
 
@@ -111,26 +110,16 @@ pub(super) fn is_known(membership: &Membership, name: &Namespace) -> bool {
 /// Likely mistakes that only the ledger shows. `policy` is that of the rule's namespace.
 fn warnings(rule: &NamedRule, membership: &Membership, policy: Option<Policy>) -> Vec<String> {
     // A search of the text is enough for a warning.
-    let calls = ["get(", "raw(", "changes(", "paid("]
-        .into_iter()
-        .flat_map(|call| rule.check.split(call).skip(1));
+    let calls = ["get(", "raw(", "changes(", "paid("].into_iter().flat_map(|call| rule.check.split(call).skip(1));
     let literals = calls.filter_map(|rest| rest.trim_start().strip_prefix(QUOTES)?.split_once(QUOTES));
-    let names = literals
-        .filter(|(_, rest)| rest.trim_start().starts_with(','))
-        .map(|(name, _)| name);
+    let names = literals.filter(|(_, rest)| rest.trim_start().starts_with(',')).map(|(name, _)| name);
     let unknown =
         BTreeSet::from_iter(names.filter(|name| !Namespace::new(*name).is_ok_and(|name| is_known(membership, &name))));
     let unknown = unknown.iter().map(|name| {
-        format!(
-            "reads the namespace {}, which does not exist, so it finds nothing there",
-            quoted(name.as_bytes())
-        )
+        format!("reads the namespace {}, which does not exist, so it finds nothing there", quoted(name.as_bytes()))
     });
     let is_avoidable = policy == Some(Policy::Assets) && !rule.prefix.is_empty();
     let avoidable =
         is_avoidable.then(|| "has a prefix, which a sender avoids by choosing another payment id".to_owned());
-    unknown
-        .chain(avoidable)
-        .map(|text| format!("rule '{}' {text}", rule.name))
-        .collect()
+    unknown.chain(avoidable).map(|text| format!("rule '{}' {text}", rule.name)).collect()
 }

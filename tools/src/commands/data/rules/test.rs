@@ -55,10 +55,7 @@ pub(super) fn run_tests(file: &RuleFile, level: Level) -> Vec<TestView> {
     let run = |(line, case): &(usize, TestCase)| {
         let report = case.run(&file.rules, level);
         let (refusal, steps, budget) = (report.refusal.as_ref(), report.steps, report.budget);
-        let (result, error) = (
-            refusal.map(|it| it.rule.name.as_str()),
-            refusal.and_then(|it| it.error.clone()),
-        );
+        let (result, error) = (refusal.map(|it| it.rule.name.as_str()), refusal.and_then(|it| it.error.clone()));
         let (ok, name) = (result == case.expected.as_deref(), escape_inline(case.name.as_bytes()));
         let expect = case.expected.as_deref().unwrap_or(PASS).to_owned();
         let failed = format!("FAILED  {name} (line {line}): expected {expect}, but");
@@ -67,10 +64,7 @@ pub(super) fn run_tests(file: &RuleFile, level: Level) -> Vec<TestView> {
             // A mistake in a test's value also makes a rule refuse, so the author should see the cause.
             _ if ok => {
                 let cause = error.iter().map(|error| format!("; error: {}", printable(error)));
-                format!(
-                    "ok      {name} ({steps} of {budget} steps{unmatched}{})",
-                    String::from_iter(cause)
-                )
+                format!("ok      {name} ({steps} of {budget} steps{unmatched}{})", String::from_iter(cause))
             }
             Some(refusal) => format!("{failed} rule '{}' refuses{}", refusal.rule.name, part_lines(refusal)),
             None => format!("{failed} the write passes{unmatched}"),
@@ -113,11 +107,8 @@ impl Test {
         let ((tests, level_warning), list) = (run_at_best_level(&file), file.rules.list());
         let [passed, failed] = [true, false].map(|ok| tests.iter().filter(|test| test.ok == ok).count());
         let lines = String::from_iter(tests.iter().map(|test| format!("{}\n", test.text)));
-        let text = format!(
-            "{lines}{}; {} passed, {failed} failed",
-            counted(list.0.len(), "rule"),
-            counted(passed, "test")
-        );
+        let text =
+            format!("{lines}{}; {} passed, {failed} failed", counted(list.0.len(), "rule"), counted(passed, "test"));
         let view = ReportView {
             rules: list.0.len().to_string(),
             passed: passed.to_string(),
@@ -133,10 +124,7 @@ impl Test {
         output.data(&to_json(&view), text)?;
         output.warn_all(&view.warnings);
         if failed > 0 {
-            return Err(CliError::general(
-                "tests_failed",
-                format!("{} failed", counted(failed, "test")),
-            ));
+            return Err(CliError::general("tests_failed", format!("{} failed", counted(failed, "test"))));
         }
         Ok(())
     }

@@ -93,16 +93,9 @@ impl Try {
         if self.memo.len() > MAX_MEMO_BYTES {
             return Err(CliError::usage(format!("--memo has more than {MAX_MEMO_BYTES} bytes")));
         }
-        let file = self
-            .rules
-            .as_ref()
-            .map(|path| RuleFile::read(path, namespace))
-            .transpose()?;
+        let file = self.rules.as_ref().map(|path| RuleFile::read(path, namespace)).transpose()?;
         let replaced = file.as_ref().map(|file| (namespace, file.rules.list()));
-        let (steps, session) = (
-            read_steps(&self.file, namespace)?,
-            Session::open(global, &self.identity)?,
-        );
+        let (steps, session) = (read_steps(&self.file, namespace)?, Session::open(global, &self.identity)?);
         let runs = run_with_ledgers(&session, global, timeout, async |ledgers| {
             let context = online_context(&session).await?;
             let (membership, mut planned) = (context.membership.clone(), UserPlan::new(context));
@@ -111,11 +104,7 @@ impl Try {
             }
             let claims = self.claims.online(&session, timeout);
             let operations = claims.add(&planned.plan.operations()?).await?.operations;
-            if let Some(name) = operations
-                .iter()
-                .map(Operation::namespace)
-                .find(|name| !is_known(&membership, name))
-            {
+            if let Some(name) = operations.iter().map(Operation::namespace).find(|name| !is_known(&membership, name)) {
                 return Err(missing_error(name));
             }
             let is_checked = |name: &Namespace| owned_namespace(name).as_ref().unwrap_or(name) == namespace;
@@ -167,10 +156,8 @@ impl Explain {
             let id = id_prefix::complete(ledgers, &self.transaction, output).await?;
             let (ledger, explained) = ledgers.explain_rules(id).await?;
             let (status, runs) = (explained.status, [(explained.operations, explained.report)]);
-            let (detail, rings) = tokio::join!(
-                read_detail(&ledger.client, &status, timeout),
-                Rings::read(&ledger, timeout)
-            );
+            let (detail, rings) =
+                tokio::join!(read_detail(&ledger.client, &status, timeout), Rings::read(&ledger, timeout));
             let (shard, (view, text)) = (rings?.shard_name(&ledger), describe_runs(&runs));
             let json = with_fields(to_json(view), [("transaction", status_json(&status))]);
             let place = String::from_iter(shard.iter().map(|name| format!("  on {name}")));
@@ -185,23 +172,13 @@ fn describe_runs(runs: &[(Vec<Operation>, DryRun)]) -> (VerdictView<'_>, String)
     let reports = || runs.iter().map(|(_, report)| report);
     let (mut reads, mut listed) = (Vec::new(), Vec::new());
     for read in reports().flat_map(|report| &report.reads) {
-        let key = if read.is_sharded {
-            plain_key(&read.key)
-        } else {
-            &read.key
-        };
+        let key = if read.is_sharded { plain_key(&read.key) } else { &read.key };
         let (namespace, present) = (read.namespace.as_str(), read.is_present);
         let state = if present { "present" } else { "absent" };
         listed.push(format!("{namespace} {} {state}", describe::quoted(key)));
-        reads.push(ReadView {
-            namespace,
-            key: key.into(),
-            present,
-        });
+        reads.push(ReadView { namespace, key: key.into(), present });
     }
-    let refused = runs
-        .iter()
-        .find_map(|(operations, report)| Some((operations, report.refusal.as_ref()?)));
+    let refused = runs.iter().find_map(|(operations, report)| Some((operations, report.refusal.as_ref()?)));
     let refusal = refused.map(|(_, refusal)| refusal);
     let parts = refusal.into_iter().flat_map(|refusal| &refusal.parts);
     let view = VerdictView {
@@ -209,9 +186,7 @@ fn describe_runs(runs: &[(Vec<Operation>, DryRun)]) -> (VerdictView<'_>, String)
         detail: refusal.map(|refusal| refusal.detail).map(Detail::code),
         rule: refusal.map(RuleRefusal::from),
         error: refusal.and_then(|refusal| refusal.error.as_deref()),
-        parts: parts
-            .map(|(expression, value)| PartView { expression, value })
-            .collect(),
+        parts: parts.map(|(expression, value)| PartView { expression, value }).collect(),
         reads,
         steps: reports().map(|report| report.steps).sum::<u64>().to_string(),
         budget: reports().map(|report| report.budget).sum::<u64>().to_string(),
@@ -223,11 +198,7 @@ fn describe_runs(runs: &[(Vec<Operation>, DryRun)]) -> (VerdictView<'_>, String)
             format!("refused by {}{operation}", RuleRefusal::from(refusal))
         },
     );
-    let reads = if listed.is_empty() {
-        "none".to_owned()
-    } else {
-        listed.join("\n         ")
-    };
+    let reads = if listed.is_empty() { "none".to_owned() } else { listed.join("\n         ") };
     let (steps, budget, parts) = (&view.steps, &view.budget, refusal.map(part_lines).unwrap_or_default());
     let text = format!("verdict  {verdict}\nreads    {reads}\nsteps    {steps} of {budget}{parts}");
     (view, text)
@@ -240,10 +211,7 @@ pub(super) const fn unmatched(took_no_steps: bool) -> &'static str {
 
 /// The error of a refusing rule and the values of its parts, each on an indented line after a line feed.
 pub(super) fn part_lines(refusal: &Refusal) -> String {
-    let parts = refusal
-        .parts
-        .iter()
-        .map(|(source, value)| format!("{source}  =>  {value}"));
+    let parts = refusal.parts.iter().map(|(source, value)| format!("{source}  =>  {value}"));
     let lines = refusal.error.iter().map(|error| format!("error: {error}")).chain(parts);
     let one_line = |text: &str| printable(&Vec::from_iter(text.lines().map(str::trim)).join(" "));
     lines.map(|line| format!("\n  {}", one_line(&line))).collect()

@@ -69,10 +69,7 @@ impl Scan {
         (stored.prefix, stored.end) = (in_bucket(&range.prefix), range.end.as_deref().map(in_bucket));
         let (session, after) = (Session::of_ledger(&ledger, global), after.as_deref().map(in_bucket));
         let page = self.read(&session, &stored, after, Some(height)).await?;
-        let plain = |entry: Entry| Entry {
-            key: plain_key(&entry.key).to_vec(),
-            ..entry
-        };
+        let plain = |entry: Entry| Entry { key: plain_key(&entry.key).to_vec(), ..entry };
         Ok(ScanPage {
             shards: vec![ledger.name; page.entries.len()],
             entries: page.entries.into_iter().map(plain).collect(),

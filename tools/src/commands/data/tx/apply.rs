@@ -47,10 +47,8 @@ pub(crate) struct Apply {
 pub(crate) fn read_steps(path: &std::path::Path, namespace: &Namespace) -> Result<Vec<(usize, Step)>, CliError> {
     let name = input::name(path);
     let bytes = input::read(path, MAX_FILE_BYTES)?.ok_or_else(|| {
-        CliError::usage(format!(
-            "{name}: a file of operations has at most {MAX_FILE_BYTES} bytes"
-        ))
-        .hint("split it into several transactions, or use `quipu tx import`")
+        CliError::usage(format!("{name}: a file of operations has at most {MAX_FILE_BYTES} bytes"))
+            .hint("split it into several transactions, or use `quipu tx import`")
     })?;
     parse_file(&bytes, namespace).map_err(|problem| {
         CliError::usage(format!("{name}: {problem}")).hint(format!("nothing was sent; a valid file is {EXAMPLE}"))
@@ -61,10 +59,7 @@ pub(crate) fn read_steps(path: &std::path::Path, namespace: &Namespace) -> Resul
 /// could not be read a second time.
 pub(crate) fn namespaces_in(path: &std::path::Path, default: &Namespace) -> Option<Vec<Namespace>> {
     let steps = path.is_file().then(|| read_steps(path, default))?.ok()?;
-    steps
-        .iter()
-        .map(|(_, step)| Some(step.operation()?.namespace().clone()))
-        .collect()
+    steps.iter().map(|(_, step)| Some(step.operation()?.namespace().clone())).collect()
 }
 
 impl Apply {
@@ -82,9 +77,7 @@ impl Apply {
                 planned.add(step, Some(*line)).await?;
             }
             let Some(path) = sending.offline_file() else {
-                return planned
-                    .send(&session, sending, Some(&self.claims), global, output)
-                    .await;
+                return planned.send(&session, sending, Some(&self.claims), global, output).await;
             };
             let operations = planned.plan.operations()?;
             let claimed = self.claims.add_claims_offline(&session, &self.namespace, &operations)?;

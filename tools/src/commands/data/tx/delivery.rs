@@ -106,17 +106,8 @@ impl Finished {
     pub(super) async fn read(client: &Client, mut delivery: Delivery, timeout: Duration) -> Result<Self, CliError> {
         delivery.rule = with_cause(client, delivery.status.id, delivery.rule).await;
         let is_repeat = matches!(delivery.detail, Some(Detail::AlreadyWritten | Detail::IdUsed))
-            && Box::pin(refusal::is_repeat(
-                client,
-                &delivery.transaction.body().operations,
-                timeout,
-            ))
-            .await?;
-        Ok(Self {
-            holder: LockHolder::of_failure(client, &delivery, timeout).await,
-            delivery,
-            is_repeat,
-        })
+            && Box::pin(refusal::is_repeat(client, &delivery.transaction.body().operations, timeout)).await?;
+        Ok(Self { holder: LockHolder::of_failure(client, &delivery, timeout).await, delivery, is_repeat })
     }
 }
 
@@ -146,10 +137,7 @@ impl ShardRouter {
     pub(super) async fn used(&self) -> Vec<(Ledger, Option<TransactionStatus>)> {
         let (targets, highest) = (self.targets.lock().await, self.highest.lock().await);
         let mut used = Vec::from_iter(targets.iter().filter_map(|(network, target)| {
-            Some((
-                target.get()?.as_ref().ok()?.ledger.clone(),
-                highest.get(network).copied().flatten(),
-            ))
+            Some((target.get()?.as_ref().ok()?.ledger.clone(), highest.get(network).copied().flatten()))
         }));
         used.sort_by(|(left, _), (right, _)| left.name.cmp(&right.name));
         used
@@ -187,9 +175,7 @@ impl ShardRouter {
         let delivery = self.shards.deliver(operations, send).await?;
         let delivery = delivery.ok_or_else(|| CliError::general("internal", "the keys of a record span shards"))?;
         let (network, status) = (delivery.transaction.body().network, delivery.status);
-        let Target {
-            ledger, start_height, ..
-        } = &*self.target(network).await?;
+        let Target { ledger, start_height, .. } = &*self.target(network).await?;
         if (&delivery.ending, delivery.detail) == (&Ending::Unproven, Some(Detail::WrongShard))
             && self.journal.is_some()
         {
@@ -252,11 +238,7 @@ impl ShardRouter {
         let ledger = self.shards.ledger(network).await?;
         let writer = session.writer(self.lifetime, ledger.timeout, self.output);
         writer.refresh_expiry().await;
-        Ok(Arc::new(Target {
-            ledger,
-            writer,
-            start_height,
-        }))
+        Ok(Arc::new(Target { ledger, writer, start_height }))
     }
 }
 

@@ -98,12 +98,7 @@ impl Import {
         if self.dry_run {
             return self.run_dry(global, output);
         }
-        let session = Session::open(
-            global,
-            &IdentityArgs {
-                key: self.identity.clone(),
-            },
-        )?;
+        let session = Session::open(global, &IdentityArgs { key: self.identity.clone() })?;
         self.wait.check(&session)?;
         let input = crate::input::records(&self.file)?;
         let report = self.check_input(&input, output)?;
@@ -130,16 +125,10 @@ impl Import {
                 Ok(policy) => self.check_policy(*policy, &session, &input, &report, timeout).await?,
                 Err(_) => None,
             };
-            let router = shards
-                .clone()
-                .map(|shards| self.router(shards, global, output, &input, &report))
-                .transpose()?;
+            let router =
+                shards.clone().map(|shards| self.router(shards, global, output, &input, &report)).transpose()?;
             let is_sharded = router.is_some() || policy.is_err() && self.save.as_deref().is_some_and(Journal::is_at);
-            let (save, saved_count) = if is_sharded {
-                (None, 0)
-            } else {
-                self.open_save_file(&session)?
-            };
+            let (save, saved_count) = if is_sharded { (None, 0) } else { self.open_save_file(&session)? };
             let source = self.source(&input, &session, saved_count)?;
             let source: Source = match (policy, owner) {
                 // This ends like any other import that cannot reach the network: with totals, and ready to be resumed.
@@ -150,11 +139,8 @@ impl Import {
                 }
                 (Ok(_), owner) => self.with_claims(source, &session, owner, timeout),
             };
-            let before = if saved_count > 0 {
-                Some(current_executed_height(&session, global.timeout).await?)
-            } else {
-                None
-            };
+            let before =
+                if saved_count > 0 { Some(current_executed_height(&session, global.timeout).await?) } else { None };
             let writer = Arc::new(session.writer(self.expires_in, timeout, output));
             writer.refresh_expiry().await;
             let mut submitter = BulkSubmitter {
@@ -231,22 +217,15 @@ impl Import {
             Journal::open(path, &subject, self.resume, self.wait.is_certified())
         };
         let journal = self.save.as_ref().map(open).transpose()?;
-        Ok(Arc::new(ShardRouter::new(
-            shards,
-            global,
-            output,
-            self.expires_in,
-            journal,
-        )))
+        Ok(Arc::new(ShardRouter::new(shards, global, output, self.expires_in, journal)))
     }
 
     /// A hash of the sender and of the operations of all records.
     fn digest(&self, input: &RecordInput, sender: PublicKey) -> Result<Hash, CliError> {
         let hash = |bytes: Vec<u8>| Hash::of(Context::ArchiveChecksum, &[&bytes]);
-        self.entries(input)?
-            .try_fold(hash(codec::encode(&sender)), |digest, entry| {
-                Ok(hash(codec::encode(&(digest, entry?.into_operations(&self.namespace)))))
-            })
+        self.entries(input)?.try_fold(hash(codec::encode(&sender)), |digest, entry| {
+            Ok(hash(codec::encode(&(digest, entry?.into_operations(&self.namespace)))))
+        })
     }
 
     /// Fails if the namespace's policy rules the input out. For an owned namespace, returns the owner of new keys.
@@ -281,12 +260,7 @@ impl Import {
     }
 
     fn entries(&self, input: &RecordInput) -> Result<ImportEntries, CliError> {
-        Ok(ImportEntries::open(
-            input,
-            &self.read,
-            &self.field,
-            self.value.as_deref(),
-        )?)
+        Ok(ImportEntries::open(input, &self.read, &self.field, self.value.as_deref())?)
     }
 
     /// Checks the whole input, and prints the notes and warnings about it.
@@ -326,10 +300,7 @@ impl Import {
             let label = format!("line {line}");
             let operations = record.into_operations(&namespace);
             let Some(reader) = saved.as_mut().filter(|_| remaining > 0) else {
-                return Ok(BulkItem {
-                    label,
-                    content: BulkPayload::Unsigned(operations),
-                });
+                return Ok(BulkItem { label, content: BulkPayload::Unsigned(operations) });
             };
             remaining = remaining.saturating_sub(1);
             let missing = || {
@@ -341,17 +312,12 @@ impl Import {
             let transaction: SignedTransaction = reader.next().unwrap_or_else(missing)?;
             // A claim may precede the put.
             if !split_record(&transaction.body().operations).0.ends_with(&operations) {
-                let text = format!(
-                    "{}: line {line} differs from the transaction that was saved for it",
-                    file.display()
-                );
+                let text =
+                    format!("{}: line {line} differs from the transaction that was saved for it", file.display());
                 return Err(CliError::general("resume", text)
                     .hint("resume with the same file and options as the interrupted import"));
             }
-            Ok(BulkItem {
-                label,
-                content: BulkPayload::Signed(transaction),
-            })
+            Ok(BulkItem { label, content: BulkPayload::Signed(transaction) })
         });
         // Reading in batches asks again after the end, which the reader of JSON arrays would report as an error.
         Ok(Box::new(items.fuse()))
@@ -369,11 +335,7 @@ impl Import {
                          is executed twice, and continues with the rest",
                     save.display()
                 );
-                if failure.is_from_agent() {
-                    failure.add_hint(hint)
-                } else {
-                    failure.hint(hint)
-                }
+                if failure.is_from_agent() { failure.add_hint(hint) } else { failure.hint(hint) }
             }
             None => failure.add_hint("with --save FILE, an interrupted import can be continued with --resume"),
         }

@@ -106,11 +106,8 @@ impl Attempt {
         };
         let signed = Some(writer.sign_body(body).await?).filter(|signed| signed.id().0 == self.id);
         signed.ok_or_else(|| {
-            CliError::general(
-                "resume",
-                format!("the saved transaction {} does not match its record", self.id),
-            )
-            .hint("the --save file or the input was modified")
+            CliError::general("resume", format!("the saved transaction {} does not match its record", self.id))
+                .hint("the --save file or the input was modified")
         })
     }
 }
@@ -119,22 +116,14 @@ impl Journal {
     /// Whether the file at `path` begins like a journal.
     pub(super) fn is_at(path: &Path) -> bool {
         let mut start = [0; MAGIC.len()];
-        File::open(path)
-            .and_then(|mut file| file.read_exact(&mut start))
-            .is_ok()
-            && start == MAGIC.as_bytes()
+        File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == MAGIC.as_bytes()
     }
 
     /// Creates the journal or, with `resume`, continues it if it exists. With `resends_all`, applied records count only
     /// as attempted.
     pub(super) fn open(path: &Path, subject: &Subject, resume: bool, resends_all: bool) -> Result<Self, CliError> {
         let (name, write_error) = (path.display(), |error| CliError::file(path, "write", &error));
-        let opened = OpenOptions::new()
-            .read(true)
-            .append(true)
-            .create(true)
-            .create_new(!resume)
-            .open(path);
+        let opened = OpenOptions::new().read(true).append(true).create(true).create_new(!resume).open(path);
         let file = opened.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 CliError::general("exists", format!("{name}: already exists and will not be overwritten"))
@@ -157,13 +146,7 @@ impl Journal {
             sync_dir_if_possible(path.parent().unwrap_or(Path::new(".")))
         };
         prepare().map_err(write_error)?;
-        Ok(Self {
-            file: Arc::new(file),
-            path: path.to_owned(),
-            saved,
-            appended: Ok(0).into(),
-            synced: 0.into(),
-        })
+        Ok(Self { file: Arc::new(file), path: path.to_owned(), saved, appended: Ok(0).into(), synced: 0.into() })
     }
 
     pub(super) fn saved(&self, record: u64) -> Option<&Saved> {
@@ -215,9 +198,7 @@ impl Journal {
         let mut appended = self.appended.lock();
         let count = appended.clone()?.saturating_add(1);
         let written = self.file.as_ref().write_all(line.as_bytes());
-        *appended = written
-            .map(|()| count)
-            .map_err(|error| CliError::file(&self.path, "write", &error));
+        *appended = written.map(|()| count).map_err(|error| CliError::file(&self.path, "write", &error));
         appended.clone()
     }
 }
@@ -251,17 +232,11 @@ fn read(
                 return Err(refuse("wrong_network", "is of an import into other shards"));
             }
             (1, [MAGIC, "1", _, digest]) if *digest != subject.digest.to_string() => {
-                return Err(refuse(
-                    "resume",
-                    "is of an import with other records, another namespace or another key",
-                ));
+                return Err(refuse("resume", "is of an import with other records, another namespace or another key"));
             }
             (1, [MAGIC, "1", _, _]) => {}
             (1, _) => {
-                return Err(refuse(
-                    "format",
-                    "is not the journal of an import into a sharded namespace",
-                ));
+                return Err(refuse("format", "is not the journal of an import into a sharded namespace"));
             }
             _ => match parse_entry(&words).filter(|(record, _)| *record < subject.records) {
                 Some((record, Saved::Applied)) if resends_all && saved.contains_key(&record) => {}
@@ -313,14 +288,7 @@ mod tests {
         let attempt = |record: u8| format!("{record} {digest} {nonce} {} {digest}\n", u64::MAX);
         let text = format!("{MAGIC} 1 {digest} {digest}\n{}{}0 applied\n", attempt(1), attempt(0));
         let (shards, records) = (vec![NetworkId(digest)], 2);
-        (
-            Subject {
-                shards,
-                digest,
-                records,
-            },
-            text.into_bytes(),
-        )
+        (Subject { shards, digest, records }, text.into_bytes())
     }
 
     #[test]
@@ -349,10 +317,7 @@ mod tests {
             key: key.into(),
             condition,
         };
-        assert_eq!(
-            with.reads,
-            [require("a", Condition::Absent), require("b", Condition::Present)]
-        );
+        assert_eq!(with.reads, [require("a", Condition::Absent), require("b", Condition::Present)]);
         assert_eq!(without.reads, []);
     }
 

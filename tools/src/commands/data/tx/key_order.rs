@@ -29,13 +29,7 @@ pub(super) struct KeyOrderQueue<K, T> {
 
 impl<K: Clone + Eq + Hash, T> KeyOrderQueue<K, T> {
     pub(super) fn new() -> Self {
-        Self {
-            queues: HashMap::new(),
-            waiting: HashMap::new(),
-            ready: VecDeque::new(),
-            keys: HashMap::new(),
-            next: 0,
-        }
+        Self { queues: HashMap::new(), waiting: HashMap::new(), ready: VecDeque::new(), keys: HashMap::new(), next: 0 }
     }
 
     /// The number of items pushed and not yet done.
@@ -59,10 +53,7 @@ impl<K: Clone + Eq + Hash, T> KeyOrderQueue<K, T> {
             let queue = self.queues.entry(key.clone()).or_default();
             match queue.back_mut() {
                 Some(last) if is_shared && last.is_shared => last.tickets.push(ticket),
-                _ => queue.push_back(Group {
-                    is_shared,
-                    tickets: vec![ticket],
-                }),
+                _ => queue.push_back(Group { is_shared, tickets: vec![ticket] }),
             }
             blocked_keys = blocked_keys.saturating_add(usize::from(queue.len() > 1));
         }
@@ -116,13 +107,7 @@ mod tests {
     #[test]
     fn one_key_goes_in_order_and_others_pass() {
         let mut order = KeyOrderQueue::new();
-        for (keys, name) in [
-            (vec!['a'], 1),
-            (vec!['a'], 2),
-            (vec!['b'], 3),
-            (vec!['a', 'b'], 4),
-            (vec!['c', 'c'], 5),
-        ] {
+        for (keys, name) in [(vec!['a'], 1), (vec!['a'], 2), (vec!['b'], 3), (vec!['a', 'b'], 4), (vec!['c', 'c'], 5)] {
             order.push(keys, Vec::new(), name);
         }
         let first: Vec<_> = std::iter::from_fn(|| order.pop()).collect();
@@ -159,9 +144,7 @@ mod tests {
         // A small generator of its own: the same sequence at every run.
         let mut seed = 1_u64;
         let mut draw = |below: u64| {
-            seed = seed
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1_442_695_040_888_963_407);
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % below
         };
         let mut order = KeyOrderQueue::new();
@@ -174,10 +157,7 @@ mod tests {
                 order.push(keys.clone(), Vec::new(), keys);
             } else if draw(2) == 0 {
                 if let Some((ticket, keys)) = order.pop() {
-                    assert!(
-                        out.iter()
-                            .all(|(_, others)| others.iter().all(|key| !keys.contains(key)))
-                    );
+                    assert!(out.iter().all(|(_, others)| others.iter().all(|key| !keys.contains(key))));
                     for key in &keys {
                         assert!(last.insert(*key, ticket).is_none_or(|before| before <= ticket));
                     }

@@ -169,11 +169,7 @@ impl BulkSubmitter {
 impl BulkRun<'_> {
     async fn drive(&mut self, incoming: &mut mpsc::Receiver<Result<BulkItem, CliError>>) {
         let mut has_more = true;
-        let batch_size = if self.submitter.signs_slowly {
-            AGENT_BATCH_SIZE
-        } else {
-            SIGN_BATCH_SIZE
-        };
+        let batch_size = if self.submitter.signs_slowly { AGENT_BATCH_SIZE } else { SIGN_BATCH_SIZE };
         while (self.failure.is_none() && (has_more || self.order.len() > 0)) || !self.in_flight.is_empty() {
             let can_receive = has_more && self.failure.is_none() && self.order.len() < MAX_SIGNED_AHEAD;
             let mut batch = Vec::new();
@@ -202,10 +198,9 @@ impl BulkRun<'_> {
         for item in batch {
             match item {
                 Err(failure) => source_error = Some(failure),
-                Ok(BulkItem {
-                    label,
-                    content: BulkPayload::Unsigned(operations),
-                }) if self.submitter.router.is_none() => {
+                Ok(BulkItem { label, content: BulkPayload::Unsigned(operations) })
+                    if self.submitter.router.is_none() =>
+                {
                     let transaction = self.submitter.writer.sign(operations)?;
                     newly_signed.push(transaction.clone());
                     let content = BulkPayload::Signed(transaction);
@@ -294,8 +289,7 @@ impl BulkRun<'_> {
                     let text = format!("stopped at {label}: {}{}", Detail::Locked, finished.holder.suffix());
                     let hint = "`quipu relay --once` finishes the intent; then repeat the import, with --resume if it \
                                 has --save";
-                    self.failure
-                        .get_or_insert(CliError::refused(Detail::Locked, text).hint(hint));
+                    self.failure.get_or_insert(CliError::refused(Detail::Locked, text).hint(hint));
                 }
                 self.record_outcome(&label, content.operations(), finished);
             }
@@ -324,12 +318,7 @@ impl BulkRun<'_> {
     }
 
     fn record_outcome(&mut self, label: &str, operations: &[Operation], finished: Finished) {
-        let (
-            summary,
-            Delivery {
-                status, detail, rule, ..
-            },
-        ) = (&mut self.summary, &finished.delivery);
+        let (summary, Delivery { status, detail, rule, .. }) = (&mut self.summary, &finished.delivery);
         keep_highest(&mut summary.highest, *status);
         let stops_import = *detail == Some(Detail::Locked) && self.submitter.waits_for_locks;
         let is_old = (self.submitter.start_height).is_some_and(|before| status.version.height <= before);
@@ -397,10 +386,8 @@ impl BulkSummary {
             return Ok(());
         }
         let shown = self.reasons.join("\n  ");
-        let text = format!(
-            "{} of {} transactions had no effect; the first failures:\n  {shown}",
-            self.failed, self.submitted
-        );
+        let text =
+            format!("{} of {} transactions had no effect; the first failures:\n  {shown}", self.failed, self.submitted);
         let hint = self.first_detail.map_or("", refusal::linked_hint);
         let (rule, id) = self.first_rule.clone().unzip();
         let hint = id.map_or_else(|| hint.to_owned(), refusal::explain_hint);

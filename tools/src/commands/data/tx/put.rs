@@ -41,8 +41,7 @@ impl Put {
         let value = self.value()?;
         let put = |namespace, key| Operation::Put { namespace, key, value };
         let operations = self.target.operations(put)?;
-        self.sending
-            .run_with_claims(global, output, &operations, &self.claims, &self.target.namespace)
+        self.sending.run_with_claims(global, output, &operations, &self.claims, &self.target.namespace)
     }
 
     fn value(&self) -> Result<Vec<u8>, CliError> {
@@ -54,15 +53,9 @@ impl Put {
         };
         let value = input::read(path, MAX_TRANSACTION_BYTES)?.ok_or_else(|| {
             let name = input::name(path);
-            CliError::usage(format!(
-                "{name}: exceeds the maximum transaction size ({MAX_TRANSACTION_BYTES} bytes)"
-            ))
-            .hint("keep the file elsewhere, and store its hash with --hash-file")
+            CliError::usage(format!("{name}: exceeds the maximum transaction size ({MAX_TRANSACTION_BYTES} bytes)"))
+                .hint("keep the file elsewhere, and store its hash with --hash-file")
         })?;
-        if self.target.hex {
-            read_bytes(String::from_utf8_lossy(&value).trim(), true)
-        } else {
-            Ok(value)
-        }
+        if self.target.hex { read_bytes(String::from_utf8_lossy(&value).trim(), true) } else { Ok(value) }
     }
 }

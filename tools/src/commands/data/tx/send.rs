@@ -128,12 +128,7 @@ impl SendArgs {
     }
 
     pub(crate) fn sender<'a>(&'a self, global: &'a GlobalArgs, output: Output) -> Sender<'a> {
-        Sender {
-            args: self,
-            global,
-            output,
-            saved: self.save.clone().map(SaveFile::new).map(Arc::new),
-        }
+        Sender { args: self, global, output, saved: self.save.clone().map(SaveFile::new).map(Arc::new) }
     }
 
     pub(crate) fn has_memo(&self) -> bool {
@@ -168,10 +163,7 @@ impl SendArgs {
         output.done(&json, text, format!("transaction {id} was saved in {file}"))?;
         let until = time_text(expires_at);
         output.note(if valid_from > clock::wall() {
-            format!(
-                "send it with `quipu tx submit` between {} and {until}",
-                time_text(valid_from)
-            )
+            format!("send it with `quipu tx submit` between {} and {until}", time_text(valid_from))
         } else {
             format!("send it with `quipu tx submit` before {until}")
         });
@@ -184,13 +176,11 @@ impl Sender<'_> {
     pub(crate) fn writer(&self, session: &Session, claims: Option<&ClaimArgs>) -> Writer {
         let (timeout, output) = (self.global.timeout.unwrap_or(SUBMIT_TIMEOUT), self.output);
         let writer = session.writer(self.args.expires_in, timeout, output);
-        let mut writer = writer
-            .with_memo(self.args.memo.as_str())
-            .with_notes(move |note| match note {
-                Note::WaitingForLock => output.note("waiting for an intent that has locked a key"),
-                Note::ChainAhead(time) => chain_time::warn_if_far_ahead(time, output),
-                _ => {}
-            });
+        let mut writer = writer.with_memo(self.args.memo.as_str()).with_notes(move |note| match note {
+            Note::WaitingForLock => output.note("waiting for an intent that has locked a key"),
+            Note::ChainAhead(time) => chain_time::warn_if_far_ahead(time, output),
+            _ => {}
+        });
         if let Some(claims) = claims {
             writer = writer.with_claims(claims.owner.clone());
         }
@@ -220,9 +210,7 @@ impl Sender<'_> {
         let (delivery, timeout) = (self.explain(sent)?, self.global.timeout.unwrap_or(READ_TIMEOUT));
         let holder = LockHolder::of_failure(&session.client, &delivery, timeout).await;
         let (claimed, mut status) = (delivery.claimed(), delivery.status);
-        let certification = (self.args.wait)
-            .wait_for_transaction(session, self.global, &mut status)
-            .await;
+        let certification = (self.args.wait).wait_for_transaction(session, self.global, &mut status).await;
         let is_confirmed = status == delivery.status;
         if !is_confirmed {
             (self.output).warn("a node's answer differed from the verified receipt, which is reported here");
@@ -249,20 +237,13 @@ impl Executed {
     pub(crate) fn report(&self, output: Output) -> Result<(), CliError> {
         let (status, Claimed { operations, added, .. }) = (&self.status, &self.claimed);
         let rule = self.rule.as_ref();
-        let mut json = with_shard(
-            with_detail(status_json(status), self.detail, rule),
-            self.shard.as_deref(),
-        );
+        let mut json = with_shard(with_detail(status_json(status), self.detail, rule), self.shard.as_deref());
         if *added > 0 {
             json = with_fields(json, [("added_operations", json!(added.to_string()))]);
         }
         let shard = self.shard.as_ref().map(|name| format!("  on {name}"));
         let text = outcome_text(status, self.detail, rule, operations) + &shard.unwrap_or_default();
-        output.done(
-            &self.certification.add_to(json),
-            self.certification.text(text),
-            status_sentence(status),
-        )?;
+        output.done(&self.certification.add_to(json), self.certification.text(text), status_sentence(status))?;
         self.certification.check()?;
         refusal::require_applied(status, self.detail, rule, operations).map_err(|mut failure| {
             let index = describe::failed_operation(status.outcome).and_then(|index| usize::try_from(index).ok());

@@ -71,11 +71,7 @@ impl Show {
                         "--expires-at needs all 64 digits of the id, because a prefix may match another transaction";
                     return Err(CliError::usage(text));
                 }
-                (
-                    id_prefix::complete(ledgers, &prefix, output).await?,
-                    self.expires_at,
-                    None,
-                )
+                (id_prefix::complete(ledgers, &prefix, output).await?, self.expires_at, None)
             }
             _ => {
                 ledger = (shard_of_file(ledgers, Path::new(&self.transaction)).await?).unwrap_or(ledger);
@@ -100,38 +96,18 @@ impl Show {
                 let mut origins = OriginFetcher::new(&session, timeout).sharded(rings.namespaces());
                 let origin = origins.of_status(&status).await?;
                 let detail = read_detail(&session.client, &status, timeout).await;
-                let operations = origin
-                    .as_ref()
-                    .map(|origin| origin.transaction.body().operations.as_slice());
-                let rule = read_rule(
-                    &session.client,
-                    &status,
-                    detail,
-                    operations.unwrap_or_default(),
-                    timeout,
-                )
-                .await;
-                return show_executed(
-                    &status,
-                    detail,
-                    rule.as_ref(),
-                    origin.as_ref(),
-                    shard.as_deref(),
-                    output,
-                );
+                let operations = origin.as_ref().map(|origin| origin.transaction.body().operations.as_slice());
+                let rule = read_rule(&session.client, &status, detail, operations.unwrap_or_default(), timeout).await;
+                return show_executed(&status, detail, rule.as_ref(), origin.as_ref(), shard.as_deref(), output);
             }
             Lookup::Possible { time, height } => {
                 let until = expires_at.map_or_else(String::new, |until| format!(" until {}", time_text(until)));
                 let now = time_text(time);
-                (
-                    "possible",
-                    format!("is not in any block up to {height} ({now}); it may still be executed{until}"),
-                )
+                ("possible", format!("is not in any block up to {height} ({now}); it may still be executed{until}"))
             }
-            Lookup::Never { height } => (
-                "never",
-                format!("expired and is not in any block up to {height}: it will never be executed"),
-            ),
+            Lookup::Never { height } => {
+                ("never", format!("expired and is not in any block up to {height}: it will never be executed"))
+            }
             Lookup::NotFound { height } => ("not_found", format!("is not in any block up to {height}")),
             _ => return Err(ReadError::Mismatch.into()),
         };
@@ -158,22 +134,17 @@ impl Show {
     fn read_file(&self, network: NetworkId) -> Result<SignedTransaction, CliError> {
         let path = Path::new(&self.transaction);
         if !path.exists() && !self.offline {
-            let text = format!(
-                "'{}' is neither a transaction id (4 to 64 hex digits) nor a file",
-                self.transaction
-            );
+            let text = format!("'{}' is neither a transaction id (4 to 64 hex digits) nor a file", self.transaction);
             return Err(CliError::usage(text));
         }
         let mut reader = SignedFileReader::open(path, network)?;
         let first = reader.next().transpose()?;
         match (first, reader.next().transpose()?) {
             (Some(transaction), None) => Ok(transaction),
-            (Some(_), Some(_)) => Err(
-                CliError::usage(format!("{}: holds several transactions", path.display())).hint(
-                    "use `quipu tx submit`, which reports the outcome of all of them and never executes one \
+            (Some(_), Some(_)) => Err(CliError::usage(format!("{}: holds several transactions", path.display())).hint(
+                "use `quipu tx submit`, which reports the outcome of all of them and never executes one \
                          twice",
-                ),
-            ),
+            )),
             (None, _) => Err(CliError::usage(format!("{}: holds no transaction", path.display()))),
         }
     }
@@ -182,24 +153,11 @@ impl Show {
 /// Shows what a signed transaction asks for. `json` has its status.
 fn show_unexecuted(json: serde_json::Value, signed: &SignedTransaction, output: Output) -> Result<(), CliError> {
     let body = signed.body();
-    let fields = [
-        ("sender", json!(body.sender.to_string())),
-        ("operations", operations_json(&body.operations)),
-    ];
+    let fields = [("sender", json!(body.sender.to_string())), ("operations", operations_json(&body.operations))];
     let json = instructions::add_to(with_fields(json, fields), &body.operations, None, None);
     let json = intents::add_step(json, &body.operations, None);
-    let (id, expires_at, lines) = (
-        signed.id(),
-        time_text(body.expires_at),
-        operation_lines(&body.operations, None),
-    );
-    output.data(
-        &json,
-        format!(
-            "{id}  signed  expires {expires_at}\nsender        {}{lines}",
-            body.sender
-        ),
-    )
+    let (id, expires_at, lines) = (signed.id(), time_text(body.expires_at), operation_lines(&body.operations, None));
+    output.data(&json, format!("{id}  signed  expires {expires_at}\nsender        {}{lines}", body.sender))
 }
 
 fn show_executed(
@@ -220,10 +178,7 @@ fn show_executed(
         ));
     }
     output.data(
-        &with_shard(
-            with_detail(TransactionOrigin::transaction_json(origin, status), detail, rule),
-            shard,
-        ),
+        &with_shard(with_detail(TransactionOrigin::transaction_json(origin, status), detail, rule), shard),
         outcome_text(status, detail, rule, &[]) + &place + &details,
     )
 }

@@ -35,24 +35,17 @@ impl SignedFileWriter {
     pub(super) fn create(path: &Path, network: NetworkId) -> Result<Self, CliError> {
         let created = OpenOptions::new().write(true).create_new(true).open(path);
         let file = created.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => CliError::general(
-                "exists",
-                format!("{}: already exists and will not be overwritten", path.display()),
-            )
-            .hint(format!(
-                "send its transactions with `quipu tx submit {}`, or choose another name",
-                path.display()
-            )),
+            io::ErrorKind::AlreadyExists => {
+                CliError::general("exists", format!("{}: already exists and will not be overwritten", path.display()))
+                    .hint(format!(
+                        "send its transactions with `quipu tx submit {}`, or choose another name",
+                        path.display()
+                    ))
+            }
             _ => CliError::file(path, "write", &error),
         })?;
-        let mut writer = Self {
-            file,
-            path: path.to_owned(),
-        };
-        let dir = path
-            .parent()
-            .filter(|dir| !dir.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
+        let mut writer = Self { file, path: path.to_owned() };
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         // A file without transactions would only make the next attempt fail.
         writer
             .write(format!("{MAGIC} {VERSION} {network}\n").as_bytes())
@@ -76,16 +69,9 @@ impl SignedFileWriter {
         let mut file = OpenOptions::new().write(true).open(path).map_err(write_error)?;
         file.set_len(valid_bytes).map_err(write_error)?;
         file.seek(SeekFrom::End(0)).map_err(write_error)?;
-        let mut writer = Self {
-            file,
-            path: path.to_owned(),
-        };
+        let mut writer = Self { file, path: path.to_owned() };
         // The last line may be complete except for its newline.
-        writer.write(if reader.lacks_newline && !reader.torn {
-            b"\n"
-        } else {
-            b""
-        })?;
+        writer.write(if reader.lacks_newline && !reader.torn { b"\n" } else { b"" })?;
         Ok((writer, count))
     }
 
@@ -152,10 +138,7 @@ impl SignedFileReader {
                 Err(CliError::general("wrong_network", text).hint("choose the network with --network"))
             }
             [super::journal::MAGIC, ..] => {
-                let text = format!(
-                    "{}: is the journal of an import into a sharded namespace",
-                    path.display()
-                );
+                let text = format!("{}: is the journal of an import into a sharded namespace", path.display());
                 Err(CliError::general("format", text).hint("repeat that `quipu tx import` with --resume"))
             }
             [MAGIC, version, ..] => {
@@ -166,10 +149,8 @@ impl SignedFileReader {
                 Err(CliError::general("format", text).hint("use the version of quipu that wrote it"))
             }
             _ => {
-                let text = format!(
-                    "{}: is not a file of signed transactions (the header line is missing)",
-                    path.display()
-                );
+                let text =
+                    format!("{}: is not a file of signed transactions (the header line is missing)", path.display());
                 Err(CliError::general("format", text)
                     .hint("`tx put --save FILE` writes one; for a list of operations, use `quipu tx apply`"))
             }
@@ -195,9 +176,7 @@ impl SignedFileReader {
         if self.lacks_newline && read >= MAX_LINE {
             return Err(self.format_error("is longer than any signed transaction"));
         }
-        String::from_utf8(bytes)
-            .map(Some)
-            .map_err(|_| self.format_error("is not text"))
+        String::from_utf8(bytes).map(Some).map_err(|_| self.format_error("is not text"))
     }
 
     /// Reads the next transaction. Returns `None` at the end of the file or at a torn last line.
@@ -214,11 +193,8 @@ impl SignedFileReader {
     }
 
     fn format_error(&self, problem: &str) -> CliError {
-        CliError::general(
-            "format",
-            format!("{}: line {} {problem}", self.path.display(), self.line),
-        )
-        .hint("the file was modified or is corrupt; nothing from this line on was sent")
+        CliError::general("format", format!("{}: line {} {problem}", self.path.display(), self.line))
+            .hint("the file was modified or is corrupt; nothing from this line on was sent")
     }
 }
 
@@ -243,10 +219,7 @@ fn decode(line: &str) -> Result<SignedTransaction, LineError> {
     let (length, digits) = line.split_once(' ').ok_or(LineError::NoLength)?;
     let length: usize = length.parse().map_err(|_| LineError::InvalidLength)?;
     if digits.len() != length.saturating_mul(2) {
-        return Err(LineError::WrongLength {
-            length,
-            digits: digits.len(),
-        });
+        return Err(LineError::WrongLength { length, digits: digits.len() });
     }
     if digits.bytes().any(|digit| digit.is_ascii_uppercase()) {
         return Err(LineError::UpperCase);
@@ -284,11 +257,7 @@ mod tests {
             sender: key.public(),
             nonce: [number; 16],
             expires_at: TimeMs(1),
-            operations: vec![Operation::Put {
-                namespace,
-                key: vec![number],
-                value: vec![number; 8],
-            }],
+            operations: vec![Operation::Put { namespace, key: vec![number], value: vec![number; 8] }],
             memo: Vec::new(),
         };
         SignedTransaction::sign(body, &key).unwrap()
@@ -349,18 +318,9 @@ mod tests {
             (text.replacen(lines[2], "", 1), "line 3 has no length"),
             (text.replacen(lines[2], "1 ab", 1), "line 3 is not a signed transaction"),
             (text.replacen(lines[2], "2 ab", 1), "line 3 says 2 bytes"),
-            (
-                text.replacen(lines[2], &lines[2].replacen('a', "A", 1), 1),
-                "line 3 is not lower-case hex",
-            ),
-            (
-                text.replacen(lines[1], &"9".repeat(MAX_LINE + 1), 1),
-                "line 2 is longer",
-            ),
-            (
-                text.replacen("transactions 1", "transactions 2", 1),
-                "has format version 2",
-            ),
+            (text.replacen(lines[2], &lines[2].replacen('a', "A", 1), 1), "line 3 is not lower-case hex"),
+            (text.replacen(lines[1], &"9".repeat(MAX_LINE + 1), 1), "line 2 is longer"),
+            (text.replacen("transactions 1", "transactions 2", 1), "has format version 2"),
             (text.replacen("07", "08", 1), "are for network 08"),
             ("hello\n".to_owned(), "is not a file of signed transactions"),
             (String::new(), "is not a file of signed transactions"),

@@ -123,16 +123,10 @@ impl Submit {
             return require_applied(&status, detail, rule, operations);
         }
         self.wait.note_unverified(output);
-        output.done(
-            &certification.add_to(summary.json()),
-            certification.text(summary.text()),
-            summary.text(),
-        )?;
+        output.done(&certification.add_to(summary.json()), certification.text(summary.text()), summary.text())?;
         result.map_err(|failure| {
             let file = self.file.display();
-            failure.hint(format!(
-                "send the file again with `quipu tx submit {file}`; no transaction is executed twice"
-            ))
+            failure.hint(format!("send the file again with `quipu tx submit {file}`; no transaction is executed twice"))
         })?;
         certification.check()?;
         summary.check()
@@ -158,10 +152,7 @@ fn repeated_instruction(summary: &BulkSummary) -> Option<&Operation> {
 }
 
 fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> BulkItem {
-    BulkItem {
-        label: transaction.id().to_string(),
-        content: BulkPayload::Signed(transaction),
-    }
+    BulkItem { label: transaction.id().to_string(), content: BulkPayload::Signed(transaction) }
 }
 
 /// The current executed height, from a linearizable read. Every transaction acknowledged so far is at or below it, and

@@ -44,10 +44,7 @@ impl KeyArgs {
             key: key.clone(),
             condition,
         });
-        Ok(require
-            .into_iter()
-            .chain([write(self.namespace.clone(), key)])
-            .collect())
+        Ok(require.into_iter().chain([write(self.namespace.clone(), key)]).collect())
     }
 
     fn condition(&self) -> Result<Option<Condition>, CliError> {

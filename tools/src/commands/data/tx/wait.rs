@@ -75,9 +75,7 @@ impl WaitArgs {
         if self.level == ConfirmationLevel::Committed {
             return Ok(());
         }
-        session
-            .require_certificates()
-            .map_err(|failure| failure.hint("omit --wait"))
+        session.require_certificates().map_err(|failure| failure.hint("omit --wait"))
     }
 
     pub(super) fn is_certified(self) -> bool {
@@ -121,10 +119,7 @@ impl WaitArgs {
             if Some(status) == highest {
                 return Ok(certification);
             }
-            let text = format!(
-                "a node's answer was false: by its receipt, {}",
-                status_sentence(&status)
-            );
+            let text = format!("a node's answer was false: by its receipt, {}", status_sentence(&status));
             return Ok(CertificationStatus::Invalid(text));
         }
         let last = current_executed_height(session, global.timeout).await?;
@@ -143,9 +138,7 @@ impl WaitArgs {
     ) -> Result<Certifications, CliError> {
         let mut statuses = Vec::new();
         for (shard, highest) in &router.used().await {
-            let mut status = self
-                .wait_for_all(&Session::of_ledger(shard, global), global, *highest)
-                .await?;
+            let mut status = self.wait_for_all(&Session::of_ledger(shard, global), global, *highest).await?;
             status.require_link(&router.shards, shard).await;
             statuses.push((shard.name.clone(), status));
         }
@@ -211,8 +204,7 @@ impl CertificationStatus {
     pub(super) async fn require_link(&mut self, shards: &Shards, shard: &Ledger) {
         let (first, key) = (shards.ledgers().first(), system_key(&Link::key(shard.network())));
         if first.network() != shard.network() {
-            self.require(first.client.proven_record(key, None, first.timeout), |_| true)
-                .await;
+            self.require(first.client.proven_record(key, None, first.timeout), |_| true).await;
         }
     }
 
@@ -299,20 +291,10 @@ mod tests {
     #[test]
     fn a_commit_without_a_certificate_in_time_is_reported_as_committed_and_as_an_error() {
         let waited = CertificationStatus::TimedOut(Some(Height(7)));
-        assert_eq!(
-            waited.add_to(json!({"status": "applied"})),
-            json!({"status": "applied", "certified": null})
-        );
+        assert_eq!(waited.add_to(json!({"status": "applied"})), json!({"status": "applied", "certified": null}));
         let failure = waited.check().unwrap_err();
-        assert_eq!(
-            (failure.exit, failure.code.as_ref()),
-            (ExitKind::Unavailable, "not_certified")
-        );
-        assert!(
-            failure.message.starts_with("committed at height 7"),
-            "{}",
-            failure.message
-        );
+        assert_eq!((failure.exit, failure.code.as_ref()), (ExitKind::Unavailable, "not_certified"));
+        assert!(failure.message.starts_with("committed at height 7"), "{}", failure.message);
         assert_eq!(CertificationStatus::NotRequested.add_to(json!({})), json!({}));
     }
 }

@@ -86,10 +86,7 @@ impl New {
             document.format = BFT_HEADER_VERSION;
         }
         let genesis = document.validate().map_err(|findings| {
-            CliError::general(
-                "unsound",
-                format!("{} was not written:\n{findings}", self.out.display()),
-            )
+            CliError::general("unsound", format!("{} was not written:\n{findings}", self.out.display()))
         })?;
         document.write(&self.out)?;
         let network = genesis.network_id().to_string();
@@ -126,22 +123,13 @@ fn parse_namespace_option(option: &str) -> Result<NamespaceRights, CliError> {
     let usage_error = |problem: &dyn std::fmt::Display| {
         CliError::usage(format!("--namespace '{option}': {problem}")).hint("for example --namespace prices=role:writer")
     };
-    let (name, grants) = option
-        .split_once('=')
-        .ok_or_else(|| usage_error(&"expected NAME=GRANT,GRANT"))?;
-    let grants = grants
-        .split(',')
-        .filter(|grant| !grant.is_empty() && grants != "nobody");
+    let (name, grants) = option.split_once('=').ok_or_else(|| usage_error(&"expected NAME=GRANT,GRANT"))?;
+    let grants = grants.split(',').filter(|grant| !grant.is_empty() && grants != "nobody");
     if name == SYSTEM_NAMESPACE {
-        return Err(usage_error(
-            &"this name is reserved; a chain that lists it can never be upgraded",
-        ));
+        return Err(usage_error(&"this name is reserved; a chain that lists it can never be upgraded"));
     }
     Ok(NamespaceRights {
         name: read_namespace(name).map_err(|problem| usage_error(&problem))?,
-        writers: grants
-            .map(text::read_grant)
-            .collect::<Result<_, _>>()
-            .map_err(|problem| usage_error(&problem))?,
+        writers: grants.map(text::read_grant).collect::<Result<_, _>>().map_err(|problem| usage_error(&problem))?,
     })
 }

@@ -82,9 +82,6 @@ fn parse_member_option(member: &str) -> Result<(&str, &str, Vec<&str>), CliError
     })?;
     // `agent:writer` is the file `agent` with a role if that file exists.
     let is_prefix = |key: &str| AGENT_PREFIX.strip_suffix(':') == Some(key) && !Path::new(key).is_file();
-    let (key, roles) = rest
-        .rsplit_once(':')
-        .filter(|(key, _)| !is_prefix(key))
-        .unwrap_or((rest, ""));
+    let (key, roles) = rest.rsplit_once(':').filter(|(key, _)| !is_prefix(key)).unwrap_or((rest, ""));
     Ok((name, key, roles.split(',').filter(|role| !role.is_empty()).collect()))
 }

@@ -26,10 +26,7 @@ impl Show {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let document = GenesisDocument::read(&self.file)?;
         let genesis = document.validate().map_err(|findings| {
-            CliError::general(
-                "unsound",
-                format!("{} is not a valid genesis:\n{findings}", self.file.display()),
-            )
+            CliError::general("unsound", format!("{} is not a valid genesis:\n{findings}", self.file.display()))
         })?;
         let network = genesis.network_id().to_string();
         let unsigned = super::missing_signers(&document);
@@ -48,11 +45,7 @@ impl Show {
             }
             return output.data(&json, "");
         }
-        let signed = if unsigned.is_empty() {
-            "by all".to_owned()
-        } else {
-            format!("not by {}", unsigned.join(", "))
-        };
+        let signed = if unsigned.is_empty() { "by all".to_owned() } else { format!("not by {}", unsigned.join(", ")) };
         let membership = genesis.membership();
         output.line(format_args!(
             "name          {}\nnetwork       {network}\nblock 0       {}\ntime          {}\nsigned        {signed}\n\

@@ -44,10 +44,7 @@ impl MembersFile {
             if rows.len() == MAX_MEMBERS {
                 return Err(row_error(format!("is one member too many: the limit is {MAX_MEMBERS}")));
             }
-            rows.push((
-                line,
-                read_member(row, dir).map_err(|error| row_error(error.to_string()))?,
-            ));
+            rows.push((line, read_member(row, dir).map_err(|error| row_error(error.to_string()))?));
         }
         if rows.is_empty() {
             let hint = "write a header such as name,key,roles and one row for each member";
@@ -91,16 +88,10 @@ impl MembersFile {
 
 /// Why `member` cannot be added, as the rest of the sentence "line N ...".
 fn conflict(membership: &Membership, lines: &BTreeMap<PublicKey, u64>, member: &Member) -> Option<String> {
-    let location = |key| {
-        lines
-            .get(key)
-            .map_or("the network".to_owned(), |line| format!("line {line}"))
-    };
+    let location = |key| lines.get(key).map_or("the network".to_owned(), |line| format!("line {line}"));
     if let Some(other) = membership.members.iter().find(|other| other.name == member.name) {
         let (name, location) = (&member.name, location(&other.key));
-        return Some(format!(
-            "names '{name}', who is in {location} with another key, organisation or roles"
-        ));
+        return Some(format!("names '{name}', who is in {location} with another key, organisation or roles"));
     }
     if let Some(holder) = key_holder(membership, &member.key) {
         return Some(format!("has the key of {holder} in {}", location(&member.key)));
@@ -209,9 +200,8 @@ mod tests {
 
     /// Adds a file to the fixture; K1 to K9 in it stand for keys. Returns the new members and the warnings.
     fn add(text: &str) -> Result<(Vec<Member>, Vec<String>), String> {
-        let text = (1..=9).fold(text.to_owned(), |text, number| {
-            text.replace(&format!("K{number}"), &key(number).to_string())
-        });
+        let text =
+            (1..=9).fold(text.to_owned(), |text, number| text.replace(&format!("K{number}"), &key(number).to_string()));
         let dir = tempfile::tempdir().unwrap();
         let (path, mut membership) = (dir.path().join("members"), membership());
         std::fs::write(&path, text).unwrap();
@@ -243,10 +233,7 @@ mod tests {
     fn exact_repetitions_are_skipped_with_a_warning() {
         let (members, warnings) = add("name,key,roles\nclient,K3,writer\nann,K4,\nann,K4,\n").unwrap();
         assert_eq!(members.len(), 1);
-        assert_eq!(
-            warnings,
-            ["line 2 (and 1 more) repeats an earlier row or an existing member; skipped"]
-        );
+        assert_eq!(warnings, ["line 2 (and 1 more) repeats an earlier row or an existing member; skipped"]);
     }
 
     #[test]
@@ -257,21 +244,12 @@ mod tests {
         for (text, part) in [
             ("name,key\nann,K4\nann,K5\n", "line 3 names 'ann', who is in line 2"),
             ("name,key\nclient,K3\n", "line 2 names 'client', who is in the network"),
-            (
-                "name,key\nann,K4\nbob,K4\n",
-                "line 3 has the key of member 'ann' in line 2",
-            ),
+            ("name,key\nann,K4\nbob,K4\n", "line 3 has the key of member 'ann' in line 2"),
             ("name,key\nann,K2\n", "line 2 has the key of the administrator"),
-            (
-                "name,key\nann,K4\nAnn Lee,K5\n",
-                "line 3 is not valid: \"Ann Lee\" is not a name",
-            ),
+            ("name,key\nann,K4\nAnn Lee,K5\n", "line 3 is not valid: \"Ann Lee\" is not a name"),
             ("name,key\nann,\n", "line 2 has no key"),
             ("name,key\nann,1.2E+63\n", "neither 64 hex digits nor a file"),
-            (
-                "name,key,organisation\nann,K4,bank\n",
-                "line 2 names the organisation 'bank'",
-            ),
+            ("name,key,organisation\nann,K4,bank\n", "line 2 names the organisation 'bank'"),
             ("name,key,organistion\nann,K4,bank\n", "has the field 'organistion'"),
             ("name,key,role,roles\nann,K4,a,b\n", "has the field roles twice"),
             ("name,key\n", "has no members"),

@@ -129,11 +129,7 @@ impl ActionArgs {
             let (name, summary) = (&ledger.name, request.summary);
             let (mut file, mut height) = (None, None);
             if let Some(path) = &self.sign {
-                let path = if is_single {
-                    path.clone()
-                } else {
-                    numbered_file(path, number, name)?
-                };
+                let path = if is_single { path.clone() } else { numbered_file(path, number, name)? };
                 write_request(&path, before, bundle, &private, false)?;
                 file = Some(path);
             } else {
@@ -141,9 +137,7 @@ impl ActionArgs {
                 let sent = submit_bundle(&session, &bundle, output, ledger.timeout).await;
                 height = sent.map_err(|error| error.context(format_args!("ledger '{name}'")))?;
             }
-            requested
-                .lines
-                .extend(summary.changes.iter().map(|change| format!("{name}: {change}")));
+            requested.lines.extend(summary.changes.iter().map(|change| format!("{name}: {change}")));
             let written = |path: &PathBuf| format!("{name}: written to {}; nothing was sent", path.display());
             requested.lines.extend(file.as_ref().map(written));
             requested.json.push(json!({
@@ -189,21 +183,12 @@ impl ActionArgs {
         }
         let inheritance = self.inheritance_of(&ledger);
         let actions = [inheritance.map(|it| it.policies.clone()).unwrap_or_default(), actions].concat();
-        let level = actions
-            .iter()
-            .map(required_level)
-            .chain(inheritance.map(|it| it.level))
-            .max()
-            .unwrap_or(governance.level);
+        let level =
+            actions.iter().map(required_level).chain(inheritance.map(|it| it.level)).max().unwrap_or(governance.level);
         let mut first = Some(Goal::Level(level).requests(&governance, network, expires_at));
         let bundle = |(action, sequence)| {
             let mut bundle = first.take().unwrap_or_default();
-            bundle.policy = Some(unapproved(GovernanceRequest {
-                network,
-                sequence,
-                expires_at,
-                action,
-            }));
+            bundle.policy = Some(unapproved(GovernanceRequest { network, sequence, expires_at, action }));
             bundle
         };
         let mut bundles = Vec::from_iter(actions.into_iter().zip(governance.next_sequence..).map(bundle));
@@ -219,13 +204,7 @@ impl ActionArgs {
             let mut summary = RequestSummary::read(&session, &bundle, &before, ledger.timeout).await?;
             summary.add_warnings(private.warnings(&bundle, &before.membership));
             let (ledger, before) = (ledger.clone(), before.clone());
-            prepared.push(Prepared {
-                ledger,
-                before,
-                bundle,
-                private,
-                summary,
-            });
+            prepared.push(Prepared { ledger, before, bundle, private, summary });
         }
         Ok(prepared)
     }

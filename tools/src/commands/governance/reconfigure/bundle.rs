@@ -94,10 +94,7 @@ pub(super) async fn submit_bundle(
         if let Some(policy) = &pending.policy {
             height = submit_put(session, policy.operations(), output, timeout, async || {
                 let governance = session.client.governance(timeout).await?;
-                Ok(goal::pending(&session.client, bundle, &governance, timeout)
-                    .await?
-                    .policy
-                    .is_none())
+                Ok(goal::pending(&session.client, bundle, &governance, timeout).await?.policy.is_none())
             })
             .await?;
         }
@@ -203,9 +200,5 @@ async fn submit_put(
         Err(Err(failure)) if failure.exit == ExitKind::Unavailable => return Err(failure.hint(REPEAT_HINT)),
         Err(Err(failure)) => return Err(failure),
     };
-    if is_in_force().await == Ok(true) {
-        Ok(None)
-    } else {
-        Err(failure)
-    }
+    if is_in_force().await == Ok(true) { Ok(None) } else { Err(failure) }
 }

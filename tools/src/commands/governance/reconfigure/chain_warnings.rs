@@ -40,9 +40,7 @@ impl RequestSummary {
                 ruled_out.push(OLD_PROGRAMS_WARNING.to_owned());
             }
             if from < to {
-                summary
-                    .warnings
-                    .extend(goal::upgrade_warnings(client, bundle, &governance, timeout).await?);
+                summary.warnings.extend(goal::upgrade_warnings(client, bundle, &governance, timeout).await?);
             } else {
                 ruled_out.push(UPGRADE_WARNING.to_owned());
             }
@@ -56,18 +54,10 @@ impl RequestSummary {
         let mut roles = unknown_roles(old, new);
         if !roles.is_empty() {
             let records = system_records(client, RULES_PREFIX, timeout).await?;
-            let rules = Vec::from_iter(
-                records
-                    .iter()
-                    .flat_map(|it| RuleList::decode(&it.value))
-                    .flat_map(|list| list.0),
-            );
+            let rules =
+                Vec::from_iter(records.iter().flat_map(|it| RuleList::decode(&it.value)).flat_map(|list| list.0));
             // A search of the text is enough for a warning.
-            roles.retain(|role, _| {
-                rules
-                    .iter()
-                    .any(|rule| rule.check.split(['\'', '"']).any(|word| word == *role))
-            });
+            roles.retain(|role, _| rules.iter().any(|rule| rule.check.split(['\'', '"']).any(|word| word == *role)));
             ruled_out.extend(roles.into_values());
         }
         summary.warnings.retain(|warning| !ruled_out.contains(warning));

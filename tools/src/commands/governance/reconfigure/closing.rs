@@ -63,9 +63,7 @@ pub(super) fn check(bundle: &RequestBundle, before: &Membership) -> Result<(), C
 pub(crate) fn closing_warning(bundle: &RequestBundle, before: &Membership) -> Option<String> {
     let rights = before.rights(to_close(bundle, before)?)?;
     let (name, command) = (&rights.name, reopen_command(&rights.name, &rights.writers));
-    Some(format!(
-        "this closes '{name}' until a second request gives it writers, such as `{command}`"
-    ))
+    Some(format!("this closes '{name}' until a second request gives it writers, such as `{command}`"))
 }
 
 /// The command that lets `writers` write again.
@@ -90,12 +88,7 @@ impl ChangeArgs {
         approvers: &Approvers,
         mut draft: Draft,
     ) -> Result<Option<Report>, CliError> {
-        let original = draft
-            .before
-            .membership
-            .rights(name)
-            .map(|it| it.writers.clone())
-            .unwrap_or_default();
+        let original = draft.before.membership.rights(name).map(|it| it.writers.clone()).unwrap_or_default();
         let wanted = replace_writers(&mut draft.after, name, Vec::new());
         let command = reopen_command(name, &wanted);
         let stuck = |error: CliError| {

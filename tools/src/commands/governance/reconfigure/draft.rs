@@ -48,12 +48,7 @@ impl Draft {
     ) -> Result<Self, CliError> {
         let timeout = session.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let before = await_stable_membership(&session.client, timeout).await?;
-        let mut draft = Self {
-            after: before.membership.clone(),
-            before,
-            warnings: Vec::new(),
-            earlier: None,
-        };
+        let mut draft = Self { after: before.membership.clone(), before, warnings: Vec::new(), earlier: None };
         let Some(path) = args.sign.as_ref().filter(|_| args.append) else {
             return Ok(draft);
         };
@@ -128,10 +123,8 @@ impl EarlierRequest {
             return Ok(None);
         }
         if !may_discard {
-            return Err(
-                append_error(&self.path, format_args!("that would void the approval of {lost}"))
-                    .hint("pass --discard-approvals and have them sign again, or send the file first"),
-            );
+            return Err(append_error(&self.path, format_args!("that would void the approval of {lost}"))
+                .hint("pass --discard-approvals and have them sign again, or send the file first"));
         }
         Ok(Some(format!(
             "{lost} must sign again; a copy of the earlier file keeps its approvals, and can still be sent"
@@ -171,10 +164,7 @@ impl EarlierRequest {
         let problem = if let Some(node) = after.voters().find(|node| node.slot >= before.next_slot) {
             format!("node '{}' must join and catch up before it can vote", node.name)
         } else if let Some(owner) = old.difference(&drafted).find(|owner| new.contains(owner)) {
-            format!(
-                "it removes '{}', and adding that name again would look like a new key",
-                owner.name()
-            )
+            format!("it removes '{}', and adding that name again would look like a new key", owner.name())
         } else if let Some(
             GovernanceAction::SetPolicy(name, _)
             | GovernanceAction::SetRules(name, _)
@@ -191,10 +181,7 @@ impl EarlierRequest {
     }
 
     pub(super) fn no_room_error(&self) -> CliError {
-        append_error(
-            &self.path,
-            "a file has room for only one request for a policy, controls, rules, a link or shards",
-        )
+        append_error(&self.path, "a file has room for only one request for a policy, controls, rules, a link or shards")
     }
 }
 

@@ -58,19 +58,11 @@ impl Goal {
             }
         };
         if governance.level < level {
-            bundle.upgrade = Some(unapproved(Upgrade {
-                network,
-                level,
-                expires_at,
-            }));
+            bundle.upgrade = Some(unapproved(Upgrade { network, level, expires_at }));
         }
         if let Some(action) = action {
-            bundle.policy = Some(unapproved(GovernanceRequest {
-                network,
-                sequence: governance.next_sequence,
-                expires_at,
-                action,
-            }));
+            bundle.policy =
+                Some(unapproved(GovernanceRequest { network, sequence: governance.next_sequence, expires_at, action }));
         }
         bundle
     }
@@ -82,10 +74,7 @@ impl Goal {
             Self::Rules(namespace, _) => format!("namespace {namespace} already has these rules"),
             Self::Controls(namespace) => format!("namespace {namespace} already allows controls"),
             Self::Policy(namespace, policy) => {
-                format!(
-                    "namespace {namespace} already has the policy {} and these writers",
-                    policy.name()
-                )
+                format!("namespace {namespace} already has the policy {} and these writers", policy.name())
             }
         }
     }
@@ -122,12 +111,7 @@ pub(super) async fn upgrade_warnings(
             && !matches!(action, Some(GovernanceAction::SetRules(replaced, _)) if replaced == name)
             && let Ok(rules) = client.rules(name, None, timeout).await?.compile()
         {
-            lines.extend(
-                rules
-                    .upgrade_warnings()
-                    .iter()
-                    .map(|text| format!("in namespace {name}, {text}")),
-            );
+            lines.extend(rules.upgrade_warnings().iter().map(|text| format!("in namespace {name}, {text}")));
         }
     }
     Ok(lines)
@@ -165,9 +149,7 @@ pub(super) async fn pending(
     timeout: Duration,
 ) -> Result<RequestBundle, CliError> {
     let mut pending = bundle.clone();
-    pending
-        .upgrade
-        .take_if(|upgrade| upgrade.request.level <= governance.level);
+    pending.upgrade.take_if(|upgrade| upgrade.request.level <= governance.level);
     let Some(Approved { request, .. }) = &bundle.policy else {
         return Ok(pending);
     };
@@ -205,28 +187,21 @@ pub(super) async fn check(
     if let GovernanceAction::SetRules(_, list) = &request.action
         && let Err(error) = list.clone().compile()
     {
-        return Err(CliError::refused(
-            Detail::Malformed,
-            format!("the request's rules are invalid: {error}"),
-        ));
+        return Err(CliError::refused(Detail::Malformed, format!("the request's rules are invalid: {error}")));
     }
     let GovernanceAction::SetPolicy(ref namespace, policy) = request.action else {
         return match request.sequence.cmp(&governance.next_sequence) {
             Ordering::Equal => Ok(()),
             Ordering::Less => Err(stale_error()),
-            Ordering::Greater => Err(CliError::refused(
-                Detail::WrongSequence,
-                "an earlier request has not been sent yet",
-            )
-            .hint("send the request files in order")),
+            Ordering::Greater => {
+                Err(CliError::refused(Detail::WrongSequence, "an earlier request has not been sent yet")
+                    .hint("send the request files in order"))
+            }
         };
     };
     require_policy_name(namespace)?;
     if let Some(other) = governance.policy(namespace) {
-        let text = format!(
-            "namespace '{namespace}' has the policy {}, which can never change",
-            other.name()
-        );
+        let text = format!("namespace '{namespace}' has the policy {}, which can never change", other.name());
         return Err(CliError::refused(Detail::PolicyExists, text).hint("choose another name"));
     }
     if request.sequence != governance.next_sequence {
@@ -236,13 +211,7 @@ pub(super) async fn check(
         let (is_listed, system) = (membership.rights(&name).is_some(), system_namespace());
         let problem = if is_listed && name != *namespace {
             "is in the membership"
-        } else if is_listed
-            && client
-                .reader(timeout)
-                .get(&system, &ShardRecord::key(&name))
-                .await?
-                .is_some()
-        {
+        } else if is_listed && client.reader(timeout).get(&system, &ShardRecord::key(&name)).await?.is_some() {
             "is sharded"
         } else if is_listed && has_prefix(client, &system, &lock_prefix(&name), timeout).await? {
             "has keys that an intent has locked"
@@ -251,10 +220,7 @@ pub(super) async fn check(
         } else {
             continue;
         };
-        let text = format!(
-            "'{namespace}' cannot get the policy {}: namespace '{name}' {problem}",
-            policy.name()
-        );
+        let text = format!("'{namespace}' cannot get the policy {}: namespace '{name}' {problem}", policy.name());
         return Err(CliError::refused(Detail::NamespaceInUse, text)
             .hint("a policy must hold from the first key on; choose another name"));
     }
@@ -294,9 +260,5 @@ pub(super) async fn has_prefix(
 ) -> Result<bool, CliError> {
     let mut first_key = ReadOptions::default();
     first_key.limit = 1;
-    Ok(!client
-        .scan(namespace, prefix, &first_key, timeout)
-        .await?
-        .items
-        .is_empty())
+    Ok(!client.scan(namespace, prefix, &first_key, timeout).await?.items.is_empty())
 }

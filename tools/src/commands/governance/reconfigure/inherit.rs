@@ -44,23 +44,15 @@ impl Inheritance {
         }
         // A namespace that only some shards have is not the network's.
         let mut wanted = model.current.membership.clone();
-        let is_shared = |name: &Namespace| {
-            current
-                .clone()
-                .all(|shard| shard.current.membership.rights(name).is_some())
-        };
+        let is_shared = |name: &Namespace| current.clone().all(|shard| shard.current.membership.rights(name).is_some());
         wanted.namespaces.retain(|listed| is_shared(&listed.name));
 
-        let before = await_stable_membership(&ledger.client, ledger.timeout)
-            .await?
-            .membership;
+        let before = await_stable_membership(&ledger.client, ledger.timeout).await?.membership;
         let after = inherited(&before, &wanted, &history);
         let checked = validate(&before, &after).and_then(|()| require_same_access(&after, &wanted, namespace));
         checked.map_err(|error| {
-            let text = format!(
-                "'{}' cannot inherit the membership of shard {}: {}",
-                ledger.name, model.name, error.message
-            );
+            let text =
+                format!("'{}' cannot inherit the membership of shard {}: {}", ledger.name, model.name, error.message);
             CliError::general("invalid_change", text).hint("nothing was changed; give it the same organisations first")
         })?;
         let own = ledger.governance().await?;
@@ -74,11 +66,7 @@ impl Inheritance {
             }
         }
         // The rules of `namespace` come with its ring. Rules that the ledger already has stay.
-        for (name, list) in model
-            .rules
-            .iter()
-            .filter(|(name, _)| *name != namespace && is_shared(name))
-        {
+        for (name, list) in model.rules.iter().filter(|(name, _)| *name != namespace && is_shared(name)) {
             if !list.0.is_empty() && ledger.client.rules(name, None, ledger.timeout).await?.0.is_empty() {
                 policies.push(GovernanceAction::SetRules(name.clone(), list.clone()));
             }
@@ -102,11 +90,7 @@ fn inherited(own: &Membership, model: &Membership, history: &[Membership]) -> Me
     next.namespaces.extend_from_slice(&model.namespaces);
 
     // A ledger with administrators of its own does not come under those of the others.
-    if own
-        .organisations
-        .iter()
-        .all(|listed| history.iter().any(|old| old.organisations.contains(listed)))
-    {
+    if own.organisations.iter().all(|listed| history.iter().any(|old| old.organisations.contains(listed))) {
         next.organisations.clone_from(&model.organisations);
         next.parameters.approvals = model.parameters.approvals;
     }
@@ -126,16 +110,9 @@ fn inherited(own: &Membership, model: &Membership, history: &[Membership]) -> Me
     for member in &model.members {
         let listed = own.member(&member.key).unwrap_or(member);
         let organisation = known_or_first(&[&member.organisation, &listed.organisation]);
-        if !next
-            .members
-            .iter()
-            .any(|other| other.name == member.name && other.key != member.key)
-        {
+        if !next.members.iter().any(|other| other.name == member.name && other.key != member.key) {
             next.members.retain(|other| other.key != member.key);
-            next.members.push(Member {
-                organisation,
-                ..member.clone()
-            });
+            next.members.push(Member { organisation, ..member.clone() });
         }
     }
     normalise(&mut next);

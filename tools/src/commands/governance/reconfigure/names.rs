@@ -91,10 +91,7 @@ pub(crate) async fn check_names(
 
 /// Everyone in `membership` who can own something.
 pub(super) fn owners(membership: &Membership) -> BTreeSet<Owner> {
-    let members = membership
-        .members
-        .iter()
-        .map(|member| Name::new(member.name.as_str()).map(Owner::Member));
+    let members = membership.members.iter().map(|member| Name::new(member.name.as_str()).map(Owner::Member));
     let organisations = membership.organisations.iter();
     let organisations = organisations.map(|listed| Name::new(listed.name.as_str()).map(Owner::Organisation));
     members.chain(organisations).flatten().collect()
@@ -138,20 +135,12 @@ mod tests {
     #[test]
     fn a_name_that_passes_to_another_member_is_reused_and_a_rotated_one_is_not() {
         let mut before = membership();
-        let clerk = Member {
-            name: "clerk".to_owned(),
-            key: key(4),
-            ..before.members[0].clone()
-        };
+        let clerk = Member { name: "clerk".to_owned(), key: key(4), ..before.members[0].clone() };
         before.members.push(clerk.clone());
         normalise(&mut before);
         let is_reused = |number, organisation: &str| {
             let mut after = before.clone();
-            after.members = vec![Member {
-                key: key(number),
-                organisation: organisation.to_owned(),
-                ..clerk.clone()
-            }];
+            after.members = vec![Member { key: key(number), organisation: organisation.to_owned(), ..clerk.clone() }];
             !reassigned_members(&before, &after).is_empty()
         };
         assert!(!is_reused(5, "development") && !is_reused(4, "other"));

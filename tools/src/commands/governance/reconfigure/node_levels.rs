@@ -33,10 +33,7 @@ pub(super) async fn require_level(
             // The client may be unable to reach a node that its peers are connected to.
             None => {
                 let peers = responses.iter().flatten().flatten().flat_map(|levels| &levels.peers);
-                peers
-                    .filter(|(slot, _)| *slot == node.slot)
-                    .map(|(_, level)| *level)
-                    .min()
+                peers.filter(|(slot, _)| *slot == node.slot).map(|(_, level)| *level).min()
             }
         };
         let name = printable(&node.name);
@@ -49,9 +46,6 @@ pub(super) async fn require_level(
     if problems.is_empty() {
         return Ok(());
     }
-    let text = format!(
-        "the chain cannot be upgraded to protocol level {level}: {}",
-        problems.join("; ")
-    );
+    let text = format!("the chain cannot be upgraded to protocol level {level}: {}", problems.join("; "));
     Err(nodes_not_ready_error(text))
 }

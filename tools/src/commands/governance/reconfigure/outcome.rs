@@ -46,10 +46,7 @@ pub(super) async fn await_stable_membership(client: &Client, timeout: Duration) 
             return Ok(current);
         }
         if !backoff.wait().await {
-            let text = format!(
-                "the membership change that began in block {} is still in progress",
-                current.height()
-            );
+            let text = format!("the membership change that began in block {} is still in progress", current.height());
             return Err(CliError::new(ExitKind::Unavailable, "change_under_way", text)
                 .hint("check with `quipu network status` that enough nodes are running"));
         }

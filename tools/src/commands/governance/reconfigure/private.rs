@@ -104,9 +104,7 @@ fn consequences(bundle: &RequestBundle, before: &Membership, name: &Namespace) -
         return lines;
     };
     if after.rights(name).is_none() {
-        lines.push(format!(
-            "removing the private namespace '{name}' ends erasure and syncing there; {REMEDY}"
-        ));
+        lines.push(format!("removing the private namespace '{name}' ends erasure and syncing there; {REMEDY}"));
         return lines;
     }
     for organisation in before.organisations.iter().map(|listed| &listed.name) {
@@ -126,10 +124,7 @@ fn consequences(bundle: &RequestBundle, before: &Membership, name: &Namespace) -
             ));
         }
     }
-    let reused = bundle
-        .reused_names
-        .iter()
-        .filter(|owner| matches!(owner, Owner::Organisation(_)));
+    let reused = bundle.reused_names.iter().filter(|owner| matches!(owner, Owner::Organisation(_)));
     lines.extend(reused.map(|owner| {
         format!(
             "the new '{}' inherits ownership and read access in the private namespace '{name}', but gets no files until \
@@ -158,9 +153,7 @@ mod tests {
     }
 
     fn warnings(bundle: &RequestBundle) -> String {
-        PrivateImpact([name()].into())
-            .warnings(bundle, &membership())
-            .join("\n")
+        PrivateImpact([name()].into()).warnings(bundle, &membership()).join("\n")
     }
 
     fn after_change(edit: fn(&mut Membership)) -> String {

@@ -50,18 +50,12 @@ impl Report {
     /// A ledger that needed no request.
     pub(super) fn already(text: String) -> Self {
         let json = with_fields(to_json(SentView::default()), [("already", true.into())]);
-        Self {
-            summary: RequestSummary::default(),
-            json,
-            text,
-        }
+        Self { summary: RequestSummary::default(), json, text }
     }
 
     pub(super) fn preceded_by(mut self, first: Self) -> Self {
         self.summary.changes.splice(..0, first.summary.changes);
-        self.summary
-            .warnings
-            .retain(|warning| !first.summary.warnings.contains(warning));
+        self.summary.warnings.retain(|warning| !first.summary.warnings.contains(warning));
         self.summary.warnings.splice(..0, first.summary.warnings);
         if let Some(file) = first.json.get("file").and_then(Value::as_str) {
             self.text += &format!("\nthe policy is in {file}; have both files approved, and send that one first");

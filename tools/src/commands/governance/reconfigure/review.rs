@@ -52,9 +52,7 @@ impl Review {
         review.private = review.private.with_file(file);
         let (bundle, before) = (&request.signed, request.membership());
         let warning = review.status.warning().map(str::to_owned);
-        review
-            .summary
-            .add_warnings(warning.or_else(|| closing_warning(bundle, before)));
+        review.summary.add_warnings(warning.or_else(|| closing_warning(bundle, before)));
         output.warn_all(review.private.warnings(bundle, before));
         review
     }
@@ -74,11 +72,7 @@ impl Review {
         }
         let (mut summary, private) = read_consequences(&session, bundle, &before, timeout).await;
         summary.add_warnings(names_warning);
-        Ok(Self {
-            status,
-            summary,
-            private,
-        })
+        Ok(Self { status, summary, private })
     }
 }
 
@@ -99,7 +93,5 @@ pub(crate) async fn read_consequences(
 
 fn incomplete_warning(error: &CliError) -> String {
     let cause = redact::error(&error.message);
-    printable(&format!(
-        "warnings may be missing, because a read of the chain failed: {cause}"
-    ))
+    printable(&format!("warnings may be missing, because a read of the chain failed: {cause}"))
 }

@@ -116,10 +116,7 @@ impl EditContext<'_> {
 impl SharedChangeArgs {
     /// The options with which a development network's administrator changes that one ledger at once.
     pub(crate) fn development(identity: &IdentityArgs) -> Self {
-        Self {
-            change: ChangeArgs::development(identity),
-            this_shard: true,
-        }
+        Self { change: ChangeArgs::development(identity), this_shard: true }
     }
 
     pub(crate) const fn identity(&self) -> &IdentityArgs {
@@ -164,14 +161,7 @@ impl SharedChangeArgs {
         edit: impl AsyncFn(&mut Membership, &EditContext<'_>) -> Result<Vec<String>, CliError>,
     ) -> Result<(), CliError> {
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        Change {
-            args: self,
-            goal,
-            edit: Box::new(edit),
-            output,
-            timeout,
-        }
-        .run(global)
+        Change { args: self, goal, edit: Box::new(edit), output, timeout }.run(global)
     }
 }
 
@@ -193,9 +183,7 @@ impl Change<'_> {
             {
                 return self.on_all_shards(&shards, &approvers).await;
             }
-            self.on_ledger(&self.args.change, &session, &approvers, None)
-                .await?
-                .print(self.output)
+            self.on_ledger(&self.args.change, &session, &approvers, None).await?.print(self.output)
         })
     }
 
@@ -205,9 +193,7 @@ impl Change<'_> {
         // The change that is being resumed may have revoked the session's key on this shard.
         for key in &approvers.0 {
             if read.as_ref().is_err_and(|error| error.code == "stranger") {
-                read = ShardSet::read(&session.reopen_with(key)?, &approvers.0, timeout)
-                    .await
-                    .or(read);
+                read = ShardSet::read(&session.reopen_with(key)?, &approvers.0, timeout).await.or(read);
             }
         }
         read
@@ -224,14 +210,7 @@ impl Change<'_> {
         let mut draft = Draft::start(args, session, approvers, self.output).await?;
         let before = draft.before.clone();
         let is_given = shards.is_none_or(|shards| shards.given.network() == session.genesis.network_id());
-        let context = EditContext {
-            approvers,
-            client,
-            is_given,
-            before: &before,
-            shards,
-            timeout,
-        };
+        let context = EditContext { approvers, client, is_given, before: &before, shards, timeout };
         let edited = self.edit.apply(&mut draft.after, &context).await;
         draft.warnings.extend(edited.map_err(|error| draft.explain(error))?);
         let requested = match self.goal {
@@ -239,20 +218,16 @@ impl Change<'_> {
                 if closing::has_writers(&before.membership, name)
                     && context.governance().await?.policy(name).is_none() =>
             {
-                args.request_closed(self.output, (goal, name), session, approvers, draft)
-                    .await?
+                args.request_closed(self.output, (goal, name), session, approvers, draft).await?
             }
-            goal => {
-                args.request_edited(self.output, goal, session, approvers, draft)
-                    .await?
-            }
+            goal => args.request_edited(self.output, goal, session, approvers, draft).await?,
         };
         match (requested, self.goal) {
             (Some(report), _) => Ok(report),
             _ if shards.is_some() => Ok(Report::already("nothing to change".to_owned())),
-            (None, Some(goal)) if args.sign.is_none() => Ok(Report::already(
-                goal.reached_text(&read_governance(client, &before, timeout).await?),
-            )),
+            (None, Some(goal)) if args.sign.is_none() => {
+                Ok(Report::already(goal.reached_text(&read_governance(client, &before, timeout).await?)))
+            }
             (None, Some(_)) => Err(args.unchanged_error("chain")),
             (None, None) => Err(args.unchanged_error("membership")),
         }
@@ -263,9 +238,7 @@ impl Change<'_> {
         let (mut args, mut keys) = (self.args.change.clone(), approvers.0.clone());
         keys.retain(|key| administered_by(&shard.current.membership, &key.public()).is_some());
         if let Some(file) = args.sign.as_mut().filter(|_| shard.network() != shards.given.network()) {
-            let name = shard
-                .name
-                .replace(|character: char| !character.is_ascii_alphanumeric(), "-");
+            let name = shard.name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
             file.as_mut_os_string().push(format!(".{name}"));
         }
         (args, Approvers(keys))
@@ -281,10 +254,7 @@ impl Change<'_> {
         if let Some(MissingShard { name, error, .. }) =
             shards.missing.first().filter(|_| self.args.change.sign.is_some())
         {
-            let text = format!(
-                "no request was written, because shard {name} cannot be read: {}",
-                error.message
-            );
+            let text = format!("no request was written, because shard {name} cannot be read: {}", error.message);
             return Err(CliError::new(error.exit, error.code.clone(), text)
                 .hint("repeat the command when it responds, or write each other shard's request with --this-shard"));
         }
@@ -295,9 +265,7 @@ impl Change<'_> {
         }
         let first = self.on_shard(shards, &shards.given, approvers).await.map_err(|error| {
             let text = format!("{}; no other shard was changed", error.message);
-            error
-                .with_message(text)
-                .context(format_args!("shard {}", shards.given.name))
+            error.with_message(text).context(format_args!("shard {}", shards.given.name))
         })?;
         let mut reports = vec![(shards.given.name.as_str(), first)];
         let mut failures = Vec::from_iter(shards.missing.iter().map(|shard| (&shard.name, shard.error.clone())));
@@ -324,13 +292,8 @@ impl Change<'_> {
         let Some((_, first)) = failures.first() else {
             return Ok(());
         };
-        let causes = failures
-            .iter()
-            .map(|(name, error)| format!("\n  shard {name}: {}", error.message));
-        let text = format!(
-            "the command has succeeded only for {reached}{}",
-            String::from_iter(causes)
-        );
+        let causes = failures.iter().map(|(name, error)| format!("\n  shard {name}: {}", error.message));
+        let text = format!("the command has succeeded only for {reached}{}", String::from_iter(causes));
         Err(CliError::new(first.exit, "partial_change", text).hint(
             "repeat it when every shard responds, with --administrator for each; it skips the shards that have the change",
         ))
@@ -343,21 +306,14 @@ fn merge(reports: Vec<(&str, Report)>) -> Report {
     let first = reports.first().map(|(_, report)| report.json.clone());
     for (name, Report { summary, json, text }) in reports {
         lines.push(format!("{name}: {text}"));
-        objects.push(with_fields(
-            json,
-            [("shard", name.into()), ("changes", summary.changes.clone().into())],
-        ));
-        for (all, mut own) in [
-            (&mut merged.summary.changes, summary.changes),
-            (&mut merged.summary.warnings, summary.warnings),
-        ] {
+        objects.push(with_fields(json, [("shard", name.into()), ("changes", summary.changes.clone().into())]));
+        for (all, mut own) in
+            [(&mut merged.summary.changes, summary.changes), (&mut merged.summary.warnings, summary.warnings)]
+        {
             own.retain(|line| !all.contains(line));
             all.extend(own);
         }
     }
     merged.json = with_fields(first.unwrap_or_default(), [("shards", Value::Array(objects))]);
-    Report {
-        text: lines.join("\n"),
-        ..merged
-    }
+    Report { text: lines.join("\n"), ..merged }
 }

@@ -50,10 +50,7 @@ impl RequestStatus {
         let mut pending = goal::pending(client, bundle, &governance, timeout).await?;
         let overtaken = || Self::Overtaken(format!("the membership changed in block {}", current.height()));
         let mut applied = None;
-        if let Some(change) = pending
-            .change
-            .take_if(|it| it.expected() != (current.height(), current.block.hash()))
-        {
+        if let Some(change) = pending.change.take_if(|it| it.expected() != (current.height(), current.block.hash())) {
             if current.request() == Some((change.hash(), false)) {
                 return Ok(Self::UnderWay);
             }
@@ -70,10 +67,7 @@ impl RequestStatus {
         if invalid(&current.membership) > invalid(file.membership()) {
             return Ok(overtaken());
         }
-        let sequence = pending
-            .policy
-            .as_ref()
-            .map_or(governance.next_sequence, |it| it.request.sequence);
+        let sequence = pending.policy.as_ref().map_or(governance.next_sequence, |it| it.request.sequence);
         if sequence < governance.next_sequence {
             return Ok(Self::Overtaken(goal::stale_error().message));
         }
@@ -86,11 +80,7 @@ impl RequestStatus {
             }
         }
         let now = clock::wall().max(client.chain_time(timeout).await.unwrap_or_default());
-        Ok(if bundle.expires_at() <= now {
-            Self::Expired
-        } else {
-            Self::Open
-        })
+        Ok(if bundle.expires_at() <= now { Self::Expired } else { Self::Open })
     }
 
     /// The value of `status` in JSON.

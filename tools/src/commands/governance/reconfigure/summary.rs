@@ -57,9 +57,7 @@ pub(crate) trait DescribeRequest {
         let first = signed.first().map(|(_, approvals)| *approvals).unwrap_or_default();
         let names = first.iter().map(|(name, _)| name.as_str());
         let has_signed = |name: &str, approvals: &[(String, Signature)]| approvals.iter().any(|(by, _)| by == name);
-        names
-            .filter(|name| signed.iter().all(|(_, approvals)| has_signed(name, approvals)))
-            .collect()
+        names.filter(|name| signed.iter().all(|(_, approvals)| has_signed(name, approvals))).collect()
     }
 }
 
@@ -83,11 +81,7 @@ impl RequestSummary {
 
     /// The summary that a file gives without the chain.
     pub(crate) fn of_file<T: DescribeRequest>(file: &RequestFile<T>) -> Self {
-        Self::of(
-            &file.signed,
-            file.membership(),
-            QuorumRule::of(file.before().header().version),
-        )
+        Self::of(&file.signed, file.membership(), QuorumRule::of(file.before().header().version))
     }
 
     /// Adds those of `warnings` that are new.
@@ -107,10 +101,7 @@ impl RequestSummary {
     /// Prints the changes followed by `text`, and the warnings on standard error. In JSON, adds both lists to `json`.
     pub(crate) fn print(&self, output: Output, json: Value, text: &str) -> Result<(), CliError> {
         let fields = [("changes", json!(self.changes)), ("warnings", json!(self.warnings))];
-        output.data(
-            &with_fields(json, fields),
-            [self.changes.as_slice(), &[text.to_owned()]].concat().join("\n"),
-        )?;
+        output.data(&with_fields(json, fields), [self.changes.as_slice(), &[text.to_owned()]].concat().join("\n"))?;
         self.warn(output);
         Ok(())
     }
@@ -150,9 +141,7 @@ impl DescribeRequest for RequestBundle {
         if let Some(Approved { request, .. }) = &self.upgrade {
             if request.level > Level::HIGHEST {
                 let level = request.level;
-                lines.push(format!(
-                    "do not approve this request: this program does not know protocol level {level}"
-                ));
+                lines.push(format!("do not approve this request: this program does not know protocol level {level}"));
             }
             lines.extend([UPGRADE_WARNING, OLD_PROGRAMS_WARNING].map(str::to_owned));
         }
@@ -173,9 +162,7 @@ impl DescribeRequest for RequestBundle {
             lines.extend(bypass_warnings(list));
             // Another program may have written the request.
             if let Err(error) = list.clone().compile() {
-                lines.push(printable(&format!(
-                    "do not approve this request: its rules are invalid: {error}"
-                )));
+                lines.push(printable(&format!("do not approve this request: its rules are invalid: {error}")));
             }
         }
         if let Some(change) = &self.change {
@@ -220,10 +207,7 @@ impl DescribeRequest for SignedRecovery {
 pub(crate) fn request_file_header<T: DescribeRequest>(request: &RequestFile<T>) -> Vec<String> {
     let changes = request.signed.changes(request.membership());
     let changes = changes.iter().map(|line| format!("  {line}"));
-    let approved = format!(
-        "Approved by: {}",
-        printable(&request.signed.approving_organisations().join(", "))
-    );
+    let approved = format!("Approved by: {}", printable(&request.signed.approving_organisations().join(", ")));
     let first = "A request of the network's administrators. It".to_owned();
     [first].into_iter().chain(changes).chain([approved]).collect()
 }

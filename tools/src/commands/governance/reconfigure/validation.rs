@@ -27,9 +27,7 @@ const APPROVAL_BYTES: usize = 130;
 
 /// Sorts the lists as the ledger requires. Duplicate names and keys stay, for [`validate`] to report.
 pub(super) fn normalise(membership: &mut Membership) {
-    membership
-        .organisations
-        .sort_by(|left, right| left.name.cmp(&right.name));
+    membership.organisations.sort_by(|left, right| left.name.cmp(&right.name));
     membership.namespaces.sort_by(|left, right| left.name.cmp(&right.name));
     membership.members.sort_by_key(|member| member.key);
     for member in &mut membership.members {
@@ -83,11 +81,7 @@ fn explain(error: &MembershipError, after: &Membership) -> CliError {
     match error {
         MembershipError::Parameter("approvals") => {
             let (approvals, organisations) = (after.parameters.approvals, after.organisations.len());
-            let problem = if approvals == 0 {
-                "would let any key change the network"
-            } else {
-                "could never be met"
-            };
+            let problem = if approvals == 0 { "would let any key change the network" } else { "could never be met" };
             invalid(&format!(
                 "approvals = {approvals} {problem}: it must be from 1 to the number of organisations, {organisations}"
             ))
@@ -97,9 +91,7 @@ fn explain(error: &MembershipError, after: &Membership) -> CliError {
             let (shortest, longest) = MAX_LIFETIME_RANGE_MS.into_inner();
             let [requested, shortest, longest] =
                 [after.parameters.max_lifetime_ms, shortest, longest].map(write_lifetime);
-            invalid(&format!(
-                "max_lifetime = {requested} is not from {shortest} to {longest}"
-            ))
+            invalid(&format!("max_lifetime = {requested} is not from {shortest} to {longest}"))
         }
         MembershipError::NoVoter => invalid("there is no voter left after this change")
             .hint("first add another node with `quipu node add`, and promote it with `quipu node promote`"),
@@ -171,9 +163,7 @@ mod tests {
     /// A membership of at least `kib` KiB.
     fn sized(kib: usize) -> Membership {
         let mut membership = fixture::membership();
-        membership.members[0].roles = (0..kib.saturating_mul(16))
-            .map(|number| format!("{number:063}"))
-            .collect();
+        membership.members[0].roles = (0..kib.saturating_mul(16)).map(|number| format!("{number:063}")).collect();
         membership
     }
 

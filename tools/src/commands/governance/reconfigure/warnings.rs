@@ -49,11 +49,7 @@ pub(super) fn unknown_roles<'a>(before: &'a Membership, after: &'a Membership) -
     for (role, member) in role_holders(after).filter(|pair| !granted.contains(pair.0) && !held.contains(pair)) {
         unknown.entry(role).or_default().insert(member);
     }
-    let granted = if granted.is_empty() {
-        "none".to_owned()
-    } else {
-        first_few(&granted)
-    };
+    let granted = if granted.is_empty() { "none".to_owned() } else { first_few(&granted) };
     let warning = |(role, members)| {
         let members = first_few(&members);
         let text = format!(
@@ -95,9 +91,7 @@ fn namespaces(before: &Membership, after: &Membership) -> Vec<String> {
             }
             let has_new_holder = matched.contains(grant) && !matched_before.contains(grant);
             if is_old && has_new_holder && !matches!(grant, Grant::Role(_)) {
-                lines.push(format!(
-                    "{text} inherits an earlier grant to write to namespace '{name}'"
-                ));
+                lines.push(format!("{text} inherits an earlier grant to write to namespace '{name}'"));
             }
         }
     }
@@ -112,17 +106,10 @@ pub(super) fn data_stays(name: &Namespace) -> String {
 /// The grants that name an existing organisation, member or role.
 fn matching_grants(membership: &Membership) -> BTreeSet<Grant> {
     let roles = role_holders(membership).map(|(role, _)| Grant::Role(role.to_owned()));
-    let members = membership
-        .members
-        .iter()
-        .map(|member| Grant::Member(member.name.clone()));
+    let members = membership.members.iter().map(|member| Grant::Member(member.name.clone()));
     let organisations = membership.organisations.iter();
     let organisations = organisations.map(|listed| Grant::Organisation(listed.name.clone()));
-    roles
-        .chain(members)
-        .chain(organisations)
-        .chain([Grant::Everyone])
-        .collect()
+    roles.chain(members).chain(organisations).chain([Grant::Everyone]).collect()
 }
 
 /// Warns if one lost key would block all changes, if a minority could approve one, or if a retired administrator key
@@ -138,15 +125,9 @@ fn administrators(before: &Membership, after: &Membership) -> Vec<String> {
              never change again"
         ));
     } else if needed <= count / 2 && threshold_changes {
-        lines.push(format!(
-            "later changes need only {approvals} of {count} organisations, which is not a majority"
-        ));
+        lines.push(format!("later changes need only {approvals} of {count} organisations, which is not a majority"));
     }
-    for old in before
-        .organisations
-        .iter()
-        .filter(|old| !after.organisations.contains(old))
-    {
+    for old in before.organisations.iter().filter(|old| !after.organisations.contains(old)) {
         if let Some(holder) = key_holder(after, &old.key) {
             lines.push(format!(
                 "the former administrator key of '{}' keeps its access as the key of {holder}",
@@ -186,10 +167,7 @@ mod tests {
     fn grants_that_match_nothing_or_pass_to_a_new_holder_are_reported() {
         let mut before = membership();
         let grant = |new: &mut Membership| new.namespaces[0].writers.push(Grant::Member("clerk".to_owned()));
-        assert_eq!(
-            after(&before, grant),
-            "the grant member:clerk in namespace 'default' matches no member yet"
-        );
+        assert_eq!(after(&before, grant), "the grant member:clerk in namespace 'default' matches no member yet");
         grant(&mut before);
         assert_eq!(
             after(&before, |new| new.members[0].name = "clerk".to_owned()),

@@ -46,36 +46,23 @@ impl End {
         self.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let own = ledgers.first();
             let not_prepared = || {
-                CliError::refused(
-                    Detail::NotPrepared,
-                    format!("intent {id} is not in doubt on this ledger"),
-                )
-                .hint("`quipu intent show` shows its status")
+                CliError::refused(Detail::NotPrepared, format!("intent {id} is not in doubt on this ledger"))
+                    .hint("`quipu intent show` shows its status")
             };
             let intent = find_open(own, id).await?.ok_or_else(not_prepared)?.intent;
             if find_request(own, &action).await?.is_none() {
                 require_lost_home(ledgers, &intent).await?;
                 let plan = vec![(own.clone(), vec![action.clone()])];
-                let requested = self
-                    .approval
-                    .request(plan, global.network.as_slice(), global, output)
-                    .await?;
+                let requested = self.approval.request(plan, global.network.as_slice(), global, output).await?;
                 if self.approval.is_offline() {
                     return report(&requested, "", output);
                 }
             }
             let authority = Authority::Request(find_request(own, &action).await?.ok_or_else(not_prepared)?);
-            let step = Step::Finish {
-                intent,
-                decision,
-                authority,
-            };
+            let step = Step::Finish { intent, decision, authority };
             let governance = own.governance().await?;
             let operations = step.operations(own.network(), &|namespace| governance.policy(namespace));
-            own.writer()
-                .apply(&operations)
-                .await
-                .map_err(|error| LinkedError::Write(own.name.clone(), error))?;
+            own.writer().apply(&operations).await.map_err(|error| LinkedError::Write(own.name.clone(), error))?;
             let status = Some(IntentStatus::after(decision));
             let (row, line) = status_row(own.network(), &own.name, Some(&status), None);
             let json = json!({"id": id.to_string(), "decision": decision.name(), "ledgers": [row]});
@@ -87,12 +74,8 @@ impl End {
 /// The sequence number of the applied request with this action.
 async fn find_request(ledger: &Ledger, action: &GovernanceAction) -> Result<Option<u64>, CliError> {
     let records = system_records(&ledger.client, REQUEST_PREFIX, ledger.timeout).await?;
-    let mut requests = records
-        .iter()
-        .filter_map(|entry| Approved::<GovernanceRequest>::decode(&entry.value).ok());
-    Ok(requests
-        .find(|found| found.request.action == *action)
-        .map(|found| found.request.sequence))
+    let mut requests = records.iter().filter_map(|entry| Approved::<GovernanceRequest>::decode(&entry.value).ok());
+    Ok(requests.find(|found| found.request.action == *action).map(|found| found.request.sequence))
 }
 
 /// Fails if the home ledger can still decide.
@@ -100,10 +83,7 @@ async fn require_lost_home(ledgers: &Ledgers, intent: &Intent) -> Result<(), Cli
     let read = async { ledgers.get(intent.home).await?.governance().await };
     match tokio::time::timeout(HOME_TIMEOUT, read).await {
         Ok(Ok(governance)) if governance.level >= Level::LINKS => {
-            let text = format!(
-                "the intent's home ledger '{}' responds, so it decides",
-                ledgers.name(intent.home)
-            );
+            let text = format!("the intent's home ledger '{}' responds, so it decides", ledgers.name(intent.home));
             Err(CliError::usage(text).hint("finish the intent with `quipu relay --once`"))
         }
         // A ledger that refuses this key, for example, is not lost.

@@ -16,10 +16,8 @@ const MAX_COMMENT_BYTES: usize = 256 * 1024;
 
 pub(super) fn read(path: &Path) -> Result<SignedIntent, CliError> {
     let bytes = input::read(path, MAX_FILE_BYTES)?;
-    let parsed = bytes.map_or_else(
-        || Err(format!("an intent file has at most {MAX_FILE_BYTES} bytes")),
-        |bytes| parse(&bytes),
-    );
+    let parsed =
+        bytes.map_or_else(|| Err(format!("an intent file has at most {MAX_FILE_BYTES} bytes")), |bytes| parse(&bytes));
     parsed.map_err(|problem| {
         CliError::usage(format!("{}: {problem}", input::name(path)))
             .hint("get the file again, or write one with `quipu intent new`")
@@ -33,20 +31,14 @@ pub(super) fn write(path: &Path, signed: &SignedIntent, description: &str, repla
 }
 
 fn format(signed: &SignedIntent, description: &str) -> String {
-    let description = description
-        .get(..description.floor_char_boundary(MAX_COMMENT_BYTES))
-        .unwrap_or_default();
+    let description = description.get(..description.floor_char_boundary(MAX_COMMENT_BYTES)).unwrap_or_default();
     let comments = Vec::from_iter(description.lines().take(1_000).map(|line| format!("# {line}\n"))).concat();
     format!("{HEADER}\n{comments}intent {}\n", hex::encode(codec::encode(signed)))
 }
 
 fn parse(bytes: &[u8]) -> Result<SignedIntent, String> {
     let text = str::from_utf8(bytes).map_err(|_| "it is not text; if it is a receipt, use `quipu receipt verify`")?;
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .zip(1_usize..);
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1_usize..);
     let mut lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
     if lines.next().is_none_or(|(line, _)| line != HEADER) {
         return Err(format!("it is not an intent file, which begins with `{HEADER}`"));
@@ -55,13 +47,8 @@ fn parse(bytes: &[u8]) -> Result<SignedIntent, String> {
     let encoded = line.strip_prefix("intent ").and_then(|digits| hex::decode(digits).ok());
     let encoded = encoded.ok_or_else(|| format!("line {number} is not `intent` followed by hex digits"))?;
     let signed = SignedIntent::decode(&encoded).map_err(|error| format!("line {number} is damaged: {error}"))?;
-    signed
-        .intent
-        .check()
-        .map_err(|error| format!("line {number}: {error}"))?;
-    lines.next().map_or(Ok(signed), |(_, number)| {
-        Err(format!("line {number} follows the end of the intent"))
-    })
+    signed.intent.check().map_err(|error| format!("line {number}: {error}"))?;
+    lines.next().map_or(Ok(signed), |(_, number)| Err(format!("line {number} follows the end of the intent")))
 }
 
 #[cfg(test)]
@@ -77,21 +64,9 @@ mod tests {
 
     fn sample() -> SignedIntent {
         let (key, network) = (SecretKey::from_seed([1; 32]), NetworkId(Hash::ZERO));
-        let operations = vec![Operation::Delete {
-            namespace: Namespace::new("a").unwrap(),
-            key: vec![1],
-        }];
-        let legs = vec![Leg {
-            network,
-            signer: key.public(),
-            operations,
-        }];
-        let mut signed = SignedIntent::new(Intent {
-            nonce: [2; 16],
-            deadline: TimeMs(3),
-            home: network,
-            legs,
-        });
+        let operations = vec![Operation::Delete { namespace: Namespace::new("a").unwrap(), key: vec![1] }];
+        let legs = vec![Leg { network, signer: key.public(), operations }];
+        let mut signed = SignedIntent::new(Intent { nonce: [2; 16], deadline: TimeMs(3), home: network, legs });
         assert!(signed.sign(&key));
         signed
     }

@@ -59,12 +59,7 @@ impl New {
         if self.deadline.is_zero() || self.deadline > Duration::from_millis(MAX_INTENT_LIFETIME_MS) {
             return Err(CliError::usage("--deadline must be more than zero and at most 24h"));
         }
-        let named = self
-            .legs
-            .iter()
-            .step_by(3)
-            .chain(self.consents.iter().step_by(2))
-            .chain(&self.home);
+        let named = self.legs.iter().step_by(3).chain(self.consents.iter().step_by(2)).chain(&self.home);
         let paths = Vec::from_iter(named.map(PathBuf::from).filter(|path| is_ledger(global, path)));
         let mut global = global.clone();
         global.network = global.network.or_else(|| paths.first().cloned());
@@ -75,9 +70,7 @@ impl New {
             file::write(&self.file, &signed, &text, false)?;
             let name = self.file.display();
             output.done(&json, text, format!("the intent was written to {name}"))?;
-            output.note(format_args!(
-                "written to {name}; each signer now runs `quipu intent sign` on it"
-            ));
+            output.note(format_args!("written to {name}; each signer now runs `quipu intent sign` on it"));
             Ok(())
         })
     }
@@ -89,21 +82,14 @@ impl New {
             let ledger = resolve(ledgers, global, ledger).await?;
             let session = Session::of_ledger(&ledger, global);
             let mut context = online_context(&session).await?;
-            let (signer, membership) = (
-                member_key(&ledger, &context.membership, member)?,
-                context.membership.clone(),
-            );
+            let (signer, membership) = (member_key(&ledger, &context.membership, member)?, context.membership.clone());
             context.sender = signer;
             let operations = match file {
                 Some(file) => self.operations(&ledger, context, Path::new(file)).await?,
                 None => Vec::new(),
             };
             let network = ledger.network();
-            legs.push(Leg {
-                network,
-                signer,
-                operations,
-            });
+            legs.push(Leg { network, signer, operations });
             involved.push((ledger, membership));
         }
         let home = match (&self.home, involved.first()) {
@@ -118,23 +104,16 @@ impl New {
             legs,
         };
         if !intent.is_local() {
-            involved
-                .iter()
-                .try_for_each(|(ledger, membership)| add_consents(&mut intent, ledger, membership))?;
+            involved.iter().try_for_each(|(ledger, membership)| add_consents(&mut intent, ledger, membership))?;
         }
         declare_reads(ledgers, &mut intent, &involved, output).await?;
-        intent
-            .check()
-            .map_err(|error| CliError::usage(error).hint("nothing was written"))?;
+        intent.check().map_err(|error| CliError::usage(error).hint("nothing was written"))?;
         warn_of_missing_links(ledgers, &intent, output).await?;
         for (leg, number) in intent.legs.iter().zip(1_u8..) {
             let mut memberships = involved.iter().filter(|(ledger, _)| ledger.network() == leg.network);
             if let Some(member) = memberships.find_map(|(_, membership)| membership.member(&leg.signer)) {
                 let (name, ledger) = (escape_inline(member.name.as_bytes()), ledgers.name(leg.network));
-                output.note(format_args!(
-                    "leg {number} is signed by {name} of {ledger}, with the key {}",
-                    leg.signer
-                ));
+                output.note(format_args!("leg {number} is signed by {name} of {ledger}, with the key {}", leg.signer));
             }
         }
         Ok(intent)
@@ -220,24 +199,15 @@ fn is_ledger(global: &GlobalArgs, path: &Path) -> bool {
 /// The ledger at a path, or else the one with this name or id.
 async fn resolve(ledgers: &Ledgers, global: &GlobalArgs, text: &str) -> Result<Ledger, CliError> {
     if is_ledger(global, Path::new(text)) {
-        return Ok(ledgers
-            .get(genesis_of(&global.for_ledger(Path::new(text)))?.network_id())
-            .await?);
+        return Ok(ledgers.get(genesis_of(&global.for_ledger(Path::new(text)))?.network_id()).await?);
     }
     find_ledger(ledgers, text).await
 }
 
 fn member_key(ledger: &Ledger, membership: &Membership, text: &str) -> Result<PublicKey, CliError> {
-    let found = membership
-        .members
-        .iter()
-        .find(|member| member.name == text || Some(member.key) == parse_public(text));
+    let found = membership.members.iter().find(|member| member.name == text || Some(member.key) == parse_public(text));
     found.map(|member| member.key).ok_or_else(|| {
-        let text = format!(
-            "ledger '{}' has no member '{}'",
-            ledger.name,
-            escape_inline(text.as_bytes())
-        );
+        let text = format!("ledger '{}' has no member '{}'", ledger.name, escape_inline(text.as_bytes()));
         CliError::not_found(text).hint("`quipu member list` shows its members")
     })
 }
@@ -246,38 +216,27 @@ fn member_key(ledger: &Ledger, membership: &Membership, text: &str) -> Result<Pu
 fn add_consents(intent: &mut Intent, ledger: &Ledger, membership: &Membership) -> Result<(), CliError> {
     let network = ledger.network();
     let operations = Vec::from_iter(intent.operations_on(network).cloned());
-    let owners = instructions_in(&operations)
-        .into_iter()
-        .flat_map(|found| match found.instruction.action {
-            AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } | AssetAction::Post { payment, .. } => {
-                vec![payment.from.owner, payment.to.owner]
-            }
-            AssetAction::Void { from, .. } => vec![from.owner],
-            _ => Vec::new(),
-        });
+    let owners = instructions_in(&operations).into_iter().flat_map(|found| match found.instruction.action {
+        AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } | AssetAction::Post { payment, .. } => {
+            vec![payment.from.owner, payment.to.owner]
+        }
+        AssetAction::Void { from, .. } => vec![from.owner],
+        _ => Vec::new(),
+    });
     for owner in owners {
-        let acting = Vec::from_iter(
-            membership
-                .members
-                .iter()
-                .filter(|member| owner.is_represented_by(member)),
-        );
+        let acting = Vec::from_iter(membership.members.iter().filter(|member| owner.is_represented_by(member)));
         match (&owner, acting.as_slice()) {
             _ if acting.iter().any(|member| intent.signers().contains(&member.key)) => {}
             (_, []) => {
                 let text = format!("ledger '{}' has no member who acts for {owner}", ledger.name);
                 return Err(CliError::not_found(text).hint("check the name with `quipu member list`"));
             }
-            (Owner::Member(_), [member]) => intent.legs.push(Leg {
-                network,
-                signer: member.key,
-                operations: Vec::new(),
-            }),
+            (Owner::Member(_), [member]) => {
+                intent.legs.push(Leg { network, signer: member.key, operations: Vec::new() })
+            }
             _ => {
-                let text = format!(
-                    "the intent would lock an account of {owner} on '{}', who must sign it",
-                    ledger.name
-                );
+                let text =
+                    format!("the intent would lock an account of {owner} on '{}', who must sign it", ledger.name);
                 return Err(
                     CliError::usage(text).hint("name a member who acts for that owner with --consent LEDGER MEMBER")
                 );

@@ -65,12 +65,10 @@ impl Send {
             let result = run.run(phase, timeout).await.map_err(CliError::from);
             let mut saved = Ok(None);
             if let Some(decision) = run.progress().decision {
-                saved = fetch_receipt(ledgers, intent, decision, global)
-                    .await
-                    .and_then(|(id, bytes)| {
-                        crate::output::atomic_file::write(&path, &bytes)?;
-                        Ok(Some((id, &path)))
-                    });
+                saved = fetch_receipt(ledgers, intent, decision, global).await.and_then(|(id, bytes)| {
+                    crate::output::atomic_file::write(&path, &bytes)?;
+                    Ok(Some((id, &path)))
+                });
             }
             let mut rules = RefusingRules::new();
             for (network, status) in &run.progress().statuses {
@@ -91,8 +89,7 @@ impl Send {
         for path in &self.files {
             let mut copy = file::read(path)?;
             let (signers, invalid) = (copy.intent.signers(), copy.missing_signers());
-            copy.signatures
-                .retain(|(key, _)| signers.contains(key) && !invalid.contains(key));
+            copy.signatures.retain(|(key, _)| signers.contains(key) && !invalid.contains(key));
             let first = merged.get_or_insert_with(|| SignedIntent::new(copy.intent.clone()));
             if first.intent != copy.intent {
                 let text = format!("{} has another intent than the file before it", path.display());
@@ -118,11 +115,7 @@ impl Send {
 
     fn receipt_path(&self) -> Result<PathBuf, CliError> {
         let default = || self.files.first().map(|file| file.with_extension("receipt"));
-        let path = self
-            .out
-            .clone()
-            .or_else(default)
-            .filter(|path| !self.files.contains(path));
+        let path = self.out.clone().or_else(default).filter(|path| !self.files.contains(path));
         path.ok_or_else(|| {
             CliError::usage("the receipt would replace the intent file").hint("name another file with --out")
         })
@@ -138,21 +131,13 @@ fn describe(
 ) -> (Value, String) {
     let (id, progress, home) = (intent.id(), run.progress(), ledgers.name(intent.home));
     let rows = intent.ledgers().into_iter().map(|network| {
-        status_row(
-            network,
-            &ledgers.name(network),
-            progress.statuses.get(&network),
-            rules.get(&network),
-        )
+        status_row(network, &ledgers.name(network), progress.statuses.get(&network), rules.get(&network))
     });
     let (rows, mut lines): (Vec<Value>, Vec<String>) = rows.unzip();
     lines.sort();
-    lines.extend(receipt.map(|(_, path)| {
-        format!(
-            "receipt       {}, which verifies with the genesis of {home}",
-            path.display()
-        )
-    }));
+    lines.extend(
+        receipt.map(|(_, path)| format!("receipt       {}, which verifies with the genesis of {home}", path.display())),
+    );
     let decision = progress.decision.map(Decision::name);
     let json = json!({
         "id": id.to_string(),
@@ -162,14 +147,7 @@ fn describe(
         "transaction": receipt.map(|(id, _)| id.to_string()),
         "receipt": receipt.map(|(_, path)| path.display().to_string()),
     });
-    (
-        json,
-        format!(
-            "intent        {id}\ndecision      {}\n{}",
-            decision.unwrap_or("none is known"),
-            lines.join("\n")
-        ),
-    )
+    (json, format!("intent        {id}\ndecision      {}\n{}", decision.unwrap_or("none is known"), lines.join("\n")))
 }
 
 fn require_not_aborted(
@@ -181,9 +159,7 @@ fn require_not_aborted(
     let rule = run.refusal().and_then(|(network, _)| rules.get(&network));
     let (cause, detail) = match (run.refusal(), run.progress().decision) {
         (Some((network, detail)), _) => {
-            let cause = detail
-                .map(|detail| format!(": {}", cause_text(detail, rule)))
-                .unwrap_or_default();
+            let cause = detail.map(|detail| format!(": {}", cause_text(detail, rule))).unwrap_or_default();
             (format!("ledger '{}' refused it{cause}", ledgers.name(network)), detail)
         }
         (None, Some(Decision::Abort)) => (Detail::IntentExpired.to_string(), Some(Detail::IntentExpired)),
@@ -208,16 +184,12 @@ async fn fetch_receipt(
         let text = format!("ledger '{}' sent no valid receipt of its decision", home.name);
         CliError::verification("false_receipt", text)
     };
-    let (session, id) = (
-        Session::of_ledger(&home, global),
-        home.deciding_transaction(intent.id()).await?.ok_or_else(invalid)?,
-    );
+    let (session, id) =
+        (Session::of_ledger(&home, global), home.deciding_transaction(intent.id()).await?.ok_or_else(invalid)?);
     session.require_certificates()?;
     let bytes = request_receipt(&session, (id, false, None), home.timeout, "the decision", None).await?;
     let receipt = Receipt::decode(&bytes).map_err(|_| invalid())?;
-    let proven = receipt
-        .verify(&home.genesis.block(), &VerifyPolicy::default())
-        .map_err(|_| invalid())?;
+    let proven = receipt.verify(&home.genesis.block(), &VerifyPolicy::default()).map_err(|_| invalid())?;
     let step = Step::of(&proven.transaction.body().operations).filter(|_| proven.outcome == Outcome::Applied);
     let is_decision = step.is_some_and(|step| step.intent() == Some(intent) && step.decision() == Some(decision));
     is_decision.then_some((id, bytes)).ok_or_else(invalid)

@@ -72,9 +72,7 @@ pub(super) fn status_row(
     status: Option<&Option<IntentStatus>>,
     rule: Option<&RuleRefusal>,
 ) -> (Value, String) {
-    let word = status.map_or("unreachable", |status| {
-        status.as_ref().map_or("not_prepared", IntentStatus::name)
-    });
+    let word = status.map_or("unreachable", |status| status.as_ref().map_or("not_prepared", IntentStatus::name));
     let code = match status {
         Some(Some(IntentStatus::Refused(code))) => Some(code),
         _ => None,
@@ -86,11 +84,7 @@ pub(super) fn status_row(
     let json = json!({"name": name, "network": network.to_string(), "status": word, "detail": code.map(quipu_ledger::policy::Name::as_str)});
     (
         with_detail(json, rule.map(|_| Detail::RuleFailed), rule),
-        format!(
-            "ledger        {name}: {}{}",
-            word.replace('_', " "),
-            cause.unwrap_or_default()
-        ),
+        format!("ledger        {name}: {}{}", word.replace('_', " "), cause.unwrap_or_default()),
     )
 }
 
@@ -185,10 +179,7 @@ impl Found {
                 home
             }
         };
-        let decided = async { ledgers.get(home).await?.decision(id).await }
-            .await
-            .ok()
-            .flatten();
+        let decided = async { ledgers.get(home).await?.decision(id).await }.await.ok().flatten();
         networks.extend(signed.iter().flat_map(|signed| signed.intent.ledgers()));
         networks.extend(decided.iter().flat_map(|record| &record.ledgers));
         let read = async |network| {
@@ -197,11 +188,7 @@ impl Found {
         };
         let statuses = BTreeMap::from_iter(join_all(BTreeSet::from_iter(networks).into_iter().map(read)).await);
         let decision = decided.map(|record| record.decision);
-        Ok(Self {
-            signed,
-            decision,
-            statuses,
-        })
+        Ok(Self { signed, decision, statuses })
     }
 }
 
@@ -250,9 +237,7 @@ impl List {
             if !is_sharded {
                 let own = ledgers.first();
                 if let Some(name) = Rings::read(own, own.timeout).await?.shard_name(own) {
-                    output.warn(format_args!(
-                        "'{name}' is one shard of several, and the others are not listed"
-                    ));
+                    output.warn(format_args!("'{name}' is one shard of several, and the others are not listed"));
                 }
             }
             let text = match (lines.is_empty(), &failure) {
@@ -276,17 +261,9 @@ async fn list_open(ledgers: &Ledgers, own: &Ledger, names_shard: bool) -> Result
         let governance = own.governance().await?;
         let locks = intent.locked_keys(own.network(), &|namespace| governance.policy(namespace));
         let (id, home, deadline) = (intent.id(), ledgers.name(intent.home), time_text(intent.deadline));
-        lines.push(format!(
-            "{id}  home {home}  prepared in block {height}{place}  deadline {deadline}"
-        ));
-        lines.extend(
-            locks
-                .iter()
-                .map(|key| format!("  locks {} in {}", escape_inline(key.key()), key.namespace())),
-        );
-        let locks = locks
-            .iter()
-            .map(|key| json!({"namespace": key.namespace(), "key": bytes_json(key.key())}));
+        lines.push(format!("{id}  home {home}  prepared in block {height}{place}  deadline {deadline}"));
+        lines.extend(locks.iter().map(|key| format!("  locks {} in {}", escape_inline(key.key()), key.namespace())));
+        let locks = locks.iter().map(|key| json!({"namespace": key.namespace(), "key": bytes_json(key.key())}));
         let fields = [("prepared", json!(height.to_string())), ("locks", locks.collect())];
         intents.push(with_shard(with_fields(intent_json(&intent, None), fields), shard));
     }

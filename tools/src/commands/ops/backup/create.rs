@@ -80,27 +80,19 @@ async fn await_backup(node: &Reader, output: Output) -> Result<BackupState, CliE
 fn find_node_slot(membership: &Membership, name: &str) -> Result<Slot, CliError> {
     let mut nodes = membership.nodes.iter();
     let node = nodes.find(|node| node.name == name);
-    node.map(|node| node.slot)
-        .ok_or_else(|| CliError::usage(format!("there is no node '{name}' in this network")))
+    node.map(|node| node.slot).ok_or_else(|| CliError::usage(format!("there is no node '{name}' in this network")))
 }
 
 /// Chooses a reachable node of the administrator's organisation. Prefers a follower, because the leader has the highest
 /// load.
 async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, CliError> {
     let is_administered = |name: &str| {
-        membership
-            .organisations
-            .iter()
-            .any(|organisation| organisation.name == name && organisation.key == *key)
+        membership.organisations.iter().any(|organisation| organisation.name == name && organisation.key == *key)
     };
     // If the key administers no node, try them all: the node then reports the authorisation error.
     let try_all = !membership.nodes.iter().any(|node| is_administered(&node.organisation));
     let mut fallback = Err(CliError::usage("this network has no nodes"));
-    for node in membership
-        .nodes
-        .iter()
-        .filter(|node| try_all || is_administered(&node.organisation))
-    {
+    for node in membership.nodes.iter().filter(|node| try_all || is_administered(&node.organisation)) {
         match client.reader(NODE_PROBE_TIMEOUT).node(node.slot).status().await {
             Ok(status) if status.leader != Some(node.slot) => return Ok(node.slot),
             Err(ReadError::Client(error)) => fallback = fallback.map_err(|_| error.into()),
@@ -111,15 +103,7 @@ async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) 
 }
 
 fn print_backup(state: &BackupState, output: Output) -> Result<(), CliError> {
-    let BackupState::Made {
-        dir,
-        tip,
-        executed,
-        certified,
-        files,
-        bytes,
-    } = state
-    else {
+    let BackupState::Made { dir, tip, executed, certified, files, bytes } = state else {
         return Ok(());
     };
     let json = json!({

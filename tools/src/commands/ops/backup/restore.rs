@@ -47,21 +47,13 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
-        let listen = self
-            .listen
-            .or_else(|| default_listen_address(&self.address))
-            .ok_or_else(|| {
-                CliError::usage(format!("--address {}: the port is missing", self.address))
-                    .hint("give HOST:PORT, for example node1.example.org:7400")
-            })?;
+        let listen = self.listen.or_else(|| default_listen_address(&self.address)).ok_or_else(|| {
+            CliError::usage(format!("--address {}: the port is missing", self.address))
+                .hint("give HOST:PORT, for example node1.example.org:7400")
+        })?;
         let name = match &self.name {
             Some(name) => name.clone(),
-            None => {
-                BackupManifest::read(&self.backup)
-                    .map_err(RestoreError::from)
-                    .map_err(restore_error)?
-                    .node
-            }
+            None => BackupManifest::read(&self.backup).map_err(RestoreError::from).map_err(restore_error)?.node,
         };
         let config = self.config(listen).map_err(|error| {
             CliError::general("config", error)

@@ -108,10 +108,7 @@ fn last_block(
     if let Some(gap) = listing.gaps.first() {
         return Err(gap.clone().into());
     }
-    listing
-        .last()
-        .map(|last| opened.segment(last)?.block(last).map(|_| last))
-        .transpose()
+    listing.last().map(|last| opened.segment(last)?.block(last).map(|_| last)).transpose()
 }
 
 /// The height below which a stopped node has pruned. The store check reports a store that does not open.

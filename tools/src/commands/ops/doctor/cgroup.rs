@@ -14,9 +14,7 @@ pub(super) fn memory_limit(process: &Process) -> Option<u64> {
 }
 
 fn lowest_limit(groups: &[ProcessCGroup], mounts: &[MountInfo]) -> Option<u64> {
-    let limits = groups
-        .iter()
-        .flat_map(|group| mounts.iter().filter_map(|mount| limit_in(group, mount)));
+    let limits = groups.iter().flat_map(|group| mounts.iter().filter_map(|mount| limit_in(group, mount)));
     limits.min()
 }
 
@@ -38,8 +36,7 @@ fn limit_in(group: &ProcessCGroup, mount: &MountInfo) -> Option<u64> {
 }
 
 fn parse(text: &str) -> Option<u64> {
-    text.lines()
-        .find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse().ok())
+    text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse().ok())
 }
 
 #[cfg(test)]
@@ -80,11 +77,7 @@ mod tests {
             ("a/memory.limit_in_bytes", "9223372036854771712"),
             ("b/memory.stat", "cache 1\nhierarchical_memory_limit 600"),
         ];
-        let groups = [
-            "5:cpu:/pod/b\n4:memory:/pod/a\n0::/",
-            "4:memory:/pod/b",
-            "4:memory:/other",
-        ];
+        let groups = ["5:cpu:/pod/b\n4:memory:/pod/a\n0::/", "4:memory:/pod/b", "4:memory:/other"];
         let found = groups.map(|groups| limit(groups, ("/pod", "cgroup"), &v1));
         assert_eq!(found, [Some(800), Some(600), None]);
     }

@@ -66,18 +66,15 @@ fn check_store(prepared: &PreparedNode, data: &Path, running: bool) -> Diagnosis
         return Diagnosis::passed(CHECK, "in use by the running node");
     }
     let scratch = tempfile::tempdir();
-    let opened = scratch
-        .as_ref()
-        .map(|scratch| Store::open_read_only(data, scratch.path()));
+    let opened = scratch.as_ref().map(|scratch| Store::open_read_only(data, scratch.path()));
     match opened {
         Ok(Ok(store)) => {
             let detail = format!("ends with block {}; the node is stopped", store.tip().height);
             match index_space::check(prepared, &store).map(|bytes| bytes.div_ceil(1 << 20)) {
                 Ok(0) => Diagnosis::passed(CHECK, detail),
-                Ok(mib) => Diagnosis::passed(
-                    CHECK,
-                    format!("{detail}, and needs about {mib} MiB to build its key index"),
-                ),
+                Ok(mib) => {
+                    Diagnosis::passed(CHECK, format!("{detail}, and needs about {mib} MiB to build its key index"))
+                }
                 Err(error) => Diagnosis::failed(CHECK, error.to_string(), "make room before you start the node"),
             }
         }

@@ -85,10 +85,7 @@ fn check_open_files(process: &str, limit: Option<u64>) -> Diagnosis {
             format!("{process} may open {limit} files; a node should be allowed {RECOMMENDED_OPEN_FILES}"),
             "the packaged systemd unit sets the limit; otherwise raise it with `ulimit -Hn` or in limits.conf",
         ),
-        _ => Diagnosis::passed(
-            CHECK,
-            format!("{process} may open at least {RECOMMENDED_OPEN_FILES} files"),
-        ),
+        _ => Diagnosis::passed(CHECK, format!("{process} may open at least {RECOMMENDED_OPEN_FILES} files")),
     }
 }
 

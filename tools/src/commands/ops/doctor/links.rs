@@ -10,9 +10,7 @@ use crate::rpc::connectivity::Connectivity;
 const OPEN_PORTS: &str = "open the nodes' UDP ports to each other in both directions";
 
 pub(super) fn run_checks(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> impl Iterator<Item = Diagnosis> {
-    [check_links(network, voters, rule), check_engines(network)]
-        .into_iter()
-        .flatten()
+    [check_links(network, voters, rule), check_engines(network)].into_iter().flatten()
 }
 
 fn check_links(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> Option<Diagnosis> {
@@ -21,19 +19,12 @@ fn check_links(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> Opt
     let (is_bft, has_quorum) = (rule == QuorumRule::Byzantine, network.may_reach_quorum(voters, rule));
     if cuts.is_empty() && is_bft && !has_quorum {
         let detail = format!("{summary}, but a quorum is {} voters", rule.size(voters.len()));
-        return Some(Diagnosis::warning(
-            CHECK,
-            detail,
-            "start the other voters; nothing is committed until then",
-        ));
+        return Some(Diagnosis::warning(CHECK, detail, "start the other voters; nothing is committed until then"));
     }
     if cuts.is_empty() {
         return Some(Diagnosis::passed(CHECK, summary));
     }
-    let has_raft = network
-        .engines()
-        .iter()
-        .any(|(engine, _)| *engine == OrderingEngine::Raft);
+    let has_raft = network.engines().iter().any(|(engine, _)| *engine == OrderingEngine::Raft);
     let outlook = if is_bft && has_quorum {
         "the BFT engine needs two thirds of the voters to reach each other, and cut links can make its leader change often"
     } else if is_bft {
@@ -56,9 +47,7 @@ fn check_engines(network: &Connectivity) -> Option<Diagnosis> {
         [] => None,
         [(engine, _)] => Some(Diagnosis::passed(CHECK, engine.name())),
         mixed => {
-            let groups = mixed
-                .iter()
-                .map(|(engine, names)| format!("{engine} on {}", names.join(", ")));
+            let groups = mixed.iter().map(|(engine, names)| format!("{engine} on {}", names.join(", ")));
             let advice = "this is safe, but Paxos copes with cut links best once every node runs it; set the same \
                           engine in each node.toml, and restart the nodes one at a time";
             Some(Diagnosis::warning(CHECK, Vec::from_iter(groups).join("; "), advice))
@@ -75,11 +64,7 @@ mod tests {
     #[test]
     fn paxos_is_suggested_only_if_it_would_help() {
         let check = |engine, works: fn(u32, u32) -> bool| {
-            let rule = if engine == OrderingEngine::Bft {
-                QuorumRule::Byzantine
-            } else {
-                QuorumRule::Majority
-            };
+            let rule = if engine == OrderingEngine::Bft { QuorumRule::Byzantine } else { QuorumRule::Majority };
             check_links(&network(5, engine, works), &[1, 2, 3, 4, 5].map(Slot), rule).unwrap()
         };
         assert_eq!(check(OrderingEngine::Raft, |_, _| true).status, DiagnosisStatus::Passed);

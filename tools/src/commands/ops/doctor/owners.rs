@@ -37,11 +37,7 @@ pub(super) fn run_check(dir: &Path, node: Option<&PreparedNode>, running: bool) 
     let data = dir.join(DATA_DIR);
     // A volume may belong to another user than the node's, so the files of the store are considered too.
     let marks = [dir.to_owned(), data.join(INCARNATION_FILE), data.join("CURRENT")];
-    let owners = marks.map(|path| {
-        fs::metadata(path)
-            .map(|file| (file.uid(), file.gid()))
-            .unwrap_or_default()
-    });
+    let owners = marks.map(|path| fs::metadata(path).map(|file| (file.uid(), file.gid())).unwrap_or_default());
     let files = needed_files(dir, node);
     let closed_to = |(user, group): (u32, u32)| {
         let closed = files.iter().filter(|needed| !needed.is_open_to(user, group));
@@ -62,14 +58,9 @@ pub(super) fn run_check(dir: &Path, node: Option<&PreparedNode>, running: bool) 
     );
     // The slashes make `chown` follow a symbolic link.
     let backups = node.map(|node| dir.join(&node.config.backup.dir));
-    let trees = [dir.to_owned(), data]
-        .into_iter()
-        .chain(backups.filter(|backups| backups.exists()));
+    let trees = [dir.to_owned(), data].into_iter().chain(backups.filter(|backups| backups.exists()));
     let trees: Vec<String> = trees.map(|tree| tree.join("").display().to_string()).collect();
-    let advice = format!(
-        "run the node only as user {user}, after: chown -R {user} {}",
-        trees.join(" ")
-    );
+    let advice = format!("run the node only as user {user}, after: chown -R {user} {}", trees.join(" "));
     if running && matches!(owners, [_, (0, _), (0, _)]) {
         // Root has run this node from its first start, and can go on.
         return Diagnosis::warning(CHECK, detail, advice);
@@ -80,9 +71,7 @@ pub(super) fn run_check(dir: &Path, node: Option<&PreparedNode>, running: bool) 
 /// A backup hard-links the store's files, for which Linux demands write access to them.
 fn needed_files(dir: &Path, node: Option<&PreparedNode>) -> Vec<Needed> {
     let entries = fs::read_dir(dir.join(DATA_DIR)).into_iter().flatten().flatten();
-    let store = entries
-        .map(|entry| entry.path())
-        .filter(|path| !path.ends_with("lost+found"));
+    let store = entries.map(|entry| entry.path()).filter(|path| !path.ends_with("lost+found"));
     let written = [DATA_DIR, LOCK_FILE, WATERMARK_FILE]
         .map(|name| dir.join(name))
         .into_iter()

@@ -65,32 +65,21 @@ pub(super) fn run_checks(
         };
         let probes = join_all(membership.nodes.iter().map(|node| probe_node(&client, node))).await;
         let is_reachable = probes.iter().any(|probe| probe.result.is_ok());
-        let chain_time = if is_reachable {
-            bootstrap_client.chain_time(REQUEST_TIMEOUT).await
-        } else {
-            None
-        };
+        let chain_time = if is_reachable { bootstrap_client.chain_time(REQUEST_TIMEOUT).await } else { None };
         client.close().await;
         bootstrap_client.close().await;
         Ok((probes, chain_time, Tolerance::of(&membership, rule)))
     })?;
-    let reports = probes
-        .iter()
-        .map(|it| (it.node.slot, it.node.name.as_str(), it.links.as_ref()));
+    let reports = probes.iter().map(|it| (it.node.slot, it.node.name.as_str(), it.links.as_ref()));
     let connectivity = Connectivity::new(&Vec::from_iter(reports));
     let voters = probes.iter().filter(|probe| probe.node.role == NodeRole::Voter);
     let voters: Vec<_> = voters.map(|probe| probe.node.slot).collect();
-    let (own, others): (Vec<NodeProbe>, Vec<NodeProbe>) = probes
-        .into_iter()
-        .partition(|probe| probe.node.incarnation == prepared.incarnation);
+    let (own, others): (Vec<NodeProbe>, Vec<NodeProbe>) =
+        probes.into_iter().partition(|probe| probe.node.incarnation == prepared.incarnation);
     let mut diagnoses: Vec<Diagnosis> = own.iter().map(|own| check_local_node(own, running, rule)).collect();
     if own.is_empty() {
         let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
-        diagnoses.push(Diagnosis::warning(
-            "membership",
-            "the network does not list this node",
-            advice,
-        ));
+        diagnoses.push(Diagnosis::warning("membership", "the network does not list this node", advice));
     }
     diagnoses.extend(others.iter().map(check_peer));
     if !others.is_empty() {
@@ -108,12 +97,7 @@ pub(super) fn run_checks(
         None => Diagnosis::passed("trust", tolerance.to_string()),
     });
     if own.iter().chain(&others).any(|probe| probe.result.is_ok()) {
-        diagnoses.extend(shards::check_node(
-            &prepared.dir,
-            (&prepared.genesis, key, contacts),
-            global,
-            identity,
-        )?);
+        diagnoses.extend(shards::check_node(&prepared.dir, (&prepared.genesis, key, contacts), global, identity)?);
     }
     Ok(diagnoses)
 }
@@ -144,11 +128,9 @@ fn ahead_ms(sent_at_ms: u64, round_trip: Duration, metrics: &NodeMetrics) -> Opt
 fn check_local_node(probe: &NodeProbe, running: bool, rule: QuorumRule) -> Diagnosis {
     const CHECK: &str = "this node";
     match &probe.result {
-        Ok((status, ..)) if status.disk.full => Diagnosis::failed(
-            CHECK,
-            "is running, but accepts no blocks: its disk is full",
-            "free up space on its disk",
-        ),
+        Ok((status, ..)) if status.disk.full => {
+            Diagnosis::failed(CHECK, "is running, but accepts no blocks: its disk is full", "free up space on its disk")
+        }
         Ok((status, ..)) if rule == QuorumRule::Byzantine && status.role == "recovering" => Diagnosis::failed(
             CHECK,
             "has lost writes, and signs nothing until the other voters have committed a block",
@@ -162,28 +144,19 @@ fn check_local_node(probe: &NodeProbe, running: bool, rule: QuorumRule) -> Diagn
                 return Diagnosis::warning(CHECK, text, "wait; if the numbers do not advance, check its log");
             }
             let advice = "a majority of the voters (with BFT, two thirds) must be running and able to reach each other";
-            Diagnosis::failed(
-                CHECK,
-                format!("is running as {}, but knows no leader", status.role),
-                advice,
-            )
+            Diagnosis::failed(CHECK, format!("is running as {}, but knows no leader", status.role), advice)
         }
         Ok((status, ..)) => {
-            let text = format!(
-                "{} runs as {}, executed to block {}",
-                status.name, status.role, status.executed.height
-            );
+            let text = format!("{} runs as {}, executed to block {}", status.name, status.role, status.executed.height);
             Diagnosis::passed(CHECK, text)
         }
         Err(error) if running => {
             let text = format!("is running, but does not respond at {}: {error}", probe.node.address);
             Diagnosis::failed(CHECK, text, "check its log; the other nodes also use this UDP address")
         }
-        Err(_) => Diagnosis::warning(
-            CHECK,
-            "is not running",
-            "start it: systemctl start quipu-node, or quipu-node run",
-        ),
+        Err(_) => {
+            Diagnosis::warning(CHECK, "is not running", "start it: systemctl start quipu-node, or quipu-node run")
+        }
     }
 }
 
@@ -192,20 +165,12 @@ fn check_peer(probe: &NodeProbe) -> Diagnosis {
     let Node { name, address, .. } = &probe.node;
     match &probe.result {
         Ok((status, round_trip, _)) => {
-            let text = format!(
-                "{name} at {address}: {}, {:.1} ms away",
-                status.role,
-                round_trip.as_secs_f64() * 1e3
-            );
+            let text = format!("{name} at {address}: {}, {:.1} ms away", status.role, round_trip.as_secs_f64() * 1e3);
             Diagnosis::passed(CHECK, text)
         }
         Err(ReadError::Client(ClientError::Refused { code, .. })) => {
             let advice = "this node's key is not in the network's membership; see `quipu node list`";
-            Diagnosis::failed(
-                CHECK,
-                format!("{name} at {address} refuses this node: {}", code.meaning()),
-                advice,
-            )
+            Diagnosis::failed(CHECK, format!("{name} at {address} refuses this node: {}", code.meaning()), advice)
         }
         Err(error) => {
             let advice = "check that it is running, that its name resolves here, and that its UDP port is open in both \
@@ -257,9 +222,7 @@ fn check_versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> Option
         names.entry(version).or_default().push(name);
     }
     (names.len() > 1).then(|| {
-        let groups = names
-            .iter()
-            .map(|(version, names)| format!("{} ({})", version.escape_debug(), names.join(", ")));
+        let groups = names.iter().map(|(version, names)| format!("{} ({})", version.escape_debug(), names.join(", ")));
         let text = format!("the nodes run {}", Vec::from_iter(groups).join(" and "));
         Diagnosis::warning("versions", text, "finish the rolling upgrade; see docs/upgrading.md")
     })

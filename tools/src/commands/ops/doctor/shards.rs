@@ -37,10 +37,7 @@ pub(super) fn check_development_network(
         }
     }
     let advice = "run `quipu doctor` with each node's directory";
-    Ok(found?
-        .into_iter()
-        .chain([Diagnosis::warning("nodes", "not checked", advice)])
-        .collect())
+    Ok(found?.into_iter().chain([Diagnosis::warning("nodes", "not checked", advice)]).collect())
 }
 
 /// Compares the ledger of the node in `dir` with its fellow shards. Finds nothing if it is not a shard or does not
@@ -58,9 +55,7 @@ pub(super) fn check_node(
             return Ok(Vec::new());
         }
         let compared = async { compare(&session, &member_keys(global, identity, &dir.join(".."))?).await };
-        Ok(compared
-            .await
-            .unwrap_or_else(|error| vec![Diagnosis::warning(CHECK, error.message, error.hint)]))
+        Ok(compared.await.unwrap_or_else(|error| vec![Diagnosis::warning(CHECK, error.message, error.hint)]))
     })
 }
 
@@ -71,10 +66,7 @@ fn member_keys(global: &GlobalArgs, identity: &IdentityArgs, dir: &Path) -> Resu
         return Ok(vec![load_signer(global, file)?]);
     }
     let files = [ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE].map(|name| dir.join(name));
-    let files = files
-        .iter()
-        .rev()
-        .filter(|file| file.is_file() && dir.join(GENESIS_FILE).is_file());
+    let files = files.iter().rev().filter(|file| file.is_file() && dir.join(GENESIS_FILE).is_file());
     files.map(|file| load_signer(global, file)).collect()
 }
 
@@ -84,9 +76,7 @@ async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError>
         let (name, ledger) = (&shard.name, shard.session.unnamed_ledger(TIMEOUT));
         for namespace in shard.parts.keys() {
             if let count @ 1.. = ledger.buckets_to_discard(namespace).await?.len() {
-                lines.push(format!(
-                    "{name} may have stale keys in {count} given-up buckets of {namespace}"
-                ));
+                lines.push(format!("{name} may have stale keys in {count} given-up buckets of {namespace}"));
             }
         }
     }
@@ -100,11 +90,7 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
         return Ok(Vec::new());
     };
     let findings = [
-        (
-            Failed,
-            agreement::access(&shards),
-            "repeat the governance command that reached only some shards",
-        ),
+        (Failed, agreement::access(&shards), "repeat the governance command that reached only some shards"),
         (
             Failed,
             agreement::rings(&shards),
@@ -116,36 +102,17 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
             "unless buckets are moving now, a shard was restored from before a move; rebuild it from a newer copy, \
              or end a double claim with `quipu shard give-up`",
         ),
-        (
-            Warning,
-            unfinished_discards(&shards).await?,
-            "repeat `quipu shard give-up`",
-        ),
-        (
-            Warning,
-            agreement::administration(&shards),
-            "unless this is intended, repeat the governance command",
-        ),
-        (
-            Warning,
-            agreement::engines(&shards).await,
-            "unless this is intended, set the same engine in each node.toml",
-        ),
-        (
-            Warning,
-            agreement::missing(&shards),
-            "check that it is running, and pass a member's key with --key",
-        ),
+        (Warning, unfinished_discards(&shards).await?, "repeat `quipu shard give-up`"),
+        (Warning, agreement::administration(&shards), "unless this is intended, repeat the governance command"),
+        (Warning, agreement::engines(&shards).await, "unless this is intended, set the same engine in each node.toml"),
+        (Warning, agreement::missing(&shards), "check that it is running, and pass a member's key with --key"),
     ];
     let findings = findings.into_iter().filter(|(_, lines, _)| !lines.is_empty());
     let mut diagnoses =
         Vec::from_iter(findings.map(|(status, lines, advice)| Diagnosis::new(CHECK, status, lines.join("\n"), advice)));
     if diagnoses.is_empty() {
         let count = shards.responding().count();
-        diagnoses.push(Diagnosis::passed(
-            CHECK,
-            format!("all {count} agree on members, settings and buckets"),
-        ));
+        diagnoses.push(Diagnosis::passed(CHECK, format!("all {count} agree on members, settings and buckets")));
     }
     Ok(diagnoses)
 }

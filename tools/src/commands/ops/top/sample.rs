@@ -110,12 +110,7 @@ impl NodeSampler {
                     (stages, leader_term) = (stages_between(&then, now), status.term);
                 }
             }
-            nodes.push(TopNodeView {
-                slot: node.slot,
-                name: node.name.clone(),
-                status: status.clone(),
-                activity,
-            });
+            nodes.push(TopNodeView { slot: node.slot, name: node.name.clone(), status: status.clone(), activity });
         }
         let rates = nodes.iter().filter_map(|node| Some(node.activity?.rate));
         self.rates.push_back(rates.max().unwrap_or(0));
@@ -152,29 +147,19 @@ pub(super) fn activity_between(then: &NodeMetrics, now: &NodeMetrics, elapsed: D
     NodeActivity {
         rate: executed.saturating_mul(1_000).checked_div(ms).unwrap_or(0),
         latency: service("node").and_then(|times| quantiles(&times)),
-        cpu_percent: used(now)
-            .saturating_sub(used(then))
-            .saturating_mul(100)
-            .checked_div(ms)
-            .unwrap_or(0),
+        cpu_percent: used(now).saturating_sub(used(then)).saturating_mul(100).checked_div(ms).unwrap_or(0),
         memory: now.usage.resident,
     }
 }
 
 fn stages_between(then: &NodeMetrics, now: &NodeMetrics) -> Vec<StageView> {
-    let both = now
-        .stages
-        .as_slice()
-        .iter()
-        .filter_map(|now| Some((stage(then, &now.name)?, now)));
+    let both = now.stages.as_slice().iter().filter_map(|now| Some((stage(then, &now.name)?, now)));
     let views = both.map(|(then, now)| StageView {
         name: now.name.clone(),
         queue_time: quantiles(&now.queue.since(&then.queue)),
         service_time: quantiles(&now.service.since(&then.service)),
     });
-    views
-        .filter(|view| view.queue_time.is_some() || view.service_time.is_some())
-        .collect()
+    views.filter(|view| view.queue_time.is_some() || view.service_time.is_some()).collect()
 }
 
 impl TopView {

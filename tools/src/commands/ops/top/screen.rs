@@ -29,13 +29,7 @@ const NODE_COLUMNS: [(&str, u16); 12] = [
     ("cpu", 6),
     ("memory", 9),
 ];
-const STAGE_COLUMNS: [(&str, u16); 5] = [
-    ("stage", 16),
-    ("waits p50", 10),
-    ("p99", 10),
-    ("takes p50", 10),
-    ("p99", 10),
-];
+const STAGE_COLUMNS: [(&str, u16); 5] = [("stage", 16), ("waits p50", 10), ("p99", 10), ("takes p50", 10), ("p99", 10)];
 
 /// Draws `view` into `area`.
 pub(super) fn draw(view: &TopView, area: Rect, buffer: &mut Buffer) {
@@ -54,14 +48,9 @@ pub(super) fn draw(view: &TopView, area: Rect, buffer: &mut Buffer) {
     columns(&NODE_COLUMNS, view.nodes.iter().map(|node| row(node, highest))).render(table, buffer);
     let skipped = view.rates.len().saturating_sub(usize::from(chart.width));
     let rates: Vec<u64> = view.rates.iter().copied().skip(skipped).collect();
-    Sparkline::default()
-        .data(&rates)
-        .style(Style::new().fg(Color::Green))
-        .render(chart, buffer);
+    Sparkline::default().data(&rates).style(Style::new().fg(Color::Green)).render(chart, buffer);
     let rows = view.stages.iter().map(|stage| {
-        let times = [stage.queue_time, stage.service_time]
-            .into_iter()
-            .flat_map(format_quantiles);
+        let times = [stage.queue_time, stage.service_time].into_iter().flat_map(format_quantiles);
         Row::new([stage.name.clone()].into_iter().chain(times))
     });
     columns(&STAGE_COLUMNS, rows).render(stages, buffer);
@@ -84,17 +73,12 @@ pub(super) fn text(view: &TopView) -> String {
 
 fn title(view: &TopView) -> Line<'static> {
     let leaders = view.nodes.iter().filter_map(|node| node.status.as_ref());
-    let leader = leaders
-        .filter(|status| status.leader == Some(status.slot))
-        .max_by_key(|status| status.term);
+    let leader = leaders.filter(|status| status.leader == Some(status.slot)).max_by_key(|status| status.term);
     let leader = leader.map_or_else(|| "no leader".to_owned(), |status| format!("{} leads", status.name));
     let rate = view.rates.back().copied().unwrap_or(0);
     let network: String = view.network.chars().take(16).collect();
     Line::from(vec![
-        Span::styled(
-            format!("network {network}  "),
-            Style::new().add_modifier(Modifier::BOLD),
-        ),
+        Span::styled(format!("network {network}  "), Style::new().add_modifier(Modifier::BOLD)),
         Span::raw(format!("{leader}  {rate} transactions a second  (q quits)")),
     ])
 }
@@ -102,9 +86,7 @@ fn title(view: &TopView) -> Line<'static> {
 /// The engines in use and the state of the links. `network status` has the details.
 fn engines_and_links(view: &TopView) -> Line<'static> {
     let engines = view.connectivity.engines();
-    let counts = engines
-        .iter()
-        .map(|(engine, nodes)| format!("{engine} on {}", nodes.len()));
+    let counts = engines.iter().map(|(engine, nodes)| format!("{engine} on {}", nodes.len()));
     let engine = match engines.as_slice() {
         [] => "unknown".to_owned(),
         [(engine, _)] => engine.to_string(),
@@ -175,26 +157,13 @@ mod tests {
     fn node(slot: u32, role: &str, executed: u64) -> TopNodeView {
         let status = node_status(slot, role, executed);
         let latency = Some((950, 12_345));
-        let since = NodeActivity {
-            rate: 1_200,
-            latency,
-            cpu_percent: 87,
-            memory: 300 << 20,
-        };
-        TopNodeView {
-            slot: status.slot,
-            name: status.name.clone(),
-            status: Some(status),
-            activity: Some(since),
-        }
+        let since = NodeActivity { rate: 1_200, latency, cpu_percent: 87, memory: 300 << 20 };
+        TopNodeView { slot: status.slot, name: status.name.clone(), status: Some(status), activity: Some(since) }
     }
 
     #[test]
     fn a_moment_is_drawn_with_every_node_and_where_transactions_wait() {
-        let silent = TopNodeView {
-            name: "node3".to_owned(),
-            ..TopNodeView::default()
-        };
+        let silent = TopNodeView { name: "node3".to_owned(), ..TopNodeView::default() };
         let stage = StageView {
             name: "log".to_owned(),
             queue_time: Some((80, 1_500)),
@@ -212,11 +181,7 @@ mod tests {
 
     #[test]
     fn a_small_terminal_breaks_nothing() {
-        let view = TopView {
-            nodes: vec![node(1, "leader", 1); 40],
-            rates: [7; 240].into(),
-            ..TopView::default()
-        };
+        let view = TopView { nodes: vec![node(1, "leader", 1); 40], rates: [7; 240].into(), ..TopView::default() };
         for (width, height) in [(0, 0), (1, 1), (20, 5), (300, 100)] {
             let area = Rect::new(0, 0, width, height);
             draw(&view, area, &mut Buffer::empty(area));

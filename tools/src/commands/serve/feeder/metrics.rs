@@ -8,29 +8,13 @@ use quipu_client::witness::{FeedError, Feeder};
 use quipu_node::server::metrics::{Metric, metric, render_each};
 
 pub(crate) const METRICS: &[Metric<WitnessGauges>] = &[
-    metric(
-        "quipu_feeder_witness_height",
-        "Height that the witness reported last",
-        |it| it.height.into(),
-    ),
-    metric("quipu_feeder_witness_up", "1 if the witness accepts requests", |it| {
-        it.is_up.into()
+    metric("quipu_feeder_witness_height", "Height that the witness reported last", |it| it.height.into()),
+    metric("quipu_feeder_witness_up", "1 if the witness accepts requests", |it| it.is_up.into()),
+    metric("quipu_feeder_lag_blocks", "Certified blocks that the witness lacks", |it| it.lag.into()),
+    metric("quipu_feeder_lag_seconds", "Time since the witness was seen to be current", |it| {
+        it.current_at.elapsed().as_secs().into()
     }),
-    metric(
-        "quipu_feeder_lag_blocks",
-        "Certified blocks that the witness lacks",
-        |it| it.lag.into(),
-    ),
-    metric(
-        "quipu_feeder_lag_seconds",
-        "Time since the witness was seen to be current",
-        |it| it.current_at.elapsed().as_secs().into(),
-    ),
-    metric(
-        "quipu_feeder_fork",
-        "1 if the witness has another chain than the node",
-        |it| it.is_forked.into(),
-    ),
+    metric("quipu_feeder_fork", "1 if the witness has another chain than the node", |it| it.is_forked.into()),
 ];
 
 /// What the feeder knows about one witness.
@@ -47,14 +31,7 @@ pub(crate) struct WitnessGauges {
 
 impl WitnessGauges {
     pub(super) fn new(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            height: 0,
-            lag: 0,
-            current_at: Instant::now(),
-            is_up: false,
-            is_forked: false,
-        }
+        Self { name: name.to_owned(), height: 0, lag: 0, current_at: Instant::now(), is_up: false, is_forked: false }
     }
 
     /// Records the result of a round.

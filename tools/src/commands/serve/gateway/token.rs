@@ -85,23 +85,14 @@ fn read_access(text: &str) -> Access {
 
 impl Location {
     fn file(self) -> ConfigFile {
-        self.config
-            .map_or_else(|| ConfigFile::in_dir(&self.dir.unwrap_or_default()), ConfigFile::at)
+        self.config.map_or_else(|| ConfigFile::in_dir(&self.dir.unwrap_or_default()), ConfigFile::at)
     }
 }
 
 impl TokenCommand {
     pub(crate) fn run(self, output: Output) -> Result<(), CliError> {
         match self {
-            Self::Add {
-                name,
-                location,
-                key,
-                namespace,
-                access,
-                private,
-                requests_per_second,
-            } => {
+            Self::Add { name, location, key, namespace, access, private, requests_per_second } => {
                 let file = location.file();
                 let mut grant = Grant::new(key_setting(&key, &file)?, namespace, access);
                 grant.private = private;
@@ -110,11 +101,7 @@ impl TokenCommand {
                 let effect = format!("added {name} to {}", file.path().display());
                 output.note(format_args!("{effect}; save the token, which cannot be shown again"));
                 output.done(
-                    &to_json(TokenView {
-                        name: &name,
-                        grant: Some(&grant),
-                        token: Some(&token),
-                    }),
+                    &to_json(TokenView { name: &name, grant: Some(&grant), token: Some(&token) }),
                     &token,
                     effect,
                 )
@@ -123,15 +110,7 @@ impl TokenCommand {
             Self::Revoke { name, location } => {
                 location.file().revoke_token(&name)?;
                 let effect = format!("revoked {name}");
-                output.done(
-                    &to_json(TokenView {
-                        name: &name,
-                        grant: None,
-                        token: None,
-                    }),
-                    &effect,
-                    &effect,
-                )
+                output.done(&to_json(TokenView { name: &name, grant: None, token: None }), &effect, &effect)
             }
         }
     }
@@ -144,11 +123,7 @@ fn list(entries: &[(String, Grant)], output: Output) -> Result<(), CliError> {
         let private = grant.private.map(|access| format!(",private:{access}"));
         let access = format!("{}{}", grant.access, private.unwrap_or_default());
         text.add_row([name, &access, &grant.namespaces.join(","), &key]);
-        tokens.push(TokenView {
-            name,
-            grant: Some(grant),
-            token: None,
-        });
+        tokens.push(TokenView { name, grant: Some(grant), token: None });
     }
     output.data(&to_json(ListView { tokens }), text.trim_fmt())
 }

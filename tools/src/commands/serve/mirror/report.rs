@@ -86,9 +86,7 @@ impl Reporter {
             let (height, behind) = (sum(|status| status.height().get()), sum(LedgerStatus::lag_blocks));
             // Under load some blocks are always pending, so the goal is the height that the nodes reported first.
             let is_reported = statuses.iter().all(|status| status.source_height.is_some());
-            first_source = first_source
-                .or(Some(height.saturating_add(behind)))
-                .filter(|_| is_reported);
+            first_source = first_source.or(Some(height.saturating_add(behind))).filter(|_| is_reported);
             let catches_up = self.follows && !has_caught_up && first_source.is_some_and(|goal| height >= goal);
             has_caught_up |= catches_up;
             if self.output.is_interactive() && !has_caught_up {
@@ -124,25 +122,14 @@ impl Reporter {
             ),
             (name, None) => format!("{name}: added nothing"),
         };
-        self.output.data(
-            &to_json(&view),
-            Vec::from_iter(view.ledgers.iter().map(line)).join("\n"),
-        )
+        self.output.data(&to_json(&view), Vec::from_iter(view.ledgers.iter().map(line)).join("\n"))
     }
 
     fn log_lag(&self, status: &LedgerStatus) {
         let (ledger, lag_seconds) = (&status.name, status.lag(Instant::now()).as_secs_f64());
         let (height, lag_blocks) = (status.height().to_string(), status.lag_blocks().to_string());
         let text = format!("{ledger}: at block {height}, {lag_blocks} block(s) behind, lag {lag_seconds:.1} s");
-        self.log(
-            &LogView::Lag {
-                ledger,
-                height,
-                lag_blocks,
-                lag_seconds,
-            },
-            &text,
-        );
+        self.log(&LogView::Lag { ledger, height, lag_blocks, lag_seconds }, &text);
     }
 
     /// Writes a line to standard error. Unlike other commands, a service needs its log in JSON mode too.

@@ -5,30 +5,16 @@ use quipu_ledger::intent::Decision;
 use quipu_node::server::metrics::{Metric, metric};
 
 pub(crate) const METRICS: &[Metric<RelayStats>] = &[
-    metric("quipu_relay_ledgers", "Ledgers that the relayer knows", |it| {
-        it.ledgers.into()
+    metric("quipu_relay_ledgers", "Ledgers that the relayer knows", |it| it.ledgers.into()),
+    metric("quipu_relay_unreachable_ledgers", "Ledgers whose intents the last pass could not list", |it| {
+        it.unreachable.into()
     }),
-    metric(
-        "quipu_relay_unreachable_ledgers",
-        "Ledgers whose intents the last pass could not list",
-        |it| it.unreachable.into(),
-    ),
-    metric(
-        "quipu_relay_intents_in_doubt",
-        "Intents in doubt that the last pass found",
-        |it| it.in_doubt.into(),
-    ),
-    metric("quipu_relay_commits_total", "Intents carried to a commit", |it| {
-        it.commits.into()
+    metric("quipu_relay_intents_in_doubt", "Intents in doubt that the last pass found", |it| it.in_doubt.into()),
+    metric("quipu_relay_commits_total", "Intents carried to a commit", |it| it.commits.into()),
+    metric("quipu_relay_aborts_total", "Intents carried to an abort", |it| it.aborts.into()),
+    metric("quipu_relay_errors_total", "Failed attempts to finish an intent or to advance a link", |it| {
+        it.errors.into()
     }),
-    metric("quipu_relay_aborts_total", "Intents carried to an abort", |it| {
-        it.aborts.into()
-    }),
-    metric(
-        "quipu_relay_errors_total",
-        "Failed attempts to finish an intent or to advance a link",
-        |it| it.errors.into(),
-    ),
 ];
 
 #[derive(Default)]

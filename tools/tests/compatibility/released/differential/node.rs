@@ -40,9 +40,7 @@ impl IsolatedNode {
         let (folder, record) = (Network::none(), workload.chain.tip.membership().nodes[0].clone());
         folder.write("genesis.toml", &workload.chain.genesis_file);
         folder.write("generated.export", workload.export());
-        version
-            .cli(&folder, "import generated.export --genesis genesis.toml --dir imported")
-            .expect(0);
+        version.cli(&folder, "import generated.export --genesis genesis.toml --dir imported").expect(0);
         fs::create_dir(folder.path("node")).unwrap();
         fs::rename(folder.path("imported/data"), folder.path("node/data")).unwrap();
         Store::reset_incarnation(&folder.path("node/data"), record.incarnation).unwrap();
@@ -50,11 +48,7 @@ impl IsolatedNode {
         folder.write("node/data/incarnation.toml", incarnation);
         fs::copy(folder.path("genesis.toml"), folder.path("node/genesis.toml")).unwrap();
         key_file::write(&folder.path("node/node.key"), &fixture::node_key(0), None).unwrap();
-        let node = Self {
-            folder,
-            record,
-            runtime: Runtime::new().unwrap(),
-        };
+        let node = Self { folder, record, runtime: Runtime::new().unwrap() };
         node.configure("");
         node
     }
@@ -65,10 +59,7 @@ impl IsolatedNode {
 
     /// Writes the configuration file, with these further sections.
     pub(super) fn configure(&self, sections: &str) {
-        let settings = format!(
-            "listen = \"{}\"\n[history]\nsnapshot_blocks = 0\n{sections}\n",
-            self.record.address
-        );
+        let settings = format!("listen = \"{}\"\n[history]\nsnapshot_blocks = 0\n{sections}\n", self.record.address);
         self.folder.write("node/node.toml", settings);
     }
 
@@ -76,15 +67,11 @@ impl IsolatedNode {
     pub(super) fn append(&self, Workload { chain, .. }: &Workload) {
         let store = Store::open(&self.data()).unwrap();
         for height in usize::try_from(store.tip().height.next().get()).unwrap()..=chain.height() {
-            let changes = [
-                LogChange::Append(chain.blocks[height].clone()),
-                LogChange::Certify(chain.certificate(height)),
-            ];
+            let changes =
+                [LogChange::Append(chain.blocks[height].clone()), LogChange::Certify(chain.certificate(height))];
             store.write_log(&changes, false).unwrap();
         }
-        store
-            .write_log(&[LogChange::CommitHint(store.tip().height)], true)
-            .unwrap();
+        store.write_log(&[LogChange::CommitHint(store.tip().height)], true).unwrap();
     }
 
     /// Starts the node, and waits until it has executed the whole chain.
@@ -106,12 +93,7 @@ impl IsolatedNode {
     /// Connects as the other voter, because only a node may request a snapshot.
     fn client(&self) -> Client {
         let _context = self.runtime.enter();
-        Client::new(
-            vec![Endpoint::from(&self.record)],
-            &fixture::node_key(1),
-            ClientSettings::default(),
-        )
-        .unwrap()
+        Client::new(vec![Endpoint::from(&self.record)], &fixture::node_key(1), ClientSettings::default()).unwrap()
     }
 
     /// Runs the node, sends it the workload's requests, stops it, and reads its store.
@@ -119,10 +101,7 @@ impl IsolatedNode {
         let (process, client) = (self.start(workload, version), self.client());
         let mut seen = self.snapshot(&client);
         for request in &workload.requests {
-            let response = self
-                .runtime
-                .block_on(client.call_node(Slot::ZERO, request.clone(), TIMEOUT))
-                .unwrap();
+            let response = self.runtime.block_on(client.call_node(Slot::ZERO, request.clone(), TIMEOUT)).unwrap();
             let is_refused = matches!(
                 response,
                 ResponseBody::Unavailable(_) | ResponseBody::NotCertified | ResponseBody::NotFound { .. }
@@ -143,14 +122,8 @@ impl IsolatedNode {
     fn snapshot(&self, client: &Client) -> Observations {
         let fetch = |request: SyncRequest| {
             wait_for("the node supplies its snapshot", || {
-                let body = ExtendedRequestBody::Supply {
-                    level: Level::SHARDS,
-                    request: request.clone(),
-                };
-                match self
-                    .runtime
-                    .block_on(client.call_extended(body, Some(Slot::ZERO), TIMEOUT))
-                {
+                let body = ExtendedRequestBody::Supply { level: Level::SHARDS, request: request.clone() };
+                match self.runtime.block_on(client.call_extended(body, Some(Slot::ZERO), TIMEOUT)) {
                     Ok(ResponseBody::Supply(data @ (SyncResponse::Image(_) | SyncResponse::Chunk(Some(_))))) => {
                         Ok(data)
                     }
@@ -163,10 +136,7 @@ impl IsolatedNode {
         };
         let mut seen = Observations::from([("the snapshot's manifest".to_owned(), codec::encode(&signed))]);
         for (number, &hash) in signed.manifest.chunks.iter().enumerate() {
-            seen.insert(
-                format!("chunk {number}"),
-                codec::encode(&fetch(SyncRequest::Chunk { hash })),
-            );
+            seen.insert(format!("chunk {number}"), codec::encode(&fetch(SyncRequest::Chunk { hash })));
         }
         seen
     }
@@ -176,16 +146,9 @@ impl IsolatedNode {
         let scratch = tempfile::tempdir().unwrap();
         let store = Store::open_read_only(&self.data(), scratch.path()).unwrap();
         let is_upgraded = store.required_level().is_some();
-        assert_eq!(
-            store.format_version().unwrap(),
-            version.store_format() + u32::from(is_upgraded)
-        );
+        assert_eq!(store.format_version().unwrap(), version.store_format() + u32::from(is_upgraded));
         for (commitment, _) in &workload.chain.results {
-            assert_eq!(
-                store.executed_at(commitment.height),
-                Ok(Some(*commitment)),
-                "{version:?}"
-            );
+            assert_eq!(store.executed_at(commitment.height), Ok(Some(*commitment)), "{version:?}");
         }
         let mut seen = Observations::new();
         for family in Family::ALL.into_iter().filter(|family| *family != Family::Meta) {

@@ -83,9 +83,7 @@ impl Workload {
         }
         self.put_all(self.stage);
         let deleted = (0..KEYS).filter(|number| number % 61 != 7);
-        self.apply(&Vec::from_iter(
-            deleted.map(|number| delete(key(self.stage + 1, number))),
-        ));
+        self.apply(&Vec::from_iter(deleted.map(|number| delete(key(self.stage + 1, number)))));
         for _ in 0..3 {
             self.change_random_keys();
         }
@@ -112,21 +110,15 @@ impl Workload {
         let keys = Vec::from_iter((0..40).map(|_| self.random_key()));
         let transactions = Vec::from_iter((0..20).map(|position| {
             let first = self.random.random_range(0..keys.len() - 2);
-            let mut operations = vec![
-                self.put(&keys[first]),
-                delete(keys[first + 1].clone()),
-                self.put(&keys[first + 2]),
-            ];
+            let mut operations =
+                vec![self.put(&keys[first]), delete(keys[first + 1].clone()), self.put(&keys[first + 2])];
             if position % 5 == 4 {
                 operations.push(fixture::require("default", "absent", Condition::Value(Vec::new())));
             }
             self.chain.sign(ALICE, 30_000, operations)
         }));
         let outcomes = self.chain.append(transactions);
-        assert_eq!(
-            outcomes.iter().filter(|outcome| **outcome == Outcome::Applied).count(),
-            16
-        );
+        assert_eq!(outcomes.iter().filter(|outcome| **outcome == Outcome::Applied).count(), 16);
     }
 
     fn put(&mut self, key: &[u8]) -> Operation {
@@ -142,36 +134,16 @@ impl Workload {
     fn random_requests(&mut self) -> Vec<RequestBody> {
         let (key, space) = (self.random_key(), || namespace("default"));
         let (consistency, limit, since) = (Consistency::Local, 20, None);
-        let transactions = Vec::from_iter(
-            self.chain
-                .blocks
-                .iter()
-                .flat_map(quipu_ledger::block::Block::transactions),
-        );
+        let transactions = Vec::from_iter(self.chain.blocks.iter().flat_map(quipu_ledger::block::Block::transactions));
         let id = transactions[self.random.random_range(0..transactions.len())].id();
         let mut requests = vec![
-            RequestBody::Prove {
-                id,
-                newest: self.random.random(),
-                since,
-            },
-            RequestBody::History {
-                namespace: space(),
-                key: key.clone(),
-                after: None,
-                limit,
-                consistency,
-            },
+            RequestBody::Prove { id, newest: self.random.random(), since },
+            RequestBody::History { namespace: space(), key: key.clone(), after: None, limit, consistency },
         ];
         let earlier = Height(self.random.random_range(1..self.chain.tip.id().height.get()));
         for at in [None, Some(earlier)] {
             let after = || Some(key.clone().into());
-            requests.push(RequestBody::Get {
-                namespace: space(),
-                key: key.clone(),
-                at,
-                consistency,
-            });
+            requests.push(RequestBody::Get { namespace: space(), key: key.clone(), at, consistency });
             requests.push(RequestBody::Scan {
                 namespace: space(),
                 prefix: Vec::new(),
@@ -183,11 +155,7 @@ impl Workload {
             if self.chain.tip.membership().parameters.state_proofs {
                 let questions = [
                     StateQuery::Key(StateKey::new(&space(), &key)),
-                    StateQuery::Prefix {
-                        namespace: space(),
-                        prefix: Vec::new(),
-                        after: after(),
-                    },
+                    StateQuery::Prefix { namespace: space(), prefix: Vec::new(), after: after() },
                 ];
                 requests.extend(questions.map(|question| RequestBody::ProveState {
                     question,

@@ -52,13 +52,9 @@ mod full_tier {
         // A refusal holds although its cause is gone.
         let refusal = one.send("refused", &create("a")).expect(422);
         assert_eq!(refusal["failed_operation"], "0");
-        one.send("delete", &apply(json!([{"op": "delete", "key": "a"}])))
-            .expect(200);
+        one.send("delete", &apply(json!([{"op": "delete", "key": "a"}]))).expect(200);
         let again = two.send("refused", &create("a"));
-        assert_eq!(
-            (again.expect(422), again.header("idempotent-replayed")),
-            (refusal, Some("true"))
-        );
+        assert_eq!((again.expect(422), again.header("idempotent-replayed")), (refusal, Some("true")));
 
         // Another request with the key does not take it from the first.
         let first = one.send("reused", &puts(&["c"])).expect(200);
@@ -82,9 +78,7 @@ mod full_tier {
         let get = |path: String| gateway.send("GET", &path, &[("Authorization", &limited.1)], b"");
         let seen = get(format!("/v1/transactions/{id}")).expect(200);
         assert_eq!((&seen["redacted"], seen["operations"].rows().len()), (&Value::Null, 1));
-        wait_until("the receipt is served", || {
-            get(format!("/v1/transactions/{id}/receipt")).status == 200
-        });
+        wait_until("the receipt is served", || get(format!("/v1/transactions/{id}/receipt")).status == 200);
     }
 
     #[test]
@@ -115,10 +109,7 @@ mod full_tier {
         let (key, value) = (text(&marker["key"]), text(&marker["value"]));
         network.ok("namespace set-writers markers --writers everyone");
         network.ok(&format!("tx put {key} {value} --namespace markers --key other.key"));
-        network.ok_all(&[
-            "namespace set-writers markers --writers member:client",
-            "member rotate client new.key",
-        ]);
+        network.ok_all(&["namespace set-writers markers --writers member:client", "member rotate client new.key"]);
         fs::rename(network.path("new.key"), network.path("client.key")).unwrap();
         let check = |name| {
             let (gateway, caller) = open(name);
@@ -153,9 +144,7 @@ mod full_tier {
             let (counter, mut swaps) = (format!("counter-{caller}"), 0_usize);
             let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
             for number in numbers.take_while(|number| *number < COUNT) {
-                wait_until("the kills keep up", || {
-                    number / WRITES_PER_KILL <= kills.load(Ordering::Relaxed)
-                });
+                wait_until("the kills keep up", || number / WRITES_PER_KILL <= kills.load(Ordering::Relaxed));
                 let mut request = puts(&["a"]);
                 if number % 2 == 1 {
                     let require = match swaps {
@@ -243,12 +232,7 @@ mod full_tier {
         let put = |gateway: &Gateway, value: &str| {
             let headers = [("Authorization", &*bearer), ("Idempotency-Key", "k")];
             let body = json!({"value": value}).to_string();
-            gateway.send(
-                "PUT",
-                "/v1/private/deals/price?wait=certified",
-                &headers,
-                body.as_bytes(),
-            )
+            gateway.send("PUT", "/v1/private/deals/price?wait=certified", &headers, body.as_bytes())
         };
         let first = put(&one, "12").expect(200);
         put(&two, "13").refused(422, "idempotency_key_reused");

@@ -63,23 +63,15 @@ fn configured_nodes_are_tried_with_the_gateways_own_token() {
     let (id, url) = (text(&up["network"]), text(&up["nodes"][0]["http"]));
     let written = network.ok("tx put key value");
 
-    for (config, cause) in [
-        ("token_file = '../node.token'", "certificate"),
-        ("ca = '../tls.pem'", "token_file"),
-    ] {
+    for (config, cause) in [("token_file = '../node.token'", "certificate"), ("ca = '../tls.pem'", "token_file")] {
         let refused = start(&network, &format!("[reads]\n{config}")).get("/v1/status");
         assert_eq!(refused.status, 503);
         assert!(text(&refused.json()["detail"]).contains(cause), "{}", refused.json());
     }
 
     let before_the_node = |servers: &[ScriptedServer]| {
-        let urls = json!(Vec::from_iter(
-            servers.iter().map(|server| &server.endpoint).chain([&url])
-        ));
-        start(
-            &network,
-            &format!("[reads]\nurls = {urls}\ntoken_file = '../node.token'\nca = '../tls.pem'"),
-        )
+        let urls = json!(Vec::from_iter(servers.iter().map(|server| &server.endpoint).chain([&url])));
+        start(&network, &format!("[reads]\nurls = {urls}\ntoken_file = '../node.token'\nca = '../tls.pem'"))
     };
     let answer = |status, kind, body| ScriptedServer::answer(status, &format!("Content-Type: {kind}\r\n"), body);
     let elsewhere = scripted(&id, String::new());
@@ -87,42 +79,21 @@ fn configured_nodes_are_tried_with_the_gateways_own_token() {
         scripted("another", answer(200, "application/json", "{}")),
         scripted(&id, answer(200, "text/html", "Log in")),
         scripted(&id, answer(200, "application/json", "{cut off}").replace("off}", "")),
-        scripted(
-            &id,
-            answer(404, "application/problem+json", r#"{"code":"not_known_here"}"#),
-        ),
+        scripted(&id, answer(404, "application/problem+json", r#"{"code":"not_known_here"}"#)),
         scripted(&id, answer(503, "application/problem+json", r#"{"code":"busy"}"#)),
-        scripted(
-            &id,
-            ScriptedServer::answer(307, &format!("Location: {}\r\n", elsewhere.endpoint), ""),
-        ),
+        scripted(&id, ScriptedServer::answer(307, &format!("Location: {}\r\n", elsewhere.endpoint), "")),
     ];
     let gateway = before_the_node(&faulty);
-    assert_eq!(
-        Api::of(&gateway)
-            .get("/v1/state/default/key", &[("Cookie", &gateway.token)])
-            .json()["value"],
-        "value"
-    );
+    assert_eq!(Api::of(&gateway).get("/v1/state/default/key", &[("Cookie", &gateway.token)]).json()["value"], "value");
     for requests in faulty.iter().map(|server| server.requests().concat()) {
-        assert!(
-            requests.contains("Bearer abc") && !requests.contains(&gateway.token),
-            "{requests}"
-        );
+        assert!(requests.contains("Bearer abc") && !requests.contains(&gateway.token), "{requests}");
     }
     assert!(elsewhere.requests().is_empty());
     drop(gateway);
 
-    let torn = answer(
-        200,
-        "text/event-stream",
-        "id: 0\n\nevent: transaction\nid: 99.0\ndata: {",
-    );
+    let torn = answer(200, "text/event-stream", "id: 0\n\nevent: transaction\nid: 99.0\ndata: {");
     let gateway = before_the_node(&[scripted(&id, torn)]);
-    assert_eq!(
-        Api::of(&gateway).watch("only=transactions", "").next().unwrap().1["id"],
-        written["id"]
-    );
+    assert_eq!(Api::of(&gateway).watch("only=transactions", "").next().unwrap().1["id"], written["id"]);
     drop(gateway);
 
     // A node that lags and cannot catch up would deny that the block exists.
@@ -133,11 +104,7 @@ fn configured_nodes_are_tried_with_the_gateways_own_token() {
             "/v1/governance" => (503, "problem+json", r#"{"code":"no_leader"}"#),
             _ => (404, "problem+json", r#"{"code":"not_found"}"#),
         };
-        Some(ScriptedServer::answer(
-            status,
-            &format!("Content-Type: application/{kind}\r\n"),
-            body,
-        ))
+        Some(ScriptedServer::answer(status, &format!("Content-Type: application/{kind}\r\n"), body))
     });
     assert_eq!(before_the_node(&[lagging.unwrap()]).get("/v1/blocks/1").status, 200);
 }
@@ -148,16 +115,9 @@ fn a_token_for_another_machine_without_tls_gets_a_warning() {
     network.write("node.token", "abc");
     // The gateway contacts these only for a read.
     let urls = "['http://plain.invalid', 'https://secure.invalid', 'http://127.0.0.1:1']";
-    let log = start(
-        &network,
-        &format!("[reads]\nurls = {urls}\ntoken_file = '../node.token'"),
-    )
-    .log();
+    let log = start(&network, &format!("[reads]\nurls = {urls}\ntoken_file = '../node.token'")).log();
     let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("without TLS")));
-    assert!(
-        matches!(warnings[..], [line] if line.contains("plain.invalid")),
-        "{log}"
-    );
+    assert!(matches!(warnings[..], [line] if line.contains("plain.invalid")), "{log}");
 }
 
 #[test]

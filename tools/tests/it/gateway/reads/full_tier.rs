@@ -34,11 +34,7 @@ include-path-regex = "^/v1/(assets|instructions)/"
 fn fuzz(api: &Api, names: &str, phases: &str) {
     let folder = tempfile::tempdir().unwrap();
     // Requests must not wait for transactions that do not exist, and a stream does not end.
-    fs::write(
-        folder.path().join("schemathesis.toml"),
-        format!("[parameters]\ntimeout = 0\n{names}"),
-    )
-    .unwrap();
+    fs::write(folder.path().join("schemathesis.toml"), format!("[parameters]\ntimeout = 0\n{names}")).unwrap();
     let line = format!(
         "-m schemathesis.cli run http://{}/openapi.json --checks {CHECKS} --phases {phases} --max-examples 25 \
          --exclude-path /v1/events --seed {} --generation-database none --suppress-health-check all \
@@ -47,9 +43,7 @@ fn fuzz(api: &Api, names: &str, phases: &str) {
         quipu_testkit::first_seed(),
     );
     let mut python = Command::new("python3");
-    python
-        .args(line.split(' '))
-        .arg(format!("Authorization: {}", api.authorization));
+    python.args(line.split(' ')).arg(format!("Authorization: {}", api.authorization));
     let output = python.current_dir(folder.path()).output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     println!("{report}");
@@ -66,11 +60,7 @@ fn schemathesis_finds_no_server_error_in_the_private_routes() {
     let (api, phases) = (Api::of(&gateway), "examples,coverage,fuzzing --include-tag private");
     let namespace = "'path.namespace' = 'deals'";
     // An erasure is final, so the run with a fixed key has none.
-    fuzz(
-        &api,
-        &format!("{namespace}\n'path.key' = 'k'"),
-        &format!("{phases} --exclude-method DELETE"),
-    );
+    fuzz(&api, &format!("{namespace}\n'path.key' = 'k'"), &format!("{phases} --exclude-method DELETE"));
     fuzz(&api, namespace, phases);
     fuzz(&api, "", phases);
     assert!(gateway.log().contains("private read caller"));
@@ -102,10 +92,7 @@ fn reads_and_streams_leave_a_frozen_node() {
     let api = Api::of(&gateway);
     let mut events = api.watch("only=transactions&from=1", "");
     let serving = text(&api.ok("/v1/status")["name"]);
-    signal(
-        network.status().iter().find(|node| node["name"] == serving).unwrap(),
-        Signal::STOP,
-    );
+    signal(network.status().iter().find(|node| node["name"] == serving).unwrap(), Signal::STOP);
     let written = apply(&gateway, &[put("default", "key", "value")]);
     assert_eq!(api.ok("/v1/state/default/key")["value"], "value");
     assert_eq!(events.next().unwrap().1["id"], written["id"]);
@@ -126,25 +113,14 @@ fn a_shard_gets_only_the_token_of_its_own_section() {
     let up = network.ok("network up --dir shard2 --detach");
     let (path, token_file) = (format!("/v1/transactions/{id}"), "token_file = '../node.token'");
 
-    let refused = start(&network, &format!("[reads]\n{token_file}"))
-        .get(&path)
-        .expect(503);
-    assert!(
-        text(&refused["detail"]).contains("needs one; see [reads.shards.shard2]"),
-        "{refused}"
-    );
+    let refused = start(&network, &format!("[reads]\n{token_file}")).get(&path).expect(503);
+    assert!(text(&refused["detail"]).contains("needs one; see [reads.shards.shard2]"), "{refused}");
     for name in ["shard2", &text(&up["network"])] {
         let url = &up["nodes"][0]["http"];
-        let gateway = start(
-            &network,
-            &format!("[reads.shards.{name}]\nurls = [{url}]\n{token_file}"),
-        );
+        let gateway = start(&network, &format!("[reads.shards.{name}]\nurls = [{url}]\n{token_file}"));
         let api = Api::of(&gateway);
         assert_eq!(api.ok(&path)["status"], "applied");
-        assert_eq!(
-            api.watch("shard=shard2&namespace=local&from=1", "").next().unwrap().1["id"],
-            id
-        );
+        assert_eq!(api.watch("shard=shard2&namespace=local&from=1", "").next().unwrap().1["id"], id);
     }
 }
 
@@ -185,10 +161,7 @@ fn a_stream_ends_when_its_oidc_token_expires_and_resumes_with_the_next() {
     let Some(node) = quipu_testkit::find_program("node") else {
         return quipu_testkit::skip("no Node.js");
     };
-    let (network, issued) = (
-        Network::up(1),
-        said(Command::new(node).args(["-e", ISSUE_TOKENS])).json(),
-    );
+    let (network, issued) = (Network::up(1), said(Command::new(node).args(["-e", ISSUE_TOKENS])).json());
     let keys = ScriptedServer::answer(200, "", &issued.to_string());
     let url = ScriptedServer::start(move |_, _| Some(keys.clone())).unwrap().endpoint;
     let config = format!(
@@ -205,10 +178,7 @@ fn a_stream_ends_when_its_oidc_token_expires_and_resumes_with_the_next() {
     let (position, _) = expiring.next().unwrap();
 
     replace_file(&network.path("clock"), "7200");
-    assert_eq!(
-        old.get("/v1/status", &[]).expect(401)["detail"],
-        "the token has expired"
-    );
+    assert_eq!(old.get("/v1/status", &[]).expect(401)["detail"], "the token has expired");
     assert_eq!(expiring.next(), None);
     let second = network.ok("tx put key second");
     for (mut events, index) in [(lasting, 1), (new.watch("only=transactions", &position), 0)] {

@@ -8,10 +8,7 @@ use crate::run::text;
 #[test]
 fn a_token_reads_only_its_namespaces() {
     let (network, gateway, paid) = populated();
-    network.write(
-        "rules.toml",
-        "[rule.secret]\nprefix = 'no'\ncheck = 'false'\nmessage = 'secret'",
-    );
+    network.write("rules.toml", "[rule.secret]\nprefix = 'no'\ncheck = 'false'\nmessage = 'secret'");
     network.ok_all(&[
         "namespace add secret --writers everyone",
         "namespace add secret-cash --policy assets --writers everyone",
@@ -19,23 +16,15 @@ fn a_token_reads_only_its_namespaces() {
         "namespace add default.owner --writers everyone",
         "rules set rules.toml --namespace secret",
     ]);
-    let secrets = [
-        put("secret", "key", "secret-value"),
-        put("default.owner", "key", "secret-value"),
-    ];
+    let secrets = [put("secret", "key", "secret-value"), put("default.owner", "key", "secret-value")];
     let foreign = apply(&gateway, &secrets);
     let define = json!({"op": "define", "namespace": "secret-cash", "asset": "EUR", "decimals": 2});
-    let mixed = apply(
-        &gateway,
-        &[&secrets[..], &[define, put("default", "key", "mixed")]].concat(),
-    );
+    let mixed = apply(&gateway, &[&secrets[..], &[define, put("default", "key", "mixed")]].concat());
     let refused = json!({"operations": [put("default", "key", "refused"), put("secret", "no", "secret-value")]});
     assert_eq!(gateway.post("/v1/apply", &refused).status, 422);
     let read = json!({"op": "require", "namespace": "default", "key": "key", "present": true});
     for (memo, own) in [("secret memo", read), ("shared memo", put("default", "other", "value"))] {
-        gateway
-            .post("/v1/apply", &json!({"operations": [own, secrets[0]], "memo": memo}))
-            .expect(200);
+        gateway.post("/v1/apply", &json!({"operations": [own, secrets[0]], "memo": memo})).expect(200);
     }
     let last = apply(&gateway, &[put("default", "last", "value")]);
     network.ok(&format!("receipt get {} --out last.receipt", text(&last["id"])));
@@ -48,10 +37,7 @@ fn a_token_reads_only_its_namespaces() {
         let events = api.watch(query, "").map(|(_, data)| data);
         let events = Vec::from_iter(events.take_while(|data| data["id"] != last["id"]));
         let seen = json!(events).to_string();
-        assert!(
-            ["mixed", "refused", "shared memo"].iter().all(|own| seen.contains(own)),
-            "{seen}"
-        );
+        assert!(["mixed", "refused", "shared memo"].iter().all(|own| seen.contains(own)), "{seen}");
         for hidden in ["secret", "rule_failed", "land", &text(&foreign["id"])] {
             assert!(!seen.contains(hidden), "{hidden}: {seen}");
         }
@@ -63,36 +49,15 @@ fn a_token_reads_only_its_namespaces() {
 
 fn no_route_shows_another_namespace(api: &Api, outcomes: [&Value; 2]) {
     for route in routes(api).iter().filter(|route| *route != "/v1/events") {
-        for (outcome, headers) in outcomes
-            .iter()
-            .flat_map(|outcome| [(outcome, &[][..]), (outcome, &[RAW])])
-        {
+        for (outcome, headers) in outcomes.iter().flat_map(|outcome| [(outcome, &[][..]), (outcome, &[RAW])]) {
             for own in ["default", "cash"] {
-                let body = api
-                    .get(&fill(route, own, outcome), headers)
-                    .body
-                    .escape_ascii()
-                    .to_string();
-                assert!(
-                    !body.contains("secret") && !body.contains("default.owner"),
-                    "{route}: {body}"
-                );
+                let body = api.get(&fill(route, own, outcome), headers).body.escape_ascii().to_string();
+                assert!(!body.contains("secret") && !body.contains("default.owner"), "{route}: {body}");
             }
         }
-        for other in [
-            "secret",
-            "secret-cash",
-            "secret-cash.balance",
-            "default.owner",
-            "quipu.system",
-            "%73ecret",
-        ] {
+        for other in ["secret", "secret-cash", "secret-cash.balance", "default.owner", "quipu.system", "%73ecret"] {
             if route.contains("{namespace}") {
-                assert_eq!(
-                    api.get(&fill(route, other, outcomes[0]), &[]).status,
-                    403,
-                    "{route}: {other}"
-                );
+                assert_eq!(api.get(&fill(route, other, outcomes[0]), &[]).status, 403, "{route}: {other}");
             }
         }
     }
@@ -104,17 +69,10 @@ fn no_route_shows_another_namespace(api: &Api, outcomes: [&Value; 2]) {
         "/v1/governance/history",
         "/v1/proof/{namespace}/{key}",
     ] {
-        assert_eq!(
-            api.get(&fill(route, "default", outcomes[0]), &[]).status,
-            403,
-            "{route}"
-        );
+        assert_eq!(api.get(&fill(route, "default", outcomes[0]), &[]).status, 403, "{route}");
     }
     assert_eq!(api.ok("/v1/history/default/key")["entries"][1]["value"], "mixed");
-    assert_eq!(
-        api.ok("/v1/state/cash.balance")["entries"][0]["namespace"],
-        "cash.balance"
-    );
+    assert_eq!(api.ok("/v1/state/cash.balance")["entries"][0]["namespace"], "cash.balance");
     assert_eq!(api.ok("/v1/network")["namespaces"].as_array().unwrap().len(), 2);
 }
 
@@ -149,11 +107,7 @@ fn no_spelling_reaches_another_namespace(api: &Api, unlimited: &Api) {
 fn transactions_are_whole_redacted_or_refused(api: &Api, outcomes: [&Value; 3]) {
     let [own, mixed, foreign] = outcomes.map(|outcome| format!("/v1/transactions/{}", text(&outcome["id"])));
     for (path, statuses) in [(&own, [200; 3]), (&mixed, [200, 403, 403]), (&foreign, [403; 3])] {
-        let answers = [
-            api.get(path, &[]),
-            api.get(path, &[RAW]),
-            api.get(&format!("{path}/receipt"), &[]),
-        ];
+        let answers = [api.get(path, &[]), api.get(path, &[RAW]), api.get(&format!("{path}/receipt"), &[])];
         assert_eq!(answers.map(|answer| answer.status), statuses);
     }
     assert_eq!(api.ok(&own).get("redacted"), None);
@@ -161,8 +115,5 @@ fn transactions_are_whole_redacted_or_refused(api: &Api, outcomes: [&Value; 3]) 
     assert!(schema.contains("redacted"), "{schema}");
     let redacted = api.ok(&mixed);
     let visible = json!([{"kind": "put", "namespace": "default", "key": "key", "value": "mixed"}]);
-    assert_eq!(
-        json!([redacted["operations"], redacted["nonce"], redacted["redacted"]]),
-        json!([visible, "", true])
-    );
+    assert_eq!(json!([redacted["operations"], redacted["nonce"], redacted["redacted"]]), json!([visible, "", true]));
 }

@@ -20,15 +20,9 @@ fn sharded_keys_are_read_by_their_plain_names() {
         let key = format!("city/{:03}", keys.len());
         let written = apply(&gateway, &[put("default", &key, "open")]);
         let (id, shard) = (text(&written["id"]), text(&written["shard"]));
-        assert_eq!(
-            api.ok(&format!("/v1/transactions/{id}?wait=certified"))["certified"],
-            true
-        );
+        assert_eq!(api.ok(&format!("/v1/transactions/{id}?wait=certified"))["certified"], true);
         let value = api.ok(&format!("/v1/state/default/{key}"));
-        assert_eq!(
-            json!([value["key"], value["value"], value["shard"]]),
-            json!([key, "open", shard])
-        );
+        assert_eq!(json!([value["key"], value["value"], value["shard"]]), json!([key, "open", shard]));
         assert_eq!(api.get(&format!("/v1/state/default/{key}"), &[RAW]).body, b"open");
         let version = &api.ok(&format!("/v1/history/default/{key}"))["entries"][0];
         assert_eq!(json!([version["key"], version["id"]]), json!([key, id]));
@@ -44,9 +38,7 @@ fn sharded_keys_are_read_by_their_plain_names() {
     for reverse in [false, true] {
         let (mut listed, mut after) = (Vec::new(), Some(String::new()));
         while let Some(cursor) = after {
-            let page = api.ok(&format!(
-                "/v1/state/default?prefix=city/&limit=2&reverse={reverse}{cursor}"
-            ));
+            let page = api.ok(&format!("/v1/state/default?prefix=city/&limit=2&reverse={reverse}{cursor}"));
             listed.extend(page["entries"].column("key"));
             after = page["next"].as_str().map(|next| format!("&after={next}"));
         }
@@ -55,26 +47,16 @@ fn sharded_keys_are_read_by_their_plain_names() {
     }
 
     // An intent's steps are in the system namespace, but a subscriber still sees its writes.
-    let streams = shards
-        .iter()
-        .map(|shard| api.watch(&format!("namespace=default&shard={shard}"), ""));
+    let streams = shards.iter().map(|shard| api.watch(&format!("namespace=default&shard={shard}"), ""));
     let streams = Vec::from_iter(streams);
-    apply(
-        &gateway,
-        &Vec::from_iter(keys.iter().map(|key| put("default", key, "closed"))),
-    );
+    apply(&gateway, &Vec::from_iter(keys.iter().map(|key| put("default", key, "closed"))));
     for stream in streams {
-        let event = stream
-            .map(|(_, data)| data.to_string())
-            .find(|data| data.contains("closed"));
+        let event = stream.map(|(_, data)| data.to_string()).find(|data| data.contains("closed"));
         assert!(!event.unwrap().contains("quipu.system"));
     }
 
     for (length, status) in [(1022, 200), (1023, 400)] {
-        assert_eq!(
-            gateway.get(&format!("/v1/proof/default/{}", "k".repeat(length))).status,
-            status
-        );
+        assert_eq!(gateway.get(&format!("/v1/proof/default/{}", "k".repeat(length))).status, status);
     }
 
     // The other shard's `local` is not the namespace that the token was given.

@@ -24,10 +24,7 @@ impl Cluster {
     fn start() -> Option<Self> {
         are_installed(&["kube-controller-manager", "git", "tar"]).then_some(())?;
         let api = ApiServer::start()?;
-        Some(Self {
-            _controllers: api.start_controllers(),
-            api,
-        })
+        Some(Self { _controllers: api.start_controllers(), api })
     }
 
     fn upgrade(&self, values: &str) {
@@ -48,10 +45,7 @@ impl Cluster {
     #[track_caller]
     fn settle(&self, expected: &[&str]) {
         wait_for("the rollout settles", || {
-            let set = self
-                .api
-                .list("statefulsets -l app.kubernetes.io/component=node")
-                .remove(0);
+            let set = self.api.list("statefulsets -l app.kubernetes.io/component=node").remove(0);
             let (pods, maps) = (self.nodes(), self.api.list("configmaps"));
             let (mut found, mut ready) = (Vec::new(), 0);
             for pod in &pods {
@@ -83,8 +77,7 @@ impl Cluster {
             });
             // This fails if the controller has replaced the pod, and the caller then tries again.
             let name = text(&pod["metadata"]["name"]);
-            self.api
-                .kubectl(&format!("patch pod {name} --subresource=status -p {patch}"));
+            self.api.kubectl(&format!("patch pod {name} --subresource=status -p {patch}"));
         }
     }
 }
@@ -96,10 +89,7 @@ fn a_change_reaches_one_node_first_from_the_released_chart_on() {
     let api = &cluster.api;
     let archive = api.dir().join("released.tar");
     let mut git = tool(&chart(), "git");
-    stdout(
-        git.args(["-c", "safe.directory=*", "archive", RELEASED, "-o"])
-            .arg(&archive),
-    );
+    stdout(git.args(["-c", "safe.directory=*", "archive", RELEASED, "-o"]).arg(&archive));
     let released = api.dir().join("released");
     fs::create_dir(&released).unwrap();
     stdout(tool(&released, "tar").arg("-xf").arg(&archive));
@@ -108,9 +98,7 @@ fn a_change_reaches_one_node_first_from_the_released_chart_on() {
     cluster.settle(&["election_ms"; 3]);
     let first = cluster.node_ids();
 
-    cluster.upgrade(&format!(
-        "node.config={TYPO}=1,gateway.replicas=2,gateway.idempotencyNamespace=requests"
-    ));
+    cluster.upgrade(&format!("node.config={TYPO}=1,gateway.replicas=2,gateway.idempotencyNamespace=requests"));
     cluster.settle(&["election_ms", "election_ms", TYPO]);
     cluster.upgrade("node.config=engine='paxos',node.partition=2");
     cluster.settle(&["election_ms", "election_ms", "paxos"]);
@@ -121,8 +109,7 @@ fn a_change_reaches_one_node_first_from_the_released_chart_on() {
     // Helm 3 can only roll back to a config map that the current revision has too.
     let manifest = stdout(tool(api.dir(), "helm").args(["get", "manifest", "acme"]));
     assert!(manifest.contains(TYPO));
-    api.try_helm(&format!("upgrade acme {THREE_NODES}"))
-        .complains(1, "the gateway would be removed");
+    api.try_helm(&format!("upgrade acme {THREE_NODES}")).complains(1, "the gateway would be removed");
 
     // A node that is held back returns with its own image and settings.
     cluster.upgrade(&format!("image.tag=next,node.config={TYPO}=1,node.partition=2"));
@@ -139,9 +126,7 @@ fn a_change_reaches_one_node_first_from_the_released_chart_on() {
 fn no_upgrade_loses_nodes_unasked() {
     let Some(cluster) = Cluster::start() else { return };
     let api = &cluster.api;
-    api.helm(&format!(
-        "install acme {THREE_NODES},image.tag=own,node.service.port=7401"
-    ));
+    api.helm(&format!("install acme {THREE_NODES},image.tag=own,node.service.port=7401"));
     cluster.settle(&[":own"; 3]);
     let first = cluster.node_ids();
     for (options, complaint) in [
@@ -155,10 +140,8 @@ fn no_upgrade_loses_nodes_unasked() {
     }
 
     // The manual's steps for growing the volumes, after the claims are patched.
-    api.kubectl("delete statefulset acme-node --cascade=orphan --timeout=2m")
-        .expect(0);
-    api.try_helm("upgrade acme --set=node.storage.size=100Gi")
-        .complains(1, "from 3 to 1");
+    api.kubectl("delete statefulset acme-node --cascade=orphan --timeout=2m").expect(0);
+    api.try_helm("upgrade acme --set=node.storage.size=100Gi").complains(1, "from 3 to 1");
     cluster.upgrade("node.storage.size=100Gi");
     cluster.settle(&[":own"; 3]);
     assert_eq!(cluster.node_ids(), first);
@@ -167,6 +150,5 @@ fn no_upgrade_loses_nodes_unasked() {
     cluster.settle(&[":own"; 2]);
     cluster.upgrade("node.replicas=1,confirmRevision=4");
     cluster.settle(&[":own"]);
-    api.try_helm("upgrade acme --reuse-values --set=node.replicas=0")
-        .complains(1, "confirmRevision=5");
+    api.try_helm("upgrade acme --reuse-values --set=node.replicas=0").complains(1, "confirmRevision=5");
 }

@@ -82,9 +82,7 @@ async fn an_unsent_put_keeps_its_files_if_a_journal_has_its_transaction() {
     let ledger = crate::load::ledger(test.dir(), &test.path("acme.key"), Duration::from_secs(10));
     let journal = Interruption(Mutex::new(test.command(&["network", "down"])), ledger.client.clone());
     let writer = ledger.writer().with_journal(Arc::new(journal));
-    let values = PrivateNamespace::open(writer, Namespace::new("deals").unwrap())
-        .await
-        .unwrap();
+    let values = PrivateNamespace::open(writer, Namespace::new("deals").unwrap()).await.unwrap();
     let vault = Vault::open(test.path("shared").to_str().unwrap()).unwrap();
     let identity = Identity::load(&test.path("acme.identity")).unwrap();
     values.put(&vault, &identity, "price", b"212", &[]).await.unwrap_err();

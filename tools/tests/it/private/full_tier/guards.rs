@@ -10,10 +10,7 @@ use crate::run::{assert_has, text};
 fn no_command_sends_a_plain_value_to_a_private_namespace() {
     let test = Consortium::up();
     let hash = text(&test.put("price")["hash"]);
-    test.write(
-        "steps.json",
-        format!(r#"[{{"op": "put", "key": "price", "value": "{MARKER}"}}]"#),
-    );
+    test.write("steps.json", format!(r#"[{{"op": "put", "key": "price", "value": "{MARKER}"}}]"#));
     test.write("rows.csv", format!("id,v\nprice,{hash}\nother,{MARKER}\n"));
     for line in [
         "tx put price --value-file value --save saved",
@@ -39,19 +36,11 @@ fn no_value_is_encrypted_for_a_retired_key() {
     test.shell("cp -p bank.identity leaked.identity");
     let current = test.private("bank", "init --rotate").expect(0).json();
     test.shell("umask 077; grep SECRET bank.identity | tac > reversed.identity");
-    let kept = test
-        .private("bank", "init --identity reversed.identity")
-        .expect(0)
-        .json();
+    let kept = test.private("bank", "init --identity reversed.identity").expect(0).json();
     assert_eq!(kept["recipient"], current["recipient"]);
     assert_has(&kept["warnings"].to_string(), "has been replaced");
     test.private("acme", "init --namespace staff").expect(0);
-    test.assert_fails(
-        "bank",
-        "init --namespace staff --identity leaked.identity",
-        1,
-        "bad_identity",
-    );
+    test.assert_fails("bank", "init --namespace staff --identity leaked.identity", 1, "bad_identity");
 
     test.put("price");
     test.private("acme", "share price --with city").expect(0);
@@ -78,12 +67,7 @@ fn without_history_only_the_latest_key_replaces_a_recipient() {
     test.shell("umask 077; grep SECRET acme.identity | tac > reversed.identity");
     let followed = test.private("acme", "init --namespace staff").expect(0).json();
     assert_eq!(followed["recipient"], current["recipient"]);
-    test.assert_fails(
-        "acme",
-        "init --identity reversed.identity --timeout 3s",
-        1,
-        "bad_identity",
-    );
+    test.assert_fails("acme", "init --identity reversed.identity --timeout 3s", 1, "bad_identity");
 }
 
 #[test]
@@ -98,20 +82,11 @@ fn a_request_that_ends_erasure_says_so_even_offline() {
         ("rules set none.toml --namespace deals", "ends erasure"),
     ];
     for (number, (line, warning)) in requests.iter().enumerate() {
-        assert_has(
-            &test.ok(&format!("{line} --sign {number}"))["warnings"].to_string(),
-            warning,
-        );
+        assert_has(&test.ok(&format!("{line} --sign {number}"))["warnings"].to_string(), warning);
     }
     test.shell("grep -v Affects 0 > bare");
-    assert_has(
-        &test.ok("request show bare")["warnings"].to_string(),
-        "no one can erase",
-    );
-    assert_has(
-        &test.ok("organisation remove city")["warnings"].to_string(),
-        "no one can erase",
-    );
+    assert_has(&test.ok("request show bare")["warnings"].to_string(), "no one can erase");
+    assert_has(&test.ok("organisation remove city")["warnings"].to_string(), "no one can erase");
     test.down();
     for (number, (_, warning)) in requests.iter().enumerate() {
         for line in ["sign --administrator bank.administrator", "show"] {

@@ -78,17 +78,12 @@ async fn an_overtaken_write_loses_no_reader_and_leaves_no_file_of_an_erased_key(
     test.assert_reads("city", "a");
 
     assert_eq!(put(&overtaken("shared", "erase a")).await.unwrap_err().code(), "erased");
-    let refused = deals
-        .share(&overtaken("shared", "erase b"), &identity, "b", "city")
-        .await;
+    let refused = deals.share(&overtaken("shared", "erase b"), &identity, "b", "city").await;
     assert_eq!(refused.unwrap_err().code(), "erased");
     let copy = overtaken("copy", "erase c");
     deals.sync(&copy, &identity, Some(&shared), |_, _| ()).await.unwrap();
     // The loser of a race for a new key could never erase its files.
-    let taken = overtaken(
-        "shared",
-        "put d --value-file value --vault bank --key bank.key --identity bank.identity",
-    );
+    let taken = overtaken("shared", "put d --value-file value --vault bank --key bank.key --identity bank.identity");
     deals.put(&taken, &identity, "d", b"late", &[]).await.unwrap_err();
     assert_eq!(["shared", "copy"].map(|vault| test.files(vault).len()), [0, 0]);
 }
@@ -123,10 +118,7 @@ async fn the_work_of_sync_is_proportional_to_the_number_of_values() {
             progress.push((done, total));
         });
         let report = synced.await.unwrap();
-        assert_eq!(
-            [report.checked, report.copied, report.deleted],
-            [size, size, size / 250]
-        );
+        assert_eq!([report.checked, report.copied, report.deleted], [size, size, size / 250]);
         assert!(progress.len() > size && progress.is_sorted());
         assert!(progress.last().is_some_and(|(done, total)| done == total));
         let calls = mem::take(&mut *calls.lock().unwrap());

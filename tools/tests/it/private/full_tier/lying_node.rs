@@ -42,10 +42,7 @@ fn move_members_to_city(response: &mut ResponseBody) {
             member.organisation = "city".into();
         }
         header.body_root = body.root();
-        *bytes = Block::new(header, block.signature().copied(), body)
-            .unwrap()
-            .encode()
-            .into();
+        *bytes = Block::new(header, block.signature().copied(), body).unwrap().encode().into();
     }
 }
 

@@ -48,9 +48,7 @@ impl TurnRunner<'_> {
     pub(super) fn run(&self, workload: Workload, system: System, seconds: u32, max_rate: f64) -> anyhow::Result<Value> {
         if let (System::Etcd, Some(etcd), Some(clients)) = (system, self.etcd, workload.etcd_clients()) {
             let read_keys = (workload == Workload::Reads).then_some(READ_KEYS);
-            return CleanupGuard::scope("turn", self.ours, |folder| {
-                etcd.measure(folder, clients, seconds, read_keys)
-            });
+            return CleanupGuard::scope("turn", self.ours, |folder| etcd.measure(folder, clients, seconds, read_keys));
         }
         if let Some(measure) = workload.measurement() {
             return CleanupGuard::scope("turn", self.ours, |folder| {
@@ -80,10 +78,7 @@ impl TurnRunner<'_> {
 
     /// Starts `network`, creating it if necessary, prepares it for the workload, and waits until it is idle.
     fn set_up(&self, network: &Network, workload: Workload) -> anyhow::Result<Nodes> {
-        network.start(node_count(
-            self.engine,
-            if workload == Workload::Archive { "1" } else { "3" },
-        ))?;
+        network.start(node_count(self.engine, if workload == Workload::Archive { "1" } else { "3" }))?;
         // Whatever a node does only at its first write must not fall into the turn.
         network.run(&["tx", "put", "bench/warm-up", "x", "--timeout", TIMEOUT])?;
         match workload {

@@ -60,10 +60,7 @@ pub(super) struct Turn {
 impl Turn {
     pub(super) fn line(&self) -> String {
         let (workload, system) = (self.workload.name(), self.system.name());
-        format!(
-            "{workload:17} {system:5}  {}",
-            format_figures(self.workload, &self.report)
-        )
+        format!("{workload:17} {system:5}  {}", format_figures(self.workload, &self.report))
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -109,11 +106,7 @@ fn rows(turns: &[Turn], workload: Workload, figure: &str, decimals: usize) -> Ve
     let of = |workload, system| values(turns, workload, system, figure);
     let mut rows = Vec::new();
     for system in System::ALL {
-        rows.push((
-            system.name().to_owned(),
-            of(workload, system).into_values().collect(),
-            decimals,
-        ));
+        rows.push((system.name().to_owned(), of(workload, system).into_values().collect(), decimals));
     }
     for system in [System::Other, System::Etcd] {
         let ratios = compare(&of(workload, System::Ours), &of(workload, system), f64::div);
@@ -126,11 +119,7 @@ fn rows(turns: &[Turn], workload: Workload, figure: &str, decimals: usize) -> Ve
         let (name, values, bases) = (system.name(), of(workload, system), of(baseline, system));
         rows.push((format!("{name} / {label}"), compare(&values, &bases, f64::div), 2));
         if figure == MEDIAN_LATENCY {
-            rows.push((
-                format!("{name} - {label}"),
-                compare(&values, &bases, f64::sub),
-                decimals,
-            ));
+            rows.push((format!("{name} - {label}"), compare(&values, &bases, f64::sub), decimals));
         }
     }
     rows
@@ -138,25 +127,15 @@ fn rows(turns: &[Turn], workload: Workload, figure: &str, decimals: usize) -> Ve
 
 /// The value of a figure in each round in which the system's turn has it.
 fn values(turns: &[Turn], workload: Workload, system: System, figure: &str) -> BTreeMap<u32, f64> {
-    let turns = turns
-        .iter()
-        .filter(|turn| (turn.workload, turn.system) == (workload, system));
-    let value = |turn: &Turn| {
-        figures(workload, &turn.report)
-            .into_iter()
-            .find(|(name, ..)| name == figure)
-    };
+    let turns = turns.iter().filter(|turn| (turn.workload, turn.system) == (workload, system));
+    let value = |turn: &Turn| figures(workload, &turn.report).into_iter().find(|(name, ..)| name == figure);
     turns.filter_map(|turn| Some((turn.round, value(turn)?.1))).collect()
 }
 
 /// Applies `operation` to each value and the base of the same round. Leaves out a round whose base is zero.
 fn compare(values: &BTreeMap<u32, f64>, bases: &BTreeMap<u32, f64>, operation: fn(f64, f64) -> f64) -> Vec<f64> {
     let base = |round| bases.get(round).copied().filter(|base| *base > 0.0);
-    Vec::from_iter(
-        values
-            .iter()
-            .filter_map(|(round, value)| Some(operation(*value, base(round)?))),
-    )
+    Vec::from_iter(values.iter().filter_map(|(round, value)| Some(operation(*value, base(round)?))))
 }
 
 #[cfg(test)]
@@ -179,9 +158,7 @@ mod tests {
             }));
         }
         let text = text(&turns);
-        let lines = text
-            .lines()
-            .map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
+        let lines = text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
         let expected = [
             "filled: puts a second ours 100 (90 to 240)",
             "ours / empty 0.60 (0.50 to 0.90)",
@@ -196,17 +173,9 @@ mod tests {
     fn a_workload_shows_its_own_figures_and_the_latency_that_it_adds() {
         let reports = [
             (Workload::Lone, json!({"latency_us": {"p50": 200}})),
-            (
-                Workload::GatewayLone,
-                json!({"latency_us": {"p50": 500}, "figures": {"one fsync, us": 7}}),
-            ),
+            (Workload::GatewayLone, json!({"latency_us": {"p50": 500}, "figures": {"one fsync, us": 7}})),
         ];
-        let text = text(&reports.map(|(workload, report)| Turn {
-            round: 1,
-            workload,
-            system: System::Ours,
-            report,
-        }));
+        let text = text(&reports.map(|(workload, report)| Turn { round: 1, workload, system: System::Ours, report }));
         let text = Vec::from_iter(text.split_whitespace()).join(" ");
         let expected = "ours / client 2.50 (2.50 to 2.50) ours - client 300 (300 to 300) \
                         gateway-lone: one fsync, us ours 7.00 (7.00 to 7.00)";

@@ -110,10 +110,7 @@ fn copying_takes_only_the_room_that_there_is() {
     assert_eq!((files.len(), state.blob_mib()), (3, 15));
 
     copy(&state.database, || Ok(5 * MIB / 2)).unwrap();
-    assert_eq!(
-        Vec::from_iter(files.iter().map(|file| file.exists())),
-        [false, true, true]
-    );
+    assert_eq!(Vec::from_iter(files.iter().map(|file| file.exists())), [false, true, true]);
     state.settle(5 * MIB / 2).unwrap();
     assert_eq!(state.blob_mib(), 5);
 }
@@ -147,19 +144,8 @@ fn the_reserve_is_used_only_by_a_node_that_has_reached_it_and_not_while_a_backup
     let state = State::new(&[0..1, 1..2]);
     let free = state.database.free_space().unwrap();
     let has_room = |bytes, is_reached| state.database.room_for_values(Floor { bytes, is_reached }).unwrap() > 0;
-    let cases = [
-        (free / 4, false),
-        (free / 4 * 3, false),
-        (free * 2, false),
-        (free * 2, true),
-    ];
-    assert_eq!(
-        cases.map(|(bytes, is_reached)| has_room(bytes, is_reached)),
-        [true, true, false, true]
-    );
+    let cases = [(free / 4, false), (free / 4 * 3, false), (free * 2, false), (free * 2, true)];
+    assert_eq!(cases.map(|(bytes, is_reached)| has_room(bytes, is_reached)), [true, true, false, true]);
     std::fs::hard_link(&state.files("blob")[0], state.dir.path().join("backup")).unwrap();
-    assert_eq!(
-        cases.map(|(bytes, is_reached)| has_room(bytes, is_reached)),
-        [true, false, false, false]
-    );
+    assert_eq!(cases.map(|(bytes, is_reached)| has_room(bytes, is_reached)), [true, false, false, false]);
 }

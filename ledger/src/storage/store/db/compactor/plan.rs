@@ -75,13 +75,7 @@ impl<'a> TableLayout<'a> {
                     group.level0 = group.level0.saturating_add(level0);
                     group.weight = group.weight.saturating_add(weight);
                 }
-                None => groups.push(TableGroup {
-                    first,
-                    last,
-                    names: vec![table.name],
-                    level0,
-                    weight,
-                }),
+                None => groups.push(TableGroup { first, last, names: vec![table.name], level0, weight }),
             }
         }
         Self { groups, damaged }
@@ -100,21 +94,14 @@ impl<'a> TableLayout<'a> {
             can_iterate && group.level0 > 0 && group.names.len() > 1 && is_worthwhile && !self.is_damaged(group)
         });
         if let Some(group) = overlapping {
-            return Some(CompactionStep {
-                action: CompactionAction::Merge,
-                groups: vec![group.clone()],
-            });
+            return Some(CompactionStep { action: CompactionAction::Merge, groups: vec![group.clone()] });
         }
         let stands_alone = |group: &TableGroup| group.level0 == 1 && group.names.len() == 1 && !self.is_damaged(group);
         let run = self.runs(stands_alone).next()?;
         // RocksDB rewrites instead of moving if any two level-0 tables of the family overlap.
         let rewrites = self.groups.iter().any(|group| group.level0 > 1);
         Some(CompactionStep {
-            action: if rewrites {
-                CompactionAction::Merge
-            } else {
-                CompactionAction::Move
-            },
+            action: if rewrites { CompactionAction::Merge } else { CompactionAction::Move },
             groups: run.iter().take(max_open.min(MAX_RUN)).cloned().collect(),
         })
     }
@@ -178,9 +165,7 @@ mod tests {
     #[test]
     fn level_0_is_drained_within_the_file_limit_and_around_damage() {
         let drain = |ranges: &[(i32, u8, u8)], max_open, damaged: &[&str]| {
-            let tables = ranges
-                .iter()
-                .map(|(level, first, last)| table(*level, *first, *last, 1));
+            let tables = ranges.iter().map(|(level, first, last)| table(*level, *first, *last, 1));
             let damaged = damaged.iter().map(ToString::to_string).collect();
             told(TableLayout::new(tables.collect(), 0, &damaged).drain(max_open))
         };

@@ -114,10 +114,7 @@ impl ColumnReader<'_> {
             Direction::Forward => index.ascending_from(records, bound?).find_map(visible),
             Direction::Backward => index.descending_below(records, bound).find_map(visible),
         }?;
-        Some((
-            records.key(position).to_vec(),
-            records.value(position).map(<[u8]>::to_vec),
-        ))
+        Some((records.key(position).to_vec(), records.value(position).map(<[u8]>::to_vec)))
     }
 
     /// Goes back from a record to the last one of its key that this reader may see.

@@ -35,9 +35,7 @@ struct Slot {
 
 impl Default for KeyIndex {
     fn default() -> Self {
-        Self {
-            leaves: BTreeMap::from([(Box::default(), Leaf::default())]),
-        }
+        Self { leaves: BTreeMap::from([(Box::default(), Leaf::default())]) }
     }
 }
 
@@ -58,10 +56,7 @@ impl KeyIndex {
         };
         match leaf.search(records, key) {
             Ok(at) => {
-                return leaf
-                    .slots
-                    .get_mut(at)
-                    .map(|old| std::mem::replace(old, slot).position());
+                return leaf.slots.get_mut(at).map(|old| std::mem::replace(old, slot).position());
             }
             Err(at) => leaf.slots.insert(at, slot),
         }
@@ -96,10 +91,7 @@ impl KeyIndex {
         let Some((lower_fence, lower)) = self.leaves.range_mut::<[u8], _>(up_to(key)).next_back() else {
             return;
         };
-        let mut upper = Leaf {
-            prefix_length: lower.prefix_length,
-            slots: Vec::with_capacity(LEAF_KEYS),
-        };
+        let mut upper = Leaf { prefix_length: lower.prefix_length, slots: Vec::with_capacity(LEAF_KEYS) };
         upper.slots.extend(lower.slots.drain(LEAF_KEYS / 2..));
         let middle = upper.slots.first().map_or(key, |slot| records.key(slot.position()));
         lower.set_fences(records, lower_fence, middle);

@@ -48,10 +48,7 @@ impl Records {
 
     pub(super) fn append(&mut self, other: &Self) {
         let offset = self.bytes.len();
-        self.spans.extend(other.spans.iter().map(|span| Span {
-            start: span.start.saturating_add(offset),
-            ..*span
-        }));
+        self.spans.extend(other.spans.iter().map(|span| Span { start: span.start.saturating_add(offset), ..*span }));
         self.bytes.extend_from_slice(&other.bytes);
     }
 

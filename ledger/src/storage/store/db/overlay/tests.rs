@@ -12,10 +12,7 @@ const FAMILY: Family = Family::State;
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(dir: &std::path::Path, write_buffers: usize) -> Database {
-    let options = StoreOptions {
-        write_buffers,
-        ..StoreOptions::default()
-    };
+    let options = StoreOptions { write_buffers, ..StoreOptions::default() };
     Database::open(dir, &options, &OpenMode::Create).unwrap()
 }
 
@@ -171,10 +168,7 @@ fn a_snapshot_has_whole_blocks_while_the_overlay_is_drained() {
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for block in 0..100_u8 {
-                write(
-                    &database,
-                    &Vec::from_iter((0..20).map(|key| (vec![key], Some(vec![block; 1000])))),
-                );
+                write(&database, &Vec::from_iter((0..20).map(|key| (vec![key], Some(vec![block; 1000])))));
                 assert!(database.overlay.bytes() < 300 << 10);
             }
         });
@@ -207,16 +201,10 @@ fn a_direct_write_replaces_a_record_of_the_overlay() {
 fn a_cached_read_does_not_index_many_records() {
     let dir = tempfile::tempdir().unwrap();
     let database = open(dir.path(), 64 << 20);
-    write(
-        &database,
-        &Vec::from_iter((0..2000_u16).map(|key| (key.to_be_bytes().to_vec(), Some(vec![7])))),
-    );
+    write(&database, &Vec::from_iter((0..2000_u16).map(|key| (key.to_be_bytes().to_vec(), Some(vec![7])))));
     let get = |cache_only| database.snapshot().get(FAMILY, &[0, 1], cache_only);
     assert!(matches!(get(true), Err(StoreError::NotAtHand)));
-    assert_eq!(
-        [get(false).unwrap(), get(true).unwrap()],
-        [Some(vec![7]), Some(vec![7])]
-    );
+    assert_eq!([get(false).unwrap(), get(true).unwrap()], [Some(vec![7]), Some(vec![7])]);
 }
 
 #[test]
@@ -245,10 +233,7 @@ fn after_a_failed_drain_its_records_stay_visible_and_no_later_ones_are_written()
     assert!(database.drain().is_err() && database.flush().is_err());
     assert_eq!(database.get(FAMILY, &[1]).unwrap(), Some(vec![1]));
     drop(database);
-    assert_eq!(
-        open(&dir.path().join("store"), 64 << 20).get(FAMILY, &[2]).unwrap(),
-        None
-    );
+    assert_eq!(open(&dir.path().join("store"), 64 << 20).get(FAMILY, &[2]).unwrap(), None);
 }
 
 #[test]

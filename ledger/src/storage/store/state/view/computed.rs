@@ -66,9 +66,7 @@ impl ReadView<'_> {
         self.check_computed(version.height)?;
         let key = schema::detail_key(version);
         let bytes = self.get_raw(Family::Transactions, &key)?;
-        bytes
-            .map(|bytes| decoded(Family::Transactions, &key, schema::decode_detail_text(&bytes)))
-            .transpose()
+        bytes.map(|bytes| decoded(Family::Transactions, &key, schema::decode_detail_text(&bytes))).transpose()
     }
 
     fn check_computed(&self, height: Height) -> Result<(), StoreError> {

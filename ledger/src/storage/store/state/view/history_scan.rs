@@ -94,10 +94,9 @@ impl Store {
 /// Fails if the gap overlaps the heights from `first` to `last`.
 fn check_outside_gap(gap: Option<Gap>, first: Height, last: Height) -> Result<(), StoreError> {
     match gap {
-        Some(gap) if gap.first <= last && first <= gap.last.height => Err(StoreError::NotHere {
-            height: gap.first.max(first),
-            from: gap.last.height.next(),
-        }),
+        Some(gap) if gap.first <= last && first <= gap.last.height => {
+            Err(StoreError::NotHere { height: gap.first.max(first), from: gap.last.height.next() })
+        }
         _ => Ok(()),
     }
 }
@@ -129,11 +128,7 @@ impl HistoricalScan<'_> {
         let deadline = self.store.page_deadline();
         for _ in 0..MAX_CANDIDATES {
             let candidates = [self.state.peek()?, self.history.peek()].into_iter().flatten();
-            let first = if self.history.reverse {
-                candidates.max()
-            } else {
-                candidates.min()
-            };
+            let first = if self.history.reverse { candidates.max() } else { candidates.min() };
             let Some(key) = first.map(<[u8]>::to_vec) else {
                 return Ok(Page { items, next: None });
             };
@@ -174,10 +169,7 @@ impl HistoricalScan<'_> {
             ValueSource::State(entry) => return Ok(entry),
             ValueSource::History(version, write) => (version, write),
         };
-        let mut old_values = OldValueReader {
-            store: self.store,
-            block: self.blocks.get(&version.height).cloned(),
-        };
+        let mut old_values = OldValueReader { store: self.store, block: self.blocks.get(&version.height).cloned() };
         let history_key = schema::history_key(&StateKey::new(self.history.namespace, key), version);
         let value = old_values.value(&history_key, version, write)?;
         if let Some(block) = old_values.block {
@@ -186,11 +178,7 @@ impl HistoricalScan<'_> {
                 self.block_bytes = self.block_bytes.saturating_add(size);
             }
         }
-        Ok(StateEntry {
-            key: key.to_vec(),
-            value: value.unwrap_or_default(),
-            version,
-        })
+        Ok(StateEntry { key: key.to_vec(), value: value.unwrap_or_default(), version })
     }
 }
 
@@ -217,42 +205,28 @@ impl<'v> HistoryKeys<'v> {
             heads: BTreeSet::new(),
         };
         let lengths = range.prefix.len().max(1)..=MAX_KEY_BYTES;
-        let (mut length, bound) = if range.reverse {
-            (*lengths.end(), end.as_deref())
-        } else {
-            (*lengths.start(), Some(start.as_slice()))
-        };
+        let (mut length, bound) =
+            if range.reverse { (*lengths.end(), end.as_deref()) } else { (*lengths.start(), Some(start.as_slice())) };
         while lengths.contains(&length) {
             let Some(found) = keys.seek(length, bound)? else {
                 break;
             };
             // Landing on a key of another length shows that the lengths in between have no keys.
-            length = if range.reverse {
-                found.min(length.saturating_sub(1))
-            } else {
-                found.max(length.saturating_add(1))
-            };
+            length =
+                if range.reverse { found.min(length.saturating_sub(1)) } else { found.max(length.saturating_add(1)) };
         }
         Ok(keys)
     }
 
     fn peek(&self) -> Option<&[u8]> {
-        let head = if self.reverse {
-            self.heads.last()
-        } else {
-            self.heads.first()
-        };
+        let head = if self.reverse { self.heads.last() } else { self.heads.first() };
         head.map(Vec::as_slice)
     }
 
     /// Advances if `key`, the next key of the scan, is one of the heads.
     fn skip(&mut self, key: &[u8]) -> Result<(), StoreError> {
         if self.heads.remove(key) {
-            let bound = if self.reverse {
-                key.to_vec()
-            } else {
-                [key, &[0]].concat()
-            };
+            let bound = if self.reverse { key.to_vec() } else { [key, &[0]].concat() };
             self.seek(key.len(), Some(&bound))?;
         }
         Ok(())
@@ -294,20 +268,15 @@ impl<'v> HistoryKeys<'v> {
     fn last_write(&mut self, key: &[u8], height: Height) -> Result<Option<(Version, StoredWrite)>, StoreError> {
         let key = StateKey::new(self.namespace, key);
         let position = u32::MAX;
-        self.records
-            .seek_for_prev(schema::history_key(&key, Version { height, position }));
+        self.records.seek_for_prev(schema::history_key(&key, Version { height, position }));
         let is_found = self.current()? == Some(key);
         let record = self.records.item().filter(|_| is_found);
-        record
-            .map(|(key, value)| self.view.decode_write(key, value))
-            .transpose()
+        record.map(|(key, value)| self.view.decode_write(key, value)).transpose()
     }
 
     fn current(&self) -> Result<Option<StateKey>, StoreError> {
         let Some(bytes) = self.records.key() else {
-            self.records
-                .status()
-                .map_err(|error| read_error(Family::History, error))?;
+            self.records.status().map_err(|error| read_error(Family::History, error))?;
             return Ok(None);
         };
         let (key, _) = decoded(Family::History, bytes, schema::decode_history_key(bytes))?;

@@ -25,10 +25,7 @@ impl HistoryRange {
     /// The lowest and the highest version, which may be `after` itself.
     fn bounds(&self) -> [Version; 2] {
         let version = |height, position| Version { height, position };
-        let (low, high) = (
-            version(*self.heights.start(), 0),
-            version(*self.heights.end(), u32::MAX),
-        );
+        let (low, high) = (version(*self.heights.start(), 0), version(*self.heights.end(), u32::MAX));
         match self.after {
             Some(after) if self.reverse => [low, high.min(after)],
             Some(after) if after.position == u32::MAX => [low.max(version(after.height.next(), 0)), high],
@@ -82,19 +79,11 @@ impl ReadView<'_> {
         if limit == 0 || max_bytes == 0 {
             return Ok(Page { items, next: None });
         }
-        let next = self.visit_history(
-            key,
-            &HistoryRange {
-                heights,
-                after,
-                reverse,
-            },
-            |item, _| {
-                bytes = bytes.saturating_add(item.value.as_ref().map_or(0, Vec::len));
-                items.push(item);
-                Ok(items.len() >= limit || bytes >= max_bytes)
-            },
-        )?;
+        let next = self.visit_history(key, &HistoryRange { heights, after, reverse }, |item, _| {
+            bytes = bytes.saturating_add(item.value.as_ref().map_or(0, Vec::len));
+            items.push(item);
+            Ok(items.len() >= limit || bytes >= max_bytes)
+        })?;
         Ok(Page { items, next })
     }
 
@@ -109,11 +98,8 @@ impl ReadView<'_> {
         if low > high {
             return Ok(None);
         }
-        let check_known = |from| {
-            self.store
-                .check_known(from, high.height)
-                .and_then(|()| unknown.check(from, high.height))
-        };
+        let check_known =
+            |from| self.store.check_known(from, high.height).and_then(|()| unknown.check(from, high.height));
         let [first, end] = [low, high].map(|version| schema::history_key(key, version));
         let skipped = range.after.map(|after| schema::history_key(key, after));
         let mut records = self.iterate(Family::History, bulk_read())?;
@@ -126,20 +112,14 @@ impl ReadView<'_> {
         let (mut old_values, deadline) = (OldValueReader::new(self.store), self.store.page_deadline());
         let (mut last, mut is_full) = (None, false);
         let mut fill = || {
-            while let Some((key, value)) = records
-                .item()
-                .filter(|(key, _)| (first.as_slice()..=&end).contains(key))
-            {
+            while let Some((key, value)) = records.item().filter(|(key, _)| (first.as_slice()..=&end).contains(key)) {
                 if skipped.as_deref() != Some(key) {
                     if is_full || last.is_some() && deadline.has_passed() {
                         return Ok(last);
                     }
                     let (version, write) = self.decode_write(key, value)?;
                     check_known(version.height)?;
-                    is_full = add(
-                        old_values.item(key, version, write)?,
-                        &old_values.block(version.height)?,
-                    )?;
+                    is_full = add(old_values.item(key, version, write)?, &old_values.block(version.height)?)?;
                     last = Some(version);
                 }
                 if range.reverse { records.prev() } else { records.next() }

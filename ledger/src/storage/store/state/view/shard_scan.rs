@@ -36,9 +36,7 @@ impl ReadView<'_> {
             (Some(current), Some(at)) if current.version.height > at => self.get_at(&system, &key, at)?,
             (current, _) => current,
         };
-        entry
-            .map(|entry| decoded(Family::State, &key, ShardRecord::decode(&entry.value)))
-            .transpose()
+        entry.map(|entry| decoded(Family::State, &key, ShardRecord::decode(&entry.value))).transpose()
     }
 
     /// Like [`Self::scan_range`] over `buckets` of a sharded namespace. The range, the cursors and the entries have
@@ -65,11 +63,7 @@ impl ReadView<'_> {
             heads.extend(next_in(bucket, after)?);
         }
         let (mut items, mut bytes) = (Vec::<StateEntry>::new(), 0_usize);
-        while let Some((key, bucket)) = if range.reverse {
-            heads.pop_last()
-        } else {
-            heads.pop_first()
-        } {
+        while let Some((key, bucket)) = if range.reverse { heads.pop_last() } else { heads.pop_first() } {
             if items.len() >= limit || bytes >= max_bytes {
                 let next = items.last().map(|entry| entry.key.clone());
                 return Ok(Page { items, next });

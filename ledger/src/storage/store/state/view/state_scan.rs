@@ -68,18 +68,12 @@ impl<'v> StateKeys<'v> {
         } else {
             records.seek_to_first();
         }
-        Ok(Self {
-            records,
-            namespace_length: namespace_prefix(&range.namespace).len(),
-            reverse: range.reverse,
-        })
+        Ok(Self { records, namespace_length: namespace_prefix(&range.namespace).len(), reverse: range.reverse })
     }
 
     /// The next key.
     pub(super) fn peek(&self) -> Result<Option<&[u8]>, StoreError> {
-        self.records
-            .status()
-            .map_err(|error| read_error(Family::State, error))?;
+        self.records.status().map_err(|error| read_error(Family::State, error))?;
         Ok(self.records.key().and_then(|key| key.get(self.namespace_length..)))
     }
 

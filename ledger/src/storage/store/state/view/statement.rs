@@ -47,10 +47,7 @@ impl ReadView<'_> {
             }
             posting
         };
-        Ok(page.map(|page| Page {
-            items: page.items.into_iter().map(plain).collect(),
-            next: page.next,
-        }))
+        Ok(page.map(|page| Page { items: page.items.into_iter().map(plain).collect(), next: page.next }))
     }
 
     /// Like [`Self::statement`], but with references and the true kinds. Lists the lines up to the height `at` that
@@ -73,19 +70,11 @@ impl ReadView<'_> {
         if self.governance()?.policy(namespace) != Some(Policy::Assets) || self.get(&balances, &key)?.is_none() {
             return Ok(None);
         }
-        let reader = StatementReader {
-            view: self,
-            namespace,
-            account,
-            asset,
-            record: StateKey::new(&balances, &key),
-        };
+        let reader = StatementReader { view: self, namespace, account, asset, record: StateKey::new(&balances, &key) };
         // Before the policy, the companion was an ordinary namespace, and this key may have held anything.
         let policy = self.get(&system_namespace(), policy_key(namespace).key())?;
-        let (mut first, mut last) = (
-            policy.map_or(Height::ZERO, |policy| policy.version.height.next()),
-            at.min(self.height()),
-        );
+        let (mut first, mut last) =
+            (policy.map_or(Height::ZERO, |policy| policy.version.height.next()), at.min(self.height()));
         if let Some(since) = filter.since {
             first = first.max(self.last_before(since)?.next());
         }
@@ -93,16 +82,7 @@ impl ReadView<'_> {
             last = last.min(self.last_before(until)?);
         }
         let (heights, reverse) = (first..=last, filter.reverse);
-        reader
-            .page(
-                &HistoryRange {
-                    heights,
-                    after,
-                    reverse,
-                },
-                limit,
-            )
-            .map(Some)
+        reader.page(&HistoryRange { heights, after, reverse }, limit).map(Some)
     }
 
     /// The last executed block before `time`, or else block 0. Block times never fall, and a store has all headers.
@@ -177,11 +157,7 @@ impl StatementReader<'_> {
                 _ => None,
             };
             let memo = memo.to_vec();
-            lines.push(StatementLine {
-                posting,
-                memo,
-                original,
-            });
+            lines.push(StatementLine { posting, memo, original });
             // Every intermediate value is below 10^38 in magnitude, so nothing saturates.
             let available_change = change.amount.saturating_sub(change.held);
             balance.available = balance.available.saturating_sub(available_change);
@@ -218,26 +194,15 @@ impl StatementReader<'_> {
         } else {
             return Ok(None);
         };
-        Ok(Some(Change {
-            kind,
-            counterparty: counterparty.clone(),
-            hold,
-            amount,
-            held,
-        }))
+        Ok(Some(Change { kind, counterparty: counterparty.clone(), hold, amount, held }))
     }
 
     /// The amount of one of the account's holds, from the instruction that placed it.
     fn held_amount(&self, hold: &Name) -> Result<i128, StoreError> {
         let (owner, id) = (self.account.owner.clone(), hold.clone());
-        let entry = self
-            .view
-            .get(self.namespace, &codec::encode(&InstructionId { owner, id }))?;
+        let entry = self.view.get(self.namespace, &codec::encode(&InstructionId { owner, id }))?;
         match entry.and_then(|entry| asset::decode::<Instruction>(&entry.value).ok()) {
-            Some(Instruction {
-                action: AssetAction::Hold { payment, .. },
-                ..
-            }) => Ok(payment.amount.units()),
+            Some(Instruction { action: AssetAction::Hold { payment, .. }, .. }) => Ok(payment.amount.units()),
             _ => Err(self.corrupt()),
         }
     }

@@ -68,12 +68,7 @@ impl Activity {
     }
 
     pub(crate) fn add(&mut self, observed: ObservedBlock<'_>) {
-        let earlier = |height| {
-            self.membership_blocks
-                .iter()
-                .find(|block| block.header().height == height)
-                .cloned()
-        };
+        let earlier = |height| self.membership_blocks.iter().find(|block| block.header().height == height).cloned();
         let changes = changes::of_block(observed.block, observed.outcomes, earlier);
         for change in changes.expect("a valid block refers only to the last two membership blocks") {
             self.add_change(change);
@@ -92,11 +87,7 @@ impl Activity {
         let cut = change.lines.len().saturating_sub(MAX_ITEMS);
         change.lines.truncate(MAX_ITEMS);
         let bytes = |changes: &VecDeque<(Change, usize)>| -> usize {
-            changes
-                .iter()
-                .flat_map(|(change, _)| &change.lines)
-                .map(String::len)
-                .sum()
+            changes.iter().flat_map(|(change, _)| &change.lines).map(String::len).sum()
         };
         while self.changes.len() >= MAX_CHANGES || bytes(&self.changes) > MAX_CHANGE_BYTES {
             self.changes.pop_front();
@@ -115,9 +106,7 @@ impl Activity {
                 *self.sent.entry(member.organisation.clone()).or_default() += 1;
             }
             let detail = details.next_if(|(at, _)| *at == position).map(|(_, detail)| *detail);
-            let rule = rules
-                .next_if(|(at, _)| *at == position)
-                .and_then(|(_, text)| text.rule.as_ref());
+            let rule = rules.next_if(|(at, _)| *at == position).and_then(|(_, text)| text.rule.as_ref());
             match outcomes.next() {
                 None => {}
                 Some(Outcome::Applied) => self.applied += 1,
@@ -132,13 +121,7 @@ impl Activity {
                         time: header.time,
                         sender: member
                             .map_or_else(|| key.to_string(), |it| format!("{} of {}", it.name, it.organisation)),
-                        namespaces: transaction
-                            .body()
-                            .operations
-                            .iter()
-                            .map(Operation::namespace)
-                            .cloned()
-                            .collect(),
+                        namespaces: transaction.body().operations.iter().map(Operation::namespace).cloned().collect(),
                         cause: rule.map_or_else(|| code.to_owned(), |name| format!("{code}, rule {name}")),
                     });
                 }
@@ -165,11 +148,7 @@ impl Activity {
         }
         let (all, applied) = (report.transactions, self.applied);
         let refused = self.refused.values().map(|(_, count)| count.0).sum();
-        let place = if report.partial {
-            " in the blocks that this copy has"
-        } else {
-            ""
-        };
+        let place = if report.partial { " in the blocks that this copy has" } else { "" };
         match all.saturating_sub(applied.0).saturating_sub(refused) {
             0 => format!("{all}{place}: {applied} applied, {refused} refused"),
             unknown if unknown == all => format!("{all}{place}, with unknown outcomes"),
@@ -178,27 +157,15 @@ impl Activity {
     }
 
     fn write_organisations(&self, page: &mut Html, report: &VerifyReport) {
-        let Membership {
-            organisations,
-            members,
-            parameters,
-            ..
-        } = &self.membership;
+        let Membership { organisations, members, parameters, .. } = &self.membership;
         page.element("h3", "Organisations");
         let (needed, all) = (parameters.approvals, organisations.len());
-        page.element(
-            "p",
-            &format!("At the end of the period, a change needs the approval of {needed} of {all}."),
-        );
+        page.element("p", &format!("At the end of the period, a change needs the approval of {needed} of {all}."));
         let current = organisations.iter().map(|organisation| (&organisation.name, ""));
         let is_former = |name: &&String| organisations.binary_search_by(|it| it.name.cmp(name)).is_err();
         let former = self.sent.keys().filter(is_former).map(|name| (name, " (has left)"));
         let rows = current.chain(former).map(|(name, remark)| {
-            let voters = self
-                .membership
-                .voters()
-                .filter(|node| node.organisation == *name)
-                .count();
+            let voters = self.membership.voters().filter(|node| node.organisation == *name).count();
             let members = members.iter().filter(|member| member.organisation == *name).count();
             let sent = match report.level {
                 Level::Headers => "not read".to_owned(),
@@ -218,15 +185,10 @@ impl Activity {
                        What a node or a client turned away before it reached a block is not counted.";
         page.element("p", meaning);
         if report.partial {
-            page.element(
-                "aside",
-                "This covers only the blocks that the copy has, with the outcomes that it stores.",
-            );
+            page.element("aside", "This covers only the blocks that the copy has, with the outcomes that it stores.");
         } else if report.resumed > Height::ZERO {
-            let text = format!(
-                "Causes are less precise up to block {}, which an earlier run executed.",
-                report.resumed
-            );
+            let text =
+                format!("Causes are less precise up to block {}, which an earlier run executed.", report.resumed);
             page.element("aside", &text);
         }
         if self.refused.is_empty() {
@@ -245,10 +207,7 @@ impl Activity {
                 refusal.id.to_string(),
             ]
         });
-        page.table(
-            ["Time", "Sender", "Namespaces", "Code of the cause", "Transaction"],
-            rows,
-        );
+        page.table(["Time", "Sender", "Namespaces", "Code of the cause", "Transaction"], rows);
         page.element(
             "p",
             "The changes below include each rule's message. The explorer and quipu tx show explain a transaction.",
@@ -267,10 +226,8 @@ impl Activity {
             page.element("aside", text);
         }
         if self.omitted_changes.0 > 0 {
-            let text = format!(
-                "This page leaves out the first {} changes. The explorer lists all.",
-                self.omitted_changes
-            );
+            let text =
+                format!("This page leaves out the first {} changes. The explorer lists all.", self.omitted_changes);
             page.element("aside", &text);
         }
         if self.changes.is_empty() {

@@ -22,10 +22,7 @@ pub(super) struct Html(String);
 impl Html {
     /// Starts a page with its verdict. `class` selects the colour.
     pub(super) fn new(class: &'static str, verdict: &str, explanation: &str) -> Self {
-        let mut page = Self(format!(
-            "{PREAMBLE}{HEAD}<style>\n{}</style>\n",
-            include_str!("page.css")
-        ));
+        let mut page = Self(format!("{PREAMBLE}{HEAD}<style>\n{}</style>\n", include_str!("page.css")));
         page.element("title", &format!("Quipu: {verdict}"));
         page.0 += &format!("<header class=\"{class}\">\n");
         page.element("h1", verdict);

@@ -31,9 +31,7 @@ pub(super) fn warnings(name: &str, ledger: &AuditedLedger) -> Vec<String> {
         ));
     }
     if ledger.audit.is_shard {
-        warnings.push(format!(
-            "'{name}' is one shard of several. Its figures leave out the other shards."
-        ));
+        warnings.push(format!("'{name}' is one shard of several. Its figures leave out the other shards."));
     }
     warnings
 }
@@ -53,10 +51,7 @@ pub(super) fn write(page: &mut Html, command: &Verify, done: &Verification, ledg
         "That the genesis file is the one that the organisations agreed on. Compare the network id with theirs.".into(),
         "That what the members recorded is true, and anything that is kept outside the ledger.".into(),
     ]);
-    for (heading, items) in [
-        ("What was checked", scope.checked),
-        ("What was not checked", scope.unchecked),
-    ] {
+    for (heading, items) in [("What was checked", scope.checked), ("What was not checked", scope.unchecked)] {
         page.element("h3", heading);
         page.list(&items);
     }
@@ -71,26 +66,15 @@ struct Scope {
 impl Scope {
     /// Adds a claim to one of the lists.
     fn add(&mut self, is_checked: bool, claim: &str) {
-        let list = if is_checked {
-            &mut self.checked
-        } else {
-            &mut self.unchecked
-        };
+        let list = if is_checked { &mut self.checked } else { &mut self.unchecked };
         list.push(format!("That {claim}."));
     }
 
     fn add_contents(&mut self, ledger: &AuditedLedger) {
         let report = &ledger.audit.report;
-        self.add(
-            true,
-            "the blocks form one unbroken chain from the genesis, the network's founding document",
-        );
+        self.add(true, "the blocks form one unbroken chain from the genesis, the network's founding document");
         self.add(true, "enough organisations approved every change of membership");
-        let which = if report.partial {
-            " that this copy still has"
-        } else {
-            ""
-        };
+        let which = if report.partial { " that this copy still has" } else { "" };
         let signed = format!("every transaction{which} is unaltered and signed by its sender");
         self.add(report.level >= Level::Bodies, &signed);
         let outcomes =
@@ -98,26 +82,17 @@ impl Scope {
         self.add(is_replayed(report), outcomes);
         let has_state = matches!(ledger.location, ChainLocation::Copy(_)) && report.executed > Height::ZERO;
         if has_state && is_replayed(report) {
-            let stored = format!(
-                "the node's stored values, history and indexes are right as of block {}",
-                report.executed
-            );
+            let stored =
+                format!("the node's stored values, history and indexes are right as of block {}", report.executed);
             self.add(true, &stored);
         } else {
-            self.add(
-                false,
-                "a node's stored values, history and indexes follow from the transactions",
-            );
+            self.add(false, "a node's stored values, history and indexes follow from the transactions");
         }
         if report.resumed > Height::ZERO {
-            let earlier = format!(
-                "an earlier run, whose work up to block {} was reused, was right",
-                report.resumed
-            );
+            let earlier = format!("an earlier run, whose work up to block {} was reused, was right", report.resumed);
             self.add(false, &earlier);
         }
-        self.unchecked
-            .extend(report.unchecked.iter().map(|note| sentence(note)));
+        self.unchecked.extend(report.unchecked.iter().map(|note| sentence(note)));
     }
 
     fn add_finality(&mut self, report: &VerifyReport) {
@@ -135,16 +110,10 @@ impl Scope {
     fn add_other_sources(&mut self, command: &Verify, done: &Verification) -> Option<Height> {
         let expected = command.check.against.expect;
         if let Some((height, hash)) = expected {
-            self.add(
-                true,
-                &format!("block {height} has the hash that the auditor expected, {hash}"),
-            );
+            self.add(true, &format!("block {height} has the hash that the auditor expected, {hash}"));
         }
         if let Some(height) = done.witnessed {
-            self.add(
-                true,
-                &format!("enough of the auditor's chosen witnesses cosigned block {height}"),
-            );
+            self.add(true, &format!("enough of the auditor's chosen witnesses cosigned block {height}"));
         }
         let is_same =
             command.other.as_ref().map(|other| resolve(other.as_ref())) == Some(resolve(command.copy.as_ref()));
@@ -162,10 +131,7 @@ impl Scope {
             self.add(true, claim);
         }
         if done.lacks_ledgers {
-            self.add(
-                false,
-                "the linked ledgers or shards that are missing from this page agree with this one",
-            );
+            self.add(false, "the linked ledgers or shards that are missing from this page agree with this one");
         }
     }
 }

@@ -87,11 +87,7 @@ impl Notation {
 
 /// Rewrites a number whose point is known to be the decimal mark, so that `12.500` is not refused as ambiguous.
 pub(super) fn with_certain_point(number: &str) -> &str {
-    if may_be_grouped(number, '.') {
-        number.trim_end_matches('0')
-    } else {
-        number
-    }
+    if may_be_grouped(number, '.') { number.trim_end_matches('0') } else { number }
 }
 
 /// The decimal mark that a number seems to have: the last point or comma, or the other one if that is repeated.
@@ -145,10 +141,7 @@ mod tests {
     use super::*;
 
     fn cents(text: &str, mark: Option<DecimalMark>) -> Result<Option<i128>, SpellingError> {
-        let notation = Notation {
-            mark,
-            may_group_with_points: true,
-        };
+        let notation = Notation { mark, may_group_with_points: true };
         let amount = Decimals::try_from(2).unwrap().parse(&notation.rewrite(text, "EUR")?);
         Ok(amount.ok().map(Amount::units))
     }
@@ -170,16 +163,11 @@ mod tests {
     fn any_other_spelling_is_refused() {
         for (texts, expected) in [
             ("1,000|12.500|+1.000|1,000 €", Err(SpellingError::Ambiguous)),
-            (
-                "1,23.50|1.2.3|12 50|0,123.4|1,234 567.0|01.02.2030",
-                Err(SpellingError::Grouping),
-            ),
+            ("1,23.50|1.2.3|12 50|0,123.4|1,234 567.0|01.02.2030", Err(SpellingError::Grouping)),
             ("1.23457E+11", Err(SpellingError::Rounded)),
             ("$5|5 USD|(5)|-5|5-|5%|0,001|€|.|EUR.500", Ok(None)),
         ] {
-            texts
-                .split('|')
-                .for_each(|text| assert_eq!(cents(text, None), expected, "{text}"));
+            texts.split('|').for_each(|text| assert_eq!(cents(text, None), expected, "{text}"));
         }
         assert_eq!(cents("12.50", Some(DecimalMark::Comma)), Err(SpellingError::Grouping));
     }

@@ -90,13 +90,7 @@ impl<'r> Matcher<'r> {
                 }
             }
         }
-        Self {
-            rows,
-            has_derived_ids,
-            scope,
-            groups,
-            similar,
-        }
+        Self { rows, has_derived_ids, scope, groups, similar }
     }
 
     /// What all spellings of a payment share: the payer's name and the id, or the batch's name and the content.
@@ -111,9 +105,7 @@ impl<'r> Matcher<'r> {
     fn add_stored(&mut self, id: &InstructionId, instruction: &Instruction) {
         // The id may have been written with either scope. The reading in the import's own scope goes first.
         let (whole, prefix) = (id.id.as_str(), IdScope::Account.prefix(instruction));
-        let stripped = whole
-            .strip_prefix(&prefix)
-            .filter(|_| !prefix.is_empty() && !self.has_derived_ids);
+        let stripped = whole.strip_prefix(&prefix).filter(|_| !prefix.is_empty() && !self.has_derived_ids);
         let readings = match self.scope {
             IdScope::Account => [stripped, Some(whole)],
             _ => [Some(whole), stripped],

@@ -36,20 +36,14 @@ impl<'r> Forecast<'r> {
                 statuses.extend(status.map(|status| (*key, status)));
             }
         }
-        Ok(Self {
-            height,
-            balances,
-            statuses,
-        })
+        Ok(Self { height, balances, statuses })
     }
 
     /// Returns why the policy would refuse the payment, with the payer's balance. Otherwise makes it, if `passes_rules`.
     pub(super) fn pay(&mut self, row: &'r PaymentRow, passes_rules: bool) -> Result<(), (Detail, Option<Balance>)> {
         let keys = keys_of(row);
         let before @ [payer, _] = keys.map(|key| self.balances.get(&key).copied());
-        let after = row
-            .payment
-            .forecast(before, keys.map(|key| self.statuses.get(&key).copied()));
+        let after = row.payment.forecast(before, keys.map(|key| self.statuses.get(&key).copied()));
         let after = after.map_err(|detail| (detail, payer))?;
         if passes_rules {
             self.balances.extend(keys.into_iter().zip(after));

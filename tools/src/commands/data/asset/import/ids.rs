@@ -61,11 +61,7 @@ pub(super) fn folded(id: &str) -> String {
     if let Some(digits) = ungroup(&id).filter(|_| id.chars().all(|it| it.is_ascii_digit() || ".,' ".contains(it))) {
         return digits.trim_start_matches('0').to_owned();
     }
-    let number = id
-        .replace(',', ".")
-        .parse::<f64>()
-        .ok()
-        .filter(|number| number.is_normal());
+    let number = id.replace(',', ".").parse::<f64>().ok().filter(|number| number.is_normal());
     number.map_or(id, |number| number.to_string())
 }
 

@@ -128,9 +128,7 @@ impl<'a> PaymentFile<'a> {
                     id: columns.id(&row, records.findings())?,
                     payment,
                     memo: columns.memo(&row)?,
-                    is_amount_json_number: row
-                        .find(&columns.amount_column)?
-                        .is_some_and(|it| row.is_json_number(it)),
+                    is_amount_json_number: row.find(&columns.amount_column)?.is_some_and(|it| row.is_json_number(it)),
                 })
             });
             rows.push(read.map_err(|problem| input.error(problem))?);
@@ -142,9 +140,7 @@ impl<'a> PaymentFile<'a> {
             && rows.iter().all(|row| row.memo.is_none())
         {
             let problem = InputError::whole(format!("has no field {}", quoted(column)));
-            return Err(input
-                .error(problem.with_hint("check the name after --memo-column"))
-                .into());
+            return Err(input.error(problem.with_hint("check the name after --memo-column")).into());
         }
         input.check_unchanged()?;
         let has_decimal_comma = |row: &WrittenRow| amounts::apparent_mark(&row.payment.amount) == ',';
@@ -174,20 +170,12 @@ impl<'a> PaymentFile<'a> {
                 continue;
             }
             let id = &row.written_id;
-            let key = if *exact_ids {
-                id.as_str().to_owned()
-            } else {
-                ids::canonical(id.as_str())
-            };
-            let key = (
-                row.prepared.id.owner.clone(),
-                scope.prefix(&row.prepared.instruction) + &key,
-            );
+            let key = if *exact_ids { id.as_str().to_owned() } else { ids::canonical(id.as_str()) };
+            let key = (row.prepared.id.owner.clone(), scope.prefix(&row.prepared.instruction) + &key);
             match rows.get(*index_of_id.entry(key).or_insert(rows.len())) {
                 None => rows.push(row),
                 Some(first) if first.prepared.instruction == row.prepared.instruction => {
-                    self.findings
-                        .warn_at(row.line, "repeats an earlier row with its id, and is paid only once");
+                    self.findings.warn_at(row.line, "repeats an earlier row with its id, and is paid only once");
                 }
                 Some(first) => {
                     let text = format!("has the id {id} of line {}, but another payment", first.line);
@@ -211,8 +199,7 @@ impl<'a> PaymentFile<'a> {
                 BTreeMap::from_iter(labelled.map(|row| (row.prepared.id.clone(), row.prepared.instruction.clone())));
             for rows in rows.chunks_mut(CONCURRENT_READS) {
                 try_join_all(
-                    rows.iter_mut()
-                        .map(|row| adopt_used_form(&assets, &mut row.prepared, &row.written_id, &own)),
+                    rows.iter_mut().map(|row| adopt_used_form(&assets, &mut row.prepared, &row.written_id, &own)),
                 )
                 .await?;
             }
@@ -235,10 +222,7 @@ impl<'a> PaymentFile<'a> {
             let hint = format!("nothing was sent; {}", failure.hint);
             failure.hint(hint.trim_end_matches("; "))
         };
-        let definition = context
-            .definition(namespace, &row.payment.asset)
-            .await
-            .map_err(locate)?;
+        let definition = context.definition(namespace, &row.payment.asset).await.map_err(locate)?;
         row.payment.amount = self.amount(&row, definition.decimals.places())?;
         let payer_kinds = row.payment.from.as_deref().map_or(Kinds::Stated, Kinds::of);
         let payee_kinds = Kinds::of(&row.payment.to);
@@ -287,16 +271,11 @@ impl<'a> PaymentFile<'a> {
                 self.findings.warn_at(line, text);
             }
             let mut warnings = BTreeSet::new();
-            for (role, owner, kinds) in [
-                ("payer", &from.owner, row.payer_kinds),
-                ("payee", &to.owner, row.payee_kinds),
-            ] {
+            for (role, owner, kinds) in [("payer", &from.owner, row.payer_kinds), ("payee", &to.owner, row.payee_kinds)]
+            {
                 if owner.is_listed_in(&context.membership) {
                     if kinds == Kinds::Either
-                        && namesakes(owner)
-                            .iter()
-                            .rev()
-                            .all(|it| it.is_listed_in(&context.membership))
+                        && namesakes(owner).iter().rev().all(|it| it.is_listed_in(&context.membership))
                     {
                         warnings.insert(
                             "names both a member and an organisation, and means the member; write \
@@ -307,9 +286,8 @@ impl<'a> PaymentFile<'a> {
                     warnings.insert("names an owner that is neither a member nor an organisation");
                 } else if departed.insert(owner) {
                     let cause = context.departure(owner);
-                    self.findings.warn(format!(
-                        "line {line}: the {role} {cause}, so nobody can spend from its accounts"
-                    ));
+                    self.findings
+                        .warn(format!("line {line}: the {role} {cause}, so nobody can spend from its accounts"));
                 }
             }
             for text in warnings {
@@ -337,10 +315,7 @@ impl ColumnArgs {
             (None, Some(_)) => Ok(None),
             (Some(_), Some(_)) => refuse("has an id, which --batch would ignore", "omit --batch"),
             (None, None) => refuse(
-                &format!(
-                    "has no field {}, which keeps a payment from being made twice",
-                    quoted(&self.id_column)
-                ),
+                &format!("has no field {}, which keeps a payment from being made twice", quoted(&self.id_column)),
                 "add unique ids, name their column with --id-column, or have them derived with --batch NAME",
             ),
             (Some(id), None) if looks_rounded(id.as_bytes()) => refuse(
@@ -404,10 +379,8 @@ fn field(row: &Row, column: &str, trims: bool) -> Result<Option<String>, InputEr
     let (bytes, _) = row.key(spelled)?;
     match str::from_utf8(&bytes).map(|text| text.trim_matches(|it| trims && is_padding(it))) {
         Ok(text) if !text.is_empty() => Ok(Some(text.to_owned())),
-        _ => Err(
-            InputError::at(row.line, format!("has no text in the field {}", quoted(spelled)))
-                .with_hint(format!("fill it in, or pass --skip-lines {}", row.line)),
-        ),
+        _ => Err(InputError::at(row.line, format!("has no text in the field {}", quoted(spelled)))
+            .with_hint(format!("fill it in, or pass --skip-lines {}", row.line))),
     }
 }
 
@@ -415,12 +388,8 @@ fn field(row: &Row, column: &str, trims: bool) -> Result<Option<String>, InputEr
 fn required(row: &Row, column: &str, common: Option<&str>, role: &str, trims: bool) -> Result<String, InputError> {
     match (field(row, column, trims)?, common) {
         (Some(text), Some(common)) if text != common => {
-            let text = format!(
-                "has {} in the field {}, but --{role} is {}",
-                quoted(&text),
-                quoted(column),
-                quoted(common)
-            );
+            let text =
+                format!("has {} in the field {}, but --{role} is {}", quoted(&text), quoted(column), quoted(common));
             Err(InputError::at(row.line, text).with_hint(format!("omit --{role} to use the file's values")))
         }
         (Some(text), _) => Ok(text),

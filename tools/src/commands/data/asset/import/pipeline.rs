@@ -72,13 +72,7 @@ struct Accounts<'r>(BTreeMap<(&'r Name, &'r Account), Funds>);
 
 impl<'s> Importer<'s> {
     pub(super) fn new(session: &'s Session, context: AssetContext, assets: Assets, output: Output) -> Self {
-        Self {
-            session,
-            context,
-            assets,
-            output,
-            summary: ImportSummary::default(),
-        }
+        Self { session, context, assets, output, summary: ImportSummary::default() }
     }
 
     /// Returns the rows whose ids are unused, and counts the others as already paid or as refused.
@@ -155,11 +149,7 @@ impl<'s> Importer<'s> {
         for rows in rows.chunks(FORECAST_BATCH) {
             let batch = rows
                 .iter()
-                .map(|row| {
-                    row.prepared
-                        .operations()
-                        .map(|operations| (operations, row.memo.as_slice()))
-                })
+                .map(|row| row.prepared.operations().map(|operations| (operations, row.memo.as_slice())))
                 .collect::<Result<Vec<_>, _>>()?;
             for (row, report) in rows.iter().zip(forecast.run(client, &batch).await) {
                 refusals.extend(report?.refusal.map(|refusal| (row.line, CliError::from(&refusal))));
@@ -186,9 +176,7 @@ impl<'s> Importer<'s> {
                 let (client, sender, memo) = (session.client.clone(), session.key.public(), row.memo.clone());
                 // An id pays once, so a repeated import need not sign the same transactions.
                 let response = async move {
-                    let reads = client
-                        .declare_reads_with_memo(sender, &operations, &memo, timeout)
-                        .await?;
+                    let reads = client.declare_reads_with_memo(sender, &operations, &memo, timeout).await?;
                     send_record(&writer, Draft::declared(operations, reads)).await
                 };
                 in_flight.spawn(async move { (index, response.await) });
@@ -210,15 +198,10 @@ impl<'s> Importer<'s> {
     }
 
     async fn read_funds<'r>(&self, rows: &[&'r PaymentRow]) -> Result<Accounts<'r>, CliError> {
-        let payers = BTreeSet::from_iter(
-            rows.iter()
-                .map(|row| (&row.prepared.instruction.asset, &row.payment.from)),
-        );
+        let payers = BTreeSet::from_iter(rows.iter().map(|row| (&row.prepared.instruction.asset, &row.payment.from)));
         let mut accounts = Accounts::default();
         for payers in Vec::from_iter(payers).chunks(CONCURRENT_READS) {
-            let reads = payers
-                .iter()
-                .map(|&(asset, account)| self.assets.balance(account, asset, None));
+            let reads = payers.iter().map(|&(asset, account)| self.assets.balance(account, asset, None));
             for (payer, found) in payers.iter().zip(try_join_all(reads).await?) {
                 let balance = found.map(|found| found.value).unwrap_or_default();
                 let credit = balance.credit_limit.map_or(0, Amount::units);
@@ -233,9 +216,7 @@ impl<'s> Importer<'s> {
         row: &PaymentRow,
         response: Result<Delivery, Undelivered>,
     ) -> Result<RowOutcome, CliError> {
-        let Delivery {
-            status, detail, rule, ..
-        } = match response {
+        let Delivery { status, detail, rule, .. } = match response {
             Ok(delivery) => delivery,
             Err(Undelivered::Rejected(rejection)) => {
                 self.summary.refuse(row, rejection.into());
@@ -288,15 +269,11 @@ enum RowOutcome {
 
 impl<'r> Accounts<'r> {
     fn payer(&mut self, row: &'r PaymentRow) -> &mut Funds {
-        self.0
-            .entry((&row.prepared.instruction.asset, &row.payment.from))
-            .or_default()
+        self.0.entry((&row.prepared.instruction.asset, &row.payment.from)).or_default()
     }
 
     fn payee(&mut self, row: &'r PaymentRow) -> &mut Funds {
-        self.0
-            .entry((&row.prepared.instruction.asset, &row.payment.to))
-            .or_default()
+        self.0.entry((&row.prepared.instruction.asset, &row.payment.to)).or_default()
     }
 
     /// Counts the row as in flight, unless it has to wait. With nothing in flight, no row has to.

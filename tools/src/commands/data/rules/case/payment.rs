@@ -12,10 +12,7 @@ pub(super) fn put(node: &Node<'_>, key: Option<&Node<'_>>, namespace: &Namespace
     let id = key.map_or_else(|| Name::new("test").map_err(|error| problem(node, error)), name)?;
     // Rules see the owner of an id only as the spender of a draw.
     let spender = node.get_ref().get("spender").map(owner).transpose()?;
-    let id = InstructionId {
-        owner: spender.unwrap_or_else(|| Owner::Member(id.clone())),
-        id,
-    };
+    let id = InstructionId { owner: spender.unwrap_or_else(|| Owner::Member(id.clone())), id };
     Ok(instruction(node, &id)?.to_put(namespace, &id))
 }
 
@@ -32,36 +29,21 @@ fn name(node: &Node<'_>) -> Result<Name, Problem> {
 
 /// Without a membership, a bare name could be that of a member or of an organisation.
 fn account(node: &Node<'_>) -> Result<Account, Problem> {
-    let (text, name) = (string(node)?, |text| {
-        Name::new(text).map_err(|error| problem(node, error))
-    });
-    let (owner, label) = text
-        .split_once('/')
-        .map_or((text.as_str(), None), |(owner, label)| (owner, Some(label)));
+    let (text, name) = (string(node)?, |text| Name::new(text).map_err(|error| problem(node, error)));
+    let (owner, label) = text.split_once('/').map_or((text.as_str(), None), |(owner, label)| (owner, Some(label)));
     let owner = match owner.split_once(':') {
         Some(("member", owner)) => Owner::Member(name(owner)?),
         Some(("organisation", owner)) => Owner::Organisation(name(owner)?),
         _ => {
-            return Err(problem(
-                node,
-                "expected member:NAME or organisation:NAME, with an optional /LABEL",
-            ));
+            return Err(problem(node, "expected member:NAME or organisation:NAME, with an optional /LABEL"));
         }
     };
-    Ok(Account {
-        owner,
-        label: label.map(name).transpose()?,
-    })
+    Ok(Account { owner, label: label.map(name).transpose()? })
 }
 
 fn amount(node: &Node<'_>) -> Result<Amount, Problem> {
     let amount = json(node)?.parse().ok().and_then(|units| Amount::new(units).ok());
-    amount.ok_or_else(|| {
-        problem(
-            node,
-            "expected a positive whole number of the asset's smallest unit, such as cents",
-        )
-    })
+    amount.ok_or_else(|| problem(node, "expected a positive whole number of the asset's smallest unit, such as cents"))
 }
 
 /// The instruction that rules see as the table `node`. What they cannot see is arbitrary.
@@ -83,31 +65,17 @@ fn instruction(node: &Node<'_>, id: &InstructionId) -> Result<Instruction, Probl
     };
     let fields = Fields::of(node, &[&["action", "asset"], own].concat())?;
     let named = |field| account(fields.required(field)?);
-    let payment = || {
-        Ok(Payment {
-            from: named("from")?,
-            to: named("to")?,
-            amount: amount(fields.required("amount")?)?,
-        })
-    };
+    let payment =
+        || Ok(Payment { from: named("from")?, to: named("to")?, amount: amount(fields.required("amount")?)? });
     let referred = |field| fields.get(field).map_or_else(|| Ok(id.id.clone()), name);
     let action = match action {
         "transfer" if fields.get("spender").is_some() => AssetAction::Draw(payment()?),
         "transfer" => AssetAction::Transfer(payment()?),
-        "hold" => AssetAction::Hold {
-            payment: payment()?,
-            deadline: time(fields.required("deadline")?)?,
-        },
-        "post" => AssetAction::Post {
-            payment: payment()?,
-            hold: referred("hold")?,
-        },
+        "hold" => AssetAction::Hold { payment: payment()?, deadline: time(fields.required("deadline")?)? },
+        "post" => AssetAction::Post { payment: payment()?, hold: referred("hold")? },
         "refund" => AssetAction::Refund {
             payment: payment()?,
-            original: InstructionId {
-                id: referred("original")?,
-                ..id.clone()
-            },
+            original: InstructionId { id: referred("original")?, ..id.clone() },
         },
         "allow" => AssetAction::Allow {
             account: named("account")?,
@@ -125,15 +93,7 @@ fn instruction(node: &Node<'_>, id: &InstructionId) -> Result<Instruction, Probl
         "open" => AssetAction::Open(named("account")?),
         "close" => AssetAction::Close(named("account")?),
         "nominate" => AssetAction::Nominate(fields.optional("account", account)?),
-        _ => AssetAction::TakeOver {
-            from: named("account")?,
-            to: named("account")?,
-            issued: None,
-            limit: Amount::MAX,
-        },
+        _ => AssetAction::TakeOver { from: named("account")?, to: named("account")?, issued: None, limit: Amount::MAX },
     };
-    Ok(Instruction {
-        asset: name(fields.required("asset")?)?,
-        action,
-    })
+    Ok(Instruction { asset: name(fields.required("asset")?)?, action })
 }

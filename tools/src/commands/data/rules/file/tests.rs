@@ -28,10 +28,8 @@ fn inline(name: &str, on: &str, check: &str) -> String {
 #[track_caller]
 fn assert_holds_on(on: &str, check: &str, fields: &str) {
     let rules = inline("z", on, check) + &inline("a", on, "false");
-    let results = run_tests(
-        &parse(format!("{rules}\n[[test]]\nname = 't'\nexpect = 'a'\n{fields}")).unwrap(),
-        Level::HIGHEST,
-    );
+    let results =
+        run_tests(&parse(format!("{rules}\n[[test]]\nname = 't'\nexpect = 'a'\n{fields}")).unwrap(), Level::HIGHEST);
     assert!(results[0].ok, "{}", results[0].text);
 }
 
@@ -56,10 +54,7 @@ fn the_caret_is_under_the_mistake_in_every_kind_of_string() {
     ] {
         let error = parse(RULE.replace("'true'", check)).err().unwrap();
         let lines = Vec::from_iter(error.lines());
-        assert!(
-            error.starts_with(&format!("{line}:")) && error.contains("rule 'r'"),
-            "{error}"
-        );
+        assert!(error.starts_with(&format!("{line}:")) && error.contains("rule 'r'"), "{error}");
         let marked = String::from_iter(lines[1].chars().skip(lines[2].find('^').unwrap()));
         assert!(marked.starts_with("nwe"), "{error}");
     }
@@ -80,10 +75,7 @@ fn mistakes_are_refused_with_their_place() {
         ("TESTsender.role = ['a']", "8:8: unknown field 'role'"),
         ("TESTtime = 2027-01-31T12:00:00", "8:8: expected a time"),
         ("TESTnew = [nan]", "8:8: JSON has no"),
-        (
-            "TESTold = 1\nstate = [{ key = 'k', value = 2 }]",
-            "9:10: the test already",
-        ),
+        ("TESTold = 1\nstate = [{ key = 'k', value = 2 }]", "9:10: the test already"),
         ("TESTnew = 1\npayment = {}", "8:7: a test with `payment`"),
         ("on = ['transaction', 'create']", "no other value of `on`"),
         ("TESTwrites = []", "7:7: a test with `writes` has no `key`"),
@@ -113,10 +105,7 @@ fn rules_see_the_values_of_a_test_exactly() {
     let new = "[test.new]\na = [+1_000.00000000000000000001, 0xff, true]\nd = 2027-01-31";
     assert_holds("op == 'update' && old == new", &format!("key = 'k'\n{old}\n{new}"));
     assert_holds("op == 'create' && new_raw == b'no json'", "key = 'k'\nnew = 'no json'");
-    assert_holds(
-        "op == 'delete' && time == 1500",
-        "key.hex = 'ff'\ntime = 1970-01-01T01:00:01.5+01:00",
-    );
+    assert_holds("op == 'delete' && time == 1500", "key.hex = 'ff'\ntime = 1970-01-01T01:00:01.5+01:00");
     assert_holds(
         "sender == {'member': 'm', 'organisation': 'o', 'roles': ['a', 'b']}",
         "key = 'k'\nsender = { member = 'm', organisation = 'o', roles = ['b', 'a', 'b'] }",
@@ -134,11 +123,7 @@ fn rules_see_every_kind_of_payment() {
     for (actions, fields, check) in [
         ("transfer post refund", paid, seen),
         ("hold", &format!("{paid}\ndeadline = 7"), "new.deadline == 7"),
-        (
-            "define open close nominate takeover",
-            "account = 'member:a'",
-            "new.account.owner == 'member:a'",
-        ),
+        ("define open close nominate takeover", "account = 'member:a'", "new.account.owner == 'member:a'"),
     ] {
         for action in actions.split(' ') {
             assert_holds(
@@ -153,9 +138,7 @@ fn rules_see_every_kind_of_payment() {
 fn only_a_rule_on_deletes_of_all_its_keys_protects_a_rule_on_updates() {
     for (prefix, warnings) in [("", 0), ("a/", 0), ("a/b", 1), ("b/", 1)] {
         let other = RULE.replace("rule.r", "rule.s");
-        let file = parse(format!(
-            "{RULE}on = ['update']\nprefix = 'a/'\n{other}on = ['delete']\nprefix = '{prefix}'"
-        ));
+        let file = parse(format!("{RULE}on = ['update']\nprefix = 'a/'\n{other}on = ['delete']\nprefix = '{prefix}'"));
         assert_eq!(bypass_warnings(file.unwrap().rules.list()).len(), warnings, "{prefix}");
     }
 }
@@ -165,11 +148,7 @@ fn rules_see_the_memo_owners_allowances_and_references_of_a_test() {
     assert_holds("memo == 'Invoice 17'", "key = 'k'\nmemo = 'Invoice 17'");
     let claim = "key = 'k'\nowner = 'member:a'";
     assert_holds_on("claim", "[key, old, new.owner] == ['k', null, 'member:a']", claim);
-    assert_holds_on(
-        "hand-over",
-        "old.owner == 'organisation:b'",
-        &format!("{claim}\nold_owner = 'organisation:b'"),
-    );
+    assert_holds_on("hand-over", "old.owner == 'organisation:b'", &format!("{claim}\nold_owner = 'organisation:b'"));
     let paid = "[test.payment]\nasset = 'EUR'\nfrom = 'member:a'\nto = 'member:b'\namount = 5";
     for (action, field) in [("post", "hold"), ("refund", "original"), ("transfer", "spender")] {
         assert_holds(
@@ -200,15 +179,9 @@ fn rules_see_all_writes_of_a_test() {
 fn likely_mistakes_get_one_warning_and_sound_rules_none() {
     let (assets, owned) = (Some(Policy::Assets), Some(Policy::Owned));
     let check = |policy, on, check: &str, expected: &str| {
-        let found = parse(inline("r", on, check))
-            .unwrap()
-            .rules
-            .warnings(policy, Level::HIGHEST);
+        let found = parse(inline("r", on, check)).unwrap().rules.warnings(policy, Level::HIGHEST);
         assert_eq!(found.len(), usize::from(!expected.is_empty()), "{check}: {found:?}");
-        assert!(
-            found.concat().contains(expected) && is_safe(&found.concat()),
-            "{found:?}"
-        );
+        assert!(found.concat().contains(expected) && is_safe(&found.concat()), "{found:?}");
     };
     for (source, expected) in [
         ("op != 'deleted' && 'deleted' != op", "`op` with 'deleted'"),
@@ -243,12 +216,7 @@ fn likely_mistakes_get_one_warning_and_sound_rules_none() {
     check(None, "transaction", "new.a == 1", "use `changes`");
     check(owned, "claim", "true", "no rule is on `hand-over`");
     check(owned, "hand-over", "true", "no rule is on `claim`");
-    check(
-        owned,
-        "claim hand-over",
-        "old == null || new.owner != 'bob'",
-        "with 'bob'",
-    );
+    check(owned, "claim hand-over", "old == null || new.owner != 'bob'", "with 'bob'");
 }
 
 #[test]

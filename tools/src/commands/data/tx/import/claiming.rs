@@ -52,9 +52,7 @@ impl<I: Iterator<Item = Result<BulkItem, CliError>>> Claiming<I> {
         for item in batch.iter_mut().flatten() {
             let (operations, _) = split_record(item.content.operations());
             let key = operations.last().map(Operation::key).unwrap_or_default().to_vec();
-            let is_first = self
-                .seen
-                .insert([0_u8, 1].map(|half| self.hasher.hash_one((half, &key))));
+            let is_first = self.seen.insert([0_u8, 1].map(|half| self.hasher.hash_one((half, &key))));
             if let (true, BulkPayload::Unsigned(operations)) = (is_first, &mut item.content) {
                 first_puts.push((key, operations));
             }
@@ -74,9 +72,7 @@ impl<I: Iterator<Item = Result<BulkItem, CliError>>> Iterator for Claiming<I> {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.ready.is_empty() {
-            self.ready = self
-                .next_batch()
-                .unwrap_or_else(|failure| VecDeque::from([Err(failure)]));
+            self.ready = self.next_batch().unwrap_or_else(|failure| VecDeque::from([Err(failure)]));
         }
         self.ready.pop_front()
     }

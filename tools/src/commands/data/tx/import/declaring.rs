@@ -40,13 +40,7 @@ type Evaluated = (BulkItem, Result<DryRun, CliError>);
 impl Declaring {
     pub(super) fn new(source: Source, ledger: Ledger, shards: Option<Shards>) -> Self {
         let forecast = RuleForecast::new(ledger.signer().public(), ledger.timeout);
-        Self {
-            source,
-            ledger,
-            shards,
-            forecast,
-            down: BTreeMap::new(),
-        }
+        Self { source, ledger, shards, forecast, down: BTreeMap::new() }
     }
 
     /// The records, each unsigned one followed by the requires for its reads, which have stored keys.
@@ -88,11 +82,7 @@ impl Declaring {
     }
 
     fn next_batch(&mut self) -> Result<Option<Vec<Evaluated>>, CliError> {
-        let items = self
-            .source
-            .by_ref()
-            .take(FORECAST_BATCH)
-            .collect::<Result<Vec<_>, _>>()?;
+        let items = self.source.by_ref().take(FORECAST_BATCH).collect::<Result<Vec<_>, _>>()?;
         if items.is_empty() {
             return Ok(None);
         }
@@ -112,10 +102,7 @@ impl Declaring {
                 None => vec![(self.ledger.network(), item.content.operations().to_vec())],
             };
             for (network, stored) in routed {
-                groups
-                    .entry(network)
-                    .or_default()
-                    .extend([(index, (stored, [].as_slice()))]);
+                groups.entry(network).or_default().extend([(index, (stored, [].as_slice()))]);
             }
         }
         let mut reports = BTreeMap::new();

@@ -58,10 +58,7 @@ impl Import {
         };
         let (client, namespace) = (&session.client, &self.namespace);
         run_with_ledgers(&session, global, timeout, async |ledgers| {
-            match client
-                .rules(namespace, None, global.timeout.unwrap_or(LOOKUP_TIMEOUT))
-                .await
-            {
+            match client.rules(namespace, None, global.timeout.unwrap_or(LOOKUP_TIMEOUT)).await {
                 Ok(list) if list.0.is_empty() => return Ok(None),
                 Ok(_) => {}
                 Err(cause) => return skip(cause.into()),

@@ -51,23 +51,13 @@ pub(super) fn text(report: &ImportReport) -> String {
     add("records", report.records.to_string());
     add("distinct keys", report.distinct_keys.to_string());
     let count = usize::try_from(report.records).unwrap_or(usize::MAX);
-    let overlap = report
-        .first
-        .len()
-        .saturating_add(report.last.len())
-        .saturating_sub(count);
+    let overlap = report.first.len().saturating_add(report.last.len()).saturating_sub(count);
     let records = report.first.iter().chain(report.last.iter().skip(overlap));
     for (index, ImportEntry { line, key, value }) in records.enumerate() {
         if index == ImportReport::SHOWN_RECORDS && count > 2 * ImportReport::SHOWN_RECORDS {
-            add(
-                "...",
-                format!("{} more", count.saturating_sub(2 * ImportReport::SHOWN_RECORDS)),
-            );
+            add("...", format!("{} more", count.saturating_sub(2 * ImportReport::SHOWN_RECORDS)));
         }
-        add(
-            &format!("line {line}"),
-            format!("{} = {}", shortened(key), shortened(value)),
-        );
+        add(&format!("line {line}"), format!("{} = {}", shortened(key), shortened(value)));
     }
     lines.push("dry run: nothing was sent".to_owned());
     lines.join("\n")

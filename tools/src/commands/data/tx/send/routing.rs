@@ -57,10 +57,7 @@ impl Sender<'_> {
         operations: &[Operation],
         claims: Option<&ClaimArgs>,
     ) -> Result<(), CliError> {
-        let (timeout, writer) = (
-            self.global.timeout.unwrap_or(SUBMIT_TIMEOUT),
-            self.writer(session, claims),
-        );
+        let (timeout, writer) = (self.global.timeout.unwrap_or(SUBMIT_TIMEOUT), self.writer(session, claims));
         let sent = run_with_ledgers(session, self.global, timeout, async |ledgers| {
             let (shards, draft) = tokio::join!(
                 shards_of(ledgers, operations, Consistency::Local, lookup_timeout(timeout)),
@@ -98,15 +95,9 @@ impl Sender<'_> {
             return Ok(Sent::Spanning(self.apply_on_shards(shards, &claimed.operations).await?));
         };
         let ledger = shards.ledger(delivery.transaction.body().network).await?;
-        let mut executed = self
-            .confirm(&Session::of_ledger(&ledger, self.global), Ok(delivery))
-            .await?;
+        let mut executed = self.confirm(&Session::of_ledger(&ledger, self.global), Ok(delivery)).await?;
         executed.certification.require_link(shards, &ledger).await;
-        Ok(Sent::Transaction(Executed {
-            claimed,
-            shard: Some(ledger.name),
-            ..executed
-        }))
+        Ok(Sent::Transaction(Executed { claimed, shard: Some(ledger.name), ..executed }))
     }
 
     /// Applies operations that span several shards.
@@ -130,10 +121,7 @@ impl Sender<'_> {
                 (home, Some(intent), id)
             }
             Ok(_) => {
-                return Err(CliError::general(
-                    "internal",
-                    "the operations were applied in an unknown way",
-                ));
+                return Err(CliError::general("internal", "the operations were applied in an unknown way"));
             }
             Err(error) => return Err(explain(shards, operations, error).await),
         };
@@ -148,17 +136,10 @@ impl Sender<'_> {
         // A node has named the deciding transaction, so its receipt alone does not prove the decision.
         if let (Some(intent), Some(status)) = (intent, status) {
             let proof = ledger.proven_decision(intent, status.version.height);
-            certification
-                .require(proof, |decision| decision == Decision::Commit)
-                .await;
+            certification.require(proof, |decision| decision == Decision::Commit).await;
         }
         certification.require_link(shards, &ledger).await;
-        Ok(Spanning {
-            shard: ledger.name,
-            intent,
-            status,
-            certification,
-        })
+        Ok(Spanning { shard: ledger.name, intent, status, certification })
     }
 }
 
@@ -208,9 +189,7 @@ async fn explain(shards: &Shards, operations: &[Operation], error: LinkedError) 
             }
         }
         let text = format!("intent {id} was aborted, and had no effect: {rule}");
-        return CliError::refused(detail, text)
-            .hint(linked_hint(detail))
-            .rule(Some(&rule));
+        return CliError::refused(detail, text).hint(linked_hint(detail)).rule(Some(&rule));
     }
     let mut holder = LockHolder::default();
     for (network, stored) in shards.split(operations).unwrap_or_default() {
@@ -223,10 +202,7 @@ async fn explain(shards: &Shards, operations: &[Operation], error: LinkedError) 
     }
     let failure = CliError::refused(detail, format!("{error}{}", holder.suffix())).hint(linked_hint(detail));
     match detail {
-        Detail::NoGrant => CliError {
-            code: "not_permitted".into(),
-            ..failure
-        },
+        Detail::NoGrant => CliError { code: "not_permitted".into(), ..failure },
         _ => failure.rule(error.rule()),
     }
 }

@@ -12,13 +12,9 @@ use crate::run::words;
 fn keys(network: &Network) -> [String; 2] {
     let ids = ["shard1", "shard2"].map(|name| network.genesis(name).network_id());
     ids.map(|id| {
-        let (buckets, bucket) = (Ring::new(ids.into()).buckets_of(id), |key: &String| {
-            Bucket::of(key.as_bytes())
-        });
+        let (buckets, bucket) = (Ring::new(ids.into()).buckets_of(id), |key: &String| Bucket::of(key.as_bytes()));
         let keys = (0..4096).map(|number| format!("{{{number}}}"));
-        keys.filter(|key| buckets.contains(bucket(key)))
-            .min_by_key(bucket)
-            .unwrap()
+        keys.filter(|key| buckets.contains(bucket(key))).min_by_key(bucket).unwrap()
     })
 }
 
@@ -45,9 +41,7 @@ fn kill_and_repeat(network: &Network, [free, blocked]: &[String; 2], release: im
         });
     };
     thread::scope(|scope| {
-        let threads = requests
-            .each_ref()
-            .map(|(key, request)| scope.spawn(|| caller.send(key, request).expect(200)));
+        let threads = requests.each_ref().map(|(key, request)| scope.spawn(|| caller.send(key, request).expect(200)));
         let has_ended = || threads.iter().any(thread::ScopedJoinHandle::is_finished);
         wait_for_retries(&gateway, [0, 0], &has_ended);
         gateway.kill();

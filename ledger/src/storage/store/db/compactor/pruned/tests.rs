@@ -44,10 +44,7 @@ fn filled(dir: &Path, bytes: usize) -> (CompactionWorker, Vec<PathBuf>) {
 fn deletion(database: &Database, heights: Range<Height>) -> Result<WriteBatch, StoreError> {
     let (bodies, mut batch) = (database.family(Family::Bodies)?, WriteBatch::default());
     batch.delete_range_cf(bodies, height_key(heights.start), height_key(heights.end));
-    for height in [Height(0), Height(8)]
-        .into_iter()
-        .filter(|height| heights.contains(height))
-    {
+    for height in [Height(0), Height(8)].into_iter().filter(|height| heights.contains(height)) {
         batch.put_cf(bodies, height_key(height), b"membership");
     }
     Ok(batch)
@@ -103,10 +100,7 @@ fn a_start_frees_what_was_left_or_compacted_under_a_snapshot_and_nothing_twice()
         let snapshot = worker.database.snapshot();
         prune(&worker, 0..30);
         if is_compacted {
-            (worker
-                .database
-                .compact(Family::Bodies, &[0; 8], &height_key(Height(30))))
-            .unwrap();
+            (worker.database.compact(Family::Bodies, &[0; 8], &height_key(Height(30)))).unwrap();
         }
         drop(snapshot);
         drop(worker);
