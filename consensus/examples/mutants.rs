@@ -96,7 +96,8 @@ type Killed = Option<(u64, Violation)>;
 /// decisions in it as the real rules.
 fn search(chosen: &[&'static Mutant], seeds: u64) -> Vec<Killed> {
     let found: Vec<Mutex<Killed>> = chosen.iter().map(|_| Mutex::new(None)).collect();
-    let (next, said) = (AtomicU64::new(1), AtomicUsize::new(0));
+    let next = AtomicU64::new(1);
+    let said = AtomicUsize::new(0);
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);

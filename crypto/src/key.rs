@@ -196,7 +196,8 @@ impl PublicKey {
     #[must_use]
     pub fn from_openssh(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
-        let (key_type, mut encoded) = (words.next()?, words.next()?.as_bytes().to_vec());
+        let key_type = words.next()?;
+        let mut encoded = words.next()?.as_bytes().to_vec();
         if line.trim().contains(['\n', '\r']) {
             return None;
         }

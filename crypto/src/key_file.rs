@@ -298,7 +298,9 @@ fn explain_denial(error: io::Error, file: &fs::Metadata) -> io::Error {
     if error.kind() != io::ErrorKind::PermissionDenied {
         return error;
     }
-    let (mode, user, group) = (file.mode() & 0o7777, file.uid(), file.gid());
+    let mode = file.mode() & 0o7777;
+    let user = file.uid();
+    let group = file.gid();
     let text = format!(
         "{error}; it has mode {mode:04o}, user {user} and group {group}; let this process's user or group read it \
          (in Kubernetes, set an fsGroup)"

@@ -66,7 +66,8 @@ fn parents<'n>(pairs: impl ExactSizeIterator<Item = &'n [Hash]>) -> Vec<Hash> {
         let parent = |pair: &'n [Hash]| pair.iter().copied().reduce(|left, right| hash_children(&left, &right));
         return pairs.filter_map(parent).collect();
     }
-    let (mut joined, mut promoted) = (Vec::with_capacity(pairs.len()), None);
+    let mut joined = Vec::with_capacity(pairs.len());
+    let mut promoted = None;
     for pair in pairs {
         match pair {
             [left, right] => joined.push([*left.as_bytes(), *right.as_bytes()]),

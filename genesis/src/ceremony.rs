@@ -149,7 +149,8 @@ pub fn sign_with(document: &mut GenesisDocument, organisation: &str, key: &dyn K
         return Err(SignError::UnknownOrganisation { name: organisation.to_owned(), known: names.join(", ") });
     };
     if entry.key != key.public() {
-        let (expected, given) = (entry.key, key.public());
+        let expected = entry.key;
+        let given = key.public();
         return Err(SignError::WrongKey { name: organisation.to_owned(), expected, given });
     }
     let signature = sign_verified(key, &approval_hash(&network)).map_err(SignError::Signer)?;
@@ -167,7 +168,8 @@ pub fn sign_with(document: &mut GenesisDocument, organisation: &str, key: &dyn K
 /// # Errors
 /// Fails if either copy is invalid or their network ids differ. The document is then unchanged.
 pub fn merge(document: &mut GenesisDocument, other: &GenesisDocument) -> Result<usize, MergeError> {
-    let (ours, theirs) = (document.validate()?.network_id(), other.validate()?.network_id());
+    let ours = document.validate()?.network_id();
+    let theirs = other.validate()?.network_id();
     if ours != theirs {
         return Err(MergeError::OtherNetwork { ours, theirs });
     }

@@ -24,7 +24,8 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
     let membership = &document.membership;
     let mut validator = GenesisValidator::default();
     if !HEADER_VERSIONS.contains(&document.format) {
-        let (found, latest) = (document.format.into(), *HEADER_VERSIONS.end());
+        let found = document.format.into();
+        let latest = *HEADER_VERSIONS.end();
         let problem = GenesisProblem::UnknownFormat { found, latest };
         validator.diagnostics.push(TomlLocation::top().field("format"), problem);
     }
@@ -198,8 +199,10 @@ impl GenesisValidator {
 
     pub(crate) fn check_nodes(&mut self, nodes: &[Node]) {
         self.check_count("node", nodes.len(), MAX_NODES);
-        let (mut slots, mut names) = (BTreeMap::new(), BTreeMap::new());
-        let (mut incarnations, mut addresses) = (BTreeMap::new(), BTreeMap::new());
+        let mut slots = BTreeMap::new();
+        let mut names = BTreeMap::new();
+        let mut incarnations = BTreeMap::new();
+        let mut addresses = BTreeMap::new();
         for (index, node) in nodes.iter().enumerate() {
             let location = TomlLocation::entry("node", index, &node.name);
             self.check_node(&location, node);

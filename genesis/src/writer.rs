@@ -184,7 +184,8 @@ pub(crate) fn format_node(file: &NodeFile) -> String {
 
 /// Formats a witness policy.
 pub(crate) fn format_witness_policy(policy: &WitnessPolicy) -> String {
-    let (network, threshold) = (policy.network(), policy.threshold());
+    let network = policy.network();
+    let threshold = policy.threshold();
     let mut writer = TomlWriter(format!("network = \"{network}\"\nthreshold = {threshold}\n"));
     for witness in policy.witnesses() {
         writer.array_table("witness");

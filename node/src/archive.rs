@@ -47,7 +47,8 @@ impl NodeArchive {
     fn open(&self) -> Result<Archive, ArchiveError> {
         let opened = Archive::open(self.connect()?)?;
         if opened.network() != self.network {
-            let (archive, blocks) = (opened.network(), self.network);
+            let archive = opened.network();
+            let blocks = self.network;
             return Err(ArchiveError::OtherNetwork { archive, blocks });
         }
         Ok(opened)

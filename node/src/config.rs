@@ -255,7 +255,8 @@ pub fn read_all(dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> 
 }
 
 fn read_text(path: &Path) -> Result<String, ConfigError> {
-    let (path, mut bytes) = (path.to_owned(), Vec::new());
+    let path = path.to_owned();
+    let mut bytes = Vec::new();
     let length = std::fs::File::open(&path).and_then(|file| {
         // A pipe has no length in its metadata.
         let read = (&file).take(MAX_CONFIG_BYTES + 1).read_to_end(&mut bytes)?;

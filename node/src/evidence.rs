@@ -297,7 +297,8 @@ mod tests {
         let chain = Chain::new();
         let last = chain.blocks.last().unwrap().header();
         let time = last.time.plus(1);
-        let (items, certificate) = (Items::Transactions(Vec::new()), None);
+        let items = Items::Transactions(Vec::new());
+        let certificate = None;
         let twin = quipu_ledger::rules::seal(Header { time, ..*last }, Body { items, certificate }, &key(1));
         let candidate = EvidenceCandidate::Block(Box::new(SignedHeader::of(&twin.unwrap()).unwrap()));
         let mut files = EvidenceFiles::open(chain.store.clone());

@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn neither_events_nor_transactions_keep_the_others_out_and_none_is_lost() {
-        let ((tell, events), (admit, admitted)) = (crossbeam_channel::unbounded(), crossbeam_channel::unbounded());
+        let (tell, events) = crossbeam_channel::unbounded();
+        let (admit, admitted) = crossbeam_channel::unbounded();
         let inbox = Inbox { events, admitted };
         let (validated, peers) = crossbeam_channel::unbounded();
         // `select` picks a ready channel at random, so run enough iterations to cover both.
@@ -145,7 +146,8 @@ mod tests {
             validated.send((PeerInput::Event(LoopEvent::Broken(reason)), None)).unwrap();
         });
         for _ in 0..turns {
-            let (transactions, since) = (Vec::new(), Instant::now());
+            let transactions = Vec::new();
+            let since = Instant::now();
             admit.send(AdmittedBatch { transactions, since }).unwrap();
         }
         let mut expected = reasons();

@@ -300,7 +300,8 @@ pub async fn run(
     let lock = lock_directory(&prepared.dir)?;
     let health = Health::default();
     let systemd = SystemdNotifier::begin(health.clone());
-    let (config, credentials) = (&prepared.config.operations, prepared.credentials.operations.clone());
+    let config = &prepared.config.operations;
+    let credentials = prepared.credentials.operations.clone();
     let _admin_server = AdminServer::start_with(config, &prepared.dir, health.clone(), logs, credentials)?;
     let stop = async {
         stop.await;
@@ -347,7 +348,8 @@ async fn start_and_serve(
         watermark: watermark.watermark,
         settings: prepared.extra.timing.engine_settings(),
     };
-    let (engine, executed) = (prepared.extra.engine, executor.executed());
+    let engine = prepared.extra.engine;
+    let executed = executor.executed();
     let startup = load::read_with_engine(engine, &store, executed, &options, clock.now(), &mut SystemEntropy)
         .map_err(store_error)?;
     watermark.compare(prepared, &store, starts, &startup)?;
@@ -409,7 +411,8 @@ fn lock_directory(dir: &Path) -> Result<File, StartError> {
 
 /// Fails if the store is that of another network or incarnation.
 fn check_store_identity(prepared: &PreparedNode, store: &Store) -> Result<(), StartError> {
-    let (network, incarnation) = (prepared.genesis.network_id(), prepared.incarnation);
+    let network = prepared.genesis.network_id();
+    let incarnation = prepared.incarnation;
     let message = if store.network() != network {
         let found = store.network();
         format!("it belongs to network {found}, but the genesis file is for network {network}")

@@ -298,9 +298,12 @@ impl MessageValidator {
         owner: Slot,
         decoded: impl IntoIterator<Item = Result<(Block, BlockBytes), BlockError>>,
     ) -> Result<ValidatedBlocks, ValidationError> {
-        let (mut parent, mut previous, mut cut_at) = (None, None, None);
+        let mut parent = None;
+        let mut previous = None;
+        let mut cut_at = None;
         let mut blocks: Vec<ChainBlock> = Vec::new();
-        let (mut unverified, mut proposers) = (Vec::new(), ProposerSignatures::default());
+        let mut unverified = Vec::new();
+        let mut proposers = ProposerSignatures::default();
         for (index, decoded) in decoded.into_iter().enumerate() {
             let (block, bytes) = decoded?;
             if let Some(received) = SignedHeader::of(&block) {

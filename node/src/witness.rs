@@ -137,7 +137,8 @@ impl WitnessServer {
         let failed = |error| WitnessError::Io(format!("listen on UDP {listen} (--listen)"), error);
         let endpoint = server::bind(&self.key, listen).map_err(failed)?;
         let address = endpoint.local_addr().map_err(failed)?;
-        let (key, height) = (self.key.public(), self.store.tip().id().height);
+        let key = self.key.public();
+        let height = self.store.tip().id().height;
         let metrics = metrics::Metrics::new(self.store.tip().header(), endpoint.clone());
         let cosigner = Cosigner::new(self.key, self.store, Arc::clone(&metrics));
         let admin = operations.map(|listen| {

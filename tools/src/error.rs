@@ -367,7 +367,8 @@ impl From<Rejection> for CliError {
 
 impl From<ChangeRejection> for CliError {
     fn from(rejection: ChangeRejection) -> Self {
-        let (code, failure) = (rejection.code(), rejection.to_string());
+        let code = rejection.code();
+        let failure = rejection.to_string();
         let hint = match rejection {
             ChangeRejection::NoQuorum { .. } => "start the unreachable nodes first, or replace them one at a time",
             ChangeRejection::Invalid(_) => {

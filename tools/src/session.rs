@@ -251,7 +251,8 @@ fn locate(global: &GlobalArgs, default_key_file: &str) -> Result<(PathBuf, Optio
 
 /// The path of the genesis in a network's directory. Fails if there is no such file.
 pub(crate) fn genesis_file_in(dir: &Path) -> Result<PathBuf, CliError> {
-    let (file, dir) = (dir.join(GENESIS_FILE), dir.display());
+    let file = dir.join(GENESIS_FILE);
+    let dir = dir.display();
     if file.is_file() {
         return Ok(file);
     }

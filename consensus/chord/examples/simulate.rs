@@ -84,7 +84,11 @@ fn run_seeds(options: &Options) -> Result<(), String> {
     let has_time = |_: &u64| options.minutes.is_none_or(|minutes| start.elapsed().as_secs() / 60 < minutes);
     let count = options.seeds.unwrap_or(options.minutes.map_or(DEFAULT_SEEDS, |_| u64::MAX));
     let first = options.first_seed.unwrap_or(1);
-    let (mut seeds, mut violations, mut steps, mut transfers, mut hand_overs) = (0, 0, 0, 0, 0);
+    let mut seeds = 0;
+    let mut violations = 0;
+    let mut steps = 0;
+    let mut transfers = 0;
+    let mut hand_overs = 0;
     for seed in (first..first.saturating_add(count)).take_while(has_time) {
         let (world, result) = run::simulate(seed, false);
         if let Err(violation) = result {

@@ -99,7 +99,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     pub(super) fn measure_inflow(&mut self, branch: &[B]) {
-        let (inflow, full) = (&mut self.inflow, self.settings.append_bytes);
+        let inflow = &mut self.inflow;
+        let full = self.settings.append_bytes;
         // Small blocks fill a response by their number.
         let least = full.div_ceil(u64::try_from(MAX_BRANCH_BLOCKS).unwrap_or(1));
         for block in branch.iter().take_while(|block| is_in_window(*block)) {
@@ -184,7 +185,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Takes a response, and continues the download if it brought something new.
     pub(super) fn on_blocks(&mut self, from: Slot, received: &Branch<B>) {
-        let (limit_ms, last) = (self.timeout_ms(Timeout::Stall), received.blocks.last().map(B::id));
+        let limit_ms = self.timeout_ms(Timeout::Stall);
+        let last = received.blocks.last().map(B::id);
         let Some(download) = self.peers.get_mut(&from).map(|peer| &mut peer.download) else {
             return;
         };
@@ -195,7 +197,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let has_lost = last.is_some_and(|last| last.height <= self.inflow.highest);
         download.handicap =
             has_lost.then(|| (handicap_ms, self.now.plus(handicap_ms.saturating_mul(HANDICAP_LIFETIMES))));
-        let (earlier, was_shared) = (take(&mut download.buffer), take(&mut download.shared));
+        let earlier = take(&mut download.buffer);
+        let was_shared = take(&mut download.shared);
 
         let before = (self.commit, self.lock.block, self.last_known());
         let buffer = self.on_branch(from, &earlier, received);

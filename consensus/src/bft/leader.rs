@@ -54,7 +54,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Becomes the leader if a quorum, with this node in it, has voted for this node's lock (S1).
     pub(super) fn count_votes(&mut self) {
-        let (term, lock) = (self.vote.term, self.lock.block);
+        let term = self.vote.term;
+        let lock = self.lock.block;
         let counts = |vote: &&Vote| (vote.term, vote.last) == (term, lock);
         let is_candidate = !self.is_term_opened() && self.leadership.is_none() && self.candidate() == Some(self.slot);
         let is_fit = self.may_campaign && self.may_append && self.rules.may_lead(term, self.first_term);
@@ -80,7 +81,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     pub(super) fn next_proposal(&self) -> Option<Proposal> {
         self.leadership.as_ref()?;
-        let (parent, opening) = (self.log.tip(), !self.is_term_opened());
+        let parent = self.log.tip();
+        let opening = !self.is_term_opened();
         let has_room = self.has_room() && parent.height.since(self.certified.block.height) < WINDOW;
         let change = if !self.membership.is_committed() || self.commit.term < self.vote.term {
             AllowedChange::None

@@ -83,7 +83,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     pub(super) fn peer_statuses(&self) -> BTreeMap<Slot, PeerStatus> {
         let peers = self.peers.iter().filter(|_| self.leadership.is_some());
         let describe = |(slot, peer): (&Slot, &Peer<B>)| {
-            let (status, active) = (peer.status.as_ref()?, self.is_active(*slot));
+            let status = peer.status.as_ref()?;
+            let active = self.is_active(*slot);
             let progress = PeerStatus {
                 matched: status.commit.min(self.commit.height),
                 next: self.log.tip().height.next(),
@@ -104,7 +105,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Sends the statuses that are due, each followed by the messages that the peer may have missed.
     pub(super) fn send_heartbeats(&mut self) {
-        let (leader, tip) = (self.leader_or_candidate(), self.log.tip());
+        let leader = self.leader_or_candidate();
+        let tip = self.log.tip();
         let mut due = Vec::new();
         for (slot, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.session.is_some()) {
             let beats = if leader == Some(self.slot) || leader == Some(*slot) { 1 } else { FOLLOWER_HEARTBEATS };

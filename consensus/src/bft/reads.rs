@@ -71,7 +71,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     fn end_read_round(&mut self) {
         let Some(round) = &self.reads.round else { return };
-        let (height, tickets) = (self.commit.height, round.tickets.iter().copied());
+        let height = self.commit.height;
+        let tickets = round.tickets.iter().copied();
         let agrees = |voter| round.locks.get(&voter).is_some_and(|lock| rank(*lock) <= rank(self.commit));
         if self.rules.confirms_read(&round.members, self.members_at(self.commit), &agrees) {
             self.effects.extend(tickets.map(|ticket| Output::ReadReady { ticket, height }));

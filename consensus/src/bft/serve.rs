@@ -120,7 +120,8 @@ impl<B: BftBlock, R: BftRules> BlockRepair<B> for Bft<B, R> {
 
     fn load(&mut self, first: Height, last: Height) -> FetchId {
         self.fetches = self.fetches.saturating_add(1);
-        let (fetch, max_bytes) = (FetchId(self.fetches), self.settings.append_bytes);
+        let fetch = FetchId(self.fetches);
+        let max_bytes = self.settings.append_bytes;
         self.effects.push(Output::Fetch { fetch, first, last, max_bytes });
         fetch
     }

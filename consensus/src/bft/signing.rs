@@ -60,7 +60,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if !self.may_sign() {
             return;
         }
-        let (tip, lock) = (self.log.tip(), self.lock.block);
+        let tip = self.log.tip();
+        let lock = self.lock.block;
         if !self.is_term_opened() {
             self.sign_vote();
         } else if tip != lock {
@@ -74,7 +75,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     fn sign_vote(&mut self) {
         let Some(candidate) = self.candidate() else { return };
         let candidates_lock = self.status_of(candidate).map_or(self.lock.block, |status| status.lock);
-        let (term, last) = (self.vote.term, self.rules.vote_names(self.lock.block, candidates_lock));
+        let term = self.vote.term;
+        let last = self.rules.vote_names(self.lock.block, candidates_lock);
         if !self.begin_signature(Kind::Vote, last) {
             return;
         }

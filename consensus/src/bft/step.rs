@@ -138,7 +138,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             BftMessage::Proposed(block) => peer.download.proposed = Some(block),
             BftMessage::Signed(signed) => self.on_signed(from, signed),
             BftMessage::Certified(certificate) => {
-                let (blocks, certificates) = (Vec::new(), vec![certificate]);
+                let blocks = Vec::new();
+                let certificates = vec![certificate];
                 self.on_branch(from, &[], &Branch { blocks, certificates });
             }
             BftMessage::Fetch(request) => peer.upload.request = Some(request),
@@ -170,7 +171,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             self.last_synced_write = self.writes.stage(LogOperation::Start(self.synced_writes));
         }
         if std::mem::take(&mut self.is_lock_staged) {
-            let (seq, lock) = (self.last_synced_write, self.lock.clone());
+            let seq = self.last_synced_write;
+            let lock = self.lock.clone();
             self.lock_writes.push_back((seq, lock.block.height));
             self.outputs.push(BftOutput::Lock { seq, lock });
         }

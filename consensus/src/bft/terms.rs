@@ -115,7 +115,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Runs the timers, and follows the terms that the voters want.
     pub(super) fn review_term(&mut self) {
-        let (term, members) = (self.vote.term, self.members_at(self.commit));
+        let term = self.vote.term;
+        let members = self.members_at(self.commit);
         let voters = members.voters.len();
         let request = self.statuses().find(|(peer, status)| status.wanted > term && members.contains(*peer));
         let request = request.map(|(peer, status)| (peer, status.complaint.unwrap_or(Complaint::Rotation)));
@@ -194,7 +195,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Whether an honest voter has committed many more blocks than this node.
     fn is_far_behind(&self) -> bool {
-        let (voters, near) = (&self.members_at(self.commit).voters, self.commit.height.plus(self.settings.near_blocks));
+        let voters = &self.members_at(self.commit).voters;
+        let near = self.commit.height.plus(self.settings.near_blocks);
         let ahead = self.statuses().filter(|(peer, status)| status.commit > near && voters.contains(peer));
         ahead.count() > tolerated(voters.len())
     }
@@ -223,7 +225,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// Stops leading, if this node leads.
     pub(super) fn end_leadership(&mut self, reason: StepDownReason) {
         if self.leadership.take().is_some() {
-            let (term, silent) = (self.vote.term, Vec::new());
+            let term = self.vote.term;
+            let silent = Vec::new();
             self.step_downs.last = Some(StepDown { term, reason, silent });
         }
     }

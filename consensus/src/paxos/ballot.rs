@@ -100,7 +100,8 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
             return;
         }
         self.core.on_vote_request(from, request);
-        let (core, ballot) = (&self.core, request.term);
+        let core = &self.core;
+        let ballot = request.term;
         let tip = core.log.tip();
         let promises = ballot > Term::ZERO
             && self.is_open_to_candidate(from, request.transfer)

@@ -37,7 +37,8 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     /// Starts to fetch the chain that ends with `target`. That chain contains the local committed blocks, and the whole
     /// local log if this ends earlier in the same term.
     pub(super) fn begin_download(&mut self, source: Slot, target: BlockId) {
-        let (tip, now) = (self.core.log.tip(), self.core.now);
+        let tip = self.core.log.tip();
+        let now = self.core.now;
         let extends_tip = tip.term == target.term && tip.height < target.height;
         self.download = Some(Download {
             source,

@@ -66,7 +66,9 @@ impl Heartbeats {
 impl<B: Block, R: BallotRules> Paxos<B, R> {
     pub(super) fn record_paxos_peer(&mut self, peer: Slot) {
         if let Some(session) = self.core.sessions.get(&peer).copied() {
-            let (reply, busy_at, failed_at) = (None, None, None);
+            let reply = None;
+            let busy_at = None;
+            let failed_at = None;
             self.heartbeats.peers.entry(peer).or_insert(PaxosPeer { session, reply, busy_at, failed_at });
         }
     }
@@ -134,7 +136,8 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
 
     /// Sends a request to every member. A learner cannot lead, so it asks only the voters.
     fn begin_round(&mut self) {
-        let (members, own_slot) = (&self.core.membership, self.core.slot);
+        let members = &self.core.membership;
+        let own_slot = self.core.slot;
         let peers = if members.is_voter(own_slot) { members.peers(own_slot) } else { members.other_voters(own_slot) };
         let round = self.heartbeats.round.saturating_add(1);
         self.heartbeats.round = round;

@@ -46,7 +46,8 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
                 // The node will not ask again once it has this response, and it may have lost acknowledged blocks.
                 self.core.reset_progress(origin);
             }
-            let (responder, welcome) = (self.core.slot, self.core.welcome(origin, nonce));
+            let responder = self.core.slot;
+            let welcome = self.core.welcome(origin, nonce);
             self.send(from, StreamClass::Control, PaxosMessage::RelayedWelcome { origin, responder, welcome });
         }
     }

@@ -15,12 +15,14 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
     /// Sends the next piece from memory, or asks the host to load it.
     pub(super) fn on_suffix_request(&mut self, from: Slot, request: SuffixRequest) {
         let SuffixRequest { target, after } = request;
-        let (log, max_bytes) = (&self.core.log, self.core.settings.append_bytes);
+        let log = &self.core.log;
+        let max_bytes = self.core.settings.append_bytes;
         let has_chain = self.core.rules.serves_chain(log.contains(target));
         if !has_chain || !log.contains(after) || after.height >= target.height {
             return self.send_piece(from, request, Vec::new());
         }
-        let (first, base) = (after.height.next(), log.base().height);
+        let first = after.height.next();
+        let base = log.base().height;
         if first > base {
             let (mut blocks, _) = log.batch(first, max_bytes);
             blocks.retain(|block| block.id().height <= target.height);

@@ -76,7 +76,8 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
 
     /// Begins a ballot once this node has been better connected than the leader for long enough.
     pub(super) fn tick_takeover(&mut self) {
-        let (now, stall_ms) = (self.core.now, self.core.settings.stall_ms);
+        let now = self.core.now;
+        let stall_ms = self.core.settings.stall_ms;
         let Some(term) = self.outreached_leader_term() else {
             self.takeover.advantage = None;
             return;

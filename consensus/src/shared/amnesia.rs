@@ -140,7 +140,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let StartupPhase::Recovering(recovery) = &self.startup else {
             return;
         };
-        let (own_slot, responses) = (self.slot, &recovery.responses);
+        let own_slot = self.slot;
+        let responses = &recovery.responses;
         let members = self.membership.configuration();
         let lost_blocks = || recovery.lost_watermarks.values().map(|watermark| watermark.accepted);
         let elected_since_start = self.rules.quorum(members, &|slot| {

@@ -45,7 +45,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 
     /// Whether this node may campaign. It cannot in `Term::MAX`, which has no successor.
     pub(crate) fn can_campaign(&self) -> bool {
-        let (members, own_slot) = (&self.membership, self.slot);
+        let members = &self.membership;
+        let own_slot = self.slot;
         self.may_campaign
             && self.rules.takes_blocks(self.may_append)
             && self.is_active()

@@ -107,7 +107,9 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             let Some(round) = leader.reads.rounds.front() else {
                 return;
             };
-            let (token, own_slot, progress) = (round.token, self.slot, &leader.progress);
+            let token = round.token;
+            let own_slot = self.slot;
+            let progress = &leader.progress;
             let echoed = |slot| {
                 slot == own_slot || progress.get(&slot).is_some_and(|peer| self.rules.confirms(peer.read_token, token))
             };

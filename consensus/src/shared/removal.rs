@@ -104,7 +104,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 
     /// Stops replicating to removed nodes that have not responded within the stall timeout.
     pub(super) fn drop_unresponsive_removed_peers(&mut self) {
-        let (now, timeout_ms) = (self.now, self.settings.stall_ms);
+        let now = self.now;
+        let timeout_ms = self.settings.stall_ms;
         let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
@@ -120,7 +121,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 
     /// Transfers leadership and steps down if this leader is no longer a voter and can leave safely.
     pub(super) fn step_down_if_removed(&mut self) {
-        let (tip, term) = (self.log.tip(), self.vote.term);
+        let tip = self.log.tip();
+        let term = self.vote.term;
         let RoleState::Leader(leader) = &self.role_state else {
             return;
         };

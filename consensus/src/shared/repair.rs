@@ -87,7 +87,8 @@ pub(crate) trait BlockRepair<B: Block> {
         }
         let pending = &mut parts.repairs.pending;
         if pending.len() < MAX_PENDING_REPAIRS {
-            let (last_peer, due) = (None, parts.now);
+            let last_peer = None;
+            let due = parts.now;
             pending.entry(height).or_insert(PendingRepair { hash, last_peer, due });
             self.request_repairs();
         }
@@ -98,7 +99,8 @@ pub(crate) trait BlockRepair<B: Block> {
         if self.repair_parts().repairs.pending.is_empty() {
             return;
         }
-        let (peers, parts) = (self.repair_sources(), self.repair_parts());
+        let peers = self.repair_sources();
+        let parts = self.repair_parts();
         let mut requests = Vec::new();
         for (height, repair) in &mut parts.repairs.pending {
             let after = peers.iter().find(|peer| Some(**peer) > repair.last_peer);
@@ -107,7 +109,8 @@ pub(crate) trait BlockRepair<B: Block> {
             };
             repair.last_peer = Some(next);
             repair.due = parts.now.plus(parts.timeout_ms);
-            let (height, hash) = (*height, repair.hash);
+            let height = *height;
+            let hash = repair.hash;
             requests.push((next, RepairRequest { height, hash }));
         }
         for (peer, request) in requests {
@@ -154,7 +157,8 @@ pub(crate) trait BlockRepair<B: Block> {
         let Some(repair) = self.repair_parts().repairs.pending.get(&response.height) else {
             return;
         };
-        let (height, hash) = (response.height, repair.hash);
+        let height = response.height;
+        let hash = repair.hash;
         if let Some(block) = response.block.filter(|block| self.is_wanted(block.id(), height, hash)) {
             let parts = self.repair_parts();
             parts.repairs.pending.remove(&height);
@@ -185,7 +189,8 @@ impl<B: Block, R: Rules> BlockRepair<B> for SharedCore<B, R> {
     }
 
     fn load(&mut self, first: Height, last: Height) -> FetchId {
-        let (fetch, max_bytes) = (self.next_fetch(), self.settings.append_bytes);
+        let fetch = self.next_fetch();
+        let max_bytes = self.settings.append_bytes;
         self.effects.push(Output::Fetch { fetch, first, last, max_bytes });
         fetch
     }

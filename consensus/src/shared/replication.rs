@@ -103,7 +103,9 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let (own_slot, now, timeout_ms) = (self.slot, self.now, self.settings.election_max_ms);
+        let own_slot = self.slot;
+        let now = self.now;
+        let timeout_ms = self.settings.election_max_ms;
         let progress = &leader.progress;
         let live = |slot| {
             slot == own_slot || progress.get(&slot).is_some_and(|peer| now.since(peer.last_response) < timeout_ms)
@@ -120,7 +122,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         };
         let retry_ms = self.settings.election_min_ms;
-        let (tip, max_lag) = (self.log.tip().height, self.settings.near_blocks);
+        let tip = self.log.tip().height;
+        let max_lag = self.settings.near_blocks;
         let mut stuck = Vec::new();
         for (slot, peer) in &mut leader.progress {
             peer.update_caught_up(tip, max_lag, now, timeout_ms);

@@ -20,7 +20,8 @@ pub trait Rules {
     /// Whether the candidate's log is at least as up to date as the voter's, comparing term and then height (V-6). The
     /// same height and term with a different hash is a conflict, and never qualifies (H-1).
     fn up_to_date(&self, candidate: BlockId, own_tip: BlockId) -> bool {
-        let (theirs, ours) = ((candidate.term, candidate.height), (own_tip.term, own_tip.height));
+        let theirs = (candidate.term, candidate.height);
+        let ours = (own_tip.term, own_tip.height);
         theirs > ours || (theirs == ours && candidate.hash == own_tip.hash)
     }
 

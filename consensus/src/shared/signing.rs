@@ -95,7 +95,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let Some((membership, _)) = in_effect.filter(|(_, members)| members.is_voter(self.slot)) else {
             return;
         };
-        let (membership, term) = (*membership, self.vote.term);
+        let membership = *membership;
+        let term = self.vote.term;
         let last = self.signatures.last;
         let record_write = if last == Some((term, block)) {
             let resend_ms = self.settings.election_max_ms;

@@ -84,7 +84,9 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let RoleState::Leader(leader) = &self.role_state else {
             return false;
         };
-        let (own_slot, now, tip) = (self.slot, self.now, self.log.tip().height);
+        let own_slot = self.slot;
+        let now = self.now;
+        let tip = self.log.tip().height;
         let stall_ms = self.settings.stall_ms;
         self.rules.quorum(self.membership.configuration(), &|slot| {
             slot == own_slot || leader.progress.get(&slot).is_some_and(|peer| peer.is_progressing(tip, now, stall_ms))

@@ -128,7 +128,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 
     /// Resends `Hello` to peers that have not responded, and checks whether the handshake is complete.
     pub(super) fn tick_handshake(&mut self) {
-        let (now, settings) = (self.now, self.settings);
+        let now = self.now;
+        let settings = self.settings;
         let responded: BTreeSet<Slot> = match &mut self.startup {
             StartupPhase::Waiting(handshake) if now >= handshake.resend_at => {
                 handshake.resend_at = now.plus(settings.heartbeat_ms);
@@ -141,7 +142,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             }
             _ => return self.try_finish_handshake(),
         };
-        let (members, rules) = (self.membership.configuration(), &self.rules);
+        let members = self.membership.configuration();
+        let rules = &self.rules;
         let should_ask = |peer: &Slot| rules.asks_again(members.is_voter(*peer), members.learners.contains(peer));
         let missing = self.sessions.keys().filter(|peer| !responded.contains(peer) && should_ask(peer));
         let missing: Vec<Slot> = missing.copied().collect();

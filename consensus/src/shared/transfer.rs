@@ -57,7 +57,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let (now, rules) = (self.now, &self.rules);
+        let now = self.now;
+        let rules = &self.rules;
         let expired = |transfer: &mut LeadershipTransfer| rules.gives_up_transfer(now >= transfer.until);
         if let Some(transfer) = leader.transfer.take_if(expired) {
             if !rules.remembers_targets() {

@@ -145,7 +145,8 @@ impl<R: BallotRules + Clone> SimProcess for AnyEngineHost<R> {
     }
 
     fn start(setup: &Self::Setup, slot: Slot, disk: &mut EngineDisk, now: Tick, entropy: &mut dyn Entropy) -> Self {
-        let (settings, rules) = (setup.host.settings, setup.host.rules.clone());
+        let settings = setup.host.settings;
+        let rules = setup.host.rules.clone();
         Self(Host::start(&setup.host, slot, disk, |restored| {
             match setup.engines.pick(entropy) {
                 // BFT needs a host that signs, and has its own in the tests.

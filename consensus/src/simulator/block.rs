@@ -50,7 +50,8 @@ impl SimulatedBlock {
     /// Whether the block's hash matches its contents.
     #[must_use]
     pub fn has_valid_hash(&self) -> bool {
-        let (height, term) = (self.id.height, self.id.term);
+        let height = self.id.height;
+        let term = self.id.term;
         let members = self.configuration.clone();
         Self::from_fields(height, term, self.previous, self.opening, self.size, self.payload, members).id == self.id
     }

@@ -59,7 +59,8 @@ impl<P: SimProcess> World<P> {
 
     /// Makes one of a running node's last 20 blocks temporarily unreadable.
     fn inject_read_error(&mut self, slot: Slot) {
-        let (below_tip, duration_ms) = (self.random.below(20), self.random.between(10, 2_000));
+        let below_tip = self.random.below(20);
+        let duration_ms = self.random.between(10, 2_000);
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         let count = u64::try_from(P::chain(&node.disk.durable).len()).unwrap_or(0);
         let at = Height(count.saturating_sub(1).saturating_sub(below_tip));
@@ -134,7 +135,8 @@ impl<P: SimProcess> World<P> {
                 self.record_fault(fault, slot);
                 for other in others {
                     for (from, to) in [(slot, other), (other, slot)] {
-                        let (stop, duration_ms) = (self.random.below(2000), self.random.between(200, 4000));
+                        let stop = self.random.below(2000);
+                        let duration_ms = self.random.between(200, 4000);
                         self.schedule(stop, SimEvent::Link { from, to, cut: true });
                         let cut = false;
                         self.schedule(stop.saturating_add(duration_ms), SimEvent::Link { from, to, cut });

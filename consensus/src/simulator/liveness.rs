@@ -160,7 +160,8 @@ impl<P: SimProcess> Simulation<P> {
         }
         let slots = world.slots();
         for (left, right) in slots.iter().flat_map(|left| slots.iter().map(move |right| (*left, *right))) {
-            let (sends, hears) = (conditions.get(&left), conditions.get(&right));
+            let sends = conditions.get(&left);
+            let hears = conditions.get(&right);
             let silent = matches!(sends, Some(NodeCondition::CutOff | NodeCondition::Mute));
             let deaf = matches!(hears, Some(NodeCondition::CutOff | NodeCondition::Deaf));
             world.network.set_cut(left, right, silent || deaf);
@@ -178,7 +179,8 @@ impl<P: SimProcess> Simulation<P> {
 
     /// Heals a majority of nodes with intact disks. In most runs, each other node gets a random condition.
     fn choose_conditions(&mut self) -> BTreeMap<Slot, NodeCondition> {
-        let (changes, mild_faults) = (self.options.changes_members(), self.options.ailing);
+        let changes = self.options.changes_members();
+        let mild_faults = self.options.ailing;
         let world = &mut self.world;
         let mut core: Vec<Slot> = Vec::new();
         let mut intact: Vec<Slot> = world.slots();

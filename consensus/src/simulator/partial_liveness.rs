@@ -66,7 +66,8 @@ struct Watch {
 impl<P: SimProcess> Simulation<P> {
     /// Stops all faults, imposes a topology, and checks L6 and L7.
     pub(super) fn check_partial_liveness(&mut self, options: TopologyOptions) {
-        let (start_ms, election_ms) = (self.options.start_ms, self.options.election_ms);
+        let start_ms = self.options.start_ms;
+        let election_ms = self.options.election_ms;
         self.world.end_topology();
         self.heal_all_nodes(self.poll_ms());
         // In the other runs, the topology meets the nodes as the faults left them.
@@ -124,7 +125,8 @@ impl<P: SimProcess> Simulation<P> {
         // A takeover that began on outdated heartbeats may still be under way.
         self.observe(watch, self.options.election_ms.saturating_mul(2))?;
         let leader = self.await_best_leader(watch)?;
-        let (settled, height) = (self.world.oracle.elections(), self.world.oracle.final_height());
+        let settled = self.world.oracle.elections();
+        let height = self.world.oracle.final_height();
         let changes = settled.saturating_sub(elections);
         self.topology_stats.leader_changes = changes;
         if changes >= self.world.nodes.len() {
@@ -139,7 +141,8 @@ impl<P: SimProcess> Simulation<P> {
 
     /// Waits for a leader that reaches as many nodes as the best hub. The deadline restarts with each election.
     fn await_best_leader(&mut self, watch: &mut Watch) -> Option<Slot> {
-        let (mut waited, first) = (self.start_stopwatch(), self.world.oracle.elections());
+        let mut waited = self.start_stopwatch();
+        let first = self.world.oracle.elections();
         let mut elections = first;
         loop {
             let is_best = |leader: &Slot| Some(self.world.reach(*leader)) >= watch.connectivity.hub_reach;

@@ -75,7 +75,8 @@ impl Victim {
 
     /// Delivers the pending events, and checks that the engine neither halts nor loses a committed block.
     fn step(&mut self) {
-        let (seed, mut effects) = (self.seed, Vec::new());
+        let seed = self.seed;
+        let mut effects = Vec::new();
         for event in std::mem::take(&mut self.events) {
             let now = Tick(self.steps * 7);
             self.host.handle(now, &mut self.random, &self.disk, event, &mut effects);
@@ -175,7 +176,8 @@ fn paxos_messages_do_not_make_an_engine_grow() {
             (0..messages).for_each(|_| victim.receive(AnyHostMessage::lie));
             format!("{:?}", victim.host).len()
         };
-        let (early, late) = (size_after(500), size_after(10_000));
+        let early = size_after(500);
+        let late = size_after(10_000);
         assert!(late < 2 * early, "seed {seed}: grew from {early} to {late}");
     }
 }

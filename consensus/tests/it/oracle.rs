@@ -73,7 +73,8 @@ fn a_leader_lacks_nothing_that_is_committed_after_its_win() {
         requests: Vec::new(),
         configuration: None,
     };
-    let (short, long) = (vec![link(&genesis)], vec![link(&genesis), link(&block)]);
+    let short = vec![link(&genesis)];
+    let long = vec![link(&genesis), link(&block)];
     let status = |slot, term, tip| EngineStatus {
         slot: Slot(slot),
         role: Role::Leader,
@@ -86,7 +87,8 @@ fn a_leader_lacks_nothing_that_is_committed_after_its_win() {
         retired: None,
         peers: BTreeMap::new(),
     };
-    let (first, second) = (status(1, 1, block.id), status(3, 2, genesis.id));
+    let first = status(1, 1, block.id);
+    let second = status(3, 2, genesis.id);
     let view = |slot, status, chain, term, voted_for| SimNodeView {
         slot: Slot(slot),
         status,

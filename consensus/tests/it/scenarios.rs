@@ -19,7 +19,8 @@ use quipu_consensus::paxos::PaxosRules;
 
 /// The engine whose output a scenario file records, and the other one.
 fn engines_of(name: &str) -> (EngineKind, EngineKind) {
-    let (raft, paxos) = (EngineKind::Raft, EngineKind::Paxos);
+    let raft = EngineKind::Raft;
+    let paxos = EngineKind::Paxos;
     if name.starts_with('x') { (paxos, raft) } else { (raft, paxos) }
 }
 
@@ -115,7 +116,8 @@ fn named(line: &str, wrong: &mut Vec<String>) -> Vec<String> {
 fn the_index_names_every_scenario_and_nothing_that_is_not_there() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let mut wrong = Vec::new();
-    let (mut missing, mut texts) = (ids(), scenario::files());
+    let mut missing = ids();
+    let mut texts = scenario::files();
     for line in fs::read_to_string(folder.join("scenarios/INDEX.md")).unwrap().lines() {
         let mut cells = line.split('|').map(str::trim).skip(1);
         let (Some(id), Some(shown)) = (cells.next(), cells.next()) else {

@@ -47,7 +47,8 @@ fn seeds() -> u64 {
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    let (first, count) = (first_seed(), seeds());
+    let first = first_seed();
+    let count = seeds();
     let totals = run_seeds(first, count, &|seed| simulate(RaftRules, seed, false), |_| true);
     println!("{totals}");
     if let Some((seed, _)) = totals.violations.first() {
@@ -167,7 +168,8 @@ fn seeds_that_once_broke_an_invariant_break_none() {
 fn neither_parted_chains_nor_lasting_ills_stop_a_network() {
     for ailing in [false, true] {
         let options = RunOptions { ailing, parted: !ailing, ..lasting(RUN_MS) };
-        let (first, count) = (first_seed(), seeds().div_ceil(20));
+        let first = first_seed();
+        let count = seeds().div_ceil(20);
         let totals = run_seeds(first, count, &|seed| simulate_for(RaftRules, seed, options), |_| true);
         let option = if ailing { "--ailing" } else { "--parted" };
         assert_eq!(totals.violations, [], "see one: cargo xtask simulate {option} 1 --trace SEED");
@@ -178,7 +180,8 @@ fn neither_parted_chains_nor_lasting_ills_stop_a_network() {
 #[test]
 fn certificates_hold_where_disks_forget() {
     let options = RunOptions { frail_disks: true, certificates: true, ..lasting(RUN_MS) };
-    let (first, count) = (first_seed(), seeds() / 10);
+    let first = first_seed();
+    let count = seeds() / 10;
     let totals = run_seeds(first, count, &|seed| simulate_for(RaftRules, seed, options), |_| true);
     if let Some((seed, violation)) = totals.violations.first() {
         let trace = simulate_for(RaftRules, *seed, RunOptions { trace: true, ..options }).trace;

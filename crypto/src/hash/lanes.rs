@@ -115,7 +115,8 @@ fn sum_chunk_outputs(avx2: Avx2, key: &ContextKey, inputs: &[&[u8]], bytes: &mut
         }
     }
     for (blocks, [low, high]) in bytes.chunks_exact_mut(LANES * BLOCK_LEN).zip(&sums) {
-        let (low, high) = (transpose(*low), transpose(*high));
+        let low = transpose(*low);
+        let high = transpose(*high);
         for (lane, block) in blocks.chunks_exact_mut(BLOCK_LEN).enumerate() {
             low[lane].to_bytes().store_slice(&mut block[..32]);
             high[lane].to_bytes().store_slice(&mut block[32..]);
@@ -168,7 +169,9 @@ impl Compression {
     /// Loads the first of the last `remaining` blocks of each input that has that many.
     #[inline(always)]
     fn load(&mut self, avx2: Avx2, inputs: &[&[u8]], remaining: usize) {
-        let (mut blocks, mut lengths, mut flags) = ([[0; BLOCK_LEN]; LANES], [0; LANES], [0; LANES]);
+        let mut blocks = [[0; BLOCK_LEN]; LANES];
+        let mut lengths = [0; LANES];
+        let mut flags = [0; LANES];
         let end = if remaining == 1 { CHUNK_END | ROOT } else { 0 };
         for (lane, input) in inputs.iter().enumerate() {
             let Some(number) = block_count(input).checked_sub(remaining) else {
@@ -202,7 +205,8 @@ impl Compression {
     #[inline(always)]
     fn output(&self, counter: Words) -> [[Words; 8]; 2] {
         let avx2 = counter.simd;
-        let (mut state, mut message) = ([Words::splat(avx2, 0); 16], self.message);
+        let mut state = [Words::splat(avx2, 0); 16];
+        let mut message = self.message;
         state[..8].copy_from_slice(&self.chaining);
         for (word, constant) in state[8..].iter_mut().zip(IV) {
             *word = Words::splat(avx2, constant);
@@ -246,7 +250,9 @@ fn round(state: &mut [Words; 16], message: &mut [Words; 16], [by_16, by_8]: [u8x
 #[inline(always)]
 fn mix<const SLOPE: usize>(state: &mut [Words; 16], words: &[Words], shuffle: u8x32<Avx2>, bits: u32) {
     for a in 0..4 {
-        let (b, c, d) = (4 + (a + SLOPE) % 4, 8 + (a + 2 * SLOPE) % 4, 12 + (a + 3 * SLOPE) % 4);
+        let b = 4 + (a + SLOPE) % 4;
+        let c = 8 + (a + 2 * SLOPE) % 4;
+        let d = 12 + (a + 3 * SLOPE) % 4;
         state[a] = state[a] + words[2 * a] + state[b];
         state[d] = (state[d] ^ state[a]).swizzle_dyn_within_blocks(shuffle);
         state[c] += state[d];
@@ -284,7 +290,8 @@ mod tests {
     #[test]
     fn the_extended_output_matches_blake3_on_any_processor_with_avx2() {
         let Some(avx2) = Level::new().as_avx2() else { return };
-        let (context, input) = (Context::StateElement, Vec::from_iter((0..251).cycle().take(CHUNK_LEN)));
+        let context = Context::StateElement;
+        let input = Vec::from_iter((0..251).cycle().take(CHUNK_LEN));
         for length in 0..=CHUNK_LEN {
             let [mut found, mut expected] = [[0; LTHASH_LENGTH]; 2];
             sum_chunk_outputs(avx2, &key_of(context), &[&input[..length]], &mut found);

@@ -47,7 +47,8 @@ pub fn error(message: &str) -> String {
 
 /// `skip` returns the text after a key, if its argument starts with one.
 fn replace(text: &str, skip: fn(&str) -> Option<&str>) -> String {
-    let (mut shown, mut rest) = (String::new(), text.chars());
+    let mut shown = String::new();
+    let mut rest = text.chars();
     loop {
         if let Some(after) = skip(rest.as_str()) {
             shown.push_str(PLACEHOLDER);

@@ -88,7 +88,9 @@ impl Frontier {
             return leaves.iter().for_each(|leaf| self.push(*leaf));
         };
         // On each level, an old peak is the left sibling of the first new node, and a node without a sibling is a peak.
-        let (mut level, mut old_nodes, mut new_peaks) = (leaves.to_vec(), self.count, Vec::new());
+        let mut level = leaves.to_vec();
+        let mut old_nodes = self.count;
+        let mut new_peaks = Vec::new();
         while !level.is_empty() {
             if old_nodes % 2 == 1 {
                 level.splice(..0, self.peaks.pop());

@@ -88,7 +88,8 @@ impl ConsistencyProof {
     /// Computes the old and new roots from the path. Requires `0 < old_count < new_count`.
     fn roots(&self, old_root: Hash) -> Option<(Hash, Hash)> {
         // RFC 9162, section 2.1.4.2: `position` and `last` are its fn and sn, `old` and `new` its fr and sr.
-        let (mut position, mut last) = (self.old_count.checked_sub(1)?, self.new_count.checked_sub(1)?);
+        let mut position = self.old_count.checked_sub(1)?;
+        let mut last = self.new_count.checked_sub(1)?;
         if position >= last {
             return None;
         }
@@ -97,7 +98,8 @@ impl ConsistencyProof {
         // If the older tree's size is a power of two, it is a subtree of the newer tree. The verifier knows its root,
         // so the path omits it.
         let start = if self.old_count.is_power_of_two() { old_root } else { *path.next()? };
-        let (mut old, mut new) = (start, start);
+        let mut old = start;
+        let mut new = start;
         for subtree in path {
             if last == 0 {
                 return None;

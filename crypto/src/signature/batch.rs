@@ -38,10 +38,13 @@ fn weighted_sum<'s>(
     signatures: impl Iterator<Item = (&'s PublicKey, &'s [u8], &'s Signature)>,
     mut coefficient: impl FnMut() -> u128,
 ) -> Option<EdwardsPoint> {
-    let (mut scalars, mut points) = (Vec::new(), Vec::new());
-    let (mut base_scalar, mut key_scalars) = (Scalar::ZERO, BTreeMap::<&PublicKey, Scalar>::new());
+    let mut scalars = Vec::new();
+    let mut points = Vec::new();
+    let mut base_scalar = Scalar::ZERO;
+    let mut key_scalars = BTreeMap::<&PublicKey, Scalar>::new();
     for (key, message, signature) in signatures {
-        let (r, s) = (signature.0.first_chunk::<32>()?, signature.0.last_chunk::<32>()?);
+        let r = signature.0.first_chunk::<32>()?;
+        let s = signature.0.last_chunk::<32>()?;
         let s = Option::<Scalar>::from(Scalar::from_canonical_bytes(*s))?;
         let digest = Sha512::new().chain_update(r).chain_update(key.as_bytes()).chain_update(message);
         let k = Scalar::from_bytes_mod_order_wide(&digest.finalize().into());

@@ -47,7 +47,8 @@ const LAXER: [usize; 1] = [151];
 #[test]
 fn wycheproof_vectors_but_for_where_zip_215_is_laxer() {
     let set = TestSet::load(TestName::Ed25519).unwrap();
-    let (mut seen, mut laxer) = (0, Vec::new());
+    let mut seen = 0;
+    let mut laxer = Vec::new();
     for group in set.test_groups {
         let key = PublicKey::from_bytes(group.key.pk.as_ref().try_into().unwrap());
         for test in group.tests {
@@ -68,7 +69,8 @@ fn wycheproof_vectors_but_for_where_zip_215_is_laxer() {
 
 #[test]
 fn errors_that_cancel_under_the_coefficients_of_another_batch_are_rejected() {
-    let (key, hash) = (SecretKey::from_seed([1; 32]), Hash::from_bytes([2; 32]));
+    let key = SecretKey::from_seed([1; 32]);
+    let hash = Hash::from_bytes([2; 32]);
     let valid = [SignedHash { key: key.public(), hash, signature: key.sign(&hash) }; 2];
     for known in [&valid[..], &[]] {
         let mut coefficients = Coefficients::derive_from(known);

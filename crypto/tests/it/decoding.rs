@@ -106,7 +106,8 @@ proptest! {
     fn mutated_proofs(count in 1..200_u64, seed: u64, at: prop::sample::Index, byte: u8) {
         let leaf = |number: u64| merkle::leaf(Context::ChainLeaf, &number.to_le_bytes());
         let leaves: Vec<Hash> = (0..count).map(leaf).collect();
-        let (index, root) = (seed % count, merkle::root(&leaves));
+        let index = seed % count;
+        let root = merkle::root(&leaves);
         let proof = merkle::prove_inclusion(&leaves, index).unwrap();
         let mut bytes = postcard::to_stdvec(&proof).unwrap();
         let at = at.index(bytes.len());

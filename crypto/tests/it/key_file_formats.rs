@@ -31,7 +31,9 @@ fn openssl(arguments: &str, path: &Path) -> Vec<u8> {
 /// Variants of a PEM file that mean the same.
 fn variants(pem: &str, certificate: &str) -> Vec<(&'static str, Vec<u8>)> {
     let lines: Vec<&str> = pem.lines().collect();
-    let (begin, body, end) = (lines[0], lines[1..lines.len() - 1].concat(), lines[lines.len() - 1]);
+    let begin = lines[0];
+    let body = lines[1..lines.len() - 1].concat();
+    let end = lines[lines.len() - 1];
     let (left, right) = body.split_at(20);
     vec![
         ("trailing blank lines", format!("{pem}\n\n").into()),

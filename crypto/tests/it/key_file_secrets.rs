@@ -38,8 +38,10 @@ fn a_pipe_is_read_once_and_up_to_the_limit_of_a_file() {
 
 #[test]
 fn a_fifo_is_opened_once() {
-    let (dir, key) = (tempfile::tempdir().unwrap(), SecretKey::from_seed([2; 32]));
-    let (path, text) = (dir.path().join("fifo"), pem(&key));
+    let dir = tempfile::tempdir().unwrap();
+    let key = SecretKey::from_seed([2; 32]);
+    let path = dir.path().join("fifo");
+    let text = pem(&key);
     assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
     thread::scope(|scope| {
         scope.spawn(|| fs::write(&path, text).unwrap());

@@ -11,7 +11,8 @@ const LONGEST: usize = 1100;
 fn check(context: Context, lengths: &[usize]) {
     let mut random = blake3::Hasher::new().finalize_xof();
     let mut inputs: Vec<Vec<u8>> = lengths.iter().map(|length| vec![0; *length]).collect();
-    let (mut hashes, mut sum) = (Vec::new(), LtHash::new());
+    let mut hashes = Vec::new();
+    let mut sum = LtHash::new();
     for input in &mut inputs {
         random.fill(input);
         hashes.push(Hash::from_bytes(blake3::derive_key(context.string(), input)));

@@ -253,7 +253,8 @@ proptest! {
     ) {
         let [index, count] = numbers.map(|number| number >> bits);
         let path = vec![Hash::from_bytes(leaf); length];
-        let (leaf, root) = (Hash::from_bytes(leaf), Hash::from_bytes(root));
+        let leaf = Hash::from_bytes(leaf);
+        let root = Hash::from_bytes(root);
         let proof = InclusionProof { index, count, path: path.clone() };
         prop_assert!(!proof.verify(leaf, root));
         let proof = ConsistencyProof { old_count: index, new_count: count, path };
@@ -265,7 +266,9 @@ proptest! {
     #[test]
     fn paths_of_huge_trees_have_the_length_of_the_recursion(index: u64, count in 1..=u64::MAX) {
         let index = index % count;
-        let (mut expected, mut position, mut width) = (0_usize, index, count);
+        let mut expected = 0_usize;
+        let mut position = index;
+        let mut width = count;
         while width > 1 {
             let left = 1_u64 << (63 - (width - 1).leading_zeros());
             (position, width) = if position < left { (position, left) } else { (position - left, width - left) };

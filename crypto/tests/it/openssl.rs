@@ -34,7 +34,8 @@ fn openssl_reads_our_files_and_derives_the_same_public_key() {
     let folder = tempfile::tempdir().unwrap();
     for number in 0..quipu_testkit::by_tier(1, 8) {
         let key = SecretKey::generate().unwrap();
-        let (plain, encrypted) = (format!("{number}.key"), format!("{number}.encrypted"));
+        let plain = format!("{number}.key");
+        let encrypted = format!("{number}.encrypted");
         key_file::write(&folder.path().join(&plain), &key, None).unwrap();
         key_file::write(&folder.path().join(&encrypted), &key, Some("hemp-and-cotton")).unwrap();
         let spki = key.public().spki_der();

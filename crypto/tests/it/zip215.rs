@@ -45,7 +45,8 @@ fn claim(key: [u8; 32], hash: Hash, r: [u8; 32], s: [u8; 32]) -> SignedHash {
 /// ZIP-215 by its text: decode A and R leniently, s strictly, and check `[8][s]B = [8]R + [8][k]A`.
 fn expected(claim: &SignedHash) -> bool {
     let (r, s) = claim.signature.as_bytes().split_at(32);
-    let (r, s): ([u8; 32], [u8; 32]) = (r.try_into().unwrap(), s.try_into().unwrap());
+    let r: [u8; 32] = r.try_into().unwrap();
+    let s: [u8; 32] = s.try_into().unwrap();
     let key = claim.key.as_bytes();
     let (Some(big_a), Some(big_r)) = (CompressedEdwardsY(*key).decompress(), CompressedEdwardsY(r).decompress()) else {
         return false;
@@ -88,7 +89,8 @@ fn non_canonical_encodings() -> Vec<[u8; 32]> {
 
 /// A signature by the secret scalar `secret` whose key and R carry the given torsion; s is off by `error`.
 fn mixed(secret: u64, key_torsion: EdwardsPoint, r_torsion: EdwardsPoint, hash: Hash, error: Scalar) -> SignedHash {
-    let (a, nonce) = (scalar(secret), scalar(secret + 1000));
+    let a = scalar(secret);
+    let nonce = scalar(secret + 1000);
     let key = (B * a + key_torsion).compress().to_bytes();
     let r = (B * nonce + r_torsion).compress().to_bytes();
     let s = nonce + challenge(&r, &key, &hash) * a + error;
@@ -103,7 +105,8 @@ fn honest(number: u64) -> SignedHash {
 
 /// Adds what is no integer below the order: s + order, with the same residue.
 fn unreduced(s: &[u8]) -> [u8; 32] {
-    let (mut sum, mut carry) = ([0; 32], 0);
+    let mut sum = [0; 32];
+    let mut carry = 0;
     for ((out, a), b) in sum.iter_mut().zip(s).zip(ORDER) {
         let total = u16::from(*a) + u16::from(b) + carry;
         (*out, carry) = (total.to_le_bytes()[0], total >> 8);

@@ -41,7 +41,9 @@ pub fn membership_lines(before: &Membership, after: &Membership) -> Vec<String> 
         |rights: &NamespaceRights| rights.name.clone(),
         |rights| format!("{} for {}", rights.name, write_grants(&rights.writers)),
         |old, new| {
-            let (name, old, new) = (&new.name, write_grants(&old.writers), write_grants(&new.writers));
+            let name = &new.name;
+            let old = write_grants(&old.writers);
+            let new = write_grants(&new.writers);
             vec![format!("the writers of namespace {name} become {new}; were {old}")]
         },
     );
@@ -106,7 +108,10 @@ fn compare<T: PartialEq, K: Ord + Debug>(
 }
 
 fn describe_node(node: &Node) -> String {
-    let (role, slot, address, key) = (write_node_role(node.role), node.slot, &node.address, node.key);
+    let role = write_node_role(node.role);
+    let slot = node.slot;
+    let address = &node.address;
+    let key = node.key;
     format!("{} of {}, {role} in slot {slot}, at {address}, key {key}", node.name, node.organisation)
 }
 
@@ -136,7 +141,9 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
 }
 
 fn describe_member(member: &Member) -> String {
-    let (name, organisation, key) = (&member.name, &member.organisation, member.key);
+    let name = &member.name;
+    let organisation = &member.organisation;
+    let key = member.key;
     format!("{name} of {organisation}, roles {}, key {key}", roles_text(member))
 }
 

@@ -68,7 +68,9 @@ fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
             let voters = link.voters.voters.iter().chain(&link.voters.outgoing);
             let voters = Vec::from_iter(voters.map(|voter| format!("{} {}", voter.name, voter.key)));
             let urls = contact.urls.iter().map(|url| format!("; clients may use {url}"));
-            let (name, other, height) = (&contact.name, link.network, link.membership.height);
+            let name = &contact.name;
+            let other = link.network;
+            let height = link.membership.height;
             format!(
                 "links ledger '{name}' ({other}), trusting the voters of its block {height}: {}{}",
                 voters.join(", "),
@@ -94,7 +96,8 @@ fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
             format!("removes all rules of namespace {namespace}")
         }
         GovernanceAction::SetRules(namespace, list) => {
-            let (count, plural) = (list.0.len(), if list.0.len() == 1 { "" } else { "s" });
+            let count = list.0.len();
+            let plural = if list.0.len() == 1 { "" } else { "s" };
             format!("sets {count} rule{plural} in namespace {namespace}, replacing any earlier ones")
         }
         GovernanceAction::GiveUp(request) => format!(

@@ -157,8 +157,8 @@ impl<'a> TableReader<'a> {
         match self.take("format", example) {
             Some(Value::Integer(found)) => {
                 let supported = u8::try_from(found).ok().filter(|format| (1..=latest).contains(format));
-                let (location, problem) =
-                    (self.location.field("format"), GenesisProblem::UnknownFormat { found, latest });
+                let location = self.location.field("format");
+                let problem = GenesisProblem::UnknownFormat { found, latest };
                 return supported.ok_or_else(|| GenesisDiagnostic { place: location, problem }.into());
             }
             Some(other) => self.report_wrong_type("format", &other, "an integer"),

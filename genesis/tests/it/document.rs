@@ -83,7 +83,8 @@ fn a_file_of_a_later_format_is_refused_for_that_alone() {
 #[test]
 fn format_3_needs_the_bft_engine_and_certificates() {
     let document = fixture::signed_by_all(GenesisDocument { format: 3, ..unsigned() });
-    let (text, bft) = (document.to_toml(), "format = 3\nengine = \"bft\"");
+    let text = document.to_toml();
+    let bft = "format = 3\nengine = \"bft\"";
     assert_eq!(GenesisDocument::parse(&text).unwrap(), document);
     let [genesis, raft] = [document, signed()].map(|document| document.validate().unwrap());
     assert!(genesis.is_bft() && genesis.block().header().is_bft() && !raft.is_bft());

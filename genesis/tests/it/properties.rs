@@ -244,7 +244,8 @@ fn every_single_field_enters_the_network_id() {
     let text = document.to_toml();
     let lines: Vec<&str> = text.lines().collect();
     let mut ids = BTreeSet::from([id(&document)]);
-    let (mut edits, mut unsound) = (0, Vec::new());
+    let mut edits = 0;
+    let mut unsound = Vec::new();
     for (at, line) in lines.iter().enumerate() {
         let Some((field, old)) = line.split_once(" = ").filter(|(field, _)| !field.starts_with('#')) else {
             continue;

@@ -92,7 +92,8 @@ impl Archive {
             opened => opened?,
         };
         if archive.network() != network {
-            let (archive, blocks) = (archive.network(), network);
+            let archive = archive.network();
+            let blocks = network;
             return Err(ArchiveError::OtherNetwork { archive, blocks });
         }
         if length.is_some_and(|length| length != archive.segment_length()) {
@@ -131,7 +132,8 @@ impl Archive {
             return Ok(listing);
         }
         // A listing is not a snapshot, so it can miss a last segment that is being replaced.
-        let (mut objects, end) = (list()?, self.current_end()?);
+        let mut objects = list()?;
+        let end = self.current_end()?;
         let listing = self.listing_of(&mut objects);
         let is_listed = |first| listing.segments.binary_search_by_key(&first, |entry| entry.name.first).is_ok();
         for mut next in listing.gaps.iter().filter_map(AuditFinding::height) {
@@ -172,7 +174,8 @@ impl Archive {
 
     fn listing_of(&self, objects: &mut [StoredObject]) -> Listing {
         objects.sort_by(|a, b| a.name.cmp(&b.name));
-        let (mut listing, mut longest) = (Listing::default(), BTreeMap::new());
+        let mut listing = Listing::default();
+        let mut longest = BTreeMap::new();
         for object in objects.iter().filter(|object| looks_like_segment(&object.name)) {
             match SegmentName::parse(&object.name, self.segment_length()) {
                 Some(name) => drop(longest.insert(name, object.bytes)),

@@ -70,7 +70,8 @@ impl SegmentName {
     #[must_use]
     pub fn parse(text: &str, length: SegmentLength) -> Option<Self> {
         let (first, last) = text.strip_suffix(EXTENSION)?.split_once('-')?;
-        let (first, last) = (Height(first.parse().ok()?), Height(last.parse().ok()?));
+        let first = Height(first.parse().ok()?);
+        let last = Height(last.parse().ok()?);
         let name = Self { first, last };
         (name.fits(length) && name.to_string() == text).then_some(name)
     }

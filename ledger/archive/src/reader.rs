@@ -83,7 +83,8 @@ impl SegmentReader {
         if let Some(fault) = &self.fault {
             return Err(fault.clone().into());
         }
-        let (height, last) = (self.next, self.segment.name().last);
+        let height = self.next;
+        let last = self.segment.name().last;
         if height > last {
             return Ok(None);
         }

@@ -64,7 +64,8 @@ impl RecordedResults {
 
     /// Compares a header's commitment with the outcomes. One for an earlier segment cannot be checked here.
     fn check(&self, header: &Header) -> Result<(), AuditFinding> {
-        let (height, committed) = (header.executed.height, header.executed.results_chain);
+        let height = header.executed.height;
+        let committed = header.executed.results_chain;
         let found = self.chain.binary_search_by_key(&height, |(height, _)| *height);
         match found.ok().and_then(|at| self.chain.get(at)) {
             Some((_, recorded)) if *recorded != committed => Err(wrong_results_chain(header.height, height)),
@@ -87,7 +88,8 @@ impl Seal {
             let detail = format!("the seal of the segment that ends here is invalid: {reason}");
             at_block(FindingKind::WrongCertificate, end.height(), detail)
         };
-        let (mut tip, mut chain) = (end.tip().clone(), end.results_chain());
+        let mut tip = end.tip().clone();
+        let mut chain = end.results_chain();
         for following in &self.following {
             let (next, block_results) = match following {
                 FollowingBlock::Header(header, results) => (tip.check_header(header, header.hash()), *results),

@@ -67,7 +67,8 @@ impl Segment {
             return Err(at_file(FindingKind::WrongNetwork, name, detail).into());
         }
         if (index.first, to_u64(index.frames.len())) != (name.first, name.blocks()) {
-            let (count, first) = (index.frames.len(), index.first);
+            let count = index.frames.len();
+            let first = index.first;
             return Err(damaged(&format!(
                 "it holds {count} blocks from height {first}, which are not those in its name"
             )));

@@ -393,7 +393,8 @@ impl ArchiveWriter {
 
     /// Records in the manifest that the archive reaches `last`.
     fn raise_count(&mut self, last: Height) -> Result<(), ArchiveError> {
-        let (backend, length) = (self.archive.backend.clone(), self.archive.segment_length());
+        let backend = self.archive.backend.clone();
+        let length = self.archive.segment_length();
         self.archive = Archive::open_or_create(backend, self.archive.network(), Some(length))?;
         if self.archive.manifest.last() < Some(last) {
             self.archive.manifest.blocks = last.next().get();

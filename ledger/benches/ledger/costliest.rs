@@ -53,7 +53,8 @@ fn key(number: usize) -> String {
 
 /// A check that evaluates `body`, with `x` bound to `operand`, until the budget is exhausted. `body` must not be false.
 fn endless(operand: &str, body: &str) -> String {
-    let (open, close) = ("l.all(i,".repeat(7), ")".repeat(9));
+    let open = "l.all(i,".repeat(7);
+    let close = ")".repeat(9);
     format!("[{operand}].all(x,[[0,0,0,0,0,0,0,0]].all(l,{open}{body}{close}")
 }
 
@@ -104,7 +105,8 @@ impl Ledger {
     fn execute(&mut self, bytes: usize, transactions: impl Iterator<Item = Vec<Operation>>) -> (f64, usize, usize) {
         let expires_at = self.tip.header().time.plus(30_000);
         let model = fixture::transaction(self.tip.network(), 0, 0, expires_at, vec![delete(PLAIN, "0")]);
-        let (mut signed, mut size) = (Vec::new(), 0);
+        let mut signed = Vec::new();
+        let mut size = 0;
         for operations in transactions {
             self.transactions += 1;
             let nonce = self.transactions.to_le_bytes();
@@ -120,7 +122,8 @@ impl Ledger {
         let block = fixture::next(&self.tip, fixture::transactions_of(signed));
         self.tip = self.tip.extend(&block).unwrap();
         self.store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
-        let (executor, before) = (self.executor.as_mut().unwrap(), thread_cpu_time());
+        let executor = self.executor.as_mut().unwrap();
+        let before = thread_cpu_time();
         let results = executor.execute(&block).unwrap().results;
         let time = (thread_cpu_time() - before).as_secs_f64();
         let failed = results.iter().filter(|result| result.outcome != Outcome::Applied).count();
@@ -170,7 +173,9 @@ impl Ledger {
 
     /// Prints the cost of the blocks that `hostile` executes, against plain transactions of `width` puts.
     fn compare(&mut self, name: &str, width: usize, hostile: impl Fn(&mut Self) -> (f64, usize, usize)) {
-        let (mut times, mut ratios, mut refused) = (Vec::new(), Vec::new(), 0);
+        let mut times = Vec::new();
+        let mut ratios = Vec::new();
+        let mut refused = 0;
         for _ in 0..self.rounds {
             let (time, size, count) = hostile(self);
             let mut next = self.plain_keys;
@@ -209,7 +214,8 @@ fn smallest_put(number: usize) -> Vec<Operation> {
 }
 
 fn expressions(ledger: &mut Ledger) {
-    let (text, decimal) = ("'aaaaaaaaaaaaaaa'", "decimal('1234567890123456789012345678901234567e-400')");
+    let text = "'aaaaaaaaaaaaaaa'";
+    let decimal = "decimal('1234567890123456789012345678901234567e-400')";
     let cases = [
         ("iterations", "0", "true"),
         ("errors", "0", "x.a.b"),
@@ -249,7 +255,8 @@ fn further_expressions(ledger: &mut Ledger) {
         format!("[{}]", Vec::from_iter((0..count).map(|number| item(number * 37 % 101))).join(","))
     };
     let decimal = |number| format!("decimal('1{number}34567890123456789012345e-{}')", number % 9);
-    let (text, long) = ("'aaaaaaaaaaaaaaa'", format!("'{}'", "a".repeat(1_000)));
+    let text = "'aaaaaaaaaaaaaaa'";
+    let long = format!("'{}'", "a".repeat(1_000));
     let counted = format!("!x.matches('{}b')", ".{0,255}".repeat(4));
     let cases = [
         ("counted repeats, short text", "''", counted.as_str()),
@@ -327,8 +334,9 @@ fn discards(ledger: &mut Ledger) {
 fn intents(ledger: &mut Ledger) {
     ledger.set_rules(RULED, &[endless("0", "!key.matches('.{0,200}b')")]);
     ledger.compare("intents", 1, |ledger| {
-        let (home, signer, deadline) =
-            (ledger.tip.network(), fixture::member_key(0), ledger.tip.header().time.plus(30_000));
+        let home = ledger.tip.network();
+        let signer = fixture::member_key(0);
+        let deadline = ledger.tip.header().time.plus(30_000);
         let steps = (0..).map(|number| {
             let legs = vec![Leg { network: home, signer: signer.public(), operations: smallest_put(number) }];
             let mut signed = SignedIntent::new(Intent { nonce: [0; 16], deadline, home, legs });
@@ -354,7 +362,8 @@ fn wide_transactions(ledger: &mut Ledger) {
 }
 
 fn old_values(ledger: &mut Ledger) {
-    let (check, remove) = (["old==0".to_owned()], |number| delete(RULED, &key(number % MANY)));
+    let check = ["old==0".to_owned()];
+    let remove = |number| delete(RULED, &key(number % MANY));
     // What the smallest transaction can pay for.
     let list = |item: &str| json(3_990, ['[', ']'], |_| item.to_owned());
     let values = [

@@ -76,7 +76,8 @@ fn operations(workload: Workload, number: u64) -> Vec<Operation> {
         Workload::Zipf => vec![put(zipf(number, 1000), value(number))],
         Workload::Hot => vec![put(0, value(number))],
         Workload::Transfers => {
-            let (from, to) = (zipf(2 * number, 1000), zipf(2 * number + 1, 1000));
+            let from = zipf(2 * number, 1000);
+            let to = zipf(2 * number + 1, 1000);
             vec![present(from), present(to), put(from, b"999".to_vec()), put(to, b"1001".to_vec())]
         }
     }
@@ -107,7 +108,8 @@ struct Timings {
 
 impl Timings {
     fn time<T>(&mut self, work: impl FnOnce() -> T) -> T {
-        let (cpu, start) = (foreground_cpu_time(), Instant::now());
+        let cpu = foreground_cpu_time();
+        let start = Instant::now();
         let result = std::hint::black_box(work());
         self.wall.push(start.elapsed().as_secs_f64());
         self.cpu.push((foreground_cpu_time() - cpu).as_secs_f64());
@@ -119,7 +121,8 @@ pub(crate) fn run(rounds: usize, threads: usize) {
     let membership = fixture::membership(1);
     let tip = ChainTip::genesis(&fixture::genesis(1, membership.clone())).unwrap();
     let tip = tip.check(&fixture::opening(&tip, Term(1), 0, &[0])).unwrap();
-    let (one, many) = (ExecutionPool::none(), ExecutionPool::new(threads).unwrap());
+    let one = ExecutionPool::none();
+    let many = ExecutionPool::new(threads).unwrap();
     println!("us per transaction: CPU time to decode and to commit, and execution with 1 and {threads} threads");
     println!("workload      size  decode commit |  wall 1   wall {threads}  gain  |  cpu 1   cpu {threads}   cost");
     for workload in WORKLOADS {
@@ -136,8 +139,10 @@ pub(crate) fn run(rounds: usize, threads: usize) {
                 after.time(|| ExecutionProgress::genesis().after(&effects, Hash::ZERO));
             }
             let each = |times: Vec<f64>| median(times) * 1e6 / size as f64;
-            let (decode, after) = (each(decode.cpu), each(after.cpu));
-            let (wall, cpu) = ((each(serial.wall), each(shared.wall)), (each(serial.cpu), each(shared.cpu)));
+            let decode = each(decode.cpu);
+            let after = each(after.cpu);
+            let wall = (each(serial.wall), each(shared.wall));
+            let cpu = (each(serial.cpu), each(shared.cpu));
             println!(
                 "{:12} {size:5} {decode:7.2} {after:6.2} | {:7.2} {:8.2} {:6.2} | {:6.2} {:7.2} {:6.2}",
                 format!("{workload:?}"),

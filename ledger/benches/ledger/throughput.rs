@@ -105,7 +105,8 @@ pub(crate) fn run(puts: u64, keys: u64, mebibytes: usize, threads: usize) {
     let dir = temp_dir();
     let mut ledger = Ledger::create(dir.path(), mebibytes, threads);
     let blocks = puts.div_ceil(BLOCK * PARTS);
-    let (count, first) = (blocks * BLOCK, bytes_written());
+    let count = blocks * BLOCK;
+    let first = bytes_written();
 
     println!("CPU time per put, in us; `make` is constant work, so it shows how the machine's speed drifts");
     println!("      puts     make    admit   append  execute  compact    bytes");
@@ -119,6 +120,7 @@ pub(crate) fn run(puts: u64, keys: u64, mebibytes: usize, threads: usize) {
     drop(ledger);
     let files = std::fs::read_dir(dir.path()).unwrap();
     let kept: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
-    let (written, kept) = ((bytes_written() - first) / (count * PARTS), kept / (count * PARTS));
+    let written = (bytes_written() - first) / (count * PARTS);
+    let kept = kept / (count * PARTS);
     println!("total per put: {written} bytes written, {kept} bytes on disk");
 }

@@ -116,7 +116,8 @@ impl Intent {
     /// The first limit that the intent exceeds.
     pub fn check(&self) -> Result<(), IntentError> {
         let operations = || self.legs.iter().flat_map(|leg| &leg.operations);
-        let (count, bytes) = (operations().count(), codec::encode(self).len());
+        let count = operations().count();
+        let bytes = codec::encode(self).len();
         if !(1..=MAX_LEGS).contains(&self.legs.len()) {
             Err(IntentError::Legs(self.legs.len()))
         } else if !(1..=MAX_INTENT_OPERATIONS).contains(&count) {

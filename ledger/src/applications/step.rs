@@ -153,7 +153,8 @@ impl Step {
                 operations.extend([status(intent, IntentStatus::Committed), decide(intent, Decision::Commit)]);
             }
             Self::Prepare(signed @ SignedIntent { intent, .. }) => {
-                let (open, id) = (put(intent.open_key(), codec::encode(signed)), codec::encode(&intent.id()));
+                let open = put(intent.open_key(), codec::encode(signed));
+                let id = codec::encode(&intent.id());
                 operations.extend([status(intent, IntentStatus::Prepared), open]);
                 operations.extend(locks(intent).map(|lock| put(lock, id.clone())));
             }

@@ -130,7 +130,8 @@ impl QuorumRule {
     }
 
     fn require(self, voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), QuorumError> {
-        let (have, of) = (voters.iter().filter(|voter| signed(voter)).count(), voters.len());
+        let have = voters.iter().filter(|voter| signed(voter)).count();
+        let of = voters.len();
         if have >= self.size(of) { Ok(()) } else { Err(QuorumError::NoMajority { have, of }) }
     }
 }

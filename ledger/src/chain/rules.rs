@@ -386,7 +386,8 @@ impl ChainTip {
     }
 
     fn check_executed(&self, header: &Header) -> Result<(), BlockValidationError> {
-        let (executed, parent) = (&header.executed, &self.header.executed);
+        let executed = &header.executed;
+        let parent = &self.header.executed;
         if executed.height >= header.height {
             return Err(BlockValidationError::ExecutedAhead(executed.height));
         }

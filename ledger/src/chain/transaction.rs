@@ -111,7 +111,8 @@ impl SignedTransaction {
     ) -> Result<Self, E> {
         body.check_bounds()?;
         let mut bytes = codec::encode(&body);
-        let (length, cap) = (bytes.len().saturating_add(SIGNATURE_BYTES), MAX_TRANSACTION_BYTES);
+        let length = bytes.len().saturating_add(SIGNATURE_BYTES);
+        let cap = MAX_TRANSACTION_BYTES;
         if length > cap {
             return Err(DecodeError::TooLong { length, cap }.into());
         }

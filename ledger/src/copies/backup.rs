@@ -197,7 +197,8 @@ impl BackupManifest {
         let mut counter = ProgressCounter::new(self.length(), progress);
         // A node believes the files of its index, and no verification reads them. A genuine backup has none.
         for (name, expected) in self.files.iter().filter(|(name, _)| !Store::is_index_file(name)) {
-            let (from, to) = (dir.join(STORE_DIR).join(name), data.join(name));
+            let from = dir.join(STORE_DIR).join(name);
+            let to = data.join(name);
             let mut copy = File::create_new(&to).map_err(io_error_at(&to))?;
             let mismatch = match copy_and_hash(&from, &mut copy, &mut counter) {
                 Ok(record) => expected.mismatch(record),

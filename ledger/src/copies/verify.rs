@@ -187,7 +187,8 @@ fn audit_copy(
     audit.verify_blocks()?;
     audit.check_side_data()?;
     if audit.chain_findings.is_empty() {
-        let (upgrades, certified) = (&audit.upgrades, audit.report.certified);
+        let upgrades = &audit.upgrades;
+        let certified = audit.report.certified;
         let note = upgrades.check_unconfirmed(copy, &audit.ancestors, &audit.tip, certified)?;
         audit.report.unchecked.extend(note);
     }
@@ -319,7 +320,8 @@ pub fn check_genesis_network(first: RawBlock, genesis: &Block) -> Option<AuditFi
 
 /// The finding for a well-formed block 0 whose network id differs from that of `genesis`, if it does.
 fn network_mismatch(found: &Block, genesis: &ChainTip) -> Option<AuditFinding> {
-    let (found_id, given_id) = (found.header().network, genesis.network());
+    let found_id = found.header().network;
+    let given_id = genesis.network();
     if found_id == given_id {
         return None;
     }

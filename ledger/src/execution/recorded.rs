@@ -203,7 +203,8 @@ impl ChainContext {
 
     /// A [`ContextRecord`], the [`LinkState`] and the namespaces with rules. Trailing defaults are left out.
     fn record(&self, membership_block: impl Serialize) -> Vec<u8> {
-        let (policies, links) = (self.governance.policies(), &self.governance.links);
+        let policies = self.governance.policies();
+        let links = &self.governance.links;
         let record = ContextRecord {
             header: self.tip.header().clone(),
             frontier: self.tip.frontier().clone(),

@@ -172,7 +172,8 @@ impl Cosignatures {
         if self.network != network {
             return Err(CosignatureError::WrongNetwork { found: self.network, expected: network });
         }
-        let (mut signers, mut missing) = (Vec::new(), Vec::new());
+        let mut signers = Vec::new();
+        let mut missing = Vec::new();
         for witness in policy.witnesses() {
             match self.time_signed_by(witness.key) {
                 Some(time) => signers.push((witness, time)),

@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn a_leftover_link_is_removed_and_not_followed() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, other) = (dir.path().join("file.toml"), dir.path().join("other"));
+        let path = dir.path().join("file.toml");
+        let other = dir.path().join("other");
         fs::write(&other, "other").unwrap();
         std::os::unix::fs::symlink(&other, dir.path().join("file.toml.new")).unwrap();
         write(&path, b"data", WriteOptions::default()).unwrap();

@@ -91,8 +91,10 @@ fn neither_a_backup_nor_an_import_has_the_files_of_the_index() {
     assert!(has_index(backup.dir.path().join("store")));
     assert!(!has_index(backup.path().join(STORE_DIR)));
 
-    let (export, dir) = (export(&backup.filled.blocks), tempfile::tempdir().unwrap());
-    let (genesis, options) = (&backup.filled.genesis, VerifyOptions::default());
+    let export = export(&backup.filled.blocks);
+    let dir = tempfile::tempdir().unwrap();
+    let genesis = &backup.filled.genesis;
+    let options = VerifyOptions::default();
     let report = transfer::import((export.as_slice(), 0), genesis, dir.path(), options, &mut |_| ());
     assert_eq!(report.unwrap().findings, []);
     assert!(!has_index(dir.path().join(STORE_DIR)));
@@ -100,8 +102,10 @@ fn neither_a_backup_nor_an_import_has_the_files_of_the_index() {
 
 #[test]
 fn an_index_that_was_slipped_into_a_backup_is_not_restored() {
-    let (backup, target) = (Backup::new(), tempfile::tempdir().unwrap());
-    let (mut manifest, (listed, path)) = (backup.manifest(), backup.file("CURRENT"));
+    let backup = Backup::new();
+    let target = tempfile::tempdir().unwrap();
+    let mut manifest = backup.manifest();
+    let (listed, path) = backup.file("CURRENT");
     let names = ["journal.cache", "journal.index"];
     for name in names {
         fs::copy(&path, path.with_file_name(name)).unwrap();

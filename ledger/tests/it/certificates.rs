@@ -96,7 +96,8 @@ const FORGERIES: [Forgery; 8] = [
 
 fn forge(how: Forgery, header: &Header, signers: &[(u32, bool, SecretKey)]) -> Certificate {
     let good = certificate(header, Term(2), signers);
-    let (mut forged, mut other) = (good.clone(), header.clone());
+    let mut forged = good.clone();
+    let mut other = header.clone();
     match how {
         Forgery::AnotherNetwork => {
             other.network = NetworkId(Hash::of(Context::Network, &[b"another"]));
@@ -136,7 +137,8 @@ proptest! {
     ) {
         let (members, header) = joint(&parts);
         let mut signers: Vec<(u32, bool, SecretKey)> = Vec::new();
-        let (mut coming, mut leaving) = (0, 0);
+        let mut coming = 0;
+        let mut leaving = 0;
         for ((slot, part), (new, old)) in (0..).zip(&parts).zip(&signs) {
             let (new, old) = match part {
                 Part::Comes | Part::Stays => (*new, false),

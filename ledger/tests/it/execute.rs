@@ -47,7 +47,8 @@ proptest! {
 #[test]
 fn decoded_blocks_with_many_similar_keys_come_out_as_in_the_naive_model() {
     let (membership, blocks) = model::chain_in(2, fixture::membership(1), &[]);
-    let (mut model, mut maps) = (Model::new(&blocks[0]), Maps::default());
+    let mut model = Model::new(&blocks[0]);
+    let mut maps = Maps::default();
     let mut progress = ExecutionProgress::genesis();
     let mut tip = ChainTip::genesis(&blocks[0]).unwrap();
     let write = |number: usize| {

@@ -389,7 +389,8 @@ fn a_recovery_elects_no_leader_takes_no_vote_from_others_and_its_term_is_out_of_
     let chain = Chain::honest();
     let good = chain.recovery(chain.lost(2, &administrators()), 2, &node_key(2));
     // In a term that those who were left behind will come to.
-    let (tip, time) = (&chain.tip, good.header().time);
+    let tip = &chain.tip;
+    let time = good.header().time;
     let by_survivor = |term, body| {
         let header = tip.next(term, time, Slot(2), tip.header().executed, &body);
         rules::seal(header, body, &node_key(2)).unwrap()

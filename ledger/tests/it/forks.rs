@@ -58,7 +58,8 @@ impl Held {
     /// Compares it with another chain; gives the verdict on that one as well.
     fn against(&self, theirs: &Self) -> (VerifyReport, Comparison) {
         let options = at_level(Level::Headers);
-        let (mut ours, mut theirs) = (self.clone(), theirs.clone());
+        let mut ours = self.clone();
+        let mut theirs = theirs.clone();
         verify::compare(&mut ours, &mut theirs, &self.blocks[0], options, &mut |_| {}).unwrap()
     }
 }
@@ -129,7 +130,8 @@ fn a_chain_of_another_network_is_no_second_history_of_this_one() {
 #[test]
 fn a_leader_who_wrote_two_histories_is_named_with_evidence() {
     let common = Held::new().opened(1, 0, &[0, 1]).grown(1);
-    let (ours, theirs) = (common.clone().grown(2).grown(3), common.grown(4).grown(5));
+    let ours = common.clone().grown(2).grown(3);
+    let theirs = common.grown(4).grown(5);
     let (report, fork) = ours.against(&theirs);
     assert_eq!((report.findings, places(&fork)), (vec![], [Some(2), Some(3), Some(3)]));
     assert_eq!(liars(&fork), [(Slot(0), "two_blocks")]);
@@ -202,8 +204,10 @@ fn copies_on_disk_are_compared_and_say_what_is_final() {
     let store = Store::open(dir.path()).unwrap();
     store.write_log(&[LogChange::Truncate { from: TIP }], true).unwrap();
     drop(store);
-    let (ours, theirs) = (OpenedCopy::open(original().0.path()), OpenedCopy::open(dir.path()));
-    let (ours, theirs) = (ours.unwrap().unwrap(), theirs.unwrap().unwrap());
+    let ours = OpenedCopy::open(original().0.path());
+    let theirs = OpenedCopy::open(dir.path());
+    let ours = ours.unwrap().unwrap();
+    let theirs = theirs.unwrap().unwrap();
     let options = at_level(Level::Headers);
     let [mut one, mut other] = [&ours, &theirs].map(|copy| copy.blocks(Level::Headers).unwrap());
     let genesis = &original().1.genesis;

@@ -30,7 +30,8 @@ fn follow(
     mut after: Option<Vec<u8>>,
     read: impl Fn(Option<&[u8]>) -> Page<StateEntry, Vec<u8>>,
 ) -> (Vec<Pair>, Vec<usize>) {
-    let (mut entries, mut sizes) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut sizes = Vec::new();
     for _ in 0..1000 {
         let page = read(after.as_deref());
         sizes.push(page.items.len());
@@ -112,7 +113,8 @@ proptest! {
         for (height, state) in &states {
             for (range, after, limit) in &requests {
                 let expected = expected(state, range, after.as_ref());
-                let (store, at) = (&chain.store, *height);
+                let store = &chain.store;
+                let at = *height;
                 let from_history = follow(after.clone(), |after| {
                     store.scan_range_history(range, after, at, *limit, usize::MAX).unwrap().unwrap()
                 });

@@ -213,7 +213,8 @@ fn saved_progress_of_another_chain_is_ignored() {
 #[test]
 fn a_proposer_s_signature_that_was_changed_since_is_found_by_a_verification_that_goes_on() {
     for level in [Level::Bodies, Level::Replay] {
-        let (raw, scratch) = (Raw::new(), closed_directory());
+        let raw = Raw::new();
+        let scratch = closed_directory();
         let options = || resuming(level, Some(scratch.path()));
         assert!(verify_at(original().0.path(), options()).unwrap().ok());
         forge_signature(&raw, Height(17));

@@ -45,7 +45,8 @@ fn refused(tip: &ChainTip, body: Body, change: impl FnOnce(&mut Header)) -> &'st
 
 /// Checks the block with which `candidate` opens term 2 on `tip` with these votes.
 fn elect(tip: &ChainTip, candidate: u32, votes: Vec<SignatureEntry>) -> Result<(), BlockValidationError> {
-    let (body, parent) = (votes_of(votes), tip.header());
+    let body = votes_of(votes);
+    let parent = tip.header();
     let header = tip.next(Term(2), parent.time, Slot(candidate), parent.executed, &body);
     let block = rules::seal(header, body, &node_key(candidate)).unwrap();
     tip.check(&block).map(|_| ())

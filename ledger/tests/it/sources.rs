@@ -97,7 +97,8 @@ fn a_stream_gives_the_same_findings_as_a_copy() {
 #[test]
 fn an_imported_chain_is_the_store_of_a_node_that_has_executed_it() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, incarnation) = (dir.path().join("data"), Incarnation([9; 16]));
+    let data = dir.path().join("data");
+    let incarnation = Incarnation([9; 16]);
     let genesis = &original().1.genesis;
     let mut stream = Stream::new(|_, _| {});
     let into = (data.as_path(), incarnation);

@@ -90,8 +90,10 @@ fn swapped_records_of_the_chain_are_named_by_the_first_height() {
     for family in CHAIN {
         for height in [Height(2), Height(19), SECOND_OPENING, TIP.previous().unwrap()] {
             let raw = Raw::new();
-            let (a, b) = (height_key(height), height_key(height.next()));
-            let (first, second) = (raw.get(family, &a), raw.get(family, &b));
+            let a = height_key(height);
+            let b = height_key(height.next());
+            let first = raw.get(family, &a);
+            let second = raw.get(family, &b);
             raw.put(family, &a, &second).put(family, &b, &first);
             raw.finds("damaged_block", &FindingLocation::Height(height));
         }
@@ -198,7 +200,8 @@ fn a_forbidden_block_at_the_tip_is_named() {
     let check = |kind: &str, block: &Block| {
         replaced(block).finds(kind, &FindingLocation::Height(TIP));
     };
-    let (height, state_root) = (EXECUTED, last.hash());
+    let height = EXECUTED;
+    let state_root = last.hash();
     for (kind, named) in [
         ("wrong_executed", ExecutionCommitment { height, ..parent }),
         ("executed_changed", ExecutionCommitment { state_root, ..parent }),
@@ -330,7 +333,8 @@ fn the_index_of_expired_transactions_is_compared() {
     let expires_at = tip.header().time.plus(3_500);
     let network = tip.network();
     let make = |number| transaction(network, 0, number, expires_at, vec![put("default", "key", "value")]);
-    let (applied, late) = (make(1), make(2));
+    let applied = make(1);
+    let late = make(2);
     for height in 1..=6 {
         let block = match height {
             1 => opening(&tip, Term(1), 0, &[0, 2]),
@@ -357,8 +361,10 @@ fn the_index_of_expired_transactions_is_compared() {
         };
         Vec::from_iter(raw.verify().findings.iter().map(|finding| finding.kind))
     };
-    let (applied, late) = (applied.id(), late.id());
-    let (applied, late) = (applied.0.as_bytes(), late.0.as_bytes());
+    let applied = applied.id();
+    let late = late.id();
+    let applied = applied.0.as_bytes();
+    let late = late.0.as_bytes();
     assert_eq!(found(applied, position(2, 0)), [""; 0], "as it is");
     assert_eq!(found(late, position(5, 1)), [""; 0], "as it is");
     assert_eq!(found(applied, position(5, 0)), ["changed_record"]);

@@ -173,7 +173,8 @@ fn keys() -> Value {
 }
 
 fn votes(blocks: &[Block]) -> Value {
-    let (last, opening) = (blocks[3].id(), &blocks[4]);
+    let last = blocks[3].id();
+    let opening = &blocks[4];
     let Items::Votes(votes) = &opening.body().items else { panic!() };
     let vectors = votes.iter().map(|entry| {
         let statement = VoteStatement {
@@ -205,7 +206,8 @@ fn certificates(blocks: &[Block]) -> Value {
 }
 
 fn change(blocks: &[Block]) -> Value {
-    let (before, after) = (membership(3), with_newcomer(3));
+    let before = membership(3);
+    let after = with_newcomer(3);
     let tip = ChainTip::genesis(&blocks[0]).unwrap();
     let request = change_request(&tip, START.plus(60_000), after.clone());
     let hash = request.hash();
@@ -242,7 +244,8 @@ fn recovery(blocks: &[Block]) -> Value {
     let signed = SignedRecovery { request: request.clone(), approvals: approvals.to_vec() };
     let mut body = membership_of(tip.recover(signed).unwrap());
     body.certificate = Some(certificate(tip.header(), Term(3), &by(&[1, 2])));
-    let (term, time) = (tip.header().term.plus(RECOVERY_TERM_JUMP), tip.header().time.plus(1000));
+    let term = tip.header().term.plus(RECOVERY_TERM_JUMP);
+    let time = tip.header().time.plus(1000);
     let header = tip.next(term, time, Slot(2), tip.header().executed, &body);
     let block = rules::seal(header, body, &node_key(2)).unwrap();
     tip.check(&block).unwrap();
@@ -310,7 +313,8 @@ fn state_proofs() -> Value {
         let proof = chain.prove(question, at, 1);
         let proven = chain.proven(&proof);
         let entries = proven.entries.iter().map(|entry| {
-            let (height, position) = (entry.version.height.get(), entry.version.position);
+            let height = entry.version.height.get();
+            let position = entry.version.position;
             json!({ "key": hex(&entry.key), "value": hex(&entry.value), "height": height, "position": position })
         });
         json!({
@@ -340,7 +344,8 @@ fn evidence() -> Value {
     let lies = lies::of_each_kind(&mut chain).into_iter();
     let evidence = lies.map(|lie| {
         let (evidence, guilty) = chain.store.evidence(lie).unwrap().unwrap();
-        let (slot, lie) = (guilty.slot.get(), guilty.said.code());
+        let slot = guilty.slot.get();
+        let lie = guilty.said.code();
         json!({ "evidence": hex(evidence.encode()), "slot": slot, "node": guilty.node.node, "lie": lie })
     });
     evidence.collect()

@@ -21,7 +21,9 @@ fn policy(threshold: usize, count: u8) -> Option<WitnessPolicy> {
 }
 
 fn cosign(signers: impl IntoIterator<Item = u8>, height: u64, time: u64) -> Cosignatures {
-    let (height, hash, time) = (Height(height), Hash::from_bytes([2; 32]), TimeMs(time));
+    let height = Height(height);
+    let hash = Hash::from_bytes([2; 32]);
+    let time = TimeMs(time);
     let entries = signers.into_iter().map(key).map(|key| {
         let statement = WitnessStatement { network: NETWORK, witness: key.public(), height, hash, time };
         (key.public(), time, key.sign(&statement.hash()))
@@ -51,10 +53,12 @@ proptest! {
         removed in 0_usize..3,
         inserted in prop::collection::vec(any::<u8>(), 0..3),
     ) {
-        let (policy, original) = (policy(2, 3).unwrap(), cosign([0, 2], height, time));
+        let policy = policy(2, 3).unwrap();
+        let original = cosign([0, 2], height, time);
         let bytes = original.encode();
         prop_assert_eq!(Cosignatures::decode(&bytes), Ok(original));
-        let (mut edited, at) = (bytes.clone(), at.index(bytes.len() + 1));
+        let mut edited = bytes.clone();
+        let at = at.index(bytes.len() + 1);
         edited.splice(at..bytes.len().min(at + removed), inserted);
         if let Ok(decoded) = Cosignatures::decode(&edited) {
             prop_assert_eq!(&decoded.encode(), &edited);

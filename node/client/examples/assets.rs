@@ -41,7 +41,8 @@ pub(crate) async fn run(net: &Path, asset: &str, out: &mut impl Write) -> Result
         let transaction = sign(genesis.network_id(), &secret, operations)?;
         Ok(submit(&client, &transaction, TIMEOUT).await?.outcome)
     };
-    let (namespace, key) = (Namespace::new("default")?, format!("asset/{asset}"));
+    let namespace = Namespace::new("default")?;
+    let key = format!("asset/{asset}");
     let require = |condition| Operation::Require { namespace: namespace.clone(), key: key.clone().into(), condition };
     let put =
         |key: &str, value: &str| Operation::Put { namespace: namespace.clone(), key: key.into(), value: value.into() };
@@ -113,7 +114,8 @@ pub(crate) async fn submit(client: &Client, signed: &SignedTransaction, wait: Du
 
 /// Lists every owner, with the member who wrote the change and the block time.
 async fn list_owners(client: &Client, namespace: &Namespace, key: &str, out: &mut impl Write) -> Result<()> {
-    let (reader, options) = (client.reader(TIMEOUT), ReadOptions::default());
+    let reader = client.reader(TIMEOUT);
+    let options = ReadOptions::default();
     let history = client.history(namespace, key.as_bytes(), &options, TIMEOUT).await?;
     for change in history.items {
         let recorded = reader.block(change.version.height).await?;

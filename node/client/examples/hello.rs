@@ -23,7 +23,9 @@ pub(crate) async fn run(dir: &Path, name: &str, text: &str, out: &mut impl Write
     let client = Client::for_network(KnownNetwork::new(genesis.block()), &secret, ClientSettings::default())?;
 
     let default = Namespace::new("default")?;
-    let (namespace, key, value) = (default.clone(), name.into(), text.into());
+    let namespace = default.clone();
+    let key = name.into();
+    let value = text.into();
     let writer = client.writer(&secret, genesis.network_id(), TIMEOUT);
     let applied = writer.apply(&[Operation::Put { namespace, key, value }]).await?;
     writeln!(out, "applied in block {}", applied.version.height)?;

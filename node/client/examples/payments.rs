@@ -36,7 +36,9 @@ pub(crate) async fn run(dir: &Path, name: &str, out: &mut impl Write) -> Result<
     let network = KnownNetwork::new(genesis.block());
     let client = Client::for_network(network, &key("alice")?, ClientSettings::default())?;
     let writer = |member| key(member).map(|key| client.writer(&key, genesis.network_id(), TIMEOUT));
-    let (mint, alice, bob) = (writer("mint")?, writer("alice")?, writer("bob")?);
+    let mint = writer("mint")?;
+    let alice = writer("alice")?;
+    let bob = writer("bob")?;
 
     let membership = client.membership(TIMEOUT).await?;
     let account = |text| Account::parse(text, &membership);
@@ -44,7 +46,9 @@ pub(crate) async fn run(dir: &Path, name: &str, out: &mut impl Write) -> Result<
     let decimals = 2.try_into()?;
     let definition = AssetDefinition { issuer: account("mint")?, decimals, cap: None };
     let transfer = |amount, from, to| -> Result<AssetAction> {
-        let (from, to, amount) = (account(from)?, account(to)?, decimals.parse(amount)?);
+        let from = account(from)?;
+        let to = account(to)?;
+        let amount = decimals.parse(amount)?;
         Ok(AssetAction::Transfer(Payment { from, to, amount }))
     };
     let cash = Namespace::new("cash")?;

@@ -211,7 +211,8 @@ fn parse_text<T: Serialize + DeserializeOwned>(
         let bytes = line.and_then(|line| hex::decode(line).ok());
         bytes.ok_or(RequestParseError::InvalidLine { name })
     };
-    let (block, request) = (field("block")?, field("request")?);
+    let block = field("block")?;
+    let request = field("request")?;
     if lines.next().is_some() {
         return Err(RequestParseError::TrailingLines);
     }
@@ -283,7 +284,8 @@ mod tests {
     }
 
     fn recovery() -> RequestFile<SignedRecovery> {
-        let (block, key) = (genesis(), SecretKey::from_seed([1; 32]));
+        let block = genesis();
+        let key = SecretKey::from_seed([1; 32]);
         let request = RecoveryRequest {
             network: block.header().network,
             expires_at: TimeMs(5),
@@ -300,7 +302,8 @@ mod tests {
 
     #[test]
     fn a_request_comes_back_as_it_was_written_and_no_other_text_is_one() {
-        let (dir, file) = (tempfile::tempdir().unwrap(), recovery());
+        let dir = tempfile::tempdir().unwrap();
+        let file = recovery();
         let path = dir.path().join("request");
         file.create(&path, &["It does much".to_owned()]).unwrap();
         let read = RequestFile::<SignedRecovery>::read(&path).unwrap();

@@ -543,7 +543,8 @@ impl Client {
     /// nodes.
     async fn run_request(&self, request: RoutedRequest<'_>, timeout: Duration) -> Result<ResponseBody, ClientError> {
         let deadline = instant_after(timeout);
-        let (mut maybe_accepted, mut follow_from) = (false, self.0.network.as_ref().map(|_| Instant::now()));
+        let mut maybe_accepted = false;
+        let mut follow_from = self.0.network.as_ref().map(|_| Instant::now());
         loop {
             let router = self.router();
             let only = request.only.map(|slot| {
@@ -595,7 +596,9 @@ impl Client {
         }
         let router = |routes| RequestRouter::new(routes, Arc::clone(&outdated.dialler), outdated.key);
         for (address, key) in outdated.take_key_mismatches() {
-            let (slot, name, address) = (Slot::ZERO, "the node".to_owned(), address.to_string());
+            let slot = Slot::ZERO;
+            let name = "the node".to_owned();
+            let address = address.to_string();
             let unverified = RemoteNode::new(Endpoint { slot, name, address, key }, Vec::new());
             let Ok(unverified) = router((vec![unverified], Affinity::Leader)) else {
                 continue;

@@ -300,7 +300,8 @@ impl Plan {
             let Some(prepared) = &mut step.instruction else {
                 continue;
             };
-            let (assets, stated) = (self.context.assets(&prepared.namespace).await?, &prepared.instruction);
+            let assets = self.context.assets(&prepared.namespace).await?;
+            let stated = &prepared.instruction;
             if let AssetAction::TakeOver { to, .. } = &stated.action
                 && let Some(current) = assets.take_over(&stated.asset, to.clone()).await?
                 && current != stated.action
@@ -320,7 +321,8 @@ impl Plan {
         let payees = all.iter().filter_map(|it| Some(&it.payment()?.to));
         let departed = payees.filter(|payee| !payee.owner.is_listed_in(&self.context.membership));
         let mut warnings = BTreeSet::from_iter(departed.map(|payee| {
-            let (cause, payee) = (self.context.departure(&payee.owner), self.context.show(payee));
+            let cause = self.context.departure(&payee.owner);
+            let payee = self.context.show(payee);
             format!("the owner of {payee} is no longer in the network, so nobody can spend from it: {cause}")
         }));
         if all.iter().any(|it| it.is_take_over()) {

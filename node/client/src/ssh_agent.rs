@@ -111,7 +111,8 @@ impl SshAgent {
     /// # Errors
     /// Like [`Self::identities`], and [`SignerErrorKind::UnknownKey`] if the agent does not list the key.
     pub fn key(&self, public: PublicKey) -> Result<AgentKey, SignerError> {
-        let (is_certified, mut agent) = (self.find(public)? != plain_blob(public), self.clone());
+        let is_certified = self.find(public)? != plain_blob(public);
+        let mut agent = self.clone();
         if !self.is_refusal_final {
             agent.failure = Arc::default();
         }
@@ -285,14 +286,17 @@ fn take_string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 /// Decodes an Ed25519 signature (RFC 8709, section 6).
 fn parse_ed25519(mut blob: &[u8]) -> Option<[u8; 64]> {
-    let (key_type, bytes) = (take_string(&mut blob)?, take_string(&mut blob)?);
+    let key_type = take_string(&mut blob)?;
+    let bytes = take_string(&mut blob)?;
     bytes.try_into().ok().filter(|_| key_type == KEY_TYPE && blob.is_empty())
 }
 
 fn parse_identities(response: &[u8]) -> Option<Vec<AgentIdentity>> {
-    let (mut rest, mut identities) = (response.strip_prefix(&[IDENTITIES_ANSWER])?, Vec::new());
+    let mut rest = response.strip_prefix(&[IDENTITIES_ANSWER])?;
+    let mut identities = Vec::new();
     for _ in 0..take_length(&mut rest)? {
-        let (mut blob, comment) = (take_string(&mut rest)?, take_string(&mut rest)?);
+        let mut blob = take_string(&mut rest)?;
+        let comment = take_string(&mut rest)?;
         identities.push(AgentIdentity {
             key: PublicKey::from_ssh_blob(blob),
             blob: blob.to_vec(),

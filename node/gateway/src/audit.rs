@@ -43,7 +43,8 @@ pub(crate) fn intent(caller: &str, ids: &RequestIds, signed: &SignedIntent) {
 
 pub(crate) fn private_read(caller: &str, path: &str, result: Result<Version, &Problem>) {
     let ids = RequestIds::current();
-    let (request_id, trace_id) = (ids.request_id(), ids.trace_id());
+    let request_id = ids.request_id();
+    let trace_id = ids.trace_id();
     match result {
         Ok(version) => tracing::info!(caller, path, %version, request_id, trace_id, "private read"),
         Err(problem) => {

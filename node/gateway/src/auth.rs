@@ -125,7 +125,8 @@ impl Authenticator {
     }
 
     async fn identify(&self, token: &str) -> Result<Arc<Identity>, Problem> {
-        let (hash, policy) = (hash_token(token), self.policy());
+        let hash = hash_token(token);
+        let policy = self.policy();
         match (policy.tokens.get(&hash), &self.0.development, &policy.oidc) {
             (Some(identity), ..) => Ok(Arc::clone(identity)),
             (_, Some((known, identity)), _) if *known == hash => Ok(Arc::clone(identity)),
@@ -159,7 +160,8 @@ impl Policy {
     fn new(mut config: Config, previous: Option<&OidcVerifier>) -> Self {
         let member_keys = config.grants_mut().map(|grant| grant.key.clone()).collect();
         let tokens = config.tokens.into_iter().map(|token| {
-            let (id, grant) = (format!("token:{}", token.name), token.grant);
+            let id = format!("token:{}", token.name);
+            let grant = token.grant;
             (token.sha256, Arc::new(Identity { id, grant }))
         });
         Self {

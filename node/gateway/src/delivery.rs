@@ -293,7 +293,8 @@ async fn deliver(
             }
         }
     };
-    let (reply, latest) = (Reply::of(&result, &write.origins, is_sharded), attempts.latest.lock().take());
+    let reply = Reply::of(&result, &write.origins, is_sharded);
+    let latest = attempts.latest.lock().take();
     let Err(error) = &result else {
         return Ok((amend(reply, &write.operations), End::Final));
     };

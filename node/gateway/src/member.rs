@@ -78,10 +78,12 @@ impl Member {
     }
 
     async fn read_layout(&self, namespace: &Namespace) -> Result<Layout, LinkedError> {
-        let (first, read_at) = (self.ledgers.first(), Instant::now());
+        let first = self.ledgers.first();
+        let read_at = Instant::now();
         let (policy, shards) =
             tokio::join!(first.client.policy(namespace, first.timeout), self.ledgers.shards(namespace));
-        let (policy, shards) = (policy.map_err(|error| LinkedError::Read(first.name.clone(), error))?, shards?);
+        let policy = policy.map_err(|error| LinkedError::Read(first.name.clone(), error))?;
+        let shards = shards?;
         let mut layouts = self.layouts.lock();
         if layouts.len() >= MAX_LAYOUTS {
             layouts.retain(|_, layout| layout.suffices_for(Access::Write));
@@ -110,7 +112,8 @@ impl Member {
         if let Some((_, is_private)) = cached.filter(|(read_at, _)| requested_at.duration_since(*read_at) <= max_age) {
             return Ok(is_private);
         }
-        let (first, read_at) = (self.ledgers.first(), Instant::now());
+        let first = self.ledgers.first();
+        let read_at = Instant::now();
         let rules = Box::pin(first.client.rules(namespace, None, first.timeout)).await;
         let rules = rules.map_err(|error| reply::problem(&LinkedError::Read(first.name.clone(), error)))?;
         let is_private = rules.find("private-value").is_some();

@@ -90,7 +90,8 @@ pub(crate) async fn record(
     request: Request,
     mut router: Router,
 ) -> Result<Response, Infallible> {
-    let (kind, started) = ([("kind", kind_of(request.method(), request.uri().path()))], Instant::now());
+    let kind = [("kind", kind_of(request.method(), request.uri().path()))];
+    let started = Instant::now();
     let origin = Origin::of(&request);
     let mut response = router.call(request).await?;
     if response.status() == StatusCode::UNAUTHORIZED {

@@ -116,7 +116,9 @@ impl<'a> PrivateRequest<'a> {
 }
 
 fn problem(member: &Member, error: PrivateError) -> Problem {
-    let (code, text, ledger) = (error.code(), error.to_string(), member.ledgers.first().name.clone());
+    let code = error.code();
+    let text = error.to_string();
+    let ledger = member.ledgers.first().name.clone();
     let title = "The request for a private value has failed";
     let status = match error {
         PrivateError::Invalid(_) => return Problem::invalid(text),

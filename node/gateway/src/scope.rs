@@ -47,7 +47,8 @@ pub(crate) async fn protect_private_records(
     operations: &[Operation],
 ) -> Result<(), Problem> {
     for operation in operations.iter().filter(|operation| operation.writes()) {
-        let (namespace, key) = (operation.namespace(), operation.key());
+        let namespace = operation.namespace();
+        let key = operation.key();
         let is_private = |max_age| member.is_private(namespace, received_at, max_age);
         let is_protected = match operation {
             // A recipient or a new reader gets all later values, so these cases trust no node.

@@ -186,7 +186,8 @@ impl Server {
 
     /// A function that returns the current metrics as OpenMetrics text.
     pub fn metrics(&self) -> impl Fn() -> Result<String, fmt::Error> + Clone + Send + Sync + use<> {
-        let (metrics, gateway) = (Arc::clone(&self.metrics), self.gateway.clone());
+        let metrics = Arc::clone(&self.metrics);
+        let gateway = self.gateway.clone();
         move || metrics.render(&gateway)
     }
 
@@ -211,7 +212,8 @@ impl Server {
         tracing::info!(url = self.url(), "the gateway has started");
         notify(NotifyState::Ready);
         let gateway = self.gateway;
-        let (router, stop) = (router(&gateway, Arc::clone(&self.metrics)), self.stop.subscribe());
+        let router = router(&gateway, Arc::clone(&self.metrics));
+        let stop = self.stop.subscribe();
         // A layer of the router would box each request's services and futures several times.
         let router = service_fn(move |request| metrics::record(Arc::clone(&self.metrics), request, router.clone()));
         let serving = (gateway.listener).serve_behind(self.proxy, self.socket, router, stop, DRAIN_TIMEOUT);

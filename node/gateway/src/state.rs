@@ -94,7 +94,8 @@ impl Gateway {
             Arc::clone(&slot.member)
         };
         let open = || async {
-            let (connect, key) = (Arc::clone(&self.settings.connect), key.to_owned());
+            let connect = Arc::clone(&self.settings.connect);
+            let key = key.to_owned();
             let opened = tokio::task::spawn_blocking(move || connect(&key)).await;
             let planner = opened.map_err(|error| error.to_string())??;
             Ok(Arc::new(Member::new(planner, Arc::clone(&self.deliveries.markers))))

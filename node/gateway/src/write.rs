@@ -125,7 +125,9 @@ impl WriteRequest {
     async fn execute(&self, decode: Decode) -> Result<Response, Problem> {
         self.params.reject_unknown()?;
         let format = body_format(&self.parts.headers)?;
-        let (envelope, caller, headers) = (decode(self, format)?, &self.caller, &self.parts.headers);
+        let envelope = decode(self, format)?;
+        let caller = &self.caller;
+        let headers = &self.parts.headers;
         let memo = envelope.memo.unwrap_or_default().into_bytes();
         if memo.len() > MAX_MEMO_BYTES {
             return Err(Problem::invalid(format!("`memo` has more than {MAX_MEMO_BYTES} bytes")));
@@ -164,7 +166,9 @@ impl WriteRequest {
         if self.must_certify && !member.ledgers.first().genesis.membership().parameters.certificates {
             return Err(Problem::invalid("wait=certified needs a network with certificates"));
         }
-        let (caller, headers, mut retries) = (self.caller.id(), &self.parts.headers, 1..MAX_PLANS);
+        let caller = self.caller.id();
+        let headers = &self.parts.headers;
+        let mut retries = 1..MAX_PLANS;
         loop {
             // Pinned here, so that the futures below hold a reference to it instead of a copy each.
             let plan = pin!(plan());

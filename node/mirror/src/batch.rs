@@ -161,7 +161,8 @@ impl Changes {
 
     /// Records the write whose row is in the buffer.
     fn change_state(&mut self, cells: &NamedCells<'_>) {
-        let (namespace, key) = (cells.name("namespace"), cells.bytes("plain_key"));
+        let namespace = cells.name("namespace");
+        let key = cells.bytes("plain_key");
         let change = if let Cell::Binary(value) = cells.get("value") {
             let json = json::field(self.dialect, value);
             if let Some(Err(reason)) = json {

@@ -215,7 +215,8 @@ impl Session {
             return Err(MirrorError::Unavailable("its tables have gone back to an earlier schema version".to_owned()));
         }
         self.check_last_blocks()?;
-        let (prefix, columns) = (&self.sql.prefix, names(&POSITIONS.columns));
+        let prefix = &self.sql.prefix;
+        let columns = names(&POSITIONS.columns);
         let rows = self.connection.select(&format!("SELECT {columns} FROM {prefix}quipu_mirror ORDER BY ledger"))?;
         let positions: Option<_> = rows.iter().map(|row| Position::of_row(self.sql.dialect, row)).collect();
         positions.ok_or_else(|| MirrorError::Damaged("a row of `quipu_mirror` has been changed".to_owned()))
@@ -223,9 +224,12 @@ impl Session {
 
     /// Compare-and-swap of the ledger's position. The row stays locked until the transaction ends.
     fn move_position(&self, start: &Position, end: &Row) -> Result<bool> {
-        let (prefix, columns) = (&self.sql.prefix, &POSITIONS.columns);
+        let prefix = &self.sql.prefix;
+        let columns = &POSITIONS.columns;
         let statement = if let Some(context) = start.context() {
-            let (names, input, hash) = (names(columns), self.sql.input(columns), context.tip().id().hash);
+            let names = names(columns);
+            let input = self.sql.input(columns);
+            let hash = context.tip().id().hash;
             // A block's hash, which is hex digits, also identifies its network and its height.
             format!(
                 "UPDATE {prefix}quipu_mirror SET ({names}) = ({input}) \
@@ -262,7 +266,8 @@ impl Session {
     }
 
     fn write_state(&self, changes: &Changes) -> Result<()> {
-        let (mut deleted, mut put) = (Vec::new(), Vec::new());
+        let mut deleted = Vec::new();
+        let mut put = Vec::new();
         for change in changes.state.values() {
             match change {
                 StateChange::Delete(key) => deleted.push(key),
@@ -281,7 +286,8 @@ impl Session {
             let statement = format!("SELECT {}, {amounts} {}", names(&BALANCES.key), self.sql.matching(table, key));
             self.connection.query(&statement, key, &Vec::from_iter(rows))
         };
-        let (balance, release) = ("CAST(available AS text), CAST(held AS text)", "CAST(amount AS text), '-' || amount");
+        let balance = "CAST(available AS text), CAST(held AS text)";
+        let release = "CAST(amount AS text), '-' || amount";
         let mut stored = select(balance, BALANCES.name, &BALANCES.key, &changes.keys())?;
         stored.extend(select(release, "holds", &HOLD_KEY, &changes.closed_holds)?);
         let damaged = || MirrorError::Damaged("a row of `balances` or `holds` has been changed or deleted".to_owned());

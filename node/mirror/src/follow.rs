@@ -73,7 +73,8 @@ impl Mirror {
         options: MirrorOptions,
         warn: impl Fn(String) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let ((jobs, queue), warn): (_, Warn) = (mpsc::channel::<DatabaseJob>(), Arc::new(warn));
+        let (jobs, queue) = mpsc::channel::<DatabaseJob>();
+        let warn: Warn = Arc::new(warn);
         let mut database = Database::new(target).with_options(Arc::clone(&warn), options.wait_for_tables);
         let thread = std::thread::Builder::new().name("database".to_owned());
         thread.spawn(move || queue.into_iter().for_each(|job| job(&mut database)))?;
@@ -88,7 +89,9 @@ impl Mirror {
     /// [`FollowError`], with the name of its ledger. An unavailable shard is reported after the others are copied, and
     /// only as [`LedgerStatus::is_missing`] if it has been removed.
     pub async fn run(&self, ledgers: &Ledgers) -> Result<(), (String, FollowError)> {
-        let (mut started, mut running, mut unavailable) = (BTreeSet::new(), FuturesUnordered::new(), Vec::new());
+        let mut started = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
+        let mut unavailable = Vec::new();
         loop {
             for network in self.shards().into_iter().chain([ledgers.first().network()]) {
                 if started.insert(network) {

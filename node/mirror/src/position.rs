@@ -61,7 +61,8 @@ impl Position {
         if let Some(first) = stored.first()
             && !stored.iter().any(|other| self.shards.contains(&other.network))
         {
-            let (mirror, network) = (first.network, self.network);
+            let mirror = first.network;
+            let network = self.network;
             return Err(MirrorError::OtherNetwork { mirror, network });
         }
         if stored.iter().any(|other| other.name == self.name) {
@@ -72,7 +73,8 @@ impl Position {
 
     /// The row of `quipu_mirror`, which a ledger has from block 0 on.
     pub(crate) fn row(&self) -> Option<Row> {
-        let (context, mut row) = (self.context()?, Row::of(&[&self.name]));
+        let context = self.context()?;
+        let mut row = Row::of(&[&self.name]);
         row.push(self.dialect, Cell::Number(SCHEMA_VERSION));
         row.push(self.dialect, Cell::text(&self.network.to_string()));
         row.push(self.dialect, Cell::Number(context.height().get()));

@@ -31,7 +31,9 @@ impl Row {
 
     /// The start of a one-dimensional PostgreSQL array. Its elements follow as fields.
     pub(crate) fn array(element: &Type, count: usize) -> Self {
-        let (dimensions, has_nulls, first_index) = (1, 1, 1);
+        let dimensions = 1;
+        let has_nulls = 1;
+        let first_index = 1;
         let header = [dimensions, has_nulls, element.oid().cast_signed(), length(count), first_index];
         Self(header.map(i32::to_be_bytes).concat())
     }
@@ -119,10 +121,14 @@ fn length(count: usize) -> i32 {
 
 /// PostgreSQL's binary `numeric`, with ten digits of base 10,000. The server strips the leading zeros.
 fn numeric(units: i128) -> Vec<u8> {
-    let (mut digits, mut rest) = ([0_u16; 10], units.unsigned_abs());
+    let mut digits = [0_u16; 10];
+    let mut rest = units.unsigned_abs();
     for digit in digits.iter_mut().rev() {
         (*digit, rest) = ((rest % 10_000) as u16, rest / 10_000);
     }
-    let (count, first_exponent, sign, scale) = (10, 9, if units < 0 { 0x4000 } else { 0 }, 0);
+    let count = 10;
+    let first_exponent = 9;
+    let sign = if units < 0 { 0x4000 } else { 0 };
+    let scale = 0;
     [count, first_exponent, sign, scale].into_iter().chain(digits).flat_map(u16::to_be_bytes).collect()
 }

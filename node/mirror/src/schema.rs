@@ -154,7 +154,8 @@ impl SqlTable {
 
     /// A row that has the fields of a row of `writes` in the columns of the same name, and `cells` in the others.
     pub(crate) fn row_beside(&self, write: &Row, dialect: Dialect, cells: &[Cell<'_>]) -> Row {
-        let (mut row, mut cells) = (Row::default(), cells.iter().copied());
+        let mut row = Row::default();
+        let mut cells = cells.iter().copied();
         for column in &self.columns {
             match chain_table(Table::Writes).field(write, column.name).ok_or_else(|| cells.next()) {
                 Ok(field) => row.push_field(field),
@@ -190,14 +191,17 @@ impl Sql {
     }
 
     fn create_table(&self, SqlTable { name, columns, key }: &SqlTable) -> String {
-        let (prefix, columns, key) = (&self.prefix, list(columns, |it| it.definition(self.dialect)), names(key));
+        let prefix = &self.prefix;
+        let columns = list(columns, |it| it.definition(self.dialect));
+        let key = names(key);
         format!("CREATE TABLE {prefix}{name} ({columns}, CONSTRAINT quipu_{name}_key PRIMARY KEY ({key}));")
     }
 
     /// Nothing here depends on a table of version 1, so that restoring a dump of that version can drop those.
     pub(crate) fn create_version_2(&self) -> String {
         let tables = String::from_iter(version_2_tables().map(|table| self.create_table(table)));
-        let (prefix, account) = (&self.prefix, names(&BALANCES.key));
+        let prefix = &self.prefix;
+        let account = names(&BALANCES.key);
         format!(
             "{tables} CREATE VIEW {prefix}{STATUS_VIEW} AS SELECT {account}, status, time FROM (
                 SELECT {account}, status, time,
@@ -208,7 +212,8 @@ impl Sql {
     }
 
     pub(crate) fn create_version_1(&self) -> String {
-        let (prefix, [history, payments, holds_by_id]) = (&self.prefix, OTHER_NAMES);
+        let prefix = &self.prefix;
+        let [history, payments, holds_by_id] = OTHER_NAMES;
         let tables = String::from_iter(version_1_tables().map(|table| self.create_table(table)));
         format!(
             "{tables}
@@ -229,7 +234,9 @@ impl Sql {
 
     /// The clauses that select the rows of `table` whose `columns` equal an input row.
     pub(crate) fn matching(&self, table: &str, columns: &[Column]) -> String {
-        let (prefix, names, input) = (&self.prefix, names(columns), self.input(columns));
+        let prefix = &self.prefix;
+        let names = names(columns);
+        let input = self.input(columns);
         let operator = if self.dialect == Dialect::Postgres { "IN" } else { "=" };
         format!("FROM {prefix}{table} WHERE ({names}) {operator} ({input})")
     }
@@ -250,7 +257,8 @@ impl Sql {
     pub(crate) fn upsert(&self, table: &SqlTable) -> String {
         let updated = table.columns.iter().filter(|column| !table.is_key(column));
         let updates = list(updated, |Column { name, .. }| format!("{name} = excluded.{name}"));
-        let (insert, key) = (self.insert(table), names(&table.key));
+        let insert = self.insert(table);
+        let key = names(&table.key);
         format!("{insert} ON CONFLICT ({key}) DO UPDATE SET {updates}")
     }
 }

@@ -150,7 +150,9 @@ impl Server {
             (1..=MAX_SCHEMA_BYTES).contains(&schema.len()) && !schema.starts_with("pg_") && !schema.contains('\0'),
             "--schema must have 1 to 63 bytes, and must not start with pg_",
         )?;
-        let (get, hosts, mut config) = (|name| parameters.get(name), hosts(parameters)?, Config::new());
+        let get = |name| parameters.get(name);
+        let hosts = hosts(parameters)?;
+        let mut config = Config::new();
         config.target_session_attrs(match get("target_session_attrs") {
             None | Some("any") if hosts.len() == 1 => TargetSessionAttrs::Any,
             None | Some("any" | "read-write" | "primary") => TargetSessionAttrs::ReadWrite,
@@ -219,7 +221,8 @@ fn hosts(parameters: &Parameters<'_>) -> Result<Vec<Host>, MirrorError> {
 /// Either plain text, or TLS with a verified certificate. A variable is also meant for other programs and servers, so it
 /// may name a mode that is a mistake in the URL.
 fn ssl_mode(host: &str, parameters: &Parameters<'_>) -> Result<SslMode, MirrorError> {
-    let (is_socket, is_in_url) = (host.starts_with('/'), parameters.is_in_url("sslmode"));
+    let is_socket = host.starts_with('/');
+    let is_in_url = parameters.is_in_url("sslmode");
     let is_loopback = host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let has_roots = parameters.is_in_url("sslrootcert");
     let is_weaker = |mode| matches!((mode, has_roots), ("prefer" | "allow", _) | ("disable", true));

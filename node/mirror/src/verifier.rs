@@ -91,7 +91,8 @@ impl Verifier {
     /// # Errors
     /// [`VerifyError`]. The block is then not added, but earlier ones may have become final.
     pub fn push(&mut self, recorded: RecordedBlock) -> Result<(), VerifyError> {
-        let (block, height) = (recorded.block(), self.tip().height().next());
+        let block = recorded.block();
+        let height = self.tip().height().next();
         match self.tip().tip().check_stored(block) {
             Err(BlockValidationError::WrongPrevious { .. }) if self.pending.is_empty() => {
                 return Err(VerifyError::OtherChain(self.verified.height()));

@@ -81,7 +81,8 @@ impl Ring {
             return Err(io::Error::other(format!("no peer has stored {name}; {failures}")));
         }
         if !placement.is_complete {
-            let (copies, failure) = (placement.copies.len(), placement.failures.first());
+            let copies = placement.copies.len();
+            let failure = placement.failures.first();
             tracing::debug!(%name, copies, failure, "a segment has fewer copies than it should");
         }
         Ok(())

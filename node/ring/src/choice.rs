@@ -49,8 +49,11 @@ impl Ring {
     }
 
     fn collect_claims(&self, first: Height, is_enough: fn(&[Candidate<String>]) -> bool) -> io::Result<Claims> {
-        let (mut survey, mut candidates) = (self.survey(first)?, Vec::new());
-        let (mut copies, mut answered, mut failure) = (Vec::new(), BTreeSet::new(), None);
+        let mut survey = self.survey(first)?;
+        let mut candidates = Vec::new();
+        let mut copies = Vec::new();
+        let mut answered = BTreeSet::new();
+        let mut failure = None;
         while !is_enough(&candidates)
             && let Some(neighbour) = survey.next()?
         {
@@ -119,13 +122,15 @@ impl Ring {
 
     /// Finds the longest sound version of the segment that starts at `first`.
     pub(crate) fn choose(&self, first: Height) -> io::Result<Option<Arc<Choice>>> {
-        let (claims, mut failure) = (self.ranked_claims(first)?, None);
+        let claims = self.ranked_claims(first)?;
+        let mut failure = None;
         for copy in &claims.copies {
             let is_vouched_for = claims.is_vouched_for(copy.held);
             let verified = if is_vouched_for { Ok(()) } else { self.verify_copy(copy) };
             match verified.and_then(|()| self.open_existing(copy)) {
                 Ok(segment) => {
-                    let (held, mut copies) = (copy.held, claims.copies.clone());
+                    let held = copy.held;
+                    let mut copies = claims.copies.clone();
                     copies.sort_by_key(|other| other.held != held);
                     let choice = Arc::new(Choice { held, segment, copies });
                     self.cache.set_choice(first, Some(Arc::clone(&choice)));

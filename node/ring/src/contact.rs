@@ -111,7 +111,8 @@ mod tests {
     const NETWORK: NetworkId = NetworkId(Hash::from_bytes([7; 32]));
 
     fn locate(index: u8, address: &str) -> Option<Position> {
-        let (key, address) = (SecretKey::from_seed([1; 32]).public(), address.to_owned());
+        let key = SecretKey::from_seed([1; 32]).public();
+        let address = address.to_owned();
         Some(ContactRecord { key, index, address }.locate(NETWORK)?.position)
     }
 

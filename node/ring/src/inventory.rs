@@ -38,7 +38,8 @@ impl Ring {
     /// # Errors
     /// If the ring cannot be reached.
     pub fn peers(&self) -> io::Result<Vec<PeerContact>> {
-        let (mut walk, mut peers) = (self.walk(Position(0))?, Vec::new());
+        let mut walk = self.walk(Position(0))?;
+        let mut peers = Vec::new();
         while let Some(peer) = walk.next()? {
             if peers.len() >= MAX_PEERS {
                 return Err(io::Error::other(format!("it has more than {MAX_PEERS} peers")));
@@ -51,15 +52,16 @@ impl Ring {
     pub(crate) fn inventory(&self) -> io::Result<Inventory> {
         let with_organisation =
             |peer: PeerContact| self.organisation(&peer.key()).map(|organisation| (peer, organisation));
-        let (length, peers) =
-            (self.segment_length()?, Vec::from_iter(self.peers()?.into_iter().filter_map(with_organisation)));
+        let length = self.segment_length()?;
+        let peers = Vec::from_iter(self.peers()?.into_iter().filter_map(with_organisation));
         let height = self.ledger.height().unwrap_or(Height::MAX);
         let answers = stream::iter(&peers).map(|(peer, _)| self.copies_of(peer, length, height));
         let answers: Vec<_> = self.block_on(answers.buffered(CONCURRENT_REQUESTS).collect());
         let mut inventory = Inventory { peers: Vec::new(), copies: BTreeMap::new() };
         for ((peer, organisation), answer) in peers.into_iter().zip(answers) {
             for held in answer.iter().flatten().copied() {
-                let (peer, organisation) = (peer.clone(), organisation.clone());
+                let peer = peer.clone();
+                let organisation = organisation.clone();
                 let copies = inventory.copies.entry(held.name.first).or_default();
                 copies.push(HeldCopy { peer, organisation, held });
             }
@@ -100,7 +102,8 @@ impl Ring {
 
     /// The longest sound version of each segment, in chain order.
     pub(crate) fn segments(&self, inventory: &Inventory) -> io::Result<Vec<Held>> {
-        let (organisations, mut segments) = (inventory.organisations().len(), Vec::new());
+        let organisations = inventory.organisations().len();
+        let mut segments = Vec::new();
         let mut false_claims: BTreeMap<Position, u32> = BTreeMap::new();
         for (first, copies) in &inventory.copies {
             let is_credible = |copy: &&HeldCopy| false_claims.get(&copy.peer.position()) < Some(&MAX_FALSE_CLAIMS);

@@ -241,14 +241,16 @@ impl ArchivePeer {
         }
         let tasks: [(&str, Task); 2] = [("repair", repair::run), ("membership", follow_membership)];
         for (name, task) in tasks {
-            let (shared, finish) = (Arc::clone(&shared), finish.clone());
+            let shared = Arc::clone(&shared);
+            let finish = finish.clone();
             let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || {
                 let ended = catch_unwind(AssertUnwindSafe(|| task(&shared)));
                 finish.send(ended.unwrap_or(Err(PeerError::Panicked(name))))
             });
             spawned.map_err(PeerError::io("cannot start a thread"))?;
         }
-        let (position, segments) = (shared.own.position(), shared.store.firsts().len());
+        let position = shared.own.position();
+        let segments = shared.store.firsts().len();
         tracing::info!(address = %shared.own, index = settings.index, %position, segments, "archive peer started");
         Ok(Self { shared, endpoint, outcome })
     }
@@ -313,7 +315,8 @@ fn own_contact(settings: &PeerSettings) -> Result<PeerContact, PeerError> {
 /// Learns the membership. The stored one is enough if no node answers. The genesis is not, since it may list members
 /// that have been revoked.
 fn open_ledger(settings: &PeerSettings, directory: &PeerDirectory) -> Result<RemoteLedger, PeerError> {
-    let (stored, key) = (directory.membership(), settings.key.public());
+    let stored = directory.membership();
+    let key = settings.key.public();
     let network = KnownNetwork::new(settings.genesis.clone()).with_contacts(&settings.contacts);
     let known = stored.clone().unwrap_or_else(|| settings.genesis.clone());
     let ledger = RemoteLedger::new(network, known.clone(), &settings.key);
@@ -341,7 +344,8 @@ fn agree_on_length(
     directory: &PeerDirectory,
     ring: &Ring,
 ) -> Result<SegmentLength, PeerError> {
-    let (stored, others) = (directory.segment_length(), settings.join.iter().any(|peer| *peer != settings.address));
+    let stored = directory.segment_length();
+    let others = settings.join.iter().any(|peer| *peer != settings.address);
     let mut has_warned = false;
     let of_ring = loop {
         match others.then(|| ring.segment_length()).transpose() {
@@ -373,7 +377,8 @@ fn agree_on_length(
 
 /// Runs until the nodes refuse this peer's key.
 fn follow_membership(shared: &Shared) -> Result<(), PeerError> {
-    let (mut refusals, mut unsaved) = (0_u32, None);
+    let mut refusals = 0_u32;
+    let mut unsaved = None;
     while refusals < REFUSALS_TO_STOP && shared.ledger.membership().member(&shared.own.key()).is_some() {
         thread::sleep(shared.interval.saturating_mul(MEMBERSHIP_INTERVALS));
         let refreshed = shared.ledger.refresh();

@@ -201,7 +201,9 @@ impl Ring {
         let mut addresses: BTreeSet<String> = self.addresses.iter().cloned().collect();
         addresses.extend(self.remembered.lock().iter().map(|peer| peer.address().to_owned()));
         let mut answers: FuturesUnordered<_> = addresses.iter().map(|address| self.describe(address)).collect();
-        let (mut found, mut errors, mut wait) = (Vec::new(), Vec::new(), Duration::MAX);
+        let mut found = Vec::new();
+        let mut errors = Vec::new();
+        let mut wait = Duration::MAX;
         while let Ok(Some(answer)) = tokio::time::timeout(wait, answers.next()).await {
             match answer {
                 Ok((peer, description)) => {
@@ -310,7 +312,9 @@ impl Survey<'_> {
     /// The next peer, or `None` after the last one.
     pub(crate) fn next(&mut self) -> io::Result<Option<Neighbour>> {
         if self.asked.len() == 0 {
-            let (ring, first, mut batch) = (self.peers.ring, self.first, Vec::new());
+            let ring = self.peers.ring;
+            let first = self.first;
+            let mut batch = Vec::new();
             while batch.len() < SURVEY_BATCH
                 && let Some(peer) = self.peers.next()?
             {

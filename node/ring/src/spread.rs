@@ -57,8 +57,11 @@ impl Ring {
     /// Checks the copies of a segment, and uploads it to the peers that should have one and do not.
     pub(crate) fn spread(&self, local: &LocalCopy<'_>) -> io::Result<Placement> {
         let mut survey = self.survey(local.held.name.first)?;
-        let (mut neighbours, mut candidates) = (Vec::<Neighbour>::new(), Vec::<Candidate<String>>::new());
-        let (mut placement, mut own, mut may_send) = (Placement::default(), None, local.contents.is_some());
+        let mut neighbours = Vec::<Neighbour>::new();
+        let mut candidates = Vec::<Candidate<String>>::new();
+        let mut placement = Placement::default();
+        let mut own = None;
+        let mut may_send = local.contents.is_some();
         loop {
             while !quipu_chord::is_enough(&candidates)
                 && let Some(neighbour) = survey.next()?
@@ -104,7 +107,8 @@ impl Ring {
             let checked = self.spot_check(&copy, local);
             return checked.map(|()| CopyState::Intact).map_err(|error| error.to_string());
         }
-        let (needed, free) = (local.bytes, holding.free_bytes);
+        let needed = local.bytes;
+        let free = holding.free_bytes;
         if needed > free {
             return Err(Refusal::Full { needed, free }.to_string());
         }

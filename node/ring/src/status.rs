@@ -147,7 +147,8 @@ impl RingStatus {
     /// The ranges of blocks without a sound copy, up to the last block that a peer has.
     #[must_use]
     pub fn missing(&self) -> Vec<SegmentName> {
-        let (mut missing, mut next) = (Vec::new(), Height::ZERO);
+        let mut missing = Vec::new();
+        let mut next = Height::ZERO;
         for segment in &self.segments {
             let before = segment.name.first.previous().filter(|last| *last >= next);
             missing.extend(before.map(|last| SegmentName { first: next, last }));

@@ -118,7 +118,8 @@ impl Transport {
 
     /// Makes the next request to `peer` try the network, even if the last one has just failed.
     pub(crate) fn forget_failure(&self, peer: &PeerContact) {
-        let (mut links, id) = (self.links.lock(), (peer.key(), peer.address().to_owned()));
+        let mut links = self.links.lock();
+        let id = (peer.key(), peer.address().to_owned());
         if matches!(links.get(&id), Some(Link::Failed(..))) {
             links.remove(&id);
         }
@@ -143,7 +144,8 @@ impl Transport {
 
     /// Reads a range of a segment. The result is shorter if the peer ends it early.
     pub(crate) fn read(&self, peer: &PeerContact, copy: Held, range: Range<u64>) -> Result<Vec<u8>, CallError> {
-        let (mut bytes, mut start) = (Vec::new(), range.start);
+        let mut bytes = Vec::new();
+        let mut start = range.start;
         while start < range.end {
             let length = range.end.saturating_sub(start).min(MAX_READ_BYTES);
             let part = self.runtime.block_on(self.read_part(peer, copy, start, length))?;
@@ -210,7 +212,8 @@ impl Transport {
             exchange.response = Response::Working;
         }
         let seconds = MIN_CONFIRMATION_SECONDS.saturating_add(bytes / MIN_BYTES_PER_SECOND);
-        let (started, limit) = (Instant::now(), Duration::from_secs(seconds).min(MAX_CONFIRMATION_TIME));
+        let started = Instant::now();
+        let limit = Duration::from_secs(seconds).min(MAX_CONFIRMATION_TIME);
         while exchange.response == Response::Working {
             if started.elapsed() > limit {
                 return Err(CallError::Timeout);
@@ -229,7 +232,9 @@ impl Transport {
     }
 
     async fn begin(&self, peer: &PeerContact, request: Request) -> Result<Exchange, CallError> {
-        let (key, address, to) = (peer.key(), peer.address(), Some(peer.index()));
+        let key = peer.key();
+        let address = peer.address();
+        let to = Some(peer.index());
         let open = match self.links.lock().get(&(key, address.to_owned())) {
             Some(Link::Failed(at, memory, error)) if at.elapsed() < *memory => return Err(error.clone()),
             Some(Link::Open(connection)) if connection.close_reason().is_none() => Some(connection.clone()),

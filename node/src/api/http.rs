@@ -279,7 +279,8 @@ impl HttpServer {
         let (stop, stopped) = watch::channel(false);
         let subscriptions = Arc::clone(&api.subscriptions);
         runtime.spawn(guard_task("http-stall", stall::detect(api.clone())));
-        let (announce, mut stopping) = (Subscriptions::run(api.clone()), stopped.clone());
+        let announce = Subscriptions::run(api.clone());
+        let mut stopping = stopped.clone();
         runtime.spawn(async move {
             tokio::select! {
                 () = guard_task("http-events", announce) => {}

@@ -234,7 +234,8 @@ impl ClientService {
 
     /// This node's key in the current membership, or `None` if it is not a member.
     fn own_key(&self) -> Option<PublicKey> {
-        let (slot, membership) = (self.status.slot(), self.members.now());
+        let slot = self.status.slot();
+        let membership = self.members.now();
         membership.in_slot(slot).next().map(|node| node.key)
     }
 

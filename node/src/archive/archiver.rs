@@ -164,7 +164,9 @@ impl Archiver {
         writer: &mut ArchiveWriter,
         call: impl FnOnce(&mut ArchiveWriter) -> Result<(), ArchiveError>,
     ) -> Result<bool, ArchiveError> {
-        let (stats, stored, bytes) = (&self.archive.stats, writer.stored(), writer.totals().bytes);
+        let stats = &self.archive.stats;
+        let stored = writer.stored();
+        let bytes = writer.totals().bytes;
         let result = call(writer);
         let written = writer.totals().bytes.saturating_sub(bytes);
         stats.written_bytes.fetch_add(written, Ordering::Relaxed);

@@ -16,7 +16,8 @@ impl NodeArchive {
     /// Reads back the whole segments with the unpruned blocks below `below`, whichever node wrote them, and compares
     /// them with the store. Returns the height below which blocks may be pruned now. Failures are logged and counted.
     pub(crate) fn confirm_below(&self, store: &Store, below: Height) -> Height {
-        let (from, below) = (store.pruned(), below.min(self.stats.next_height()));
+        let from = store.pruned();
+        let below = below.min(self.stats.next_height());
         if below <= from || self.stats.writes.is_failing() {
             return from;
         }
@@ -34,7 +35,8 @@ impl NodeArchive {
     }
 
     fn compare(&self, store: &Store, mut next: Height, below: Height) -> Result<Height, ArchivingError> {
-        let (archive, started) = (self.open()?, Instant::now());
+        let archive = self.open()?;
+        let started = Instant::now();
         while next < below && started.elapsed() < MAX_CHECK_TIME {
             let last = match &self.ring {
                 Some(Ok(ring)) => {

@@ -61,7 +61,8 @@ impl NodeRing {
             ledger: Arc::new(ledger),
             scratch: dir.to_owned(),
             on_damage: Box::new(move |damage| {
-                let (peer, key) = (&damage.peer, damage.peer.key());
+                let peer = &damage.peer;
+                let key = damage.peer.key();
                 let error = format_args!("{peer} (key {key}), {}: {}", damage.segment, damage.reason);
                 stats.copies.record("an archive peer has a damaged copy; using another", &error);
             }),
@@ -81,7 +82,8 @@ impl NodeRing {
         let membership = self.members.now();
         let with_members = BTreeSet::from_iter(membership.members.iter().map(|member| &member.organisation));
         let required_organisations = with_members.len().min(required);
-        let (mut copies, mut organisations) = (0_usize, BTreeSet::new());
+        let mut copies = 0_usize;
+        let mut organisations = BTreeSet::new();
         let unavailable = |error| ArchiveError::Unavailable { place: self.client.to_string(), error };
         for copy in self.client.copies(last).map_err(unavailable)? {
             let adds_organisation =

@@ -116,7 +116,8 @@ pub fn restore_with(
     let manifest = BackupManifest::read(backup)?;
     let document = ceremony::read_complete(genesis)
         .map_err(|error| RestoreError::Genesis { path: genesis.to_owned(), message: error.to_string() })?;
-    let (found, expected) = (manifest.standing.network, document.network_id());
+    let found = manifest.standing.network;
+    let expected = document.network_id();
     if found != expected {
         return Err(RestoreError::WrongNetwork { found, expected });
     }

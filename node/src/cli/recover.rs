@@ -99,7 +99,8 @@ const fn voter_advice(certificates: bool) -> &'static str {
 
 /// Describes the tips of this node and its peers, and which blocks a recovery from this node would lose.
 fn describe_survivor(survivor: &Survivor) -> String {
-    let (tip, certified) = (survivor.tip.id(), survivor.certified());
+    let tip = survivor.tip.id();
+    let certified = survivor.certified();
     let mut text = format!("{}\tends with block {} of term {}, {}", survivor.node.name, tip.height, tip.term, tip.hash);
     for ProbedPeer { node, status } in &survivor.others {
         text.push_str(&match status.as_ref().map(|status| status.tip) {

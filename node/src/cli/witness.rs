@@ -47,7 +47,8 @@ impl WitnessArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
         signals::ignore_harmless();
         let genesis = ceremony::read_complete(&self.genesis)?;
-        let (network, passphrase) = (genesis.network_id(), self.passphrase.read(true)?);
+        let network = genesis.network_id();
+        let passphrase = self.passphrase.read(true)?;
         let Some(listen) = self.listen.filter(|_| !self.init) else {
             let key = witness::init(&self.dir, &genesis.block(), passphrase.as_deref())?;
             return print_stdout(&format!(

@@ -95,7 +95,9 @@ impl HttpSettings {
     /// The URL to open in a browser, if the listener is bound to `address`. The `hosts` of a loopback listener belong to
     /// a proxy, whose port is unknown.
     pub(crate) fn browser_url(&self, address: SocketAddr) -> String {
-        let (scheme, ip, port) = (self.scheme(), address.ip().to_canonical(), address.port());
+        let scheme = self.scheme();
+        let ip = address.ip().to_canonical();
+        let port = address.port();
         match self.hosts.first() {
             Some(host) if !ip.is_loopback() => format!("{scheme}://{host}:{port}"),
             _ => format!("{scheme}://{address}"),

@@ -57,7 +57,8 @@ impl NodeSettings {
         }
         let path = if source.is_dir() { source.join(CONFIG_FILE) } else { source.to_owned() };
         let path = path::absolute(&path).unwrap_or(path);
-        let (dir, text) = (path.parent().unwrap_or(&path), super::read_text(&path)?);
+        let dir = path.parent().unwrap_or(&path);
+        let text = super::read_text(&path)?;
         super::parse(&text, &path, dir)?;
         Ok(Self {
             // TOML has no strings that are not UTF-8.
@@ -112,7 +113,8 @@ impl NodeSettings {
         let address = |value: &Value| value.as_str()?.parse::<SocketAddr>().ok();
         let old_listen = self.node.insert("listen".to_owned(), listen.to_string().into());
         let has_moved = old_listen.as_ref().and_then(address) != Some(listen);
-        let (defaults, mut notes) = (node_dir::default_config(listen), Vec::new());
+        let defaults = node_dir::default_config(listen);
+        let mut notes = Vec::new();
         for (name, default) in [
             ("http.listen", defaults.http.map(|http| http.listen)),
             ("operations.listen", defaults.operations.listen.filter(|_| operations.is_none())),
@@ -138,7 +140,8 @@ impl NodeSettings {
     fn locate(&mut self, name: &str, dir: &Path) -> Option<String> {
         let value = setting(&mut self.node, name)?;
         let written = value.as_str().filter(|text| !text.contains("://"))?;
-        let (old, new) = (self.dir.join(written), dir.join(written));
+        let old = self.dir.join(written);
+        let new = dir.join(written);
         if new.exists() {
             return None;
         }

@@ -187,7 +187,8 @@ pub fn generate_next_key(dir: &Path, address: Option<String>, passphrase: Option
 /// If the files cannot be renamed. The function is idempotent, so it can be retried.
 pub fn adopt_next_key(dir: &Path) -> Result<(), InitError> {
     for (from, to) in [(NEXT_KEY_FILE, KEY_FILE), (NEXT_PUBLIC_FILE, PUBLIC_FILE)] {
-        let (from, to) = (dir.join(from), dir.join(to));
+        let from = dir.join(from);
+        let to = dir.join(to);
         match fs::rename(&from, &to) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
                 return Err(InitError::File { path: from, source });

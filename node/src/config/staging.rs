@@ -76,7 +76,8 @@ impl Staging {
     /// # Errors
     /// [`ErrorKind::AlreadyExists`] if the target has anything else of that name; any error of the file system.
     pub fn subdirectory(&self, name: &str) -> io::Result<()> {
-        let (target, staged) = (self.dir.join(name), self.path.join(name));
+        let target = self.dir.join(name);
+        let staged = self.path.join(name);
         if !exists(&target)? {
             return fs::create_dir(staged);
         }
@@ -173,7 +174,8 @@ impl Staging {
             && !exists(&self.dir.join(marker))?
         {
             for entry in &entries {
-                let (published, staged) = (self.dir.join(entry), self.staged(entry));
+                let published = self.dir.join(entry);
+                let staged = self.staged(entry);
                 if exists(&published)? && !exists(&staged)? {
                     self.rename(&published, &staged, entry)?;
                 }
@@ -208,14 +210,16 @@ fn chown_tree(staged: &Path, owner: &fs::Metadata) -> io::Result<()> {
         // The file system decides owners and modes itself, as NFS does with root squashing.
         return Ok(());
     }
-    let (mut pending, mut paths) = (vec![PathBuf::from(name)], Vec::new());
+    let mut pending = vec![PathBuf::from(name)];
+    let mut paths = Vec::new();
     while let Some(path) = pending.pop() {
         if staging.join(&path).symlink_metadata()?.is_dir() {
             pending.extend(names(&staging.join(&path))?.into_iter().map(|name| path.join(name)));
         }
         paths.push(path);
     }
-    let (user, group) = (Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())));
+    let user = Some(Uid::from_raw(owner.uid()));
+    let group = Some(Gid::from_raw(owner.gid()));
     let mut children_first = paths.iter().rev();
     Ok(children_first
         .try_for_each(|path| rustix::fs::chownat(&anchor, path, user, group, AtFlags::SYMLINK_NOFOLLOW))?)

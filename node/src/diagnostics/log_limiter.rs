@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn a_flood_gets_a_burst_of_lines_and_the_next_line_counts_the_rest() {
-        let (mut log, start) = (LogLimiter::<10>::default(), Instant::now());
+        let mut log = LogLimiter::<10>::default();
+        let start = Instant::now();
         assert_eq!(Vec::from_iter((0..1000).filter_map(|_| log.admit(start))), [0; 10]);
         let later = start.checked_add(INTERVAL).unwrap();
         assert_eq!([log.admit(later), log.admit(later)], [Some(990), None]);

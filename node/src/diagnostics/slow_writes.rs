@@ -220,7 +220,8 @@ impl WriteTrace {
         let stages = split(total_ms, ends.map(|end| Some(millis(end?.saturating_duration_since(received)))));
         let slowest_stage = stages.iter().zip(STAGES).max().map(|(_, name)| name);
         let [admission_ms, queue_ms, ordering_ms, disk_ms, commit_ms, execution_ms, response_ms] = stages;
-        let (membership, (outcome, reason)) = (Arc::clone(&self.log.members.borrow()), outcome(response));
+        let membership = Arc::clone(&self.log.members.borrow());
+        let (outcome, reason) = outcome(response);
         let member = membership.member(&self.sender).map(|member| member.name.to_string());
         let terms = self.first_term.zip(self.last_term);
         tracing::warn!(

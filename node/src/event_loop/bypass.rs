@@ -64,7 +64,9 @@ impl Bypass {
             PeerFrame::Engine(message @ Message::Append(append))
                 if append.blocks.iter().map(|block| block.as_slice().len()).sum::<usize>() <= SMALL_APPEND_BYTES =>
             {
-                let ((validator, stages), started, store) = (self.validator.get()?, Instant::now(), NoStore::default());
+                let (validator, stages) = self.validator.get()?;
+                let started = Instant::now();
+                let store = NoStore::default();
                 let validator = validator.upgrade()?;
                 let mut validator = validator.try_lock()?;
                 let validated = validator.current().validate(&store, from, message.clone());
@@ -137,7 +139,8 @@ mod tests {
             read_token: 0,
             sign_at: Height::ZERO,
         };
-        let (frame, since) = (Box::new(PeerFrame::Engine(Message::Append(append))), Instant::now());
+        let frame = Box::new(PeerFrame::Engine(Message::Append(append)));
+        let since = Instant::now();
         let event = PeerEvent::Frame { from: Slot(1), session: SessionId(1), frame, since };
         bypass.offer(&InboundEvent::Peer(event)).is_some()
     }
@@ -146,7 +149,8 @@ mod tests {
     fn only_a_small_valid_append_that_needs_no_store_takes_the_bypass() {
         let genesis =
             ChainTip::genesis(&fixture::genesis_in(HEADER_VERSION, 1, fixture::with_nodes(&[1, 2, 3]))).unwrap();
-        let (mut tip, mut chain) = (genesis.clone(), Vec::new());
+        let mut tip = genesis.clone();
+        let mut chain = Vec::new();
         for term in 1..=8 {
             let block = fixture::opening(&tip, Term(term), 1, &[1, 2]);
             tip = tip.check(&block).unwrap();

@@ -111,7 +111,8 @@ impl LoopPort {
         event_loop.check_locks()?;
         // This thread takes the loop out while it works. So after an exit or a panic, no other thread finds it.
         loop {
-            let (timeout, with_transactions) = (event_loop.until_tick(), event_loop.can_accept_transactions());
+            let timeout = event_loop.until_tick();
+            let with_transactions = event_loop.can_accept_transactions();
             *self.shared.event_loop.lock() = Some(event_loop);
             let batch = inbox.wait(queue, timeout, with_transactions);
             event_loop = self.shared.event_loop.lock().take().expect("only this thread takes the loop");

@@ -18,7 +18,8 @@ impl EventLoop {
         if self.replica.engine_kind() != EngineKind::Bft {
             return status;
         }
-        let (links, members) = (self.handles.status.links(), self.handles.roll.members().now());
+        let links = self.handles.status.links();
+        let members = self.handles.roll.members().now();
         let reaches =
             |slot| slot == status.slot || links.get(status.slot).and_then(|own| own.reaches(slot)) == Some(true);
         let reached = members.voters().filter(|voter| reaches(voter.slot)).count();

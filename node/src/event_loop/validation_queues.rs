@@ -45,7 +45,9 @@ impl ValidationQueues {
         while let Ok(first) = self.inbound.recv() {
             waiting.push(first.0.peer(), first);
             while let Some((event, permit)) = waiting.pop() {
-                let (peer, started, mut permit) = (event.peer(), Instant::now(), Some(permit));
+                let peer = event.peer();
+                let started = Instant::now();
+                let mut permit = Some(permit);
                 let mut inputs = validate(event).into_iter();
                 waiting.charge(peer, started.elapsed());
                 if !inputs.all(|input| self.validated.send((input, permit.take()))) {

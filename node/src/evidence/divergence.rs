@@ -27,7 +27,8 @@ impl Divergence {
     /// Writes the evidence to the node directory, and returns a message that says why the node halts.
     #[must_use]
     pub fn save_evidence(&self, store: &Store) -> String {
-        let (height, certified) = (self.found.height, &self.named.executed);
+        let height = self.found.height;
+        let certified = &self.named.executed;
         let branch = [&self.named].into_iter().chain(&self.above).cloned();
         let proof = store.overruled_result(self.found, &branch.collect::<Vec<_>>(), &self.certificate);
         let location = evidence::save_halt_proof(store, &format!("divergence-{height}"), proof, self);

@@ -88,7 +88,8 @@ impl EquivocationDetector {
         received: &SignedHeader,
     ) -> Option<EvidenceCandidate> {
         let header = &received.header;
-        let (term, height) = (header.term, header.height);
+        let term = header.term;
+        let height = header.height;
         let opening = || self.openings.get(&term).filter(|_| header.kind == BlockKind::Opening);
         match self.blocks.get(&(term, height)).or_else(opening) {
             Some(known) if known.header == *header => None,

@@ -93,7 +93,8 @@ impl CertifiedFork {
     fn report_once(&self, store: &Store) {
         let path = evidence::evidence_dir(store).join(self.file_name());
         if !path.exists() && !path.with_extension("txt").exists() {
-            let (location, offenders) = (self.save_proof(store), self.describe_offenders(store));
+            let location = self.save_proof(store);
+            let offenders = self.describe_offenders(store);
             let why = if self.held.is_bft() {
                 "dishonest nodes or a forced recovery. The voters have changed since"
             } else {
@@ -122,7 +123,8 @@ impl CertifiedFork {
     /// the node halts and which nodes provably equivocated.
     #[must_use]
     pub fn save_evidence(&self, store: &Store) -> String {
-        let (height, location) = (self.held.height, self.save_proof(store));
+        let height = self.held.height;
+        let location = self.save_proof(store);
         format!(
             "a majority of the voters has signed a different block at height {height} than the one this \
                  node committed: {} is certified, but this node has {}. One of the two histories is false, and \
@@ -243,9 +245,11 @@ mod tests {
     /// Whether a node of a BFT chain halts for a fork at block 1, if `second` builds its block 2.
     fn halts(voters: &[u32], second: impl Fn(&ChainTip) -> Block) -> bool {
         let genesis = fixture::genesis_in(BFT_HEADER_VERSION, 1, fixture::with_nodes(voters));
-        let (tip, dir) = (ChainTip::genesis(&genesis).unwrap(), tempfile::tempdir().unwrap());
+        let tip = ChainTip::genesis(&genesis).unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let [held, shown] = [1, 2].map(|term| fixture::opening(&tip, Term(term), 1, voters));
-        let (data, options) = (dir.path().join("data"), fixture::small_store());
+        let data = dir.path().join("data");
+        let options = fixture::small_store();
         let store = Store::create_with(&data, tip.network(), &genesis, Incarnation([1; 16]), &options).unwrap();
         let blocks = [held.clone(), second(&tip.check(&held).unwrap())];
         store.write_log(&blocks.map(LogChange::Append), false).unwrap();
@@ -268,7 +272,8 @@ mod tests {
             fixture::next(tip, fixture::membership_of(tip.begin_change(SignedRequest { request, approvals })))
         };
         let recover = |tip: &ChainTip| {
-            let (request, approvals) = (fixture::recovery_request(tip, TimeMs::ZERO, Slot(1)), Vec::new());
+            let request = fixture::recovery_request(tip, TimeMs::ZERO, Slot(1));
+            let approvals = Vec::new();
             fixture::recovery_block(tip, SignedRecovery { request, approvals }, 1, &fixture::node_key(1))
         };
         let four = [1, 2, 3, 4];

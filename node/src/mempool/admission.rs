@@ -88,7 +88,9 @@ impl Admitter {
         let (transactions, submitters) = self.check_batch(batch);
         let results = self.verified.verify_all(transactions);
         let mut transactions = Vec::with_capacity(results.len());
-        let (mut readers, membership, time) = (ingress.readers.lock(), self.members.now(), self.status.executed_time());
+        let mut readers = ingress.readers.lock();
+        let membership = self.members.now();
+        let time = self.status.executed_time();
         for (result, submitter) in results.into_iter().zip(submitters) {
             match result {
                 // A peer has applied the limits to its own client, and would not learn of a rejection.
@@ -228,7 +230,8 @@ impl AdmissionRules<'_> {
             Ok(Some(receipt)) => return Err(Box::new(ResponseBody::Executed(receipt))),
             Err(unavailable) => return Err(Box::new(ResponseBody::Unavailable(unavailable))),
         }
-        let (body, now) = (transaction.body(), self.now);
+        let body = transaction.body();
+        let now = self.now;
         if body.expires_at <= now {
             return Err(reject(Rejection::Expired { expires_at: body.expires_at, now }));
         }
@@ -303,7 +306,8 @@ mod tests {
 
     #[test]
     fn in_a_batch_of_executed_unknown_and_malformed_ones_each_gets_its_own_answer() {
-        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let chain = Chain::new();
+        let dir = tempfile::tempdir().unwrap();
         let members = CurrentMembership::fixed(Arc::new(chain.blocks[0].membership().unwrap().clone()));
         let admitter = Admitter {
             store: chain.begun(&dir.path().join("data"), Height(20)),

@@ -190,7 +190,8 @@ impl IngressSender {
     }
 
     fn push(&self, sub_queue: SubQueueKey, key: PublicKey, bytes: Vec<u8>, reply: Responder) {
-        let (length, since) = (bytes.len(), Instant::now());
+        let length = bytes.len();
+        let since = Instant::now();
         let submitter = Submitter::Client { key, reply };
         let queued = QueuedTransaction { bytes, bringer: submitter, since };
         let mut queue = self.queue.lock();
@@ -229,7 +230,8 @@ impl IngressSender {
             let sender = SignedTransaction::claimed_sender(&bytes).filter(|_| is_trusted);
             let member = sender.filter(|sender| members.member(sender).is_some());
             let sub_queue = member.map_or(SubQueueKey::Peer(slot), |member| SubQueueKey::Forwarded(slot, member));
-            let (length, submitter) = (bytes.len(), Submitter::Peer { slot, session });
+            let length = bytes.len();
+            let submitter = Submitter::Peer { slot, session };
             let pushed = queue.waiting.push(sub_queue, QueuedTransaction { bytes, bringer: submitter, since }, length);
             dropped.extend(pushed.err().and_then(|dropped| SignedTransaction::id_of(&dropped.bytes)));
         }
@@ -251,7 +253,8 @@ impl IngressReceiver {
     pub fn next_batch(&self) -> Option<Vec<QueuedTransaction>> {
         loop {
             let mut queue = self.queue.lock();
-            let (mut batch, mut bytes) = (Vec::new(), 0_usize);
+            let mut batch = Vec::new();
+            let mut bytes = 0_usize;
             while batch.len() < ADMISSION_BATCH
                 && bytes < ADMISSION_BATCH_BYTES
                 && let Some((queued, length)) = queue.waiting.pop()
@@ -356,7 +359,8 @@ mod tests {
     #[test]
     fn a_flooding_sender_is_refused_and_other_senders_are_still_queued() {
         let (door, inside) = opened();
-        let (flooding, modest) = (key(1), key(2));
+        let flooding = key(1);
+        let modest = key(2);
         let _waiting: Vec<_> = (0..FLOOD).map(|_| offer(&door, flooding, vec![1; 100])).collect();
         let mut refused = offer(&door, flooding, vec![1; 100]);
         assert!(matches!(
@@ -391,7 +395,8 @@ mod tests {
     #[test]
     fn the_last_one_of_a_burst_is_not_charged_with_the_time_of_all_before_it() {
         let wait_after = |last_batch| {
-            let (mut flow, begun) = (DrainRate { last: None, nanos: 0 }, Instant::now());
+            let mut flow = DrainRate { last: None, nanos: 0 };
+            let begun = Instant::now();
             flow.record_batch(begun, ADMISSION_BATCH, last_batch);
             flow.record_batch(begun + Duration::from_millis(16), last_batch, 0);
             flow.wait_ms(FLOOD)

@@ -43,7 +43,8 @@ impl Mempool {
         if self.ids.contains(&id) {
             return MempoolAddResult::Known;
         }
-        let (sender, bytes) = (transaction.body().sender, transaction.bytes().len());
+        let sender = transaction.body().sender;
+        let bytes = transaction.bytes().len();
         if self.queue.push(sender, transaction, bytes).is_err() {
             return MempoolAddResult::Full;
         }

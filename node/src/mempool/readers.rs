@@ -68,7 +68,8 @@ impl ReaderLimits {
         {
             return Ok(None);
         }
-        let (view, step) = (store.view()?, Step::of(&body.operations));
+        let view = store.view()?;
+        let step = Step::of(&body.operations);
         let serves_writer = step.as_ref().map(|step| serves_writer(step, membership, &view)).transpose()?;
         // With links, such a step may be needed to release locks on another ledger.
         if serves_writer == Some(false) && !view.may_have_locks() {

@@ -65,7 +65,9 @@ mod tests {
 
     /// Whether a link is busy at each sample, after 100 kB were queued and these totals were transmitted.
     fn busy(transmitted: &[u64]) -> Vec<bool> {
-        let (mut backlog, mut now, queued) = (Backlog::default(), Instant::now(), 100_000);
+        let mut backlog = Backlog::default();
+        let mut now = Instant::now();
+        let queued = 100_000;
         let sample = |&transmitted| {
             now += SAMPLE_INTERVAL;
             backlog.sample(ByteTotals { queued, transmitted }, Duration::from_millis(50), now)

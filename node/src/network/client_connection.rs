@@ -173,7 +173,8 @@ impl ClientConnection {
             // The response is small, so the limit on pending requests is enough to bound its memory.
             let reply = Responder::new(move |response| {
                 let frame = encode(number, response);
-                let (_request_permit, _response_permit) = (Some(permit), None);
+                let _request_permit = Some(permit);
+                let _response_permit = None;
                 let _gone = outgoing.send(QueuedResponse { frame, _request_permit, _response_permit });
             });
             return self.handler.submit(caller, transaction, reply);
@@ -192,7 +193,8 @@ impl ClientConnection {
             // Release the unused part of the reservation now.
             let spare = reservation.num_permits().saturating_sub(frame.len());
             drop(reservation.split(spare));
-            let (_request_permit, _response_permit) = (Some(permit), Some(reservation));
+            let _request_permit = Some(permit);
+            let _response_permit = Some(reservation);
             let _gone = outgoing.send(QueuedResponse { frame, _request_permit, _response_permit });
         });
     }

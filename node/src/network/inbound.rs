@@ -54,7 +54,8 @@ impl InboundSender {
     pub(crate) fn with_quotas(
         deliver: impl Fn(InboundEvent, OwnedSemaphorePermit) -> bool + Send + Sync + 'static,
     ) -> Self {
-        let (quotas, deliver) = (Mutex::default(), Box::new(deliver));
+        let quotas = Mutex::default();
+        let deliver = Box::new(deliver);
         Self::PerPeer { quotas, deliver }
     }
 

@@ -169,7 +169,8 @@ mod tests {
             peer(5, Some(&[])),
         ];
         let direct = monitor.direct_entries(&reachable);
-        let (own, released) = (entry(1, &[2, 3, 4, 5]), NodeLinks::unreported(Slot(4), OrderingEngine::Raft));
+        let own = entry(1, &[2, 3, 4, 5]);
+        let released = NodeLinks::unreported(Slot(4), OrderingEngine::Raft);
         assert_eq!(monitor.report_for(Slot(3), &direct).nodes(), [own.clone(), released.clone()]);
         assert_eq!(
             with_relayed_entries(&direct, &reachable).nodes(),

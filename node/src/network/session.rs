@@ -103,7 +103,8 @@ async fn report_and_drive(
     streams: SessionStreams,
     bulk_connections: mpsc::Receiver<BulkConnection>,
 ) {
-    let (slot, session) = (peer.slot, &guard.session);
+    let slot = peer.slot;
+    let session = &guard.session;
     let id = session.id;
     let up = InboundEvent::Peer(PeerEvent::Up { slot, session: id });
     tokio::select! {

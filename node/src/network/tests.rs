@@ -183,10 +183,12 @@ pub(crate) fn loopback() -> SocketAddr {
 
 /// Two nodes that are up with each other.
 pub(crate) async fn pair() -> (Node, SessionId, Node, SessionId) {
-    let (mut one, mut two) = (Node::start(1), Node::start(2));
+    let mut one = Node::start(1);
+    let mut two = Node::start(2);
     two.know(one.address());
     one.know(two.address());
-    let (first, second) = (one.up().await, two.up().await);
+    let first = one.up().await;
+    let second = two.up().await;
     (one, first, two, second)
 }
 
@@ -220,7 +222,8 @@ impl Raw {
 
     /// The TLS parameters of a caller that has the key of `slot`, and expects that of `server`.
     pub(crate) fn tls(slot: u32, server: u32, alpn: &[u8]) -> rustls::ClientConfig {
-        let (identity, server) = (TlsIdentity::new(&key(slot)).unwrap(), key(server).public());
+        let identity = TlsIdentity::new(&key(slot)).unwrap();
+        let server = key(server).public();
         identity.client_tls(server, alpn, Default::default()).unwrap()
     }
 
@@ -257,7 +260,8 @@ impl Raw {
 }
 
 pub(crate) fn peer_at(slot: u32, address: String) -> PeerAddress {
-    let (key, slot) = (key(slot).public(), Slot(slot));
+    let key = key(slot).public();
+    let slot = Slot(slot);
     PeerAddress { slot, key, address }
 }
 
@@ -268,7 +272,8 @@ pub(crate) fn preamble_to(to: u32) -> Preamble {
 
 /// A directory with this peer and no members.
 pub(crate) fn directory_with(peer: PeerAddress) -> ConnectionDirectory {
-    let (peers, members) = (vec![peer], BTreeSet::new());
+    let peers = vec![peer];
+    let members = BTreeSet::new();
     ConnectionDirectory { peers, members }
 }
 

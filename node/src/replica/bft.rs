@@ -158,7 +158,8 @@ impl Replica {
                 Verdict::Refuse => tracing::error!(%leader, leader_name = peer_names::get(leader), block = %block.id(),
                     "refused a block that names uncertified results, or needs a protocol level that this node lacks"),
             }
-            let (block, has_passed) = (block.id(), verdict == Verdict::Pass);
+            let block = block.id();
+            let has_passed = verdict == Verdict::Pass;
             self.restart_pacing();
             self.step_bft(context, BftInput::Checked { block, has_passed }, out);
         }
@@ -166,7 +167,8 @@ impl Replica {
 
     /// Returns `None` if the block must wait for this node's execution or clock, or for a certificate.
     fn judge(&self, context: &StepContext<'_>, unchecked: &UncheckedBlock<'_, ChainBlock>) -> Option<Verdict> {
-        let (block, header) = (unchecked.block, unchecked.block.block().header());
+        let block = unchecked.block;
+        let header = unchecked.block.block().header();
         let parent = match unchecked.parent {
             Some(parent) => parent.block().header(),
             None => self.chain.at_height(block.id().height.previous()?)?.header(),

@@ -226,7 +226,8 @@ impl Replica {
 
     /// Stores a valid certificate if it is the newest so far and its block is in the local chain.
     pub(super) fn store_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
-        let (height, hash) = (certificate.height, certificate.hash);
+        let height = certificate.height;
+        let hash = certificate.hash;
         let block = BlockId { height, term: certificate.view, hash };
         // A certificate for a block that has not arrived yet can be ignored, because peers resend it.
         if height > self.certified() && height <= self.chain.tip().id().height && self.has_block(block) {

@@ -113,7 +113,8 @@ impl ClockTracker {
 
     /// The best estimate of the true time: the local clock, or the voters' median if the local clock is wrong.
     pub(super) fn estimate(&self, now: Tick) -> TimeMs {
-        let (own, median) = (self.own(), self.median(self.own()));
+        let own = self.own();
+        let median = self.median(self.own());
         time(if are_far_apart(own, median) { median } else { own }, now)
     }
 
@@ -165,7 +166,8 @@ impl ClockTracker {
         }
         all.sort_unstable();
         let middle = |count: usize| all.get(count / 2).copied().unwrap_or(own);
-        let (earlier, later) = (middle(all.len().saturating_sub(1)), middle(all.len()));
+        let earlier = middle(all.len().saturating_sub(1));
+        let later = middle(all.len());
         let is_behind_chain = earlier.saturating_add_unsigned(MAX_TIME_AHEAD_MS) < self.chain;
         let agreed = self.reports().filter_map(|peer| peer.agreed).min();
         match agreed.or(is_behind_chain.then_some(self.chain)) {

@@ -76,7 +76,8 @@ impl Replica {
         if !blocks.last().is_some_and(is_ahead) || !self.has_certificates() {
             return;
         }
-        let (first, mut may_start) = (self.committed.height.next(), self.has_block(previous));
+        let first = self.committed.height.next();
+        let mut may_start = self.has_block(previous);
         self.future.hashes = self.future.hashes.split_off(&first);
         for block in blocks.iter().filter(|block| block.id().height >= first) {
             self.future.add(block, std::mem::take(&mut may_start));
@@ -95,7 +96,8 @@ impl Replica {
         parent: Option<&Header>,
         commit: BlockId,
     ) -> bool {
-        let (id, header) = (block.id(), block.block().header());
+        let id = block.id();
+        let header = block.block().header();
         // A block that repeats its parent's time does not move the chain's time, so a chain that is ahead can grow.
         let repeats_time = parent.is_some_and(|parent| parent.time == header.time);
         if repeats_time || !self.is_too_far_ahead(context, header) || self.has_block(id) {

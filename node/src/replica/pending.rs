@@ -237,7 +237,8 @@ mod tests {
     #[test]
     fn waiting_for_another_senders_transaction_uses_none_of_that_senders_quota() {
         let mut waiting = PendingTransactions::default();
-        let (sender, other) = (key(1).public(), key(2).public());
+        let sender = key(1).public();
+        let other = key(2).public();
         let first = transaction(1, 100);
         waiting.insert(first.clone(), Ticket(0));
         for ticket in 1..=PENDING_CAPACITY.items as u64 {
@@ -256,7 +257,8 @@ mod tests {
     #[test]
     fn only_what_went_once_is_given_back_where_there_was_no_room() {
         let mut waiting = PendingTransactions::default();
-        let (once, twice) = (transaction(1, 10), transaction(2, 10));
+        let once = transaction(1, 10);
+        let twice = transaction(2, 10);
         waiting.insert(once.clone(), Ticket(1)).1.mark_sent(Tick(1));
         let unsettled = waiting.insert(twice.clone(), Ticket(2)).1;
         unsettled.mark_sent(Tick(1));

@@ -225,7 +225,8 @@ impl Replica {
             }
             let time = self.block_time(context);
             let latest = self.chain.tip().membership().parameters.latest_expiry(time);
-            let (proposer, expiries) = (&self.proposer, time.next()..=latest);
+            let proposer = &self.proposer;
+            let expiries = time.next()..=latest;
             let mut taken =
                 self.mempool.take(&expiries, MAX_BLOCK_TRANSACTIONS, BLOCK_CUT_BYTES, |id| proposer.in_chain(id));
             self.hold_blocked_upgrades(context.now, time, &mut taken);
@@ -308,7 +309,8 @@ impl Replica {
 
     /// Queues a block as a proposal for the engine. It takes effect when the engine's inputs are next drained.
     pub(super) fn queue_proposal(&mut self, context: &StepContext<'_>, block: ChainBlock) {
-        let (step, executed) = (self.proposer.last_step, block.block().header().executed.height);
+        let step = self.proposer.last_step;
+        let executed = block.block().header().executed.height;
         if self.chain.tip().header().executed.height < step && step <= executed {
             self.request_signatures(context.now);
         } else {

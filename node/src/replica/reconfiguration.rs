@@ -107,7 +107,8 @@ impl Replica {
 
     /// Publishes the committed and the uncommitted membership, if either has changed.
     pub(super) fn publish_membership(&mut self, out: &mut Vec<Action>) {
-        let (committed, tip) = (self.chain.committed_tip(), self.chain.tip());
+        let committed = self.chain.committed_tip();
+        let tip = self.chain.tip();
         let heights = (committed.membership_height(), tip.membership_height());
         if self.published_membership == Some(heights) {
             return;

@@ -56,8 +56,11 @@ impl Replica {
 
     /// Tells the engine since when the oldest work has waited. Runs at every tick.
     pub(super) fn report_waiting_work(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        let (now, time, position) = (context.now, self.time(context.now), self.change_position());
-        let (work, committed) = (&mut self.work, self.chain.committed_tip());
+        let now = context.now;
+        let time = self.time(context.now);
+        let position = self.change_position();
+        let work = &mut self.work;
+        let committed = self.chain.committed_tip();
         let header = committed.header();
         work.block_time = work.block_time.filter(|(awaited, _)| header.time < *awaited);
         if let Some((_, since)) = work.block_time.as_mut().filter(|(awaited, _)| *awaited <= time) {

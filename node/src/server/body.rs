@@ -99,7 +99,8 @@ pub(crate) async fn read_with(
 ) -> Result<Vec<u8>, Problem> {
     let stalled = |_| Problem::new(SLOW_REQUEST, format!("no byte of the body arrived for {IDLE_TIMEOUT:?}"));
     let mut stream = body.into_data_stream();
-    let (mut buffer, started) = (Vec::new(), Instant::now());
+    let mut buffer = Vec::new();
+    let started = Instant::now();
     while let Some(chunk) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
         let chunk: Bytes = chunk.map_err(|error| Problem::invalid(format!("the body is incomplete: {error}")))?;
         let length = buffer.len().saturating_add(chunk.len());

@@ -254,7 +254,8 @@ mod tests {
     #[test]
     fn a_greedy_client_leaves_room_for_others() {
         let visitors = Arc::new(ClientLimits::new(8, 0));
-        let (greedy, modest) = (visitor("10.0.0.1"), visitor("10.0.0.2"));
+        let greedy = visitor("10.0.0.1");
+        let modest = visitor("10.0.0.2");
         let seats: Vec<_> = std::iter::from_fn(|| visitors.acquire_connection(greedy)).collect();
         assert_eq!(seats.len(), 4);
         assert!(visitors.acquire_connection(modest).is_some());
@@ -275,7 +276,9 @@ mod tests {
     #[test]
     fn a_client_above_its_rate_is_told_when_to_retry_and_others_are_served() {
         let pace = ClientLimits::new(8, 10);
-        let (fast, other, now) = (visitor("10.0.0.1"), visitor("10.0.0.2"), Instant::now());
+        let fast = visitor("10.0.0.1");
+        let other = visitor("10.0.0.2");
+        let now = Instant::now();
         let served = (0..100).take_while(|_| pace.required_wait(fast, now).is_none()).count();
         assert_eq!(served, 21, "two seconds' worth at once, and the one that reaches it");
         let wait = pace.required_wait(fast, now).unwrap();

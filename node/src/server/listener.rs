@@ -296,7 +296,8 @@ async fn serve_requests(
     context: Arc<ListenerContext<impl Routes>>,
     watcher: Watcher,
 ) -> Result<(), ConnectionError> {
-    let (permit, idle_time) = (Mutex::new(permit), context.proxy.idle_time());
+    let permit = Mutex::new(permit);
+    let idle_time = context.proxy.idle_time();
     let service = service_fn(move |request: Request<Incoming>| {
         let client = ClientAddr::from(context.proxy.client_address(peer, request.headers()));
         // A trusted proxy's connection counts against the client that is using it.
@@ -337,7 +338,8 @@ mod tests {
 
     #[test]
     fn a_request_that_blocks_beyond_the_shutdown_can_still_use_timers() {
-        let ((report, reports), (release, released)) = (unbounded(), unbounded::<()>());
+        let (report, reports) = unbounded();
+        let (release, released) = unbounded::<()>();
         let handler = move || async move {
             tokio::task::block_in_place(|| {
                 report.send("blocked").unwrap();
@@ -356,7 +358,8 @@ mod tests {
             limits: Arc::new(ClientLimits::new(64, 100)),
             router: Router::new().fallback(handler),
         };
-        let (runtime, (stop, stopped)) = (Runtime::new().unwrap(), watch::channel(false));
+        let runtime = Runtime::new().unwrap();
+        let (stop, stopped) = watch::channel(false);
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let mut client = Connection::open(listener.local_addr().unwrap()).unwrap();
         client.send("GET /", &[], b"");

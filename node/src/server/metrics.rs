@@ -137,7 +137,8 @@ impl Family {
 
 /// Encodes the families that have samples as OpenMetrics text.
 pub(crate) fn encode(families: Vec<Family>) -> Result<String, fmt::Error> {
-    let (mut registry, mut page) = (Registry::default(), String::new());
+    let mut registry = Registry::default();
+    let mut page = String::new();
     for family in families.into_iter().filter(|family| !family.samples.is_empty()) {
         registry.register_collector(Box::new(family));
     }
@@ -202,7 +203,8 @@ impl MetricsServer {
                 .route("/livez", get(alive))
                 .route("/metrics", get(move || std::future::ready(metrics()))),
         };
-        let ((address, socket), (stop, stopped)) = (listener::bind(listen)?, watch::channel(false));
+        let (address, socket) = listener::bind(listen)?;
+        let (stop, stopped) = watch::channel(false);
         tokio::spawn(listener::serve(socket, context, stopped));
         tracing::info!(%address, "admin server listening");
         Ok(Self { _stops_when_dropped: stop })

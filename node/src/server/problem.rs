@@ -307,7 +307,8 @@ impl From<Unavailable> for Problem {
 
 impl From<Rejection> for Problem {
     fn from(error: Rejection) -> Self {
-        let (code, detail) = (error.code(), error.to_string());
+        let code = error.code();
+        let detail = error.to_string();
         match error {
             Rejection::TooLarge { .. } => Self::new(TOO_LARGE, detail),
             Rejection::Malformed(_) => Self::new(MALFORMED, detail),

@@ -191,8 +191,10 @@ fn open_archive(
     store: &Store,
     members: CurrentMembership,
 ) -> Option<(NodeArchive, Arc<CachingReader>)> {
-    let (config, network) = (prepared.extra.archive.clone()?, prepared.genesis.network_id());
-    let (store, stats) = (store.clone(), Arc::default());
+    let config = prepared.extra.archive.clone()?;
+    let network = prepared.genesis.network_id();
+    let store = store.clone();
+    let stats = Arc::default();
     let ring = config.ring_peers().map(|peers| {
         let ledger = OwnLedger { store, members };
         let ring = NodeRing::new((network, peers), (&prepared.dir, key), ledger, Arc::clone(&stats));
@@ -269,7 +271,8 @@ fn serve_http(
         name: prepared.genesis.name().to_owned(),
         key: key.clone(),
     };
-    let (credentials, proxy) = (prepared.credentials.http.clone(), prepared.extra.proxy.clone());
+    let credentials = prepared.credentials.http.clone();
+    let proxy = prepared.extra.proxy.clone();
     HttpServer::start_with(settings, &prepared.dir, info, service, credentials, proxy).map(Some)
 }
 
@@ -331,7 +334,9 @@ impl SharedHandles {
         ingress: IngressSender,
         events: &Sender<LoopEvent>,
     ) {
-        let (stored, tip_updates, stages) = (self.corruption.clone(), tip_updates.clone(), Arc::clone(&self.stages));
+        let stored = self.corruption.clone();
+        let tip_updates = tip_updates.clone();
+        let stages = Arc::clone(&self.stages);
         spawn_essential("inspect", events, move || {
             let validator = queues.share(FrameValidator { validator, tip_updates }, &stages);
             let mut thread = ValidationThread {
@@ -370,7 +375,9 @@ impl SharedHandles {
 
     /// Spawns the free-space monitor and, if enabled, the scrubber.
     fn spawn_disk_monitors(&self, prepared: &PreparedNode, events: &Sender<LoopEvent>) {
-        let (store, status, monitor_events) = (self.store.clone(), Arc::clone(&self.status), events.clone());
+        let store = self.store.clone();
+        let status = Arc::clone(&self.status);
+        let monitor_events = events.clone();
         let min_free = prepared.config.min_free();
         spawn_essential("free-space", events, move || {
             disk_monitor::run(&store, min_free, &monitor_events, &status);
@@ -379,7 +386,8 @@ impl SharedHandles {
         if rate.bytes_per_second == 0 {
             return;
         }
-        let (store, corruption) = (self.store.clone(), self.corruption.clone());
+        let store = self.store.clone();
+        let corruption = self.corruption.clone();
         let scratch = prepared.dir.join(SCRUB_DIR);
         spawn_essential("scrubber", events, move || {
             scrubber::run(&store, rate, &corruption, &scratch);
@@ -399,7 +407,8 @@ impl SharedHandles {
             mark: state_sync::download_dir(prepared),
             events: events.clone(),
         };
-        let (engine, status) = (prepared.extra.engine, Arc::clone(&self.status));
+        let engine = prepared.extra.engine;
+        let status = Arc::clone(&self.status);
         spawn_guarded("behind", move || monitor.run_with(engine, Some(&status)));
         if self.store.gap().is_some() {
             let backfiller = Backfiller {
@@ -414,13 +423,16 @@ impl SharedHandles {
         if let Some(archive) = archive.clone() {
             tracing::info!(place = archive.config.place, "archiving blocks");
             self.status.archive.get_or_init(|| Arc::clone(&archive.stats));
-            let (store, corruption) = (self.store.clone(), self.corruption.clone());
+            let store = self.store.clone();
+            let corruption = self.corruption.clone();
             let status = Arc::clone(&self.status);
             let archiver = Archiver { archive, store, status };
             spawn_guarded("archiver", move || archiver.run(|error| _ = corruption.report(error)));
         }
         if history.keep_blocks > 0 || history.keep_hours > 0 {
-            let (store, corruption, status) = (self.store.clone(), self.corruption.clone(), Arc::clone(&self.status));
+            let store = self.store.clone();
+            let corruption = self.corruption.clone();
+            let status = Arc::clone(&self.status);
             spawn_guarded("pruner", move || {
                 let pruner = Pruner {
                     store: &store,
@@ -463,7 +475,8 @@ impl SharedHandles {
         spawn_essential("log-writer", events, move || {
             writer.run_with(&log_queue, locks.as_ref(), report_write);
         });
-        let (executor_corruption, executor_status) = (corruption.clone(), Arc::clone(&status));
+        let executor_corruption = corruption.clone();
+        let executor_status = Arc::clone(&status);
         let executor_stages = Arc::clone(&stages);
         spawn_essential("executor", events, move || {
             executor::run_with(
@@ -475,7 +488,9 @@ impl SharedHandles {
                 &executor_stages,
             );
         });
-        let (fetcher_store, fetcher_corruption, fetcher_events) = (store.clone(), corruption.clone(), events.clone());
+        let fetcher_store = store.clone();
+        let fetcher_corruption = corruption.clone();
+        let fetcher_events = events.clone();
         spawn_essential("fetcher", events, move || {
             executor::run_fetcher(&fetcher_store, &fetcher_corruption, &fetch_queue, &fetcher_events);
         });

@@ -21,7 +21,8 @@ pub fn check(prepared: &PreparedNode, store: &Store) -> Result<u64, StartError> 
     store.set_index_memory(prepared.extra.index.memory());
     // The build reports a journal that cannot be read, and the disk monitor a file system that cannot be queried.
     let needed = store.space_for_index(&prepared.config.store()).unwrap_or(0);
-    let (free, floor) = (store.free_space().unwrap_or(u64::MAX), prepared.config.min_free());
+    let free = store.free_space().unwrap_or(u64::MAX);
+    let floor = prepared.config.min_free();
     let missing = needed.saturating_add(floor).saturating_sub(free);
     if needed == 0 || missing == 0 {
         return Ok(needed);

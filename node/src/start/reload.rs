@@ -118,7 +118,8 @@ impl Reloader {
         if credentials.http.as_ref().is_some_and(Credentials::is_locked_out) {
             tracing::warn!("[http] has no tokens left: the API refuses every caller, but a restart would open it");
         }
-        let (running, configured) = (started.1.engine, std::mem::replace(&mut extra.engine, started.1.engine));
+        let running = started.1.engine;
+        let configured = std::mem::replace(&mut extra.engine, started.1.engine);
         if configured != running {
             tracing::warn!("changing the engine to {configured} needs a restart; this node still runs {running}");
         }

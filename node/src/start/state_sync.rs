@@ -92,9 +92,11 @@ pub(super) async fn run(
         stop: Arc::clone(&stop.0),
         min_free: prepared.config.min_free(),
     };
-    let (membership, slot, key) =
-        (Arc::clone(&latest.membership), node_identity.node.slot, node_identity.keys.in_use().clone());
-    let (contacts, engine) = (prepared.config.contacts.clone(), prepared.extra.engine);
+    let membership = Arc::clone(&latest.membership);
+    let slot = node_identity.node.slot;
+    let key = node_identity.keys.in_use().clone();
+    let contacts = prepared.config.contacts.clone();
+    let engine = prepared.extra.engine;
     let deny = prepared.deny.clone();
     let (done, finished) = oneshot::channel();
     let spawned = thread::Builder::new().name("arrival".to_owned()).spawn(move || {

@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn writers_are_held_for_ever_only_by_a_write_that_has_just_failed() {
-        let (mut held, begun) = (WriteStallDetector::default(), Instant::now());
+        let mut held = WriteStallDetector::default();
+        let begun = Instant::now();
         let mut lasts =
             |stopped, failed, seconds| held.has_timed_out(stopped, failed, begun + Duration::from_secs(seconds));
         assert!(!lasts(false, 0, 0));

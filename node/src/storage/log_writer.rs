@@ -292,7 +292,8 @@ mod tests {
     /// On a slow disk, thousands of blocks can be certified while one batch is being written.
     #[test]
     fn every_certificate_that_waits_for_the_disk_is_kept() {
-        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let chain = Chain::new();
+        let dir = tempfile::tempdir().unwrap();
         let store = chain.begun(&dir.path().join("data"), Height(9));
         let (events, _heard) = crossbeam_channel::unbounded();
         let writer = writer(&store, dir.path(), &events);
@@ -310,13 +311,16 @@ mod tests {
 
     #[test]
     fn a_lock_is_stored_with_its_own_write_and_no_earlier() {
-        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
-        let (store, locks) = (&chain.store, PendingLocks::default());
+        let chain = Chain::new();
+        let dir = tempfile::tempdir().unwrap();
+        let store = &chain.store;
+        let locks = PendingLocks::default();
         for seq in [2, 3, 5] {
             locks.push(PersistSeq(seq.into()), vec![seq]);
         }
         for (seqs, stored) in [(1..=1, None), (2..=4, Some(3)), (5..=5, Some(5)), (6..=6, Some(5))] {
-            let ((tasks, queue), (events, _heard)) = (std::sync::mpsc::channel(), crossbeam_channel::unbounded());
+            let (tasks, queue) = std::sync::mpsc::channel();
+            let (events, _heard) = crossbeam_channel::unbounded();
             seqs.for_each(move |seq| tasks.send(LogTask::Write(write(seq, Vec::new(), true))).unwrap());
             writer(store, dir.path(), &events).run_with(&queue, Some(&locks), |_| true);
             assert_eq!(store.lock().unwrap(), stored.map(|seq| vec![seq]));

@@ -58,7 +58,8 @@ impl Pruner<'_> {
 
     /// Prunes what is due, and returns the pause before the next attempt.
     fn attempt(&self) -> Duration {
-        let (store, mut pause) = (self.store, self.interval());
+        let store = self.store;
+        let mut pause = self.interval();
         let confirm = |below| {
             let Some(archive) = self.archive else { return below };
             let started = Instant::now();
@@ -139,7 +140,8 @@ mod tests {
         let dir = copy_of(chain.store.dir());
         change_record(&open_db(dir.path()), Family::Headers, 50, Vec::clear);
         let store = Store::open(dir.path()).unwrap();
-        let (reported, is_disk_full) = (RefCell::new(Vec::new()), Cell::new(false));
+        let reported = RefCell::new(Vec::new());
+        let is_disk_full = Cell::new(false);
         let mut pruner = Pruner {
             store: &store,
             retention: HistoryConfig { keep_blocks: 81, ..HistoryConfig::default() },

@@ -64,7 +64,8 @@ fn report(store: &Store, own: ExecutionCommitment, header: &Header) -> String {
 
 /// Finds the first stored certificate that covers `named`.
 fn with_certificate(store: &Store, found: ExecutionCommitment, named: &Header) -> Option<Divergence> {
-    let (mut height, mut above) = (named.height, Vec::new());
+    let mut height = named.height;
+    let mut above = Vec::new();
     loop {
         if let Some(certificate) = store.certificate(height).ok()? {
             let named = named.clone();

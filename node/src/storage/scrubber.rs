@@ -157,7 +157,8 @@ impl ScrubPass<'_> {
     /// `false` if the event loop is gone.
     fn repair(&mut self, height: Height, hash: Hash, error: &StoreError) -> bool {
         let repaired = || self.damages.stats().repaired.load(Ordering::Relaxed);
-        let (before, started) = (repaired(), Instant::now());
+        let before = repaired();
+        let started = Instant::now();
         let requested = if error.is_environmental() {
             self.damages.request_repair_after_io_error(height, hash, error)
         } else {
@@ -242,7 +243,8 @@ mod tests {
     #[test]
     fn it_gives_way_in_proportion_but_gets_on_on_the_busiest_machine() {
         let mut budget = ScrubThrottle::new(u64::MAX);
-        let (begin, before) = (budget.within_rate_at, budget.waited);
+        let begin = budget.within_rate_at;
+        let before = budget.waited;
         assert_eq!(budget.sleep_time(1, begin, before), Duration::ZERO);
         assert_eq!(budget.sleep_time(1, begin, before + Duration::from_millis(10)), Duration::from_millis(40));
         assert_eq!(budget.sleep_time(1, begin, before + SECOND), MAX_CPU_BACKOFF);

@@ -212,8 +212,10 @@ impl WatermarkSlot {
         let sequence = number()?;
         let incarnation = Incarnation(take(&mut rest)?);
         let mut number = || take(&mut rest).map(u64::from_be_bytes);
-        let (start, vote) = (number()?, Term(number()?));
-        let (height, term) = (Height(number()?), Term(number()?));
+        let start = number()?;
+        let vote = Term(number()?);
+        let height = Height(number()?);
+        let term = Term(number()?);
         let hash = Hash::from_bytes(take(&mut rest)?);
         let accepted_in = Term(u64::from_be_bytes(take(&mut rest)?));
         Some(Self {

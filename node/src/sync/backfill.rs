@@ -77,7 +77,8 @@ impl Backfiller {
     /// because a network may be run that way.
     fn fetch_all(&self, archive: Option<&CachingReader>, total: u64) -> Result<(), String> {
         // The membership may have changed since the last round.
-        let (members, membership) = (&self.members, self.members.now());
+        let members = &self.members;
+        let membership = self.members.now();
         let peers = SyncPeers::with_contacts(&membership, members.contacts(), members.deny(), self.slot, &self.key);
         let from_peers = peers.map_err(|error| format!("cannot ask the peers: {error}"));
         let from_peers = from_peers.and_then(|mut peers| {
@@ -102,7 +103,8 @@ impl Backfiller {
     }
 
     fn publish_progress(&self, next: Height, total: u64) {
-        let (step, done) = (SyncPhase::History, total.saturating_sub(next.get()));
+        let step = SyncPhase::History;
+        let done = total.saturating_sub(next.get());
         self.status.set(|node| node.arriving = Some(SyncProgress { step, done, total }));
     }
 
@@ -124,7 +126,8 @@ impl Backfiller {
     /// Downloads from one peer at a time, until no block is missing or every peer has failed in a row.
     fn fetch_round(&self, peers: &mut SyncPeers, total: u64) -> Result<(), String> {
         let mut backfill = Backfill::new(self.store.clone());
-        let (mut failures, mut source) = (0, None);
+        let mut failures = 0;
+        let mut source = None;
         while failures < peers.usable_count()
             && let Some(peer_key) = peers.current_key()
         {

@@ -86,7 +86,9 @@ impl SyncEnvironment for NetworkEnvironment {
     fn ask(&self, nodes: &[Slot], request: &RequestBody, period: Duration) -> Vec<Option<ResponseBody>> {
         let denied = self.deny.slots(&self.membership);
         let tasks = nodes.iter().map(|node| {
-            let (client, node, request) = (self.client.clone(), *node, request.clone());
+            let client = self.client.clone();
+            let node = *node;
+            let request = request.clone();
             if denied.contains(&node) {
                 return self.runtime.spawn(async { None });
             }

@@ -89,13 +89,16 @@ impl LagMonitor {
 
     /// Like [`Self::run`], for a node with the given engine. Without a `status`, no leader counts as known.
     pub(crate) fn run_with(&self, engine: EngineKind, status: Option<&SharedStatus>) {
-        let (tasks, started) = (self.store.tasks(), Instant::now());
+        let tasks = self.store.tasks();
+        let started = Instant::now();
         // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
         // pruned.
         let far = Some(self.far).filter(|far| *far > 0 && !self.mark.exists());
         let mut sync_failure = tasks.statuses().remove(CATCH_UP_TASK).and_then(|task| task.error);
-        let (mut interval, mut checked_at) = (Duration::ZERO, started);
-        let (mut last_tip, mut was_stuck) = (self.store.tip().height, false);
+        let mut interval = Duration::ZERO;
+        let mut checked_at = started;
+        let mut last_tip = self.store.tip().height;
+        let mut was_stuck = false;
         loop {
             thread::sleep(MIN_CHECK_INTERVAL);
             let own = self.circumstances(status);
@@ -152,7 +155,8 @@ impl LagMonitor {
     }
 
     fn ask_peers(&self, engine: EngineKind, far: Option<u64>, leader: Option<Slot>) -> Result<Lag, String> {
-        let (members, membership) = (&self.members, self.members.now());
+        let members = &self.members;
+        let membership = self.members.now();
         if membership.nodes.iter().all(|node| node.slot == self.slot) {
             return Ok(Lag::None);
         }
@@ -186,7 +190,8 @@ fn measure_lag<O: SyncEnvironment>(
     far: Option<u64>,
     leader: Option<Slot>,
 ) -> Result<Lag, StateSyncError> {
-    let (tip, heights) = (store.tip().height, peers.reported_heights());
+    let tip = store.tip().height;
+    let heights = peers.reported_heights();
     let newest = match peers.highest_credible(&heights) {
         Some(newest) if newest > tip => newest,
         None if leader.is_none() => return Ok(Lag::Isolated),
@@ -261,7 +266,8 @@ mod tests {
 
     #[test]
     fn a_node_that_stays_behind_says_why() {
-        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let chain = Chain::new();
+        let dir = tempfile::tempdir().unwrap();
         let store = chain.begun(&dir.path().join("data"), Height(20));
         let why = |change: &dyn Fn(&mut Circumstances, &mut World<'_>)| {
             let mut own = Circumstances {
@@ -297,7 +303,8 @@ mod tests {
 
     #[test]
     fn a_node_needs_a_snapshot_if_the_leader_has_pruned_its_next_block() {
-        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let chain = Chain::new();
+        let dir = tempfile::tempdir().unwrap();
         let own = chain.begun(&dir.path().join("data"), Height(20));
         let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
         let lost = |leaders: &[u32]| {
@@ -313,7 +320,8 @@ mod tests {
 
     #[test]
     fn on_a_bft_chain_no_single_peer_causes_or_prevents_a_snapshot() {
-        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let chain = Chain::new();
+        let dir = tempfile::tempdir().unwrap();
         let own = chain.begun(&dir.path().join("data"), Height(20));
         let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
         assert!(chain.store.prune(Height::MAX).unwrap() > Height(21));
@@ -335,7 +343,8 @@ mod tests {
 
     #[test]
     fn a_paxos_node_without_a_leader_needs_a_snapshot_only_if_it_is_far_behind_or_every_peer_has_pruned() {
-        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let chain = Chain::new();
+        let dir = tempfile::tempdir().unwrap();
         let own = chain.begun(&dir.path().join("data"), Height(20));
         let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
         let needs = |store: &Store, second, min_lag| {

@@ -199,7 +199,8 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             let sources = statuses.iter().filter(|(slot, status)| is_source(*slot, status));
             sources.map(|(slot, _)| *slot).collect()
         };
-        let (first, last) = (height, height);
+        let first = height;
+        let last = height;
         let request = RequestBody::Supply(SyncRequest::Blocks { first, last });
         let ask = |sources: &[Slot]| self.environment.ask(sources, &request, SYNC_REQUEST_TIMEOUT).into_iter();
         let lacks = |response: Option<ResponseBody>| lacks_block(response.as_ref());
@@ -283,7 +284,8 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     /// Asks every peer for the block at `height`, and returns what they send, unverified.
     pub(crate) fn copies_of_block(&self, height: Height) -> Vec<BackfillBlock> {
         let slots: Vec<Slot> = self.peers.iter().map(|peer| peer.slot).collect();
-        let (first, last) = (height, height);
+        let first = height;
+        let last = height;
         let request = RequestBody::Supply(SyncRequest::Blocks { first, last });
         let responses = self.environment.ask(&slots, &request, SYNC_REQUEST_TIMEOUT);
         let copy = |response| match response? {

@@ -114,9 +114,11 @@ impl SnapshotServerInner {
         let snapshot = StateSnapshot::take(&self.store).map_err(|error| error.to_string())?;
         let snapshot = snapshot.ok_or("the state exceeds the maximum size of a snapshot")?;
         let signed = snapshot.manifest().clone().sign(&self.key);
-        let (height, chunks) = (signed.manifest.height, signed.manifest.chunks.len());
+        let height = signed.manifest.height;
+        let chunks = signed.manifest.chunks.len();
         tracing::info!(%height, chunks, "created a state snapshot for a lagging peer");
-        let (mut progress, mut last_read) = (Progress::new(Instant::now()), Ok(()));
+        let mut progress = Progress::new(Instant::now());
+        let mut last_read = Ok(());
         while let Ok(SnapshotRequest { chunk, reply }) = requests.recv_timeout(IDLE_TIMEOUT) {
             let response = build_response(&snapshot, &signed, chunk).map_err(|error| error.to_string());
             let served = match &response {
@@ -184,7 +186,8 @@ mod tests {
 
     #[test]
     fn only_new_chunks_keep_a_snapshot() {
-        let (start, chunk) = (Instant::now(), |byte| Some(Hash::from_bytes([byte; 32])));
+        let start = Instant::now();
+        let chunk = |byte| Some(Hash::from_bytes([byte; 32]));
         let mut progress = Progress::new(start);
         let mut is_stale =
             |served, minutes: u64| progress.is_stale_after(served, start + Duration::from_secs(minutes * 60));

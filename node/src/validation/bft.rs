@@ -176,7 +176,8 @@ impl MessageValidator {
         let Some(tip) = self.tip_at(certificate.block) else {
             return Ok(false);
         };
-        let (statement, entries) = (CommitSignature::statement(&tip), to_signature_entries(&certificate.signatures));
+        let statement = CommitSignature::statement(&tip);
+        let entries = to_signature_entries(&certificate.signatures);
         if certificate.phase == Phase::Commit {
             return self.validate_certificate(stored, &statement.certified_by(entries), None);
         }

@@ -26,7 +26,8 @@ impl BlockCache {
 
     /// Adds a block, and evicts the owner's oldest ones beyond `limit`.
     pub(super) fn insert(&mut self, owner: Slot, validated: ValidatedBlock, limit: usize) {
-        let (shard, hash) = (self.0.entry(owner).or_default(), validated.tip.id().hash);
+        let shard = self.0.entry(owner).or_default();
+        let hash = validated.tip.id().hash;
         if shard.blocks.insert(hash, validated).is_none() {
             shard.order.push_back(hash);
         }

@@ -52,7 +52,8 @@ impl SignatureCache {
     ) -> Vec<Result<VerifiedTransaction, SignedTransaction>> {
         let started = Instant::now();
         let results = self.pool.verify_all(transactions);
-        let (count, took) = (u64::try_from(results.len()), u64::try_from(started.elapsed().as_nanos()));
+        let count = u64::try_from(results.len());
+        let took = u64::try_from(started.elapsed().as_nanos());
         self.signatures.fetch_add(count.unwrap_or(0), Ordering::Relaxed);
         self.nanos.fetch_add(took.unwrap_or(0), Ordering::Relaxed);
         let mut generations = self.generations.lock();
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn a_verdict_holds_for_one_signature_and_a_bad_one_is_never_remembered() {
-        let (memory, good) = (SignatureCache::default(), signed(0));
+        let memory = SignatureCache::default();
+        let good = signed(0);
         let bad = forged(&good);
         assert_eq!(good.id(), bad.id());
         assert!(memory.verify_all(vec![bad.clone()])[0].is_err());
@@ -110,7 +112,8 @@ mod tests {
 
     #[test]
     fn a_verdict_outlives_one_generation_and_not_two() {
-        let (memory, first) = (SignatureCache::default(), signed(0));
+        let memory = SignatureCache::default();
+        let first = signed(0);
         // Signing and verifying a whole generation would take seconds.
         let id = |number: usize| TransactionId(Hash::of(Context::Bucket, &[&number.to_le_bytes()]));
         let others = (1..CACHED_TRANSACTIONS).map(|number| (id(number), *first.signature()));

@@ -79,7 +79,8 @@ pub(super) async fn accept(endpoint: &Endpoint, feeders: &[PublicKey], calls: mp
         public_pace: pace.into(),
     });
     while let Some(incoming) = endpoint.accept().await {
-        let (address, tracked) = (incoming.remote_address().ip().into(), endpoint.open_connections());
+        let address = incoming.remote_address().ip().into();
+        let tracked = endpoint.open_connections();
         let has_fed = server.feeder_addresses.lock().values().any(|known| *known == address);
         let reserved_for_feeders = if has_fed { 0 } else { MAX_HANDSHAKES };
         if tracked.saturating_add(reserved_for_feeders) >= MAX_TRACKED_CONNECTIONS {

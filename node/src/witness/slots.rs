@@ -22,7 +22,8 @@ impl Slots {
     /// Takes a slot. If none is free, the address with the most slots loses its oldest. The result resolves when its
     /// holder is evicted in turn, and dropping it frees the slot.
     pub(super) fn take(&self, address: ClientAddr) -> oneshot::Receiver<()> {
-        let (mut holders, (evict, evicted)) = (self.holders.lock(), oneshot::channel());
+        let mut holders = self.holders.lock();
+        let (evict, evicted) = oneshot::channel();
         holders.retain(|(_, evict)| !evict.is_closed());
         holders.push((address, evict));
         if holders.len() > self.capacity {

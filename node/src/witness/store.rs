@@ -130,7 +130,8 @@ impl WitnessStore {
             Ok(verified) => verified,
             Err(invalid) => return self.failed_read.take().map_or(Ok(Err(invalid)), Err),
         };
-        let (first, mut records) = (self.tip.id().height.next(), Vec::new());
+        let first = self.tip.id().height.next();
+        let mut records = Vec::new();
         for (height, _, link) in &verified.links {
             records.extend(encode_record(&link.header));
             if let Some(body) = &link.body {
@@ -152,7 +153,8 @@ impl WitnessStore {
         if height >= head.height {
             return Ok((height == head.height).then(|| (head.hash, self.tip.header().clone())));
         }
-        let (path, mut records) = (self.dir.join(HEADERS_FILE), [[0; RECORD_BYTES]; 2]);
+        let path = self.dir.join(HEADERS_FILE);
+        let mut records = [[0; RECORD_BYTES]; 2];
         let read = self.headers.read_exact_at(records.as_flattened_mut(), offset(height));
         read.map_err(read_error(&path))?;
         match records.each_ref().map(decode_record) {
@@ -182,7 +184,8 @@ impl Ancestors for WitnessStore {
 
 /// Reads `head`, and checks it against all headers and membership blocks up to its height.
 fn restore_tip(dir: &Path, headers: &File, witness: PublicKey) -> Result<ChainTip, WitnessError> {
-    let (head_path, headers_path) = (dir.join(HEAD_FILE), dir.join(HEADERS_FILE));
+    let head_path = dir.join(HEAD_FILE);
+    let headers_path = dir.join(HEADERS_FILE);
     let bytes = read_file(&head_path, MAX_HEAD_BYTES)?;
     let unknown = "its format is unknown; if a newer quipu-node wrote it, run that one";
     let head: HeadFile =
@@ -190,8 +193,12 @@ fn restore_tip(dir: &Path, headers: &File, witness: PublicKey) -> Result<ChainTi
     if head.witness != witness {
         return Err(damaged(&head_path, "it belongs to another witness's key"));
     }
-    let (mut reader, mut record) = (BufReader::new(headers), [0; RECORD_BYTES]);
-    let (mut hash, mut frontier, mut last, mut in_force) = (Hash::ZERO, Frontier::new(), None, None);
+    let mut reader = BufReader::new(headers);
+    let mut record = [0; RECORD_BYTES];
+    let mut hash = Hash::ZERO;
+    let mut frontier = Frontier::new();
+    let mut last = None;
+    let mut in_force = None;
     for height in (0..=head.height.get()).map(Height) {
         reader.read_exact(&mut record).map_err(read_error(&headers_path))?;
         let header = decode_record(&record).filter(|header| header.previous == hash);

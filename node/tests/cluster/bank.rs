@@ -62,7 +62,8 @@ type Sent = BTreeMap<String, (AssetAction, Fate)>;
 
 #[test]
 fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
-    let (seconds, seed) = (number("QUIPU_CHAOS_SECONDS", by_tier(3, 45)), chaos::seed());
+    let seconds = number("QUIPU_CHAOS_SECONDS", by_tier(3, 45));
+    let seed = chaos::seed();
     let mut random = SimRng::new(seed);
     let mut lab = Lab::start(3, seed);
     let looker = lab.looker();
@@ -75,7 +76,9 @@ fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
         founder.apply(instruct("treasury", AssetAction::Open(account(ISSUERS[1])))).await;
     });
 
-    let (shared, mut payers, mut auditors) = (Arc::new(Shared::default()), Vec::new(), Vec::new());
+    let shared = Arc::new(Shared::default());
+    let mut payers = Vec::new();
+    let mut auditors = Vec::new();
     for site in 0..CLIENT_SITES {
         let governor = Governor::new(&lab.processes, lab.client(site, ClientSettings::default()));
         for _ in 0..PAYERS_A_SITE {
@@ -88,7 +91,8 @@ fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
             };
             payers.push(lab.site(site).spawn(payer.work()));
         }
-        let (client, runtime) = (governor.client, lab.site(site));
+        let client = governor.client;
+        let runtime = lab.site(site);
         let assets = runtime.spawn(async move { client.assets(&namespace("cash"), PATIENCE * 4).await });
         let assets = runtime.block_on(assets).unwrap().unwrap().unwrap();
         auditors.push(runtime.spawn(audit(assets, Arc::clone(&shared))));
@@ -143,7 +147,9 @@ impl Payer {
         while !self.shared.stop.load(Ordering::Relaxed) {
             let from = self.random.below(ACCOUNTS.len() as u64) as usize;
             let to = (from + self.random.between(1, ACCOUNTS.len() as u64 - 1) as usize) % ACCOUNTS.len();
-            let (from, to, units) = (ACCOUNTS[from], ACCOUNTS[to], self.random.between(2, 60).into());
+            let from = ACCOUNTS[from];
+            let to = ACCOUNTS[to];
+            let units = self.random.between(2, 60).into();
             match (self.name, self.random.below(8)) {
                 (0, _) => self.freeze_and_order(from, to).await,
                 (1, _) => self.change_issuer_and_close().await,
@@ -178,7 +184,9 @@ impl Payer {
 
     async fn change_issuer_and_close(&mut self) {
         for (from, to) in ISSUERS.into_iter().zip(ISSUERS.into_iter().rev()) {
-            let (from, to, limit) = (account(from), account(to), Amount::MAX);
+            let from = account(from);
+            let to = account(to);
+            let limit = Amount::MAX;
             let issued = Amount::new(FUNDS * ACCOUNTS.len() as u128).ok();
             self.instruct(AssetAction::Nominate(Some(to.clone()))).await;
             self.instruct(AssetAction::TakeOver { from, to, issued, limit }).await;
@@ -192,7 +200,9 @@ impl Payer {
     async fn hold_and_settle(&mut self, from: &str, to: &str, units: u128) {
         let hold = hold_action(payment(from, to, units), clock::wall().plus(86_400_000));
         let hold = name(&self.instruct(hold).await);
-        let (payment, from, to) = (payment(from, to, units / 2), account(from), account(to));
+        let payment = payment(from, to, units / 2);
+        let from = account(from);
+        let to = account(to);
         let settlement = match self.random.chance(700) {
             true => AssetAction::Post { hold, payment },
             false => AssetAction::Void { hold, from, to },
@@ -204,7 +214,8 @@ impl Payer {
     /// and sometimes after a known one, so only the id prevents a second payment.
     async fn instruct(&mut self, action: AssetAction) -> String {
         let id = format!("{}-{}", self.name, self.sent.len());
-        let (mut applied, mut is_uncertain) = (0, false);
+        let mut applied = 0;
+        let mut is_uncertain = false;
         while !self.shared.stop.load(Ordering::Relaxed) {
             match self.submit(&id, &action).await {
                 Some(status) => {
@@ -260,11 +271,12 @@ async fn audit(assets: Assets, shared: Arc<Shared>) -> u64 {
 
 /// Compares what the payers know with the stored instructions, the balances and the statements, all at one height.
 async fn reconcile(governor: Governor, sent: Sent) {
-    let (client, cash) = (governor.client, namespace("cash"));
+    let client = governor.client;
+    let cash = namespace("cash");
     let stored = client.scan(&cash, b"", &ReadOptions::default(), WAIT).await.unwrap();
     let read = |key, value| {
-        let (id, instruction): (InstructionId, Instruction) =
-            (asset::decode(key).unwrap(), asset::decode(value).unwrap());
+        let id: InstructionId = asset::decode(key).unwrap();
+        let instruction: Instruction = asset::decode(value).unwrap();
         (id.id.as_str().to_owned(), instruction.action)
     };
     let actions: BTreeMap<_, _> = stored.items.iter().map(|entry| read(&entry.key, &entry.value)).collect();
@@ -299,7 +311,9 @@ async fn reconcile(governor: Governor, sent: Sent) {
 
 /// Checks that no applied instruction has ignored a status or refunded too much, and that each action of level 4 occurs.
 fn check_statuses_and_refunds(applied: impl Iterator<Item = (String, AssetAction)>) {
-    let (mut stopped, mut refundable, mut kinds) = (BTreeMap::new(), BTreeMap::new(), HashSet::new());
+    let mut stopped = BTreeMap::new();
+    let mut refundable = BTreeMap::new();
+    let mut kinds = HashSet::new();
     for (id, action) in applied {
         kinds.extend(action.needs_level_4().then(|| std::mem::discriminant(&action)));
         let moved = match &action {

@@ -28,7 +28,8 @@ pub(crate) fn start(dir: &Path, address: Option<&str>, guests: &[PublicKey], han
     let key = key_file::read(&dir.join(KEY_FILE), None).unwrap();
     let node = genesis.membership().node_by_key(&key.public()).unwrap();
     let members = genesis.membership().members.iter().map(|member| member.key);
-    let (peers, members) = (Vec::new(), members.chain(guests.iter().copied()).collect());
+    let peers = Vec::new();
+    let members = members.chain(guests.iter().copied()).collect();
     let (_, directory) = watch::channel(Arc::new(ConnectionDirectory { peers, members }));
     let address = address.unwrap_or(&node.address).parse().unwrap();
     let settings = NetworkSettings::new(address, node.slot, genesis.network_id());

@@ -95,7 +95,8 @@ impl Governor {
         }
         self.approve(GovernanceAction::SetPolicy(namespace(space), policy)).await;
         self.change_membership(|membership| {
-            let (name, writers) = (namespace(space), vec![Grant::Everyone]);
+            let name = namespace(space);
+            let writers = vec![Grant::Everyone];
             membership.namespaces.push(NamespaceRights { name, writers });
             membership.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
         })
@@ -152,7 +153,9 @@ fn is_joint(block: &Block) -> bool {
 }
 
 pub(crate) fn put(space: &str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Operation {
-    let (namespace, key, value) = (namespace(space), key.into(), value.into());
+    let namespace = namespace(space);
+    let key = key.into();
+    let value = value.into();
     Operation::Put { namespace, key, value }
 }
 
@@ -176,7 +179,8 @@ pub(crate) fn instruction_id(id: &str) -> InstructionId {
 
 /// An instruction on `EUR` in `cash`, with its guards.
 pub(crate) fn instruct(id: &str, action: AssetAction) -> Vec<Operation> {
-    let (cash, asset) = (namespace("cash"), name("EUR"));
+    let cash = namespace("cash");
+    let asset = name("EUR");
     let guards = asset::guards(&cash, &asset, &euro()).unwrap();
     let put = Instruction { asset, action }.to_put(&cash, &instruction_id(id));
     [put].into_iter().chain(guards).collect()

@@ -64,7 +64,8 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     let (mut network, admin) = watched(3);
     (0..2).for_each(|node| network.launch(node));
     let governor = Governor::new(&network, network.client());
-    let (client, slots) = (&governor.client, [1, 2, 3].map(Slot));
+    let client = &governor.client;
+    let slots = [1, 2, 3].map(Slot);
     for slot in &slots[..2] {
         assert_blocked(&governor, *slot, "node3").await;
     }
@@ -78,7 +79,8 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     let endpoints = Vec::from_iter(network.genesis.membership().nodes.iter().map(Endpoint::from));
     let peer = Client::new(endpoints.clone(), &network.node_key(0), ClientSettings::default()).unwrap();
     let supply = async |request| peer.call_node(slots[1], RequestBody::Supply(request), WAIT).await.unwrap();
-    let (first, last) = (Height(1), Height(1));
+    let first = Height(1);
+    let last = Height(1);
     let blocks = SyncRequest::Blocks { first, last };
     assert!(matches!(supply(blocks.clone()).await, ResponseBody::Supply(_)));
 
@@ -105,7 +107,8 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     assert!((0..3).all(|node| !network.logged(node).contains("refusing a peer")));
     let refused = governor.send(junk).await;
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::Malformed)));
-    let (highest, engine) = (Level::HIGHEST.0, quipu_testkit::engine("raft"));
+    let highest = Level::HIGHEST.0;
+    let engine = quipu_testkit::engine("raft");
     let version = &format!(
         r#""chain_level":1,"engine":"{engine}","highest_level":{highest},"program":"quipu-node","required_level":1,"store_format":6"#
     );

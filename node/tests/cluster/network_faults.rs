@@ -35,7 +35,8 @@ type Panic = Box<dyn std::any::Any + Send>;
 /// The quick tier has only this run, so it mixes both engines there.
 #[test]
 fn client_histories_are_linearizable_under_node_and_network_faults() {
-    let (time, seed) = (duration(by_tier(3, 90)), seed());
+    let time = duration(by_tier(3, 90));
+    let seed = seed();
     let choice = std::env::var("QUIPU_CHAOS_ENGINE").unwrap_or_else(|_| by_tier("mixed", "raft").to_owned());
     println!("QUIPU_CHAOS_ENGINE={choice}");
     let engines: &[EngineKind] = match choice.as_str() {
@@ -258,7 +259,10 @@ fn silence(writes: &[&Recorded], client: usize, kill: u64) -> Duration {
 fn quantiles(what: &str, mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     let at = |permille: usize| times[(times.len() - 1) * permille / 1000].as_millis();
-    let (p50, p90, p99, max) = (at(500), at(900), at(990), at(1000));
+    let p50 = at(500);
+    let p90 = at(900);
+    let p99 = at(990);
+    let max = at(1000);
     println!("{what}: n {}, p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms", times.len());
     *times.last().unwrap()
 }

@@ -15,12 +15,14 @@ use crate::processes::Processes;
 async fn a_statement_has_the_running_balance_after_every_instruction_whatever_the_page_size() {
     let network = Processes::start(1);
     let governor = Governor::new(&network, network.client());
-    let (client, eur) = (&governor.client, name("EUR"));
+    let client = &governor.client;
+    let eur = name("EUR");
     assert!(client.assets(&namespace("cash"), WAIT).await.unwrap().is_none());
     governor.open_bank(&["a", "b"], 100).await;
     let pay = |id, from, to, units| instruct(id, AssetAction::Transfer(payment(from, to, units)));
     let hold = |id, units| {
-        let (payment, deadline) = (payment("a", "b", units), clock::wall().plus(600_000));
+        let payment = payment("a", "b", units);
+        let deadline = clock::wall().plus(600_000);
         instruct(id, AssetAction::Hold { payment, deadline })
     };
     let paid = governor.apply(pay("1", "a", "b", 10)).await;
@@ -33,7 +35,9 @@ async fn a_statement_has_the_running_balance_after_every_instruction_whatever_th
     let assets = client.assets(&namespace("cash"), WAIT).await.unwrap().unwrap();
     let holds = assets.holds(&ReadOptions::default()).await.unwrap().items;
     assert_eq!(Vec::from_iter(holds.iter().map(|hold| &hold.0)), [&instruction_id("h2")]);
-    let (hold, from, to) = (name("h2"), account("a"), account("b"));
+    let hold = name("h2");
+    let from = account("a");
+    let to = account("b");
     governor.apply(instruct("4", AssetAction::Void { hold, from, to })).await;
 
     let payer = [
@@ -53,12 +57,14 @@ async fn a_statement_has_the_running_balance_after_every_instruction_whatever_th
     ];
     for (label, expected) in [("a", &payer[..]), ("b", &payee[..])] {
         for limit in [1, 2, 1000] {
-            let (mut lines, mut options) = (Vec::new(), ReadOptions::default());
+            let mut lines = Vec::new();
+            let mut options = ReadOptions::default();
             options.limit = limit;
             loop {
                 let page = assets.statement(&account(label), &eur, &options).await.unwrap().unwrap();
                 lines.extend(page.items.iter().map(|line| {
-                    let (kind, other) = (line.kind.name(), &line.counterparty);
+                    let kind = line.kind.name();
+                    let other = &line.counterparty;
                     format!("{kind} {other} {} {} {}", line.amount, line.available, line.held)
                 }));
                 let Some(next) = page.next else { break };
@@ -80,7 +86,9 @@ async fn a_statement_has_the_running_balance_after_every_instruction_whatever_th
 async fn a_key_is_claimed_once_and_handed_over() {
     let network = Processes::start(1);
     let governor = Governor::new(&network, network.client());
-    let (client, land, owners) = (&governor.client, namespace("land"), namespace("land.owner"));
+    let client = &governor.client;
+    let land = namespace("land");
+    let owners = namespace("land.owner");
     governor.add_namespace("land", Policy::Owned).await;
     let governance = client.governance(WAIT).await.unwrap();
     assert_eq!((governance.level, governance.next_sequence), (Level::POLICIES, 1));
@@ -89,7 +97,8 @@ async fn a_key_is_claimed_once_and_handed_over() {
     let put = put_bytes(land.as_str(), b"plot", b"deed");
     let refused = governor.send(vec![put.clone()]).await;
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::NoOwner)));
-    let (member, organisation) = (Owner::Member(name("client")), Owner::Organisation(name("development")));
+    let member = Owner::Member(name("client"));
+    let organisation = Owner::Organisation(name("development"));
     let failed = Outcome::Failed(Reason::RequirementFailed { operation: 0 });
     assert_eq!(governor.send(member.hand_over(&owners, b"plot").into()).await.outcome, failed);
     let claimed = governor.apply([member.claim(&owners, b"plot").into(), vec![put]].concat()).await;

@@ -43,7 +43,8 @@ async fn a_node_answers_invalid_repeated_and_lost_transactions() {
 }
 
 async fn every_rejection_has_its_type(network: &Processes, client: &Client) {
-    let (key, id) = (&network.client_key, network.genesis.network_id());
+    let key = &network.client_key;
+    let id = network.genesis.network_id();
     let now = clock::wall().get();
 
     let stranger = SecretKey::from_seed([99; 32]);
@@ -123,7 +124,8 @@ async fn a_node_that_is_replaying_never_reports_an_executed_transaction_as_pendi
     // A chain that takes a while to execute again, the transaction at its end.
     let mut load = tokio::task::JoinSet::new();
     for number in 0..by_tier(2_000, 10_000) {
-        let (client, filler) = (client.clone(), network.put(&number.to_string(), "filler"));
+        let client = client.clone();
+        let filler = network.put(&number.to_string(), "filler");
         load.spawn(async move { client.submit(&filler, DEADLINE).await.unwrap() });
     }
     load.join_all().await;

@@ -38,7 +38,9 @@ struct ScriptedSigner {
 impl ScriptedSigner {
     fn new(key: &SecretKey) -> (Arc<Self>, mpsc::Sender<Answer>) {
         let (sender, receiver) = mpsc::channel();
-        let (key, asked, answers) = (key.clone(), Notify::new(), Mutex::new(receiver));
+        let key = key.clone();
+        let asked = Notify::new();
+        let answers = Mutex::new(receiver);
         (Arc::new(Self { key, asked, answers }), sender)
     }
 
@@ -77,7 +79,8 @@ async fn a_signer_blocks_no_runtime_and_its_errors_reach_the_caller() {
 async fn check_transactions(network: &Processes) {
     let (signer, answers) = ScriptedSigner::new(&network.client_key);
     let ledger = Ledger::new_with(network.genesis.clone(), network.client(), signer.clone(), WAIT);
-    let (writer, put) = (ledger.writer(), body(&signer.key, ledger.network(), "k", "v").operations);
+    let writer = ledger.writer();
+    let put = body(&signer.key, ledger.network(), "k", "v").operations;
     let (applied, ()) = tokio::join!(writer.apply(&put), async {
         signer.asked.notified().await;
         answers.send(Ok).unwrap();
@@ -118,7 +121,9 @@ async fn check_handshakes(network: &Processes) {
 #[test]
 fn a_signer_approves_all_of_a_bundle_or_nothing() {
     let (signer, answers) = ScriptedSigner::new(&SecretKey::from_seed([1; 32]));
-    let (network, expires_at, mut bundle) = (NetworkId::default(), TimeMs(5), RequestBundle::default());
+    let network = NetworkId::default();
+    let expires_at = TimeMs(5);
+    let mut bundle = RequestBundle::default();
     let request = Upgrade { network, level: Level::POLICIES, expires_at };
     bundle.upgrade = Some(Approved { request, approvals: Vec::new() });
     let request = GovernanceRequest { network, sequence: 0, expires_at, action: GovernanceAction::Unlink(network) };

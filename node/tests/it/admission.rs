@@ -57,7 +57,8 @@ fn a_peer_that_forwards_a_forged_transaction_is_no_longer_trusted_about_senders(
     let dir = tempfile::tempdir().unwrap();
     let membership = Arc::new(founding.genesis.membership().clone());
     let members = CurrentMembership::fixed(Arc::clone(&membership));
-    let (id, block) = (founding.genesis.network_id(), founding.genesis.block());
+    let id = founding.genesis.network_id();
+    let block = founding.genesis.block();
     let store = Store::create(&dir.path().join("data"), id, &block, membership.nodes[0].incarnation).unwrap();
     let (admitted, let_in) = crossbeam_channel::bounded(2);
     let admitter = Admitter {
@@ -69,7 +70,8 @@ fn a_peer_that_forwards_a_forged_transaction_is_no_longer_trusted_about_senders(
         stages: Arc::new(PipelineLatencies::default()),
     };
     let (door, inside) = IngressSender::new(members);
-    let (liar, honest) = (Slot(2), Slot(3));
+    let liar = Slot(2);
+    let honest = Slot(3);
     let forward = |peer, transaction: &[u8], count| {
         let transactions = vec![transaction.to_vec().into(); count];
         door.offer_forwarded(peer, SessionId(1), transactions).len()

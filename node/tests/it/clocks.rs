@@ -14,7 +14,8 @@ const DAY: i64 = 86_400_000;
 fn one_down() -> (Cluster, usize, usize, usize) {
     let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.run(1_000);
-    let (follower, down) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let down = (leader + 2) % 3;
     cluster.kill(down);
     (cluster, leader, follower, down)
 }
@@ -111,7 +112,8 @@ fn a_node_that_was_away_accepts_committed_blocks_from_the_future() {
 fn certified_blocks_from_the_future_arrive_over_several_appends_or_pieces() {
     for engine in [EngineKind::Raft, EngineKind::Paxos] {
         let settings = EngineSettings { append_bytes: 1, ..ENGINE_SETTINGS };
-        let (mut cluster, away) = (Cluster::with_engines(Founding::with_learner(3), Engines::new(engine, settings)), 3);
+        let mut cluster = Cluster::with_engines(Founding::with_learner(3), Engines::new(engine, settings));
+        let away = 3;
         cluster.run_until_leader();
         cluster.kill(away);
         cluster.clocks_ahead.extend((0..3).map(|node| (node, 40_000)));

@@ -148,7 +148,8 @@ fn a_leader_that_makes_two_blocks_for_one_place_is_named_and_the_others_go_on() 
 #[test]
 fn a_forged_block_accuses_no_node() {
     let (mut cluster, leader) = Cluster::with_leader(3);
-    let (forger, victim) = ((leader + 1) % 3, (leader + 2) % 3);
+    let forger = (leader + 1) % 3;
+    let victim = (leader + 2) % 3;
     cluster.put(leader, "key", "value");
     cluster.run(1_000);
     let tip = cluster.chain_tip(victim);
@@ -170,7 +171,8 @@ fn a_forged_block_accuses_no_node() {
 #[test]
 fn a_block_needs_its_proposers_signature_and_those_of_all_senders() {
     let (mut cluster, leader, [follower, _]) = three_with_a_liar();
-    let (tip, store) = (cluster.chain_tip(leader), cluster.store(leader));
+    let tip = cluster.chain_tip(leader);
+    let store = cluster.store(leader);
     let mut chain = (1..=tip.id().height.get()).map(|height| store.block(Height(height)).unwrap().unwrap());
     let sound = chain.find_map(|block| block.transactions().first().cloned()).unwrap();
     let mut bytes = sound.bytes().to_vec();
@@ -201,7 +203,8 @@ fn a_voter_for_two_candidates_of_one_term_is_named() {
     let opening = chain.block(first).unwrap().unwrap();
     let Items::Votes(votes) = &opening.body().items else { panic!("{opening:?}") };
     let liar = (0..2).find(|at| votes.iter().any(|vote| vote.slot == slots[*at])).unwrap();
-    let (liar, candidate) = (others[liar], others[1 - liar]);
+    let candidate = others[1 - liar];
+    let liar = others[liar];
     let last = chain_to(&cluster, leader, first.previous().unwrap());
     let vote = |voter: usize| {
         let statement = vote_statement(&last, term, cluster.slot(candidate), cluster.slot(voter));
@@ -210,7 +213,8 @@ fn a_voter_for_two_candidates_of_one_term_is_named() {
     let mut votes = vec![vote(liar), vote(candidate)];
     votes.sort_unstable_by_key(|vote| vote.slot);
     let body = votes_of(votes);
-    let (parent, proposer) = (last.header(), cluster.slot(candidate));
+    let parent = last.header();
+    let proposer = cluster.slot(candidate);
     let header = last.next(term, parent.time.plus(1), proposer, parent.executed, &body);
     let block = sealed_on(&last, header, body, cluster.key(candidate));
     cluster.shown(candidate, leader, appending(&last, block));
@@ -231,7 +235,8 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
         statement.hash = hash;
         signature_frame(block, cluster.key(liar).sign(&statement.digest()))
     };
-    let (honest, false_one) = (said(tip.id().hash), said(Hash::from_bytes([5; 32])));
+    let honest = said(tip.id().hash);
+    let false_one = said(Hash::from_bytes([5; 32]));
     cluster.shown(liar, leader, honest);
     assert_eq!(accused_by(&cluster, leader), []);
     // Another node's statements must not evict this one from the detector.
@@ -281,7 +286,8 @@ fn a_leader_that_names_a_false_result_is_refused_and_proven_to_have_lied() {
 #[test]
 fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
     let (mut cluster, leader) = Cluster::with_leader(3);
-    let (wrong, sound) = ((leader + 1) % 3, (leader + 2) % 3);
+    let wrong = (leader + 1) % 3;
+    let sound = (leader + 2) % 3;
     cluster.wrong.insert(wrong);
     let ticket = cluster.put(leader, "key", "value");
     for _ in 0..50 {
@@ -314,7 +320,8 @@ fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
 fn signing_another_block_in_another_term_is_not_equivocation() {
     let (mut cluster, former) = Cluster::with_leader(5);
     let others: Vec<usize> = (0..5).filter(|node| *node != former).collect();
-    let (follower, majority) = (others[0], &others[1..]);
+    let follower = others[0];
+    let majority = &others[1..];
     cluster.run(1_000);
     cluster.put(former, "key", "value");
     cluster.separate(former, majority);

@@ -124,7 +124,8 @@ fn every_sample_is_accepted_but_not_with_a_trailing_byte() {
 #[test]
 fn a_read_of_values_has_a_limited_number_of_keys() {
     for (count, is_accepted) in [(MAX_VALUE_KEYS, true), (MAX_VALUE_KEYS + 1, false)] {
-        let (keys, before) = (vec![b"\x01nkey".to_vec().into(); count], None);
+        let keys = vec![b"\x01nkey".to_vec().into(); count];
+        let before = None;
         let request = AnyRequestBody::Extended(ExtendedRequestBody::Values { keys, before });
         assert_eq!(decode(&[vec![7], request.encode()].concat()), is_accepted);
         assert_eq!(decode(&codec::encode(&ExtendedResponseBody::Values(vec![None; count]))), is_accepted);

@@ -107,7 +107,8 @@ fn an_outdated_hub_adopts_transactions_and_a_membership_change_in_pieces_and_lea
 
 /// Makes every piece that contains the height of `block` end with that block, as one that is not committed yet.
 fn substitute(cluster: &mut Cluster, block: &Block, parent: BlockId) {
-    let (height, bytes) = (block.header().height, block.encode());
+    let height = block.header().height;
+    let bytes = block.encode();
     cluster.engines.tamper = Some(Box::new(move |piece| {
         if piece.previous.height < height && piece.end >= Some(height) {
             piece.blocks.truncate(parent.height.since(piece.previous.height) as usize);
@@ -124,7 +125,8 @@ fn a_candidate_adopts_no_block_that_a_follower_would_refuse() {
     let height = cluster.tip(hub).plus(6);
     let genuine = cluster.store(leaves[0]).block(height).unwrap().unwrap();
     let parent = chain_to(&cluster, leaves[0], height.previous().unwrap());
-    let (header, body) = (genuine.header().clone(), genuine.body().clone());
+    let header = genuine.header().clone();
+    let body = genuine.body().clone();
     assert!(header.executed.height > parent.header().executed.height);
     let seal = |header: Header, body: Body, signer| rules::seal(header, body, cluster.key(signer)).unwrap();
 
@@ -134,7 +136,8 @@ fn a_candidate_adopts_no_block_that_a_follower_would_refuse() {
     let unsigned = Body { items: Items::Transactions(vec![SignedTransaction::decode(bytes).unwrap()]), ..body.clone() };
     let unsigned_header = parent.next(header.term, header.time, header.proposer, header.executed, &unsigned);
     let unsigned = seal(unsigned_header, unsigned, proposer);
-    let (mut wrong_result, mut future) = (header.clone(), header.clone());
+    let mut wrong_result = header.clone();
+    let mut future = header.clone();
     wrong_result.executed.state_digest = Hash::from_bytes([9; 32]);
     future.time = header.time.plus(50_000);
     let [wrong_result, future] = [wrong_result, future].map(|header| seal(header, body.clone(), proposer));
@@ -181,7 +184,8 @@ fn a_candidate_that_computes_wrong_results_halts_and_accuses_no_peer() {
 #[test]
 fn two_votes_for_one_candidate_with_different_tips_are_no_evidence() {
     let (mut cluster, candidate, others) = start(3, ENGINE_SETTINGS);
-    let (voter, before) = (others[0], cluster.store(candidate).tip());
+    let voter = others[0];
+    let before = cluster.store(candidate).tip();
     write(&mut cluster, candidate, 1);
     let tip = cluster.chain_tip(candidate);
     let mut votes = [before, tip.id()].map(|last| {
@@ -220,7 +224,8 @@ fn a_node_that_cannot_reach_the_leader_catches_up_and_confirms_nothing() {
     cluster.separate(node, &[leader, others[1]]);
     cluster.separate(others[2], &[others[3]]);
     cluster.run(1_000);
-    let (waiting, read) = (cluster.put(node, "waiting", "value"), cluster.read(node));
+    let waiting = cluster.put(node, "waiting", "value");
+    let read = cluster.read(node);
     write(&mut cluster, leader, 20);
     cluster.run(READ_WAIT_MS);
     assert!(cluster.leads(leader) && cluster.replica(node).status().leader.is_none());

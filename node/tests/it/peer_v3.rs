@@ -60,8 +60,10 @@ fn frames() -> Vec<(PeerFrameV3, Vec<u8>)> {
         remembered: Watermark { start: 2, vote: Term(4), accepted: id(7), accepted_in: Term(3) },
         membership: (Height(2), Configuration { voters: [Slot(1), Slot(5)].into(), ..Configuration::default() }),
     };
-    let (origin, responder) = (Slot(1), Slot(5));
-    let (target, after) = (id(9), id(7));
+    let origin = Slot(1);
+    let responder = Slot(5);
+    let target = id(9);
+    let after = id(7);
     let small = [
         (PaxosMessage::HeartbeatRequest { round: 300 }, vec![vec![0, 0xac, 2]]),
         (PaxosMessage::HeartbeatReply(reply), vec![vec![1, 1, 4], encoded(6), vec![2, 1, 7, 0, 5, 1, 0, 1, 0]]),

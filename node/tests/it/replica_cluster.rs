@@ -34,7 +34,8 @@ fn a_single_node_orders_executes_and_answers() {
 #[test]
 fn a_leader_whose_execution_is_behind_lets_the_next_block_grow_but_not_for_ever() {
     let (mut cluster, leader) = Cluster::with_leader(3);
-    let (follower, before) = ((leader + 1) % 3, cluster.tip(leader));
+    let follower = (leader + 1) % 3;
+    let before = cluster.tip(leader);
     cluster.stall_execution(leader);
     let tickets: Vec<_> = (0..20).map(|_| cluster.put(follower, "key", "value")).collect();
     assert_eq!(cluster.tip(leader).since(before), UNEXECUTED_BLOCKS);
@@ -175,7 +176,8 @@ fn a_follower_asks_once_for_all_reads_that_wait_and_again_where_that_gets_lost()
 /// Three nodes, ten blocks, and a follower whose executor stands still: its gate holds blocks back.
 fn with_a_follower_that_does_not_execute() -> (Cluster, usize, usize, usize) {
     let (mut cluster, leader) = Cluster::with_leader(3);
-    let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let slow = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     cluster.stall_execution(slow);
     for n in 0..10 {
         cluster.put(leader, &format!("key {n}"), "value");
@@ -230,7 +232,8 @@ fn a_follower_that_looked_at_more_blocks_than_it_remembers_still_knows_where_its
 #[test]
 fn a_node_that_looked_at_more_blocks_than_it_remembers_is_brought_up_from_where_the_leader_meets_its_chain() {
     let (mut cluster, deposed) = Cluster::with_leader(3);
-    let (next, other) = ((deposed + 1) % 3, (deposed + 2) % 3);
+    let next = (deposed + 1) % 3;
+    let other = (deposed + 2) % 3;
     cluster.put(deposed, "before", "1");
     cluster.run(500);
     cluster.separate(deposed, &[next, other]);
@@ -268,7 +271,8 @@ fn a_late_vote_for_a_block_that_is_not_known_here_neither_counts_nor_speaks_agai
 fn three_opening_blocks() -> (Arc<ChainTip>, Vec<ChainBlock>) {
     let founding = Founding::new(3);
     let genesis = Arc::new(ChainTip::genesis(&founding.genesis.block()).unwrap());
-    let (mut tip, mut blocks) = (Arc::clone(&genesis), Vec::new());
+    let mut tip = Arc::clone(&genesis);
+    let mut blocks = Vec::new();
     for term in 1..=3 {
         let body = votes_of(Vec::new());
         let slot = slot_of(&founding.genesis, &founding.keys[0]);

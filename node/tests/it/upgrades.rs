@@ -170,7 +170,8 @@ fn an_outgoing_node_counts_until_its_removal_is_complete() {
 fn on_a_chain_that_lists_the_system_namespace_an_upgrade_is_an_ordinary_put() {
     let (mut cluster, [leader, follower, other]) = three();
     cluster.ask_to_change(leader, |membership| {
-        let (name, writers) = (system_namespace(), vec![Grant::Everyone]);
+        let name = system_namespace();
+        let writers = vec![Grant::Everyone];
         membership.namespaces.push(NamespaceRights { name, writers });
     });
     cluster.run(500);

@@ -63,7 +63,9 @@ impl Encoding {
             return Self::Standard(UTF_8);
         }
         let zeros = |start, step| head.iter().skip(start).step_by(step).filter(|byte| **byte == 0).count();
-        let (even, odd, units) = (zeros(0, 2), zeros(1, 2), head.len() / 4);
+        let even = zeros(0, 2);
+        let odd = zeros(1, 2);
+        let units = head.len() / 4;
         let dominates = |many: usize, few: usize| many > few.saturating_mul(2) && many > head.len() / 16;
         if zeros(3, 4) == units && zeros(2, 4) > units / 2 && zeros(0, 4) < units {
             Self::Utf32Le

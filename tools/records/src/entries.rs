@@ -74,7 +74,8 @@ impl ImportEntries {
             return Err(InputError::at(line, text).with_hint(format!("fill it in, or pass --skip-lines {line}")));
         }
         if key.len() > MAX_KEY_BYTES {
-            let (field, length) = (quoted(&self.key), key.len());
+            let field = quoted(&self.key);
+            let length = key.len();
             let text = format!("has a field {field} of {length} bytes; a key has at most {MAX_KEY_BYTES}");
             return Err(InputError::at(line, text));
         }

@@ -55,7 +55,8 @@ pub(super) fn find(
     check_ambiguity(sample, row, others, key)?;
     sample.check_rows_above(row, key, findings)?;
     if let Some(other) = samples.iter().find(|other| other.also_splits(sample, row)) {
-        let (used, other) = (delimiter_name(sample.dialect.delimiter), delimiter_name(other.dialect.delimiter));
+        let used = delimiter_name(sample.dialect.delimiter);
+        let other = delimiter_name(other.dialect.delimiter);
         findings.warn(format!(
             "{used} is taken as the delimiter, but {other} also splits the rows evenly; --delimiter chooses"
         ));
@@ -92,8 +93,8 @@ fn check_ambiguity(
 ) -> Result<(), InputError> {
     let key = quoted(key);
     for (other_sample, other) in others {
-        let (first, second) =
-            (delimiter_name(sample.dialect.delimiter), delimiter_name(other_sample.dialect.delimiter));
+        let first = delimiter_name(sample.dialect.delimiter);
+        let second = delimiter_name(other_sample.dialect.delimiter);
         if other.line == row.line && other.cells != row.cells {
             let text = format!("has the field {key} with either {first} or {second} as the delimiter");
             return Err(InputError::at(row.line, text).with_hint("choose one with --delimiter"));
@@ -136,7 +137,9 @@ impl CsvSample {
             padding: if options.keep_whitespace { Padding::None } else { Padding::Around },
         };
         let mut reader = CellReader::new(lines, dialect);
-        let (mut rows, mut error, mut bytes) = (Vec::new(), None, 0_usize);
+        let mut rows = Vec::new();
+        let mut error = None;
+        let mut bytes = 0_usize;
         for _ in 0..SAMPLE_ROWS {
             match reader.next() {
                 Ok(Some(row)) => {
@@ -186,7 +189,8 @@ impl CsvSample {
         // A key name in another letter case may be a value, such as the code `ID`, so titles must be clearer then.
         let is_exact = header.cells.iter().any(|cell| cell.trim() == key);
         let is_title = |row: &Cells| {
-            let (text, is_shorter) = (row.cells.as_slice(), row.filled_count() < header.filled_count());
+            let text = row.cells.as_slice();
+            let is_shorter = row.filled_count() < header.filled_count();
             if is_exact {
                 is_shorter || text.starts_with('#') || (set_apart && row.filled_count() <= 2)
             } else {
@@ -197,7 +201,8 @@ impl CsvSample {
         };
         let line = header.line;
         if let Some(row) = above.iter().find(|row| !is_title(row)) {
-            let (key, names) = (quoted(key), listed(row.cells.iter()));
+            let key = quoted(key);
+            let names = listed(row.cells.iter());
             let text = format!("has no field {key}; it has {names}. Line {line} has it, but may be data");
             let hint = format!("if line {line} is the header, pass --header-line {line}");
             return Err(InputError::at(row.line, text).with_hint(hint));

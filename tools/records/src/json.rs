@@ -19,7 +19,8 @@ type Members = Vec<(String, Range<usize>)>;
 /// Detects the format from the first characters. The file's name only decides for a CSV header that starts with a
 /// bracket, such as `[id],[name]`.
 pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<RecordFormat, InputError> {
-    let (mut sample, mut first_line) = (String::new(), 1);
+    let mut sample = String::new();
+    let mut first_line = 1;
     for _ in 0..MAX_RECORD_BYTES {
         match lines.next_char() {
             Ok(Some((line, character))) if sample.is_empty() => {
@@ -128,7 +129,10 @@ impl JsonRecords {
 
     /// Reads the rest of an object whose opening brace is in `line`.
     fn read_object(&mut self, line: u64, after: JsonPosition) -> Result<Option<Row>, InputError> {
-        let (mut text, mut depth, mut in_string, mut escaped) = ("{".to_owned(), 1_usize, false, false);
+        let mut text = "{".to_owned();
+        let mut depth = 1_usize;
+        let mut in_string = false;
+        let mut escaped = false;
         while depth > 0
             && let Some((_, character)) = self.lines.next_char()?
         {
@@ -232,7 +236,8 @@ fn split_value<T: DeserializeOwned>(text: &str) -> Result<(T, &str), ValueError>
 /// The members of a valid JSON object, each with the byte range of its value in `text`.
 fn members(text: &str) -> Result<Members, ValueError> {
     let offset = |rest: &str| text.len().saturating_sub(rest.len());
-    let (mut members, mut rest) = (Vec::new(), text);
+    let mut members = Vec::new();
+    let mut rest = text;
     while let Some(member) = rest.trim_start().strip_prefix(['{', ','])
         && !member.trim_start().starts_with('}')
     {
@@ -246,7 +251,8 @@ fn members(text: &str) -> Result<Members, ValueError> {
 
 /// Valid JSON without white space between tokens and without needless escapes. Numbers and order are unchanged.
 fn compact(text: &str) -> Result<String, ValueError> {
-    let (mut compact, mut rest) = (String::with_capacity(text.len()), text);
+    let mut compact = String::with_capacity(text.len());
+    let mut rest = text;
     loop {
         let (tokens, string) = rest.split_at(rest.find('"').unwrap_or(rest.len()));
         compact.extend(tokens.split_ascii_whitespace());

@@ -124,12 +124,14 @@ impl Lines {
     }
 
     fn take_line(&mut self) -> Result<Option<Line>, InputError> {
-        let (number, mut text) = (self.number, String::new());
+        let number = self.number;
+        let mut text = String::new();
         loop {
             let rest = self.rest()?;
             let length = rest.bytes().position(|byte| byte == b'\n' || byte == b'\r');
             let part = rest.get(..length.unwrap_or(rest.len())).unwrap_or_default();
-            let (taken, done) = (part.len(), length.is_some() || rest.is_empty());
+            let taken = part.len();
+            let done = length.is_some() || rest.is_empty();
             text.push_str(part);
             self.offset = self.offset.saturating_add(taken);
             if text.len() > MAX_RECORD_BYTES {

@@ -49,11 +49,16 @@ impl ImportReport {
 
     /// Reads all entries. Fails at the first one that could not be sent.
     pub fn run(input: &RecordInput, mut entries: ImportEntries, namespace: &Namespace) -> Result<Self, FileError> {
-        let (mut records, mut first, mut last) = (0_u64, Vec::new(), VecDeque::new());
+        let mut records = 0_u64;
+        let mut first = Vec::new();
+        let mut last = VecDeque::new();
         // A 128-bit hash stands for each key, so that memory does not depend on the length of the keys.
-        let (hasher, mut keys) = (RandomState::new(), HashMap::new());
-        let (mut first_repeat, mut first_rounded) = (None, None);
-        let (mut first_conflict, mut largest) = (None, None::<ImportEntry>);
+        let hasher = RandomState::new();
+        let mut keys = HashMap::new();
+        let mut first_repeat = None;
+        let mut first_rounded = None;
+        let mut first_conflict = None;
+        let mut largest = None::<ImportEntry>;
         let mut first_unshardable = None;
         // A claim repeats the key twice.
         let size = |entry: &ImportEntry| entry.key.len().saturating_mul(3).saturating_add(entry.value.len());
@@ -90,7 +95,8 @@ impl ImportReport {
             return Err(input.error(InputError::whole("holds no records")));
         }
         input.check_unchanged()?;
-        let (mut findings, distinct_keys) = (entries.rows.findings().clone(), keys.len());
+        let mut findings = entries.rows.findings().clone();
+        let distinct_keys = keys.len();
         if let Some(example) = first_repeat {
             let plural = if distinct_keys == 1 { "" } else { "s" };
             findings.warn(format!(

@@ -113,7 +113,8 @@ impl RowHeuristics {
     }
 
     fn check_footer(&mut self, row: &Cells, findings: &mut InputDiagnostics) -> Result<(), InputError> {
-        let (line, filled) = (row.line, row.filled_count());
+        let line = row.line;
+        let filled = row.filled_count();
         let label = row.cells.iter().find(|cell| !is_blank(cell)).unwrap_or_default();
         let key = row.cells.get(self.key_column).unwrap_or_default().trim();
         let has_gaps = filled < self.names.iter().filter(|name| !name.is_empty()).count();
@@ -169,7 +170,8 @@ impl RowHeuristics {
         };
         let lines = || written.split(['\r', '\n']).filter(|line| !is_blank(line));
         let widths = || lines().map(|line| line.split(self.delimiter).count());
-        let (count, width) = (lines().count(), row.cells.len());
+        let count = lines().count();
+        let width = row.cells.len();
         if count < 2 || widths().any(|fields| fields < width) {
             return Ok(());
         }

@@ -90,7 +90,8 @@ impl CsvRecords {
     /// Rows may differ from the header by empty fields at the end, but only if all rows do. In a single row, the
     /// difference may come from an unquoted delimiter that has shifted the values.
     fn check_width(&mut self, row: &Cells) -> Result<(), InputError> {
-        let (width, named) = (row.cells.len(), self.header.cells.len());
+        let width = row.cells.len();
+        let named = self.header.cells.len();
         let needed = self.columns.names.last().map_or(0, |(index, _)| index.saturating_add(1));
         let (expected, source) = match *self.width.get_or_insert((width, row.line)) {
             _ if width < needed || row.span() > named => (named, "the header".to_owned()),
@@ -138,7 +139,8 @@ fn drop_empty_columns(
     let unnamed = columns.iter().filter(|(_, name)| name.is_empty());
     let mut empty: BTreeSet<usize> = unnamed.map(|(index, _)| *index).collect();
     let mut reader = rows_below(open, header)?;
-    let (mut has_unnamed_field, mut is_first_row) = (false, true);
+    let mut has_unnamed_field = false;
+    let mut is_first_row = true;
     while !empty.is_empty()
         && let Some(row) = reader.next()?
     {

@@ -127,7 +127,8 @@ fn uses_only_sharded(
     let Some(used) = used.filter(|_| option(matches, "offline") != Some(true)) else {
         return Ok(false);
     };
-    let (session, timeout) = (Session::open(global, identity)?, global.read_timeout());
+    let session = Session::open(global, identity)?;
+    let timeout = global.read_timeout();
     let sharded = session.run(Rings::read(&session.ledger(global, timeout), timeout))?.namespaces();
     Ok(used.iter().all(|namespace| sharded.contains(namespace)))
 }

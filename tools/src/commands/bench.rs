@@ -315,7 +315,8 @@ impl Bench {
         plan: &mut BenchPlan,
         output: Output,
     ) -> Result<NetworkChanges, CliError> {
-        let (identity, namespace) = (&self.identity, &plan.namespace);
+        let identity = &self.identity;
+        let namespace = &plan.namespace;
         let changes = match self.workload {
             Workload::Payments => assets_namespace::ensure(global, identity, session, namespace, output)?,
             _ if self.senders == 1 => return Ok(NetworkChanges::default()),
@@ -329,7 +330,8 @@ impl Bench {
         if self.workload == Workload::Payments {
             let owners = names.into_iter().map(|name| Name::new(name).map(Owner::Member));
             let owners = owners.collect::<Result<_, _>>()?;
-            let (hot_percent, ids) = (self.hot.unwrap_or(DEFAULT_HOT_PERCENT), self.ids.unwrap_or_default());
+            let hot_percent = self.hot.unwrap_or(DEFAULT_HOT_PERCENT);
+            let ids = self.ids.unwrap_or_default();
             plan.asset = Some(BenchAsset::new(namespace, owners, plan.space.clone(), hot_percent, ids)?);
         }
         Ok(changes)

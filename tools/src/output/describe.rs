@@ -59,7 +59,8 @@ pub(crate) fn in_full(operation: &Operation) -> String {
 /// The namespace and the key of an operation. Text that follows its own bucket, as a sharded namespace stores it, is
 /// split into the two. The bucket is always named, because in another namespace it would be part of the key.
 fn place_and_key(operation: &Operation) -> (String, &[u8]) {
-    let (namespace, key) = (operation.namespace(), operation.key());
+    let namespace = operation.namespace();
+    let key = operation.key();
     let is_text = str::from_utf8(plain_key(key)).is_ok_and(|text| !text.contains(char::is_control));
     match is_text.then(|| Bucket::of_stored(key)).flatten() {
         Some(bucket) => (format!("{namespace}, bucket {bucket}"), plain_key(key)),

@@ -63,7 +63,8 @@ pub(crate) fn guard_text(index: Option<u32>, operations: &[Operation]) -> Option
     let operation = operations.get(usize::try_from(index?).ok()?)?;
     guarded(operations).iter().find_map(|found| {
         let [policy_guard, definition_guard] = guards_of(found)?;
-        let (namespace, asset) = (&found.namespace, found.instruction.asset.quoted());
+        let namespace = &found.namespace;
+        let asset = found.instruction.asset.quoted();
         if *operation == policy_guard {
             return Some(format!("require {namespace} to have the policy `assets`"));
         }
@@ -72,7 +73,8 @@ pub(crate) fn guard_text(index: Option<u32>, operations: &[Operation]) -> Option
             return Some(format!("require {asset} in {namespace} to have the current issuer {issuer}"));
         }
         let definition = found.definition.as_ref().filter(|_| *operation == definition_guard)?;
-        let (issuer, decimals) = (definition.issuer.quoted(), definition.decimals);
+        let issuer = definition.issuer.quoted();
+        let decimals = definition.decimals;
         let cap = definition.cap.map(|cap| format!("a cap of {}", decimals.format(cap.units())));
         Some(format!(
             "require {asset} in {namespace} to have the issuer {issuer}, {} decimal places and {}",
@@ -137,11 +139,14 @@ mod tests {
 
     #[test]
     fn names_in_a_guard_cannot_imitate_the_sentence() {
-        let (cash, name) = (Namespace::new("cash").unwrap(), |text| Name::new(text).unwrap());
-        let (owner, asset) = (Owner::Member(name("bank, 2 decimal places")), name("EUR in cash"));
+        let cash = Namespace::new("cash").unwrap();
+        let name = |text| Name::new(text).unwrap();
+        let owner = Owner::Member(name("bank, 2 decimal places"));
+        let asset = name("EUR in cash");
         let issuer = Account { owner: owner.clone(), label: None };
         let action = AssetAction::Open(issuer.clone());
-        let (decimals, cap) = (0.try_into().unwrap(), None);
+        let decimals = 0.try_into().unwrap();
+        let cap = None;
         let guards = guards(&cash, &asset, &AssetDefinition { issuer, decimals, cap });
         let put = Instruction { asset, action }.to_put(&cash, &InstructionId { owner, id: name("1") });
         let operations: Vec<_> = [put].into_iter().chain(guards.into_iter().flatten()).collect();

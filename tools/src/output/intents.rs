@@ -21,10 +21,13 @@ pub(crate) type LedgerNames<'n> = &'n dyn Fn(NetworkId) -> String;
 /// The id, home and deadline of an intent, and each leg with its ledger, signer and operations. There is no line break
 /// at either end.
 pub(crate) fn intent_lines(intent: &Intent, decision: Option<Decision>, name: LedgerNames<'_>) -> String {
-    let (id, home, deadline) = (intent.id(), name(intent.home), time_text(intent.deadline));
+    let id = intent.id();
+    let home = name(intent.home);
+    let deadline = time_text(intent.deadline);
     let mut text = format!("intent        {id}\nhome          {home}\ndeadline      {deadline}");
     for (number, leg) in (1_u32..).zip(&intent.legs) {
-        let (label, ledger) = (format!("leg {number}"), name(leg.network));
+        let label = format!("leg {number}");
+        let ledger = name(leg.network);
         text += &format!("\n{label:<13} on {ledger}\nsigner        {}", leg.signer);
         text += &instructions::lines(&leg.operations, outcome_of_legs(decision));
         let label = match decision {
@@ -94,7 +97,8 @@ pub(crate) fn step_words(step: &Step, name: LedgerNames<'_>) -> String {
         Step::Finish { .. } if step.applies_legs() => format!("commit intent {id}"),
         Step::Finish { .. } => format!("roll back intent {id}"),
         Step::Move(step) => {
-            let (namespace, peer) = (&step.namespace, name(step.peer));
+            let namespace = &step.namespace;
+            let peer = name(step.peer);
             match step.kind {
                 MoveKind::Freeze => format!("freeze buckets of {namespace} for a move to ledger {peer}"),
                 MoveKind::Ship => format!("move keys of {namespace} to ledger {peer}"),

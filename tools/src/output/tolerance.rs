@@ -46,7 +46,8 @@ impl Tolerance {
     /// to do about it.
     pub(crate) fn warning(&self) -> Option<&'static str> {
         let has_quorum = |set: &Vec<usize>| set.first() >= Some(&majority(set.iter().sum()));
-        let (is_bft, [(voters, organisations), ..]) = (self.rule == QuorumRule::Byzantine, self.rows());
+        let is_bft = self.rule == QuorumRule::Byzantine;
+        let [(voters, organisations), ..] = self.rows();
         if is_bft && voters == 0 {
             Some("with fewer than four voters, the network tolerates no dishonest one; add voters")
         } else if self.organisations < 2 {
@@ -65,7 +66,8 @@ impl Tolerance {
         if self.rule != QuorumRule::Byzantine || self.sets == after.sets {
             return Vec::new();
         }
-        let ([(old, _), ..], [(new, _), ..]) = (self.rows(), after.rows());
+        let [(old, _), ..] = self.rows();
+        let [(new, _), ..] = after.rows();
         let lowered =
             (new < old).then(|| format!("the number of voters that may be dishonest falls from {old} to {new}"));
         lowered.into_iter().chain(after.warning().map(str::to_owned)).collect()

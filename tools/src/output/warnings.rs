@@ -40,7 +40,8 @@ impl Warnings {
 
     /// `json` with the held warnings that its own list lacks, if it is an object.
     pub(super) fn add_to<'a>(&self, json: &'a Value) -> Cow<'a, Value> {
-        let (own, mut json) = (listed(json), Cow::Borrowed(json));
+        let own = listed(json);
+        let mut json = Cow::Borrowed(json);
         for warning in self.held.iter().filter(|warning| !own.contains(warning.as_str())) {
             if let Value::Object(fields) = json.to_mut()
                 && let Value::Array(list) = fields.entry(FIELD).or_insert(Value::Array(Vec::new()))

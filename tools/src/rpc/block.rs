@@ -24,7 +24,8 @@ fn statuses<'a>(
     recorded: &RecordedBlock,
     origins: &'a [TransactionOrigin],
 ) -> impl Iterator<Item = (TransactionStatus, &'a TransactionOrigin)> {
-    let (height, block) = (recorded.height(), recorded.block().hash());
+    let height = recorded.height();
+    let block = recorded.block().hash();
     let statuses = recorded.transactions().map(move |(position, transaction, outcome)| TransactionStatus {
         id: transaction.id(),
         version: Version { height, position },
@@ -68,8 +69,10 @@ pub(crate) fn header_text(block: &Block) -> String {
 /// An indented line for each transaction. Each starts with a line break.
 pub(crate) fn transaction_lines(recorded: &RecordedBlock, origins: &[TransactionOrigin]) -> String {
     let line = |(status, origin): (TransactionStatus, &TransactionOrigin)| {
-        let (position, outcome) = (status.version.position, outcome_text(status.outcome));
-        let (sender, summary) = (origin.sender_text(), origin.summary(status.outcome));
+        let position = status.version.position;
+        let outcome = outcome_text(status.outcome);
+        let sender = origin.sender_text();
+        let summary = origin.summary(status.outcome);
         format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", status.id)
     };
     statuses(recorded, origins).map(line).collect()
@@ -77,7 +80,8 @@ pub(crate) fn transaction_lines(recorded: &RecordedBlock, origins: &[Transaction
 
 /// One line, for `watch`. If there are `origins`, a fifth column describes the first few.
 pub(crate) fn block_line(recorded: &RecordedBlock, origins: &[TransactionOrigin]) -> String {
-    let (header, outcomes) = (recorded.block().header(), recorded.outcomes());
+    let header = recorded.block().header();
+    let outcomes = recorded.outcomes();
     let count = outcomes.len();
     let failed = outcomes.iter().filter(|outcome| **outcome != Outcome::Applied).count();
     let contents = match header.kind {
@@ -86,7 +90,8 @@ pub(crate) fn block_line(recorded: &RecordedBlock, origins: &[TransactionOrigin]
         BlockKind::Opening => format!("node {} leads term {}", header.proposer, header.term),
         BlockKind::Membership => "membership".to_owned(),
     };
-    let (time, hash) = (time_text(header.time), recorded.block().hash());
+    let time = time_text(header.time);
+    let hash = recorded.block().hash();
     let line = format!("{}\t{time}\t{hash}\t{contents}", header.height);
     let transactions: Vec<_> = statuses(recorded, origins).collect();
     if transactions.is_empty() {

@@ -63,7 +63,8 @@ pub(crate) async fn request_certified(
     timeout: Duration,
     subject: &str,
 ) -> Result<ResponseBody, CliError> {
-    let (mut backoff, mut needs_state) = (Backoff::new(timeout), matches!(request, RequestBody::ProveState { .. }));
+    let mut backoff = Backoff::new(timeout);
+    let mut needs_state = matches!(request, RequestBody::ProveState { .. });
     loop {
         // The last attempt needs time too, or its error would blame the connection.
         let reader = session.client.reader(backoff.remaining().max(timeout.min(REFRESH_TIMEOUT)));
@@ -192,7 +193,8 @@ fn describe_error(error: &StateProofError) -> String {
 
 /// The line that says against which genesis a receipt or a proof of `shard` verifies. It starts with a line break.
 pub(crate) fn shard_line(shard: &Ledger) -> String {
-    let (name, network) = (&shard.name, shard.network());
+    let name = &shard.name;
+    let network = shard.network();
     format!("\nshard         {name}; verify against its genesis, of network {network}")
 }
 

@@ -18,7 +18,8 @@ use crate::session::Session;
 /// Every change since the genesis, oldest first. A completed membership change is listed once. This reads only what
 /// pruning keeps: membership blocks, headers, and the records of upgrades and requests.
 pub(crate) async fn read_history(session: &Session) -> Result<Vec<Change>, CliError> {
-    let (reader, mut records) = (session.reader(), Vec::new());
+    let reader = session.reader();
+    let mut records = Vec::new();
     for prefix in ["level/", REQUEST_PREFIX] {
         records.extend(system_records(&session.client, prefix, reader.timeout()).await?);
     }
@@ -39,8 +40,8 @@ pub(crate) async fn read_history(session: &Session) -> Result<Vec<Change>, CliEr
         }
     }
     for record in records {
-        let (height, position) =
-            (record.version.height, usize::try_from(record.version.position).unwrap_or(usize::MAX));
+        let height = record.version.height;
+        let position = usize::try_from(record.version.position).unwrap_or(usize::MAX);
         let (header, id) = match reader.block(height).await {
             Ok(kept) => {
                 (kept.block().header().clone(), kept.block().transactions().get(position).map(SignedTransaction::id))
@@ -85,7 +86,8 @@ pub(crate) fn change_lines(change: &Change) -> String {
     text.extend(change.lines.iter().map(|line| format!("\n  {line}")));
     text.extend(change.request.map(|hash| format!("\nrequest      {hash}")));
     for approver in &change.approvers {
-        let (name, key) = (&approver.organisation, approver.administrator);
+        let name = &approver.organisation;
+        let key = approver.administrator;
         text += &format!("\napproved by  {name}, with the administrator's key {key}");
     }
     text

@@ -56,7 +56,8 @@ pub(crate) async fn probe<T>(
         // This comes last, because a node that does not know the request closes the connection.
         _ => client.node_links(slot, timeout).await.ok(),
     };
-    let (status, extra) = (status.ok(), extra.ok());
+    let status = status.ok();
+    let extra = extra.ok();
     Ok(Probe { status, links, extra })
 }
 
@@ -273,7 +274,8 @@ pub(crate) mod tests {
             text(|low, _| low == 1),
             format!("\nlinks: 1953 of 2016 cut\n  {}: linked only to n1", names(2, 64))
         );
-        let (left, right) = (names(1, 32), names(33, 64));
+        let left = names(1, 32);
+        let right = names(33, 64);
         assert_eq!(
             text(|low, high| (low > 32) == (high > 32)),
             format!("\nlinks: 1024 of 2016 cut\n  {left}: cut off from {right}\n  {right}: cut off from {left}")

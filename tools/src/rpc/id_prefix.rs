@@ -45,7 +45,8 @@ pub(crate) async fn complete(ledgers: &Ledgers, short: &ShortId, output: Output)
         return Ok(id);
     }
     let rings = Rings::read(ledgers.first(), ledgers.first().timeout).await?;
-    let (mut networks, first) = (rings.networks(), ledgers.first().network());
+    let mut networks = rings.networks();
+    let first = ledgers.first().network();
     networks.insert(first);
     let searches = networks.iter().map(async |&network| {
         let ledger = ledgers.get(network).await?;

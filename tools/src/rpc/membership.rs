@@ -124,6 +124,7 @@ impl FetchedMembership {
 
 /// Reads all records of the system namespace whose keys start with `prefix`.
 pub(crate) async fn system_records(client: &Client, prefix: &str, timeout: Duration) -> Result<Vec<Entry>, CliError> {
-    let (system, all) = (system_namespace(), ReadOptions::default());
+    let system = system_namespace();
+    let all = ReadOptions::default();
     Ok(client.scan(&system, prefix.as_bytes(), &all, timeout).await?.items)
 }

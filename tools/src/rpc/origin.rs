@@ -78,7 +78,8 @@ impl TransactionOrigin {
 
     /// Like [`Self::operations`]. For the step that commits an intent, only those of its legs on this ledger.
     fn user_operations(&self) -> Cow<'_, [Operation]> {
-        let (operations, step) = (self.operations(), self.step().filter(Step::applies_legs));
+        let operations = self.operations();
+        let step = self.step().filter(Step::applies_legs);
         let Some(intent) = step.as_ref().and_then(Step::intent) else {
             return operations;
         };
@@ -132,7 +133,8 @@ impl TransactionOrigin {
         let Some(origin) = origin else {
             return "-\t-\t-".to_owned();
         };
-        let (time, sender) = (time_text(origin.time), origin.sender_text());
+        let time = time_text(origin.time);
+        let sender = origin.sender_text();
         format!("{time}\t{sender}\t{}", origin.summary(Outcome::Applied))
     }
 
@@ -153,7 +155,8 @@ impl TransactionOrigin {
     /// from the block are null.
     pub(crate) fn transaction_json(origin: Option<&Self>, status: &TransactionStatus) -> Value {
         let listed = origin.map(Self::operations);
-        let (operations, listed) = (listed.as_deref().map(operations_json), listed.unwrap_or_default());
+        let operations = listed.as_deref().map(operations_json);
+        let listed = listed.unwrap_or_default();
         let memo = origin.map(|origin| bytes_json(&origin.transaction.body().memo));
         let json = with_fields(status_json(status), Self::fields(origin));
         let json = instructions::add_to(json, &listed, Some(status.outcome), None);

@@ -37,7 +37,8 @@ impl RemoteAccess {
 
     /// A reader for that node alone. It connects with the first request.
     pub(crate) fn reader(&self, endpoint: Endpoint, genesis: Option<&Block>) -> Result<Reader, CliError> {
-        let (slot, key) = (endpoint.slot, self.key.clone());
+        let slot = endpoint.slot;
+        let key = self.key.clone();
         // A node given as KEY@HOST:PORT has no slot and must present that key. A node from the genesis may have rotated
         // its key.
         let client = match genesis.filter(|_| slot != Slot::ZERO) {

@@ -17,7 +17,8 @@ pub(crate) const MEMBERSHIP_FILE: &str = "membership.block";
 
 /// The recorded membership of the network in `dir`, or else that of the genesis.
 pub(crate) fn read_membership(dir: &Path, genesis: &Genesis) -> Result<FetchedMembership, CliError> {
-    let (path, mut bytes) = (dir.join(MEMBERSHIP_FILE), Vec::new());
+    let path = dir.join(MEMBERSHIP_FILE);
+    let mut bytes = Vec::new();
     match File::open(&path).and_then(|file| file.take(MAX_BLOCK_BYTES as u64).read_to_end(&mut bytes)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(CliError::file(&path, "read", &error)),
         _ => {}
@@ -42,7 +43,8 @@ pub(crate) fn node_dirs(dir: &Path) -> Vec<(PathBuf, NodeFile)> {
 /// The directories of the nodes in the recorded membership of the network in `dir`.
 pub(crate) fn current_node_dirs(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
     let genesis = read_genesis(&dir.join(GENESIS_FILE))?;
-    let (current, found) = (read_membership(dir, &genesis)?, node_dirs(dir));
+    let current = read_membership(dir, &genesis)?;
+    let found = node_dirs(dir);
     let founders = &genesis.membership().nodes;
     let dirs = current.membership.nodes.iter().filter_map(|node| {
         if founders.iter().any(|it| it.incarnation == node.incarnation) {

@@ -15,7 +15,8 @@ use crate::rpc::membership::previous_height;
 
 /// Returns the recoveries up to `recorded`, oldest first, by following the membership blocks backwards.
 pub(crate) async fn up_to(reader: &Reader, recorded: &RecordedBlock) -> Result<Vec<RecoverySummary>, CliError> {
-    let (mut recoveries, mut next) = (Vec::new(), Some(recorded.block().header().membership));
+    let mut recoveries = Vec::new();
+    let mut next = Some(recorded.block().header().membership);
     while let Some(height) = next {
         let membership = match reader.block(height).await {
             Err(ReadError::NotExecuted { .. }) => break,

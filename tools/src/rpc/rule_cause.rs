@@ -35,7 +35,9 @@ pub(crate) async fn with_cause(client: &Client, id: TransactionId, rule: Option<
 /// Like [`Ledger::refusing_rule`], with the rule's error if it had one.
 pub(crate) async fn of_intent(ledger: &Ledger, id: IntentId) -> Option<RuleRefusal> {
     let rule = ledger.refusing_rule(id).await?;
-    let (system, key, all) = (system_namespace(), StatusRecord::key(id), ReadOptions::default());
+    let system = system_namespace();
+    let key = StatusRecord::key(id);
+    let all = ReadOptions::default();
     match ledger.client.history(&system, &key, &all, TIMEOUT).await {
         Ok(steps) if let Some(first) = steps.items.first().map(|step| step.id) => {
             with_cause(&ledger.client, first, Some(rule)).await

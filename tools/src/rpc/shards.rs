@@ -84,7 +84,9 @@ pub(crate) async fn find_shards(
     consistency: Consistency,
     timeout: Duration,
 ) -> Result<Option<Shards>, CliError> {
-    let (first, system, key) = (ledgers.first(), system_namespace(), Ring::key(namespace));
+    let first = ledgers.first();
+    let system = system_namespace();
+    let key = Ring::key(namespace);
     let (entry, _) = first.client.reader(timeout).get_at(&system, &key, None, consistency).await?;
     let ring = entry.and_then(|entry| decode_ring(&entry, first));
     Ok(ring.map(|ring| Shards::new(ledgers.clone(), namespace.clone(), ring)))
@@ -135,7 +137,8 @@ impl Rings {
         consistency: Consistency,
         timeout: Duration,
     ) -> Result<Self, CliError> {
-        let (system, mut options) = (system_namespace(), ReadOptions::default());
+        let system = system_namespace();
+        let mut options = ReadOptions::default();
         (options.limit, options.consistency) = (MAX_RINGS, consistency);
         let listing = ledger.client.scan(&system, RING_PREFIX.as_bytes(), &options, timeout);
         let decode = |entry: &Entry| Some((Ring::namespace_of(&entry.key)?, decode_ring(entry, ledger)?));
@@ -172,7 +175,8 @@ impl Rings {
         (id, expires_at): (TransactionId, Option<TimeMs>),
         output: Output,
     ) -> Result<Option<(Ledger, Lookup)>, CliError> {
-        let (mut lookups, first) = (JoinSet::new(), ledgers.first().network());
+        let mut lookups = JoinSet::new();
+        let first = ledgers.first().network();
         for network in self.networks().into_iter().filter(|network| *network != first) {
             let ledgers = ledgers.clone();
             let lookup = async move {
@@ -184,7 +188,8 @@ impl Rings {
             };
             lookups.spawn(async move { (network, lookup.await) });
         }
-        let (mut possible, mut failure) = (None, None);
+        let mut possible = None;
+        let mut failure = None;
         while let Some(joined) = lookups.join_next().await {
             match joined.map_err(|error| CliError::general("internal", error))? {
                 (_, Ok(found @ (_, Lookup::Executed(_)))) => return Ok(Some(found)),

@@ -91,7 +91,8 @@ pub(crate) fn final_rejection(error: SendError) -> Result<Rejection, CliError> {
 
 /// The hint names the transaction, because a dishonest node can pass on one that it claims to have refused.
 fn refused_error(transaction: &SignedTransaction, cause: Unavailable) -> CliError {
-    let (id, expires_at) = (transaction.id(), transaction.body().expires_at);
+    let id = transaction.id();
+    let expires_at = transaction.body().expires_at;
     CliError::from(cause).hint(format!(
         "try again later; if you do not trust the nodes, first check with: quipu tx show {id} --expires-at {expires_at}"
     ))

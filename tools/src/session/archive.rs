@@ -50,7 +50,8 @@ impl<'a> ArchiveAccess<'a> {
             Location::Ring { peers } => peers,
             other => return Ok(other.connect(|| self.s3.settings())?),
         };
-        let (output, named) = (self.ring.output, Mutex::new(BTreeSet::new()));
+        let output = self.ring.output;
+        let named = Mutex::new(BTreeSet::new());
         let warn = move |damage: &Damage| {
             if named.lock().is_ok_and(|mut named| named.insert(damage.peer.clone())) {
                 let Damage { peer, segment, reason, .. } = damage;

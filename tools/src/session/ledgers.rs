@@ -44,7 +44,8 @@ fn read_named_path(text: &str) -> Result<(String, PathBuf), &'static str> {
 
 impl From<IdentityArgs> for LedgerArgs {
     fn from(identity: IdentityArgs) -> Self {
-        let (others, keys) = (Vec::new(), Vec::new());
+        let others = Vec::new();
+        let keys = Vec::new();
         Self { others, keys, identity }
     }
 }
@@ -228,7 +229,8 @@ impl From<RulesError> for CliError {
 
 impl From<LinkedError> for CliError {
     fn from(error: LinkedError) -> Self {
-        let (message, detail) = (error.to_string(), error.detail());
+        let message = error.to_string();
+        let detail = error.detail();
         let rule = error.rule().cloned();
         let with = |exit, code: &'static str, hint: &str| {
             Self::new(exit, code, &message).hint(hint).detail(detail).rule(rule.as_ref())
@@ -336,7 +338,8 @@ mod tests {
 
     #[test]
     fn a_write_or_an_intent_that_a_rule_refuses_is_rejected_with_that_rule() {
-        let (hash, reason) = (Hash::from_bytes([7; 32]), Detail::RuleFailed.reason(0));
+        let hash = Hash::from_bytes([7; 32]);
+        let reason = Detail::RuleFailed.reason(0);
         let text = DetailText::parse("rule_failed limit default").unwrap();
         let rule = Box::new(RuleRefusal::named_by(text, Outcome::Failed(reason), &[]).unwrap());
         let write = WriteError::RuleFailed { id: TransactionId(hash), reason, rule: rule.clone() };

@@ -92,7 +92,8 @@ impl Connection {
         let line = self.line()?;
         let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| io::Error::other(format!("invalid status line {line:?}")))?;
-        let (mut headers, body) = (Vec::new(), Vec::new());
+        let mut headers = Vec::new();
+        let body = Vec::new();
         while let Some((name, value)) = self.line()?.split_once(':') {
             headers.push((name.to_owned(), value.trim().to_owned()));
         }
@@ -128,7 +129,8 @@ impl Connection {
 
     /// Reads the next server-sent event. The error at the end of the stream is [`ErrorKind::UnexpectedEof`].
     pub fn event(&mut self) -> io::Result<Event> {
-        let (mut event, started) = (Event::default(), Instant::now());
+        let mut event = Event::default();
+        let started = Instant::now();
         // Keep-alive comments would otherwise prolong the wait for ever.
         while started.elapsed() < TIMEOUT {
             let line = self.event_line()?;

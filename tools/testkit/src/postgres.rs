@@ -80,7 +80,8 @@ impl PostgresServer {
         let process = Process::try_spawn(command, &cluster.dir.join("log"))?;
         let server = Self { cluster, process, port };
         server.wait_until_ready();
-        let (user, password) = (Self::PASSWORD_USER, Self::PASSWORD);
+        let user = Self::PASSWORD_USER;
+        let password = Self::PASSWORD;
         let users = format!("CREATE USER quipu; CREATE USER {user} PASSWORD '{password}' IN ROLE quipu");
         let mut psql = server.psql();
         psql.args(["-U", "postgres", "-d", "postgres", "-c", &users]);

@@ -92,7 +92,8 @@ impl Process {
     /// The whole log, including what earlier processes wrote to the same file.
     #[must_use]
     pub fn log(&self) -> String {
-        let (mut file, mut bytes) = (lock(&self.log), Vec::new());
+        let mut file = lock(&self.log);
+        let mut bytes = Vec::new();
         must("read a log", file.rewind().and_then(|()| file.read_to_end(&mut bytes)));
         String::from_utf8_lossy(&bytes).into_owned()
     }
@@ -158,7 +159,8 @@ impl Process {
     pub fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
         wait_until(what, || {
             // In this order, because the process may bring the condition about and then exit.
-            let (status, holds) = (self.exit_status(), condition());
+            let status = self.exit_status();
+            let holds = condition();
             if let Some(status) = status.filter(|_| !holds) {
                 panic!("{}: ended with {status} before {what}", self.log_path.display());
             }

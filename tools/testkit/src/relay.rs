@@ -31,7 +31,8 @@ impl Relay {
 
     fn start_with(target: u16, bytes: usize, delay: Duration) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let (port, budget) = (listener.local_addr()?.port(), Arc::new(AtomicUsize::new(bytes)));
+        let port = listener.local_addr()?.port();
+        let budget = Arc::new(AtomicUsize::new(bytes));
         let shared = Arc::clone(&budget);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {

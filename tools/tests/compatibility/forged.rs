@@ -22,7 +22,8 @@ fn forge(fixture: &Fixture, height: Height, dir: &str) {
     let genesis = blocks.next().unwrap();
     let network = genesis.header().network;
     let store = Store::create(&fixture.path(dir), network, &genesis, Incarnation::default()).unwrap();
-    let (mut executor, mut tip) = (Executor::open(&store).unwrap(), ChainTip::genesis(&genesis).unwrap());
+    let mut executor = Executor::open(&store).unwrap();
+    let mut tip = ChainTip::genesis(&genesis).unwrap();
     let append = |block: &Block| store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
     let mut forged = executor.executed();
     for block in blocks.take_while(|block| block.header().height <= height) {
@@ -57,8 +58,10 @@ fn both_programs_name_the_transaction_in_a_store_and_in_its_export(fixture: &Fix
     let refusals = refusals.as_array().unwrap();
     assert_eq!(refusals.len(), 5);
     for refusal in quipu_testkit::sample(refusals, 5) {
-        let (id, detail) = (text(&refusal["id"]), text(&refusal["detail"]));
-        let (store, export) = (format!("{id}.store"), format!("{id}.export"));
+        let id = text(&refusal["id"]);
+        let detail = text(&refusal["detail"]);
+        let store = format!("{id}.store");
+        let export = format!("{id}.export");
         forge(fixture, Height(number(&refusal["height"])), &store);
         fixture.ok(&format!("export {store} --out {export}"));
         let verify = |copy: &String| fixture.run(&format!("verify {copy} --genesis genesis.toml")).expect(3).out;

@@ -30,7 +30,8 @@ fn node_continues(fixture: &Fixture) {
     let cluster = Cluster::start(fixture, "stopped");
     fixture.replay("content");
 
-    let (hold, held) = (name("open"), payment("alice", "bob", 500));
+    let hold = name("open");
+    let held = payment("alice", "bob", 500);
     instruct(0, "bob", "last", AssetAction::Post { hold, payment: held });
     let pay = |payer, payee, cents| AssetAction::Transfer(payment(payer, payee, cents));
     assert_eq!(instruct(6, "alice", "invoice-17", pay("alice", "bob", 1))["detail"], "id_used");

@@ -38,13 +38,16 @@ pub(crate) fn network_id(dir: &Path) -> NetworkId {
 /// Signs an instruction with `MEMBER.key` in `dir`, and returns the command line that submits it.
 pub(crate) fn submit_command(dir: &Path, member: &str, id: &str, action: AssetAction) -> String {
     let key = key_file::read(&dir.join(format!("{member}.key")), None).unwrap();
-    let (network, cash, asset) = (network_id(dir), Namespace::new("cash").unwrap(), name("EUR"));
+    let network = network_id(dir);
+    let cash = Namespace::new("cash").unwrap();
+    let asset = name("EUR");
     let guards = asset::guards(&cash, &asset, &euro()).unwrap();
     let id = InstructionId { owner: account(member).owner, id: name(id) };
     let put = Instruction { asset, action }.to_put(&cash, &id);
     let operations = [put].into_iter().chain(guards).collect();
     let signed = signed_by(&key, network, clock::wall().plus(120_000), operations);
-    let (file, bytes) = (format!("{}.signed", signed.id()), signed.bytes());
+    let file = format!("{}.signed", signed.id());
+    let bytes = signed.bytes();
     let lines = format!("quipu-transactions 1 {network}\n{} {}\n", bytes.len(), hex::encode(bytes));
     fs::write(dir.join(&file), lines).unwrap();
     format!("tx submit {file}")

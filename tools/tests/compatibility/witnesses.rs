@@ -117,7 +117,8 @@ fn rust_and_python_agree_on_the_vectors_and_on_edits_of_them() {
 
 /// The released fixture, with good and bad policies and cosignatures beside its files.
 fn witnessed_fixture() -> Fixture {
-    let (fixture, vectors) = (fixture::cee339a_format_2(), vectors());
+    let fixture = fixture::cee339a_format_2();
+    let vectors = vectors();
     let policy = text(&vectors["policy"]);
     for (name, bytes) in [
         ("applied.receipt.cosignatures", cosignatures(&vectors, "k entries")),
@@ -137,7 +138,8 @@ fn witnessed_fixture() -> Fixture {
 
 #[test]
 fn both_programs_check_the_cosignatures_of_a_released_receipt_and_export() {
-    let (fixture, has_python) = (witnessed_fixture(), python_is_there());
+    let fixture = witnessed_fixture();
+    let has_python = python_is_there();
     for (line, code, message) in [
         ("applied.receipt --witnesses w.toml", 0, "block 3 by 3 of 4 witnesses"),
         ("applied.receipt --witnesses w.toml --cosignatures few", 3, "w3, w4"),

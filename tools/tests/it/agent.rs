@@ -100,7 +100,8 @@ fn rotated_and_revoked_keys_are_refused(net: &AgentNetwork) {
 }
 
 fn a_witness_is_fed(net: &AgentNetwork) {
-    let (dir, address) = (net.network.dir(), daemon::free_address());
+    let dir = net.network.dir();
+    let address = daemon::free_address();
     let witness = "witness --dir witness --genesis genesis.toml";
     daemon::daemon(dir, &words(&format!("{witness} --init"))).expect(0);
     let serve = daemon::node_command(dir, &words(&format!("{witness} --listen {address} --feeder ann.pub")));

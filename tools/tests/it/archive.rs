@@ -256,8 +256,10 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     network.copy("long", "no-manifest");
     fs::remove_file(network.path("no-manifest").join(MANIFEST)).unwrap();
     let other = Network::up(1);
-    let (other_node, other_genesis) = (other.path("node1"), other.path("genesis.toml"));
-    let (other_node, other_genesis) = (other_node.display(), other_genesis.display());
+    let other_node = other.path("node1");
+    let other_genesis = other.path("genesis.toml");
+    let other_node = other_node.display();
+    let other_genesis = other_genesis.display();
     let unreachable = format!("{}@{}", text(&listed(&other.run("node list").json())[0]["key"]), free_address());
 
     for (arguments, exit, code) in [

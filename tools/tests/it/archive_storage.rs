@@ -77,7 +77,8 @@ mod full_tier {
             _ if head.starts_with("GET /?") => Some(ScriptedServer::answer(200, "", "<ListBucketResult/>")),
             _ => Some(ScriptedServer::answer(404, "", "<Code>NoSuchKey</Code>")),
         });
-        let (server, mut site) = (server.unwrap(), Site::of(&["a"]));
+        let server = server.unwrap();
+        let mut site = Site::of(&["a"]);
         let endpoint = server.endpoint.replace("127.0.0.1", "s3.localhost");
         site.variables = surroundings(site.dir());
         replace_file(&site.path("hosts"), "ledger.s3.localhost 0 127.0.0.1\n");

@@ -88,7 +88,8 @@ impl Bank {
 fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
     let bank = Bank::open();
     let pay = "asset transfer 12.50 --from alice --to bob --id =1+1 EUR! --key alice.key";
-    let (first, again) = (bank.ok(pay), bank.ok(pay));
+    let first = bank.ok(pay);
+    let again = bank.ok(pay);
     assert_eq!((&first["already"], &again["already"]), (&json!(false), &json!(true)));
     assert_eq!(first["id"], again["id"]);
     bank.refuses(&pay.replace("12.50", "13"), "id_used", "payment of 12.50 EUR");

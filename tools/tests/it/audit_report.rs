@@ -111,7 +111,8 @@ fn each_refusal_by_a_rule_names_that_rule() {
 fn a_page_replaces_no_input_and_an_earlier_success_never_survives() {
     let mut chain = ledger(0).chain;
     chain.send([(ALICE, put("default", "not", "certified"))]);
-    let (folder, other) = (exported(&chain), ledger(1).chain);
+    let folder = exported(&chain);
+    let other = ledger(1).chain;
     folder.write("half", &chain.export()[..2000]);
     folder.write("other.toml", &other.genesis_file);
     let success = report(&folder, "chain", 0, &[PASSED, "only one node has signed 1 of"]);
@@ -187,7 +188,8 @@ fn blocks_have_the_words_of_their_request_even_after_pruning() {
         assert_eq!(listed.column("kind"), ["genesis", "upgrade", "request", "final"]);
         assert_eq!(json!([1, 2, 3].map(|index| &listed[index]["changes"][0])), requested);
     }
-    let (shown, line) = (network.run_text(&format!("block show {last}")).expect(0).out, text(&requested[2]));
+    let shown = network.run_text(&format!("block show {last}")).expect(0).out;
+    let line = text(&requested[2]);
     assert_has(&shown, &format!("membership change takes effect\n  {line}\n"));
     assert_has(&shown, &format!("approved by  development, with the administrator's key {key}"));
     network.down();
@@ -264,7 +266,8 @@ mod full_tier {
         }
         assert_eq!([set_rules("audit", [checked]), link].map(|action| ledger.approve(action)), [Ok(()); 2]);
         ledger.chain.recover();
-        let (folder, source) = (exported(&ledger.chain), hostile("source"));
+        let folder = exported(&ledger.chain);
+        let source = hostile("source");
         let mut blocks = ledger.chain.blocks;
         for (page, exit) in [("passed.html", 0), ("failed.html", 3)] {
             folder.write(&source, fixture::export(&blocks));

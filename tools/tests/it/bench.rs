@@ -56,7 +56,9 @@ impl Network {
         // The benchmark now measures the machine for two seconds.
         let pid = Pid::from_child(&bench);
         let (id, action) = interfere(asset);
-        let (owner, id, asset) = (client(), Name::new(id).unwrap(), Name::new(asset).unwrap());
+        let owner = client();
+        let id = Name::new(id).unwrap();
+        let asset = Name::new(asset).unwrap();
         let key = hex::encode(codec::encode(&InstructionId { owner, id }));
         let value = hex::encode(codec::encode(&Instruction { asset, action }));
         kill_process(pid, Signal::STOP).unwrap();
@@ -65,7 +67,8 @@ impl Network {
         let err = notes.collect::<Vec<_>>().join("\n");
         let output = bench.wait_with_output().unwrap();
         put.expect(0);
-        let (code, out) = (output.status.code(), String::from_utf8(output.stdout).unwrap());
+        let code = output.status.code();
+        let out = String::from_utf8(output.stdout).unwrap();
         CommandOutput { code, out, err }
     }
 }
@@ -113,7 +116,8 @@ fn each_workload_counts_what_the_ledger_has() {
 
     // Four accounts and 16 clients: some come too late, and each of them is counted as failed.
     let transfer = network.bench("--workload transfer --transactions 400 --clients 16 --key-count 4 --value-bytes 30");
-    let (committed, failed) = (number(&transfer["committed"]), number(&transfer["failed"]));
+    let committed = number(&transfer["committed"]);
+    let failed = number(&transfer["failed"]);
     assert_eq!(committed + failed, 400, "{transfer}");
     assert!(committed > 0 && failed > 0, "{transfer}");
     assert_eq!(transfer["failed_by_reason"]["requirement_failed"], failed.to_string().as_str());

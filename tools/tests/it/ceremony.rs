@@ -13,7 +13,8 @@ fn organisation(dir: &Path, name: &str, port: u16) -> std::path::PathBuf {
     quipu(&home, &["key", "generate", "clerk.key"]).expect(0);
     let init = format!("init --dir node --name node-{name} --address 127.0.0.1:{port}");
     daemon(&home, &words(&init)).expect(0);
-    let (member, out) = (format!("clerk-{name}=clerk.key:writer"), format!("{name}.toml"));
+    let member = format!("clerk-{name}=clerk.key:writer");
+    let out = format!("{name}.toml");
     let options = format!("--administrator admin.key --member {member} --node node/node.pub.toml --out {out}");
     quipu(&home, &words(&format!("genesis organisation {name} {options}"))).expect(0);
     home.join(out)

@@ -117,7 +117,8 @@ fn collect(sections: &mut Vec<Section>, program: &Path, name: &str, page: &str, 
     command.args(name.split(' ').skip(1)).arg("--help").env_clear().env("COLUMNS", "100");
     let mut help = parse(&said(&mut command).expect(0).out);
     help.options.retain(|option| !global.iter().any(|(name, _)| *name == option.0));
-    let (groups, global) = (help.groups.clone(), if name.contains(' ') { global } else { &help.options }.to_vec());
+    let groups = help.groups.clone();
+    let global = if name.contains(' ') { global } else { &help.options }.to_vec();
     sections.push(Section { page: page.to_owned(), name: name.to_owned(), help });
     for (heading, commands) in &groups {
         let page = if name == "quipu" { heading } else { page };
@@ -182,7 +183,8 @@ fn reference() -> BTreeMap<PathBuf, String> {
     collect(&mut sections, Path::new(env!("CARGO_BIN_EXE_quipu")), "quipu", "", &[]);
     collect(&mut sections, &node_program(), "quipu-node", "Node commands", &[]);
     let path = |title: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(file(title));
-    let (shared, mut pages) = (shared_options(&sections), BTreeMap::from([(path(""), INTRODUCTION.to_owned())]));
+    let shared = shared_options(&sections);
+    let mut pages = BTreeMap::from([(path(""), INTRODUCTION.to_owned())]);
     for section in &sections {
         let opening =
             format!("# {}\n\nThis page is part of the generated [command-line reference](cli.md).\n", section.page);

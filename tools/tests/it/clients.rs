@@ -79,7 +79,8 @@ const FORGE_RECORDS: &str = "
 /// The languages share one network, and each has its own assets and keys.
 #[test]
 fn every_client_and_example_works_with_policies_and_assets() {
-    let (python, node_js) = (python_is_there(), node_js_is_there(TYPESCRIPT));
+    let python = python_is_there();
+    let node_js = node_js_is_there(TYPESCRIPT);
     let network = run::network::Network::up(1);
     let project = Project::new(&network);
     project.run(&set_up_commands().join("\n"));

@@ -43,7 +43,8 @@ fn a_processor_without_pclmulqdq_verifies_a_store() {
     let network = Network::up(1);
     network.quipu(&["tx", "put", "key", &"value".repeat(1000)]).expect(0);
     network.ok("network down");
-    let (node, genesis) = (network.path("node1"), network.path("genesis.toml"));
+    let node = network.path("node1");
+    let genesis = network.path("genesis.toml");
     let arguments = ["verify", node.to_str().unwrap(), "--genesis", genesis.to_str().unwrap()];
     let said = emulate("Nehalem", Path::new(QUIPU), &arguments);
     // Only a build with RUSTFLAGS of its own asks for more.

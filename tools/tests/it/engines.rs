@@ -48,7 +48,8 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
 
     // node3 moves to an address that only node2 knows. node1 and the clients learn about it through node2.
     let node3 = network.ok("node list")["nodes"][2].clone();
-    let (key, address) = (text(&node3["key"]), text(&node3["address"]));
+    let key = text(&node3["key"]);
+    let address = text(&node3["address"]);
     let moved = address.replace("127.0.0.1", "127.0.0.2");
     network.down();
     network.configure("node3", |config| format!("engine = 'paxos'\n{}", config.replacen(&address, &moved, 1)));

@@ -24,7 +24,8 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
         return;
     }
     let (shards, web) = std::thread::scope(|scope| {
-        let (shards, web) = (scope.spawn(|| by_tier(false, true).then(|| Network::sharded(2))), Web::up());
+        let shards = scope.spawn(|| by_tier(false, true).then(|| Network::sharded(2)));
+        let web = Web::up();
         (shards.join().unwrap(), web)
     });
     // The tests write with the client.

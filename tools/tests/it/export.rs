@@ -75,7 +75,8 @@ fn lines_hold_every_block_with_its_transactions_and_what_came_of_them(network: &
     assert!(opening["votes"].as_array().unwrap().len() >= 2, "{opening}");
     let transactions: Vec<&Value> = blocks.iter().flat_map(|block| block["transactions"].as_array().unwrap()).collect();
     let status: Vec<_> = transactions.iter().map(|one| (&one["status"], &one["reason"])).collect();
-    let (applied, failed) = (json!("applied"), json!("failed"));
+    let applied = json!("applied");
+    let failed = json!("failed");
     let reason = json!("requirement_failed");
     assert_eq!(status, [(&applied, &Value::Null), (&failed, &reason), (&applied, &Value::Null)]);
     assert_eq!(transactions[0]["operations"][0]["value"], "red");
@@ -83,8 +84,10 @@ fn lines_hold_every_block_with_its_transactions_and_what_came_of_them(network: &
 }
 
 fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one(network: &Network) {
-    let (copy, export) = (network.verify("node1"), network.verify("chain"));
-    let (copy, export) = (copy.expect(0).json(), export.expect(0).json());
+    let copy = network.verify("node1");
+    let export = network.verify("chain");
+    let copy = copy.expect(0).json();
+    let export = export.expect(0).json();
     expect_same_end(&export, &copy);
     for field in ["transactions", "certified"] {
         assert_eq!(copy[field], export[field], "{field}");

@@ -40,7 +40,8 @@ impl Gateway {
 
     /// Runs a `quipu gateway` command, to which it adds `--dir` and `--listen`.
     pub(crate) fn spawn(mut command: Command, dir: &Path) -> Self {
-        let (address, log) = (reserve_address(), dir.with_extension("log"));
+        let address = reserve_address();
+        let log = dir.with_extension("log");
         let starts = fs::read_to_string(&log).unwrap_or_default().matches(STARTED).count();
         command.arg("--dir").arg(dir).args(["--listen", &address.to_string()]);
         let process = Process::spawn(command, &log);

@@ -68,7 +68,8 @@ impl Consortium {
             vec![put_bytes("default", b"relayed", b"")],
         );
         quipu_client::transport::runtime().unwrap().block_on(async {
-            let (network, key) = (KnownNetwork::new(genesis.block()), self.secret("clerk-acme"));
+            let network = KnownNetwork::new(genesis.block());
+            let key = self.secret("clerk-acme");
             let client = Client::for_network(network, &key, ClientSettings::default()).unwrap();
             client.submit(&transaction, Duration::from_secs(60)).await.unwrap()
         })
@@ -151,7 +152,8 @@ fn share_a_namespace(network: &Consortium) {
 /// The key has leaked, and bank does not take part in replacing it.
 fn replace_the_key_of_bank(network: &Consortium) {
     network.ok("key generate bank-2.key");
-    let (old, new) = (network.secret("bank").public(), network.secret("bank-2").public());
+    let old = network.secret("bank").public();
+    let new = network.secret("bank-2").public();
     let shown = network.change_apart(&format!("organisation rotate bank {new}"), &["acme", "city", "dune"]);
     let line = format!("the administrator's key of organisation bank becomes {new}, was {old}");
     assert_eq!(shown["changes"], json!([line]));

@@ -103,7 +103,8 @@ fn a_secret_key_in_the_wrong_place_is_not_printed() {
     const SECRET: &str = "0123456789ABCDEF";
     let dir = tempfile::tempdir().unwrap();
     let pem = format!("-----BEGIN OPENSSH PRIVATE KEY-----\nAAAA\n{SECRET}\n-----END OPENSSH PRIVATE KEY-----\n");
-    let (age, seed) = (format!("AGE-SECRET-KEY-PQ-1{SECRET}"), SECRET.repeat(4));
+    let age = format!("AGE-SECRET-KEY-PQ-1{SECRET}");
+    let seed = SECRET.repeat(4);
     let check = |output: CommandOutput| {
         assert_ne!(output.code, Some(0));
         assert!(!output.out.contains(SECRET) && !output.err.contains(SECRET), "{}", output.err);

@@ -237,7 +237,8 @@ fn the_verifier_replays_intents_and_reads_their_receipts() {
     for ledger in networks.names {
         networks.ok(ledger, "network down");
     }
-    let (east, west) = (networks.replay("east"), networks.replay("west"));
+    let east = networks.replay("east");
+    let west = networks.replay("west");
     let in_doubt = format!("{}, to be decided by {}", text(&open["id"]), text(&open["home"]));
     assert_eq!(labelled(&east, "open intent"), [in_doubt]);
     assert!(labelled(&east, "link")[0].starts_with("west "), "{east}");
@@ -294,7 +295,8 @@ impl Networks {
         let _entered = runtime.enter();
         let ledger = crate::load::ledger(&dir, &dir.join("client.key"), Duration::from_secs(60));
         keys.map(|(key, distance)| {
-            let (query, height) = (StateQuery::Key(key.clone()), Height(last - distance));
+            let query = StateQuery::Key(key.clone());
+            let height = Height(last - distance);
             runtime.block_on(ledger.prove(&query, (height, None), 1)).unwrap()
         })
     }

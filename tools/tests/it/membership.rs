@@ -58,7 +58,8 @@ impl Changing {
     /// Writes one key after the other for as long as `more` says so.
     fn write_while(&self, more: impl Fn() -> bool) {
         for count in (0..).take_while(|_| more()) {
-            let (key, value) = (format!("key{count:05}"), format!("value{count}"));
+            let key = format!("key{count:05}");
+            let value = format!("value{count}");
             let put = self.run(&format!("tx put {key} {value} --timeout 20s"));
             assert_eq!(put.expect(0).json()["status"], "applied");
             self.written.fetch_add(1, Ordering::Relaxed);

@@ -40,7 +40,8 @@ fn put_and_read_back(network: &Network, databases: &[Database], key: &str) {
 
 #[test]
 fn both_databases_give_the_answers_of_a_real_node() {
-    let (network, other) = (Network::up(1), Network::up(1));
+    let network = Network::up(1);
+    let other = Network::up(1);
     let databases = Database::both(&network, INJECTION);
     for database in &databases {
         assert_eq!(database.catch_up(&network, "")[0]["added_transactions"], "0");
@@ -175,7 +176,8 @@ mod full_tier {
     #[test]
     #[ignore = "full tier"]
     fn a_full_disk_is_outlasted_with_growing_pauses() {
-        let (network, address) = (Network::up(1), free_address());
+        let network = Network::up(1);
+        let address = free_address();
         let Some(_disk) = SmallDisk::mount(network.path("disk"), 8) else {
             return;
         };

@@ -209,7 +209,8 @@ fn without_detach_the_nodes_stop_with_the_program() {
 #[test]
 fn an_import_survives_the_death_of_the_leader() {
     let network = Network::up(3);
-    let (keys, repeats) = (by_tier(80, 400), 20);
+    let keys = by_tier(80, 400);
+    let repeats = 20;
     let leader = wait_for_leader(|| network.status());
     let file = records(&network, "many.ndjson", keys, repeats);
     let import = network.command(&["tx", "import", &file, "--key", "id", "--save", "many.txs"]);
@@ -289,7 +290,8 @@ fn an_import_that_broke_off_goes_on() {
 /// A copy with one byte changed, and a copy of another network.
 fn tampered(network: &Network) {
     let report = network.ok("verify node1 --genesis genesis.toml");
-    let (height, tip) = (text(&report["height"]), text(&report["tip"]));
+    let height = text(&report["height"]);
+    let tip = text(&report["tip"]);
     let expect = |block: &str| network.quipu(&["verify", "node1", "--genesis", "genesis.toml", "--expect", block]);
     expect(&format!("{height}:{tip}")).expect(0);
     let cut = expect(&format!("99999:{tip}")).expect(3);

@@ -74,7 +74,8 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
 /// The procedure of `docs/upgrading.md`, "Store formats", for a store that cannot be migrated.
 #[test]
 fn a_state_is_carried_over_into_a_new_network() {
-    let (former, next) = (Network::up(1), Network::up(1));
+    let former = Network::up(1);
+    let next = Network::up(1);
     former.ok("tx put colour red");
     former.quipu(&["tx", "put", "a \"key\"", "two\nlines"]).expect(0);
     let scanned = former.ok("scan --limit 4294967295");
@@ -114,6 +115,7 @@ fn top_gives_the_terminal_back_when_a_key_ends_it() {
     let drawn = String::from_utf8_lossy(&drawn);
     assert!(output.status.success(), "{drawn}");
     assert!(drawn.contains("node1") && drawn.contains("leader"), "{drawn}");
-    let (enter, leave) = (drawn.find("\x1b[?1049h"), drawn.rfind("\x1b[?1049l"));
+    let enter = drawn.find("\x1b[?1049h");
+    let leave = drawn.rfind("\x1b[?1049l");
     assert!(enter.is_some() && enter < leave, "{drawn}");
 }

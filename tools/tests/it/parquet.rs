@@ -135,7 +135,8 @@ pub(crate) fn move_money(network: &Network) {
 }
 
 fn compare_keys(network: &Network, db: &mut DuckDb, first_height: &str) {
-    let (in_sql, in_cli) = ("key value height position", "key value version/height version/position");
+    let in_sql = "key value height position";
+    let in_cli = "key value version/height version/position";
     let state = db.query("current_state", &json!({"namespace": "default"}));
     assert_eq!(select(&state, in_sql), select(&entries(network, "scan"), in_cli));
     assert_eq!(select(&state[..1], "key_text value_text"), json!([[null, null]]));

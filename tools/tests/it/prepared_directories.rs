@@ -103,7 +103,8 @@ fn a_node_directory_may_have_its_genesis_and_a_separate_data_volume(network: &Ne
 }
 
 fn the_parent_of_the_directory_need_not_be_writable(network: &Network) {
-    let (parent, home) = (network.path("lib"), network.path("lib/quipu"));
+    let parent = network.path("lib");
+    let home = network.path("lib/quipu");
     network.tool("chmod", "-R a+rX .").expect(0);
     for (words, marker) in commands("lib/quipu") {
         fs::create_dir_all(&home).unwrap();

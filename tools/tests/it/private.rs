@@ -17,7 +17,8 @@ use crate::run::{said, text};
 
 /// Puts, reads, shares and erases a key. bank and city have vaults of their own, and `stale` is never synced again.
 fn check_lifecycle(test: &Consortium) {
-    let (first, second) = (test.put("price"), test.put("price"));
+    let first = test.put("price");
+    let second = test.put("price");
     assert_ne!(first["hash"], second["hash"], "equal values have different hashes");
     assert_eq!(test.ok("get price --namespace deals")["value"], second["hash"]);
     test.put("price2");
@@ -119,7 +120,8 @@ fn a_changed_swapped_or_truncated_file_gives_no_output_and_sync_repairs_it() {
     let [old, current, other] = ["price", "price", "other"].map(|key| test.put(key));
     test.shell("cp -r shared backup");
     let read = |put, reader| test.read(&test.file_of(put, reader));
-    let (path, intact) = (test.file_of(&current, "bank"), read(&current, "bank"));
+    let path = test.file_of(&current, "bank");
+    let intact = read(&current, "bank");
     let mut damaged = vec![read(&old, "bank"), read(&other, "bank"), read(&current, "acme")];
     for offset in [0, 60, intact.len() - 1] {
         let mut changed = intact.clone();
@@ -157,7 +159,8 @@ fn a_changed_swapped_or_truncated_file_gives_no_output_and_sync_repairs_it() {
     // The file matches the hash in the chain, but its first line names another key.
     let other_path = test.file_of(&other, "bank");
     test.ok(&format!("tx put price {} --namespace deals", text(&other["hash"])));
-    let (prefix, rest) = (path.split_once('.').unwrap().0, other_path.split_once('.').unwrap().1);
+    let prefix = path.split_once('.').unwrap().0;
+    let rest = other_path.split_once('.').unwrap().1;
     test.shell(&format!("cp {other_path} {prefix}.{rest}"));
     test.assert_fails("bank", "get price", 3, "mismatch");
 }
@@ -226,7 +229,8 @@ fn no_secret_reaches_an_error_a_temporary_file_or_another_process() {
         ("get price --raw", 1),
         ("erase price", 0),
     ] {
-        let (command, mut strace) = (test.private_command("acme", line), Command::new("strace"));
+        let command = test.private_command("acme", line);
+        let mut strace = Command::new("strace");
         strace.args(["-fv", "-s", "65536", "-o", "trace", "-e", "trace=%file,/write|send"]);
         strace.arg(command.get_program()).args(command.get_args()).env_clear();
         strace.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));

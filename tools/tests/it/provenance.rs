@@ -50,7 +50,8 @@ impl Node {
     fn signer(&self) -> impl Fn(Vec<Operation>) -> SignedTransaction {
         let key = self.network.secret_key("client.key");
         let genesis = self.network.genesis("");
-        let (network, lifetime) = (genesis.network_id(), genesis.membership().parameters.max_lifetime_ms / 2);
+        let network = genesis.network_id();
+        let lifetime = genesis.membership().parameters.max_lifetime_ms / 2;
         move |operations| fixture::signed_by(&key, network, clock::wall().plus(lifetime), operations)
     }
 
@@ -106,7 +107,8 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
     let watched: Vec<Value> = watched.lines().map(|line| line.parse().unwrap()).collect();
     let watched_text = node.text("watch --from 0 --once");
     for (index, (outcome, expected)) in writes.iter().enumerate() {
-        let (id, height) = (text(&outcome["id"]), text(&outcome["height"]).parse::<usize>().unwrap());
+        let id = text(&outcome["id"]);
+        let height = text(&outcome["height"]).parse::<usize>().unwrap();
         let shown = node.network.ok(&format!("tx show {id}"));
         assert_eq!(&origin(&shown), expected);
         assert_eq!(&origin(&history["entries"][index]), expected);
@@ -118,7 +120,8 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
         assert_eq!(block["transaction_details"], json!([shown]));
 
         let time = write_time(TimeMs(text(&expected[0]).parse().unwrap()));
-        let (name, operation) = (text(&expected[2]), "put 'parcel' in default");
+        let name = text(&expected[2]);
+        let operation = "put 'parcel' in default";
         let sender = format!("{name} ({ORGANISATION})");
         let line = columns(history_text.lines().nth(index).unwrap());
         assert_eq!(line, [&format!("{height}.0"), &id, &name, &time, &sender, operation]);
@@ -132,7 +135,8 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
     assert_eq!(origin(&pruned), json!([null, null, null, null]));
     assert_eq!((&pruned["status"], &pruned["operations"]), (&json!("applied"), &Value::Null));
     // The membership block that names this sender is below the pruned height.
-    let (after, kept) = (format!("{}.0", height(2)), json!([history["entries"][3]]));
+    let after = format!("{}.0", height(2));
+    let kept = json!([history["entries"][3]]);
     assert_eq!(node.network.ok(&format!("history parcel --after {after}"))["entries"], kept);
     let page = node.get(&format!("/v1/history/default/parcel?after={after}"));
     assert_eq!(page["entries"], kept);
@@ -213,7 +217,8 @@ fn check_text(node: &Node, applied: &Value, failed: &Value) {
     let last = "operation 24  put '\\u{1b}[2J\\t22' in default = 'hex:ff'";
     assert_eq!(shown.lines().last(), Some(last));
 
-    let (id, height) = (text(&failed["id"]), text(&failed["height"]));
+    let id = text(&failed["id"]);
+    let height = text(&failed["height"]);
     let shown = node.text(&format!("tx show {id}"));
     let ending = "operation 0   put 'b' in default = '1'\noperation 1   require 'a' in default to be absent (failed)\n";
     assert!(shown.ends_with(ending), "{shown}");
@@ -253,7 +258,8 @@ fn transactions_are_found_by_prefix_and_blocks_name_their_signers(node: &Node) {
     }
 
     let certificate = |height: &Value| node.get(&format!("/v1/blocks/{}", text(height)))["certified_by"].clone();
-    let (first, second) = (&outcomes[0]["height"], &outcomes[1]["height"]);
+    let first = &outcomes[0]["height"];
+    let second = &outcomes[1]["height"];
     wait_until("the second block is certified", || !certificate(second).is_null());
     let number = |height: &Value| text(height).parse::<u64>().unwrap();
     let signers = json!([{"slot": "1", "node": "node1", "organisation": ORGANISATION}]);

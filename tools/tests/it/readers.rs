@@ -22,7 +22,8 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
     devnet.ok_all(&["network upgrade", "key generate reader.key", "member add reader reader.key"]);
     let [reader, writer] = ["reader.key", "client.key"].map(|file| devnet.secret_key(file));
     let genesis = devnet.genesis("");
-    let (network, runtime) = (genesis.network_id(), quipu_client::transport::runtime().unwrap());
+    let network = genesis.network_id();
+    let runtime = quipu_client::transport::runtime().unwrap();
     let send = |key: &SecretKey, operations: Vec<Operation>| {
         let transaction = signed_by(key, network, clock::wall().plus(60_000), operations);
         // A client that has been told to wait would answer "busy" without asking the node.
@@ -64,7 +65,8 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
         assert_eq!(relay(Step::Execute(intent(&writer, 600_000))), "applied");
     }
 
-    let (started, unsigned) = (Instant::now(), SignedIntent::new(intent(&writer, 600_000).intent));
+    let started = Instant::now();
+    let unsigned = SignedIntent::new(intent(&writer, 600_000).intent);
     let answers = (0..24).flat_map(|_| [relay(refuse(unsigned.clone())), send(&reader, conditions.clone())]);
     let recorded = answers.filter(|answer| *answer != "busy").count() as u64;
     assert!(recorded <= 33 + started.elapsed().as_secs() / 80, "{recorded}");

@@ -14,7 +14,8 @@ use crate::run::network::Network;
 use crate::run::{CommandOutput, said, text};
 
 fn put(network: &Network, key: &[u8], value: &str) -> Value {
-    let (key, value) = (hex::encode(key), hex::encode(value));
+    let key = hex::encode(key);
+    let value = hex::encode(value);
     network.quipu(&["tx", "put", "--hex", &key, &value]).expect(0).json()
 }
 
@@ -42,7 +43,8 @@ fn in_shell(network: &Network, arguments: &str) -> CommandOutput {
 
 /// Appends each printed continuation to `command`, and calls `between` before each later page. Returns the values.
 fn follow(network: &Network, command: &str, between: impl Fn()) -> Vec<String> {
-    let (mut command, mut values) = (command.to_owned(), Vec::new());
+    let mut command = command.to_owned();
+    let mut values = Vec::new();
     for _ in 0..20 {
         let page = in_shell(network, &command).expect(0);
         // The value is the second and last column of `scan`, and the third of `history`.
@@ -148,7 +150,8 @@ fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_t
     put(&network, b"bb", "new");
 
     let rest = |route: &str, first: &Value| {
-        let (mut page, mut found) = (first.clone(), Vec::new());
+        let mut page = first.clone();
+        let mut found = Vec::new();
         while let Some(next) = page["next"].as_str() {
             page = get(&nodes[1], &format!("{route}&after={next}"), 200);
             assert_eq!(page["height"], first["height"]);
@@ -228,7 +231,8 @@ fn reads_name_missing_namespaces_and_certified_events() {
 fn an_event_says_whether_its_transaction_is_certified(network: &Network) {
     let node = &network.status()[0];
     let written = put(network, b"k", "v");
-    let (id, height) = (text(&written["id"]), text(&written["height"]));
+    let id = text(&written["id"]);
+    let height = text(&written["height"]);
     get(node, &format!("/v1/transactions/{id}?wait=certified"), 200);
     let path = format!("/v1/events?from={height}&only=transactions");
     let mut stream = Connection::open(text(&node["http"])).unwrap().subscribe(&path, &[]);

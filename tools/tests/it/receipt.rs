@@ -65,7 +65,8 @@ fn a_unique_prefix_stands_for_an_id(network: &Network) {
     network.run("tx show abcd --expires-at 1").complains(2, "all 64 digits");
 
     // Two of about 300 ids share their first four digits.
-    let (mut prefixes, mut height) = (std::collections::BTreeSet::new(), number(&put["height"]));
+    let mut prefixes = std::collections::BTreeSet::new();
+    let mut height = number(&put["height"]);
     let shared = (0..).find_map(|round| {
         let records = (0..400).map(|number| format!("{{\"id\": \"{round}-{number}\"}}\n"));
         std::fs::write(network.path("more.ndjson"), String::from_iter(records)).unwrap();

@@ -14,7 +14,8 @@ use crate::run::{number, text};
 /// Writes until a write is not acknowledged, and records the height of each one that is.
 fn write(network: &Network, heights: &Mutex<Vec<u64>>) {
     for count in 0.. {
-        let (key, value) = (format!("key{count:05}"), format!("value{count}"));
+        let key = format!("key{count:05}");
+        let value = format!("value{count}");
         let put = network.quipu(&["tx", "put", &key, &value, "--timeout", "5s"]);
         if put.code != Some(0) {
             return;

@@ -10,7 +10,8 @@ use crate::run::network::Network;
 use crate::run::{daemon, text};
 
 fn put(network: &Network, number: u32) {
-    let (key, value) = (format!("key{number}"), format!("value{number}"));
+    let key = format!("key{number}");
+    let value = format!("value{number}");
     let said = network.quipu(&["tx", "put", &key, &value, "--timeout", "30s"]);
     assert_eq!(said.expect(0).json()["status"], "applied");
 }

@@ -77,7 +77,8 @@ mod full_tier {
     #[ignore = "full tier: restarts a network several times"]
     fn network_up_finds_changes_that_were_made_elsewhere_and_leaves_nodes_that_are_run_by_hand() {
         let network = archiving_network(3);
-        let (address, operations) = (free_address(), free_address());
+        let address = free_address();
+        let operations = free_address();
         let init =
             format!("init --dir spare --name spare --address {address} --operations {operations} --settings node1");
         daemon::daemon(network.dir(), &words(&init)).expect(0);

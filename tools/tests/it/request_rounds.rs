@@ -192,7 +192,8 @@ fn the_files_of_all_shards_are_extended_or_none() {
     assert_eq!(network.ok("request show ann.shard2")["status"], "open");
     network.ok("request send ann.shard2");
 
-    let (set, there) = ("namespace set-policy notes write-once", "--namespace notes --key ann.key --network shard2");
+    let set = "namespace set-policy notes write-once";
+    let there = "--namespace notes --key ann.key --network shard2";
     network.ok(&format!("tx put k v {there}"));
     assert_has(&network.run(set).expect(6).error().1, "keys on shard shard2");
     network.ok_all(&[&format!("tx delete k {there}"), set, &format!("tx put k v {there}")]);

@@ -69,7 +69,9 @@ fn a_client_remembers_a_rotation_and_no_longer_believes_the_old_key() {
 
 #[test]
 fn a_node_of_another_network_is_not_believed() {
-    let (mut ours, mut theirs, address) = (Site::new(), Site::new(), free_address());
+    let mut ours = Site::new();
+    let mut theirs = Site::new();
+    let address = free_address();
     ours.init("a", &address, &[]);
     ours.found();
     theirs.init("a", &address, &[]);

@@ -13,7 +13,8 @@ fn each_recipe_accepts_and_refuses_within_a_quarter_of_its_budget() {
     assert_eq!(recipes.len(), 6);
     // The page says that they can be joined. The last is for an assets namespace.
     recipes.push(recipes[..5].concat());
-    let (offline, dir) = (Network::none(), tempfile::tempdir().unwrap());
+    let offline = Network::none();
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("recipe.toml");
     for recipe in recipes {
         fs::write(&file, &recipe).unwrap();

@@ -70,7 +70,8 @@ mod full_tier {
     #[ignore = "full tier: replaces a node"]
     fn a_node_restored_from_a_backup_enforces_and_explains() {
         let (network, id) = with_a_refusal();
-        let (backup, address) = (text(&network.ok("backup create")["backup"]), daemon::free_address());
+        let backup = text(&network.ok("backup create")["backup"]);
+        let address = daemon::free_address();
         network.ok(&format!("backup verify {backup} --genesis genesis.toml"));
         let spare = network
             .ok(&format!("backup restore {backup} spare --name spare --genesis genesis.toml --address {address}"));

@@ -77,7 +77,8 @@ async fn distinguishes_an_unknown_outcome_from_a_transaction_that_was_not_accept
 
     let status = assets::submit(&client, &transaction, TIMEOUT).await.unwrap();
     assert_eq!(status.outcome, Outcome::Applied);
-    let (namespace, options) = (Namespace::new("default").unwrap(), ReadOptions::default());
+    let namespace = Namespace::new("default").unwrap();
+    let options = ReadOptions::default();
     let history = client.history(&namespace, b"key", &options, TIMEOUT).await.unwrap();
     let writers: Vec<_> = history.items.iter().map(|version| version.id).collect();
     assert_eq!(writers, [transaction.id()]);
@@ -113,7 +114,8 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
     network.ok("asset define EUR --decimals 0 --namespace cash");
     let (client, writer) = connect(&network.path("genesis.toml"), &network.path("client.key"));
     let cash = client.assets(&Namespace::new("cash").unwrap(), TIMEOUT).await;
-    let (cash, euro) = (cash.unwrap().unwrap(), name("EUR"));
+    let cash = cash.unwrap().unwrap();
+    let euro = name("EUR");
     assert!(cash.has_controls().await.unwrap());
     let membership = client.membership(TIMEOUT).await.unwrap();
     let account = |text: &str| Account::parse(text, &membership).unwrap();
@@ -152,7 +154,8 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
 
     network.write("allow.toml", r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#);
     network.ok("rules set allow.toml --namespace cash");
-    let (limit, deadline) = (Amount::new(5).unwrap(), TimeMs(u64::MAX));
+    let limit = Amount::new(5).unwrap();
+    let deadline = TimeMs(u64::MAX);
     let allow = AssetAction::Allow {
         account: account("client"),
         spender: account("development").owner,
@@ -169,7 +172,8 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
         grant: Some(Grant { limit, deadline }),
     };
     make("own mandate", own).await;
-    let (stale, draw) = (read().await, AssetAction::Draw(payment("client", "client/b", 1)));
+    let stale = read().await;
+    let draw = AssetAction::Draw(payment("client", "client/b", 1));
     let changed = writer.instruct(&stale, name("debit"), draw.clone()).await;
     assert!(matches!(changed, Err(WriteError::Failed { detail, .. }) if detail == Some(Detail::IdUsed)), "{changed:?}");
     make("mint", AssetAction::Open(account("client/mint"))).await;
@@ -198,7 +202,8 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
 /// Checks when a repeated payment counts as made. The example `payments` must have defined the asset `tag`.
 pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     let connect = |key| connect(&dir.join("net/genesis.toml"), &dir.join(key));
-    let ((client, alice), (_, bob)) = (connect("alice.key"), connect("bob.key"));
+    let (client, alice) = connect("alice.key");
+    let (_, bob) = connect("bob.key");
     let cash = client.assets(&Namespace::new("cash").unwrap(), TIMEOUT).await;
     let cash = cash.unwrap().unwrap();
     assert_eq!(cash.asset(&name("undefined")).await.unwrap(), None);
@@ -207,7 +212,8 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     let [from, to] = ["alice", "bob"].map(|text| Account::parse(text, &membership).unwrap());
     let payment = |units| Payment { from: from.clone(), to: to.clone(), amount: Amount::new(units).unwrap() };
     let pay = |asset: &Asset, id, units| {
-        let (owner, id) = (from.owner.clone(), name(id));
+        let owner = from.owner.clone();
+        let id = name(id);
         let instruction = asset.instruction(AssetAction::Transfer(payment(units)));
         let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id });
         [&[put][..], asset.guards()].concat()
@@ -220,7 +226,8 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     // The repetition fails at the condition, before the ledger looks at the id.
     let is_new = require_bytes("notary", b"rust-delivery", Condition::Absent);
     let sale = [vec![is_new, put("notary", "rust-delivery")], pay(&asset, "rust-1", 100)].concat();
-    let (first, again) = (alice.apply(&sale).await.unwrap(), alice.apply(&sale).await.unwrap());
+    let first = alice.apply(&sale).await.unwrap();
+    let again = alice.apply(&sale).await.unwrap();
     assert_eq!((first.repeated, again.repeated), (false, true));
     assert_eq!((again.id, again.version), (first.id, first.version));
 
@@ -238,7 +245,8 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     alice.apply(&look_alike[..1]).await.unwrap();
     assert_eq!(detail(alice.apply(&look_alike[..1]).await), Some(Detail::AlreadyWritten));
 
-    let (payment, deadline) = (payment(200), TimeMs(u64::MAX));
+    let payment = payment(200);
+    let deadline = TimeMs(u64::MAX);
     let hold = hold_action(payment.clone(), deadline);
     alice.instruct(&asset, name("rust-hold"), hold).await.unwrap();
     let void = void_action("rust-hold", from.clone(), to.clone());
@@ -254,7 +262,8 @@ async fn void_an_expired_hold(payer: &Writer, asset: &Asset, payment: Payment) {
     let mut lifetime = Duration::from_millis(250);
     loop {
         let deadline = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() + lifetime;
-        let (payment, deadline) = (payment.clone(), TimeMs(deadline.as_millis().try_into().unwrap()));
+        let payment = payment.clone();
+        let deadline = TimeMs(deadline.as_millis().try_into().unwrap());
         let hold = AssetAction::Hold { payment, deadline };
         match payer.instruct(asset, name("rust-brief"), hold).await {
             Err(WriteError::Failed { detail: Some(Detail::DeadlinePassed), .. }) => lifetime *= 2,
@@ -262,7 +271,8 @@ async fn void_an_expired_hold(payer: &Writer, asset: &Asset, payment: Payment) {
         }
     }
     tokio::time::sleep(lifetime).await;
-    let (hold, Payment { from, to, .. }) = (name("rust-brief"), payment);
+    let hold = name("rust-brief");
+    let Payment { from, to, .. } = payment;
     let void = AssetAction::Void { hold, from, to };
     for repeated in [false, true] {
         let voided = payer.instruct(asset, name("rust-expired"), void.clone()).await;
@@ -277,8 +287,10 @@ async fn ignore_records_before_the_policy(client: &Client, alice: &Account) {
         let history = client.history(companion, key, &ReadOptions::default(), TIMEOUT).await;
         Some(history.unwrap().items[0].version.height)
     };
-    let (old, euro) = (client.assets(&namespace("old"), TIMEOUT).await, Name::new("EUR").unwrap());
-    let (old, record) = (old.unwrap().unwrap(), RecordKey::Account(alice.clone(), euro.clone()));
+    let old = client.assets(&namespace("old"), TIMEOUT).await;
+    let euro = Name::new("EUR").unwrap();
+    let old = old.unwrap().unwrap();
+    let record = RecordKey::Account(alice.clone(), euro.clone());
     let mut then = ReadOptions::default();
     then.at = forged_at(old.balances(), &codec::encode(&record)).await;
     assert_eq!(old.balance(alice, &euro, then.at).await.unwrap(), None);

@@ -95,7 +95,8 @@ fn column(page: &Value, field: &str) -> Vec<String> {
 fn the_data_commands_work_with_plain_keys_on_any_shard() {
     let net = Sharded(Network::sharded(3));
     let keys = net.fill();
-    let (near, far) = (&keys["shard1"][0], &keys["shard2"][0]);
+    let near = &keys["shard1"][0];
+    let far = &keys["shard2"][0];
     single_writes_and_their_receipts(&net, far);
     scans(&net);
     proofs(&net, far);
@@ -105,7 +106,8 @@ fn the_data_commands_work_with_plain_keys_on_any_shard() {
 
 fn single_writes_and_their_receipts(net: &Sharded, key: &str) {
     let put = net.ok(&format!("tx put {key} one --memo hello --save put.tx --wait certified"));
-    let (id, height) = (text(&put["id"]), text(&put["height"]));
+    let id = text(&put["id"]);
+    let height = text(&put["height"]);
     assert!(put["shard"] == "shard2" && put["certified"].is_string(), "{put}");
     let refused = net.fails(6, &format!("tx put {key} two --if-absent"));
     assert_has(&refused.1, &format!("require '{key}' in default to be absent"));
@@ -210,7 +212,8 @@ fn writes_that_span_shards(net: &Sharded, near: &str, far: &str) {
         assert_has(&net.fails(2, &format!("tx apply first.json {option}")).1, "several shards");
     }
     let applied = net.ok("tx apply first.json --wait certified");
-    let (id, intent) = (text(&applied["id"]), text(&applied["intent"]));
+    let id = text(&applied["id"]);
+    let intent = text(&applied["intent"]);
     assert_eq!([&applied["status"], &applied["shard"]], ["applied", "shard2"]);
 
     net.write("second.json", swap("second"));
@@ -302,10 +305,12 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
         "tx put n 0 --namespace notes",
     ]);
     let keys = net.fill();
-    let (far, absent) = (&keys["shard2"][0], &keys["shard2"][1]);
+    let far = &keys["shard2"][0];
+    let absent = &keys["shard2"][1];
     net.ok(&format!("tx delete {absent}"));
 
-    let (home, other) = (net.ledger("shard1"), net.ledger("shard2"));
+    let home = net.ledger("shard1");
+    let other = net.ledger("shard2");
     let put = |namespace: &str, key: Vec<u8>| put_bytes(namespace, &key, b"intent");
     let leg = |ledger: &Ledger, operations| leg_of(ledger.network(), &ledger.key, operations);
     let stored = [far, absent].map(|key| put("default", stored_key(key.as_bytes())));
@@ -319,7 +324,8 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
         legs: vec![leg(&home, vec![put("notes", b"n".to_vec()), balance]), leg(&other, stored.to_vec())],
     });
     signed.sign(&home.key);
-    let (id, ledgers) = (signed.intent.id().to_string(), Ledgers::new(home));
+    let id = signed.intent.id().to_string();
+    let ledgers = Ledgers::new(home);
     let mut relayer = ledgers.relay(&signed);
     relayer.run(Phase::Prepared, TIMEOUT).await.unwrap();
 
@@ -347,7 +353,8 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     std::thread::scope(|scope| {
         for line in [&format!("tx put {far} late"), import, pay, issue] {
             let line = format!("{line} --timeout 4s");
-            let (net, id) = (&net, &id);
+            let net = &net;
+            let id = &id;
             scope.spawn(move || {
                 let failed = net.run_text(&line).expect(6);
                 assert_has(&failed.err, &format!("it is intent {id}"));

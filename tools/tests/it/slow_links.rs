@@ -31,7 +31,8 @@ fn fill(site: &Site, contact: &str, count: usize) {
 
 #[test]
 fn an_answer_that_takes_seconds_to_arrive_is_waited_for() {
-    let (mut site, links) = (Site::new(), Links::new());
+    let mut site = Site::new();
+    let links = Links::new();
     // Either response takes as long.
     let (count, bits_per_second) = by_tier((250, 1_250_000), (1_000, 5_000_000));
     let quality = Quality::lossless(50, bits_per_second);
@@ -45,7 +46,8 @@ fn an_answer_that_takes_seconds_to_arrive_is_waited_for() {
 
 #[test]
 fn a_network_with_round_trips_above_the_default_election_timeout_works_with_longer_timeouts() {
-    let (mut site, links) = (Site::new(), Links::new());
+    let mut site = Site::new();
+    let links = Links::new();
     let quality = Quality::lossless(650, 10_000_000);
     for name in ["a", "b"] {
         init_behind(&mut site, &links, name, quality);
@@ -60,7 +62,8 @@ fn a_network_with_round_trips_above_the_default_election_timeout_works_with_long
 /// filled the link until nothing committed.
 #[test]
 fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
-    let (mut site, links) = (Site::new(), Links::new());
+    let mut site = Site::new();
+    let links = Links::new();
     let quality = Quality::lossless(50, 1_000_000);
     // The follower is a learner, so there can be no election, after which blocks would rightly be sent again.
     let leader = init_behind(&mut site, &links, "a", quality);
@@ -102,7 +105,8 @@ fn measure_a_wide_area_network() {
 
 /// Commits, fail-overs and a join in a new network. The client is next to the nodes; only their links are slow.
 fn measure(quality: Quality, timing: &str) -> String {
-    let (mut site, links) = (Site::new(), Links::new());
+    let mut site = Site::new();
+    let links = Links::new();
     let mut contacts = Vec::new();
     for name in ["a", "b", "c", "d"] {
         if name == "d" {

@@ -21,7 +21,8 @@ const PARTITIONS: usize = 3;
 #[test]
 #[ignore = "needs Spark, which the full tier installs"]
 fn a_cluster_gives_the_verdict_of_verify_also_if_a_worker_is_killed() {
-    let (cases, mut spark) = (Cases::new(), Spark::start());
+    let cases = Cases::new();
+    let mut spark = Spark::start();
     let mut session = spark.session(cases.dir());
     for case in &cases.all {
         let report = session.ask(&audit(case.name, json!({})));
@@ -44,7 +45,8 @@ fn audit(archive: &str, mut options: Value) -> Value {
 
 /// Writes a program that runs the shell lines `first`, and then `quipu`. They find the folder as `$DIR`.
 fn wrap_quipu(dir: &Path, name: &str, first: &str) {
-    let (path, quipu) = (dir.join(name), env!("CARGO_BIN_EXE_quipu"));
+    let path = dir.join(name);
+    let quipu = env!("CARGO_BIN_EXE_quipu");
     let script = format!("#!/bin/sh\nDIR='{}'\n{first}\nexec '{quipu}' \"$@\"\n", dir.display());
     fs::write(&path, script).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -98,8 +100,10 @@ esac"#;
 #[test]
 #[ignore = "needs Spark, which the full tier installs"]
 fn the_command_and_spark_submit_report_and_exit_as_quipu_does() {
-    let (cases, spark) = (Cases::new(), Spark::start());
-    let (dir, master) = (cases.dir(), spark.cluster.url());
+    let cases = Cases::new();
+    let spark = Spark::start();
+    let dir = cases.dir();
+    let master = spark.cluster.url();
     let run = |words: &[&str]| said(spark.command(dir).args(words));
 
     for (words, exit, code) in [

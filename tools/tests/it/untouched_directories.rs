@@ -48,7 +48,8 @@ fn doctor(network: &Network, check: &str) -> String {
 }
 
 pub(crate) fn inspections_and_refusals_change_nothing(network: &Network) {
-    let (dir, saved) = (network.path("node1"), network.path("saved"));
+    let dir = network.path("node1");
+    let saved = network.path("saved");
     fs::rename(&dir, &saved).unwrap();
     copy_dir(&saved, &dir);
     for name in ["LOCK", "watermark", "data/journal.cache", "data/journal.index"] {

@@ -153,7 +153,8 @@ fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
     let administrator = network.secret_key("administrator.key");
     file.signed.approve("development", &administrator);
     let request = codec::encode(file.signed.change.as_ref().unwrap());
-    let (runtime, timeout) = (tokio::runtime::Runtime::new().unwrap(), Duration::from_secs(60));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let timeout = Duration::from_secs(60);
     let _entered = runtime.enter();
     let nodes = Vec::from_iter(file.membership().nodes.iter().map(Endpoint::from));
     let client = Client::new(nodes, &administrator, ClientSettings::default()).unwrap();
@@ -176,7 +177,8 @@ pub(crate) fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -
     let key = |file: &str| network.secret_key(file);
     let genesis = ChainTip::genesis(&blocks[0]).unwrap();
     let tip = blocks[1..].iter().fold(genesis, |tip, block| tip.extend(block).unwrap());
-    let (last, sender) = (tip.header(), key("client.key"));
+    let last = tip.header();
+    let sender = key("client.key");
     let request =
         Upgrade { network: last.network, level: Level(Level::HIGHEST.0 + 1), expires_at: last.time.plus(60_000) };
     let approvals = vec![("development".to_owned(), key("administrator.key").sign(&request.hash()))];

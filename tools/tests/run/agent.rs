@@ -22,7 +22,8 @@ pub(crate) struct AgentNetwork {
 impl AgentNetwork {
     /// Starts only the agent. Returns `None` if the test must be skipped.
     pub(crate) fn new() -> Option<Self> {
-        let (network, agent) = (Network::none(), SshAgent::start()?);
+        let network = Network::none();
+        let agent = SshAgent::start()?;
         for file in KEYS {
             agent.add_key(&network.path(file), "ed25519");
         }

@@ -27,7 +27,8 @@ pub(crate) fn free_address() -> String {
 
 /// Creates the folder of a node in `dir`.
 pub(crate) fn init(dir: &Path, name: &str) {
-    let (address, operations) = (free_address(), free_address());
+    let address = free_address();
+    let operations = free_address();
     let line = format!("init --dir {name} --name {name} --address {address} --operations {operations}");
     daemon(dir, &super::words(&line)).expect(0);
 }

@@ -47,7 +47,8 @@ fn list(mut json: Value, is_listed: impl Fn(u64) -> bool) -> anyhow::Result<Publ
 fn print(api: &PublicApi) -> anyhow::Result<()> {
     let root = api.items().next().context("the crate is not listed")?.to_string();
     let library = root.trim_start_matches("pub mod ");
-    let (mut trait_impls, mut printed) = (BTreeSet::new(), BTreeSet::new());
+    let mut trait_impls = BTreeSet::new();
+    let mut printed = BTreeSet::new();
     for item in api.items() {
         let line = item.to_string().replace("pub ", "");
         let is_impl = line.trim_start_matches("unsafe ").starts_with("impl");

@@ -118,7 +118,8 @@ fn summary(index: &str) -> anyhow::Result<(String, Vec<String>)> {
         } else if let Some(row) = line.strip_prefix("| [") {
             let links = row.split('[').filter_map(|link| link.split_once(')')?.0.split_once("]("));
             for (number, (title, link)) in links.enumerate() {
-                let (indent, page) = (if number == 0 { "" } else { "  " }, resolve(INDEX, link));
+                let indent = if number == 0 { "" } else { "  " };
+                let page = resolve(INDEX, link);
                 writeln!(summary, "{indent}- [{title}]({page})")?;
                 pages.push(page);
             }
@@ -130,7 +131,8 @@ fn summary(index: &str) -> anyhow::Result<(String, Vec<String>)> {
 /// Points each relative link of `page` to `rename(target)`. Both paths start at the root. Code stays as it is.
 fn rewrite_links(page: &str, text: &str, rename: impl Fn(&str) -> anyhow::Result<String>) -> anyhow::Result<String> {
     let tree = markdown::to_mdast(text, &ParseOptions::gfm()).map_err(|error| anyhow!("{page}: {error}"))?;
-    let (mut rewritten, to_root) = (text.to_owned(), "../".repeat(page.matches('/').count()));
+    let mut rewritten = text.to_owned();
+    let to_root = "../".repeat(page.matches('/').count());
     // The stack yields the last link first, so the offsets of the others stay valid.
     let mut pending = vec![&tree];
     while let Some(node) = pending.pop() {

@@ -242,7 +242,8 @@ impl<'a> Suite<'a> {
 
     /// Installs Spark, and runs its example and its tests. Only the full tier does.
     fn spark(&mut self) -> anyhow::Result<()> {
-        let (root, programs) = (self.root, self.output_folder().join("release"));
+        let root = self.root;
+        let programs = self.output_folder().join("release");
         let mut is_installed = false;
         self.check("example on Spark", |_| {
             is_installed = setup::prepare(root, Purpose::Spark, false).is_ok();

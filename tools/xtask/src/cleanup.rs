@@ -89,7 +89,8 @@ mod tests {
         crate::setup::write_script(&quipu, "#!/bin/sh\necho \"$*\" >>\"$QUIPU_NETWORK/../asked\"\n").unwrap();
         for keep in [true, false] {
             let guard = CleanupGuard::new("test", &quipu).unwrap();
-            let (folder, asked) = (guard.folder().to_owned(), call_log(&guard));
+            let folder = guard.folder().to_owned();
+            let asked = call_log(&guard);
             std::fs::create_dir(folder.join("net")).unwrap();
             std::fs::write(folder.join("net/genesis.toml"), "").unwrap();
             guard.finish(keep).unwrap();

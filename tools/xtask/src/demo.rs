@@ -155,7 +155,8 @@ fn kill_the_leader(runner: &Runner) -> anyhow::Result<String> {
         let status = runner.json(&["network", "status"])?;
         let leader = nodes(&status).find(|node| text(node, "/role").is_ok_and(|role| role == "leader"));
         let leader = leader.context("the network has no leader")?;
-        let (name, pid) = (text(leader, "/name")?, leader.get("pid").and_then(Value::as_u64));
+        let name = text(leader, "/name")?;
+        let pid = leader.get("pid").and_then(Value::as_u64);
         let was_running = import.is_running();
         if was_running {
             runner.kill(pid.context("the status has no process id for the leader")?)?;
@@ -204,7 +205,8 @@ fn verify(runner: &Runner) -> anyhow::Result<()> {
     runner.heading("An auditor verifies all three copies, offline");
     let mut tips = Vec::new();
     for node in NODES {
-        let (data, genesis) = (runner.in_network(&format!("{node}/data")), runner.in_network("genesis.toml"));
+        let data = runner.in_network(&format!("{node}/data"));
+        let genesis = runner.in_network("genesis.toml");
         runner.show(&["verify", &data, "--genesis", &genesis])?;
         tips.push(text(&runner.json(&["verify", &data, "--genesis", &genesis])?, "/tip")?);
     }
@@ -215,7 +217,8 @@ fn verify(runner: &Runner) -> anyhow::Result<()> {
 /// Corrupts one byte of a copy, and expects verification to report the height.
 fn detect_corruption(runner: &Runner) -> anyhow::Result<()> {
     runner.heading("One byte of a copy is changed, and verification locates it");
-    let (data, genesis) = (runner.in_network("node1/data"), runner.in_network("genesis.toml"));
+    let data = runner.in_network("node1/data");
+    let genesis = runner.in_network("genesis.toml");
     let changed = runner.in_network("changed");
     runner.shell(&["cp", "-r", &data, &changed])?;
     let flipped = corrupt::flip_one_byte(Path::new(&changed), &runner.needles(&[PACKAGES, UPDATES])?)?;

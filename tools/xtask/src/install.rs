@@ -46,7 +46,8 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
 fn replace(programs: &Path, folder: &Path) -> anyhow::Result<()> {
     let mut copies = Vec::new();
     for name in PROGRAMS {
-        let (source, copy) = (programs.join(name), NamedTempFile::new_in(folder)?);
+        let source = programs.join(name);
+        let copy = NamedTempFile::new_in(folder)?;
         fs::copy(&source, &copy)
             .with_context(|| format!("cannot copy {} to {}", source.display(), folder.display()))?;
         copy.as_file().set_permissions(Permissions::from_mode(0o755))?;

@@ -22,7 +22,8 @@ pub(crate) fn python(root: &Path, environment: &Environment) -> anyhow::Result<O
     if !succeeds_quietly(&mut tool(&["-c", "import ruff, mypy"])) {
         return Ok(Outcome::Skipped("ruff or mypy is not installed"));
     }
-    let (files, settings) = (files(root, &["py", "pyi"])?, settings()?);
+    let files = files(root, &["py", "pyi"])?;
+    let settings = settings()?;
     let mut failed = Vec::new();
     let mut ruff = tool(&["-m", "ruff", "check", "--no-cache", "--config"]);
     if !files.is_empty() && !command::succeeds(ruff.arg(settings.join("ruff.toml")).args(&files))? {
@@ -44,7 +45,8 @@ pub(crate) fn python(root: &Path, environment: &Environment) -> anyhow::Result<O
 
 /// Checks the JavaScript and TypeScript files of the git checkout at `root`.
 pub(crate) fn javascript(root: &Path, environment: &Environment) -> anyhow::Result<Outcome> {
-    let (files, settings) = (files(root, &["js", "mjs", "cjs", "jsx", "ts", "mts", "cts", "tsx"])?, settings()?);
+    let files = files(root, &["js", "mjs", "cjs", "jsx", "ts", "mts", "cts", "tsx"])?;
+    let settings = settings()?;
     let tool = |name: &str| {
         let mut node = tool(root, environment, "node", &[]);
         node.arg(settings.join("node_modules/.bin").join(name));
@@ -79,13 +81,16 @@ const FULL_TIER: [(&str, &str, &str, &str); 6] = [
 
 /// Checks the Go and Java files, the clients' shell scripts and the workflows of the git checkout at `root`.
 pub(crate) fn examples_and_workflows(root: &Path, environment: &Environment) -> anyhow::Result<Outcome> {
-    let (scratch, settings) = (tempfile::tempdir()?, settings()?);
+    let scratch = tempfile::tempdir()?;
+    let settings = settings()?;
     let shell = |line: &str, argument: &str| {
         let mut shell = tool(root, environment, "sh", &["-c", line, "sh", argument]);
         shell.env("SCRATCH", scratch.path()).env("SETTINGS", &settings);
         shell
     };
-    let (mut checked, mut failed, mut outcome) = (Vec::new(), Vec::new(), Outcome::Passed);
+    let mut checked = Vec::new();
+    let mut failed = Vec::new();
+    let mut outcome = Outcome::Passed;
     for (folder, extension, name, line) in FULL_TIER {
         if !succeeds_quietly(&mut shell(r#"command -v "$1""#, name)) {
             outcome = Outcome::Skipped("a linter is not installed; run `cargo xtask setup --full`");

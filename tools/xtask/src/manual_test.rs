@@ -151,7 +151,8 @@ fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell) -> anyhow::Res
         let (exit, output) = shell.run(&command).map_err(|error| anyhow::anyhow!("{page}: {error:#}"))?;
         print!("{output}");
         let actual: Vec<&str> = output.lines().collect();
-        let (line, expected_code) = (step.line, step.exit);
+        let line = step.line;
+        let expected_code = step.exit;
         ensure!(exit == expected_code, "{page}:{line}: exits with {exit}, but the page says {expected_code}");
         if !step.output.is_empty() {
             bound = pattern::match_output(&step.output, &actual, &bound).map_err(|matched| {
@@ -168,7 +169,9 @@ fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell) -> anyhow::Res
 /// The commands of all console blocks, in order.
 fn parse_commands(page: &str, text: &str) -> anyhow::Result<Vec<PageCommand>> {
     let mut steps: Vec<PageCommand> = Vec::new();
-    let (mut inside, mut first, mut continues) = (false, 0_usize, false);
+    let mut inside = false;
+    let mut first = 0_usize;
+    let mut continues = false;
     for (index, line) in text.lines().enumerate() {
         let number = index.saturating_add(1);
         let fence = line.trim_start().starts_with("```");

@@ -89,7 +89,8 @@ impl Release {
             return Ok(None);
         }
         let folder = setup::target_directory(root)?.join(format!("released-{commit}"));
-        let (source, archive) = (folder.join("source"), folder.join("source.tar"));
+        let source = folder.join("source");
+        let archive = folder.join("source.tar");
         fs::create_dir_all(&source)?;
         // The files get the commit's time, so unpacking them again does not make cargo rebuild.
         let mut git = Command::new("git");

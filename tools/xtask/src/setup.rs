@@ -231,7 +231,8 @@ fn announcement(need: &Need, with_apt: bool) -> Option<String> {
     let package = need.package.filter(|_| with_apt);
     let by_apt = package.map(|package| format!("with apt, as the system package {package}"));
     let ways: Vec<String> = by_apt.into_iter().chain(need.install.map(|(how, _)| how.to_owned())).collect();
-    let (name, why) = (need.name, need.why);
+    let name = need.name;
+    let why = need.why;
     (!ways.is_empty()).then(|| format!("Will install {name} ({why}) {}.", ways.join("; if it is still missing, ")))
 }
 

@@ -40,7 +40,8 @@ impl Crate {
 
     /// Stands in for a licence file that the crate does not ship. Other crates supply the texts of these two licences.
     fn attribution(&self) -> anyhow::Result<String> {
-        let (name, license) = (&self.package.name, self.license()?);
+        let name = &self.package.name;
+        let license = self.license()?;
         let is_offered = |choice: &&str| !license.contains(" AND ") && license.split(" OR ").any(|id| id == *choice);
         let chosen = ["Apache-2.0", "MIT"].into_iter().find(is_offered);
         let (Some(chosen), Some(repository)) = (chosen, &self.package.repository) else {

@@ -94,7 +94,8 @@ proptest! {
     ) {
         let mut walk = Walk::new(key, starts);
         let mut replies = replies.into_iter().cycle();
-        let (mut asks, mut progress) = (0, None);
+        let mut asks = 0;
+        let mut progress = None;
         loop {
             match walk.poll() {
                 Step::Ask(to, request) => {

@@ -25,7 +25,8 @@ fn lie(world: &mut World, liar: Peer, successors: &[Peer]) {
 fn lookups_from_the_predecessors_of_a_liar_find_the_right_peer() {
     // Without fingers a lookup goes back from the reported peers one at a time, which must take too many requests.
     let (mut world, peers) = ring(3 * MAX_ASKS as usize);
-    let (predecessors, liar) = (&peers[..MAX_CONTACTS], peers[MAX_CONTACTS]);
+    let predecessors = &peers[..MAX_CONTACTS];
+    let liar = peers[MAX_CONTACTS];
     let half_way = peers.partition_point(|peer| peers[0].position.distance_to(peer.position) < 1 << 63);
     lie(&mut world, liar, &peers[half_way - MAX_CONTACTS..half_way]);
     for start in predecessors {

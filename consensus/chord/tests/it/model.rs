@@ -202,7 +202,8 @@ impl Model for Ring {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        let (budget, ring) = (state.budget, state.ring());
+        let budget = state.budget;
+        let ring = state.ring();
         for (&(host, id), message) in &state.messages {
             actions.push(Action::Deliver(host, id));
             if budget.losses > 0 && !matches!(message, Message::Response(None)) {

@@ -53,7 +53,8 @@ fn at(position: u64) -> Peer {
 /// Runs a walk from key 0 in which every position answers with `neighbours`. Returns the steps other than requests.
 fn walk_among(start: u64, neighbours: impl Fn(u64) -> (u64, u64)) -> (Vec<Step<Peer>>, u32) {
     let mut walk = Walk::new(Position(0), vec![at(start)]);
-    let (mut steps, mut asks) = (Vec::new(), 0);
+    let mut steps = Vec::new();
+    let mut asks = 0;
     while matches!(steps.last(), None | Some(Step::Peer(_))) {
         match walk.poll() {
             Step::Ask(own, Request::Route(_)) => {

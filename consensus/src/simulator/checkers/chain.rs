@@ -16,7 +16,8 @@ impl Oracle {
         // Equal hashes imply equal prefixes, so the search stops at the highest unchanged block.
         let mut common = history.chain.len().min(chain.len());
         while common > 0 {
-            let (old, new) = (history.chain.get(common.saturating_sub(1)), chain.get(common.saturating_sub(1)));
+            let old = history.chain.get(common.saturating_sub(1));
+            let new = chain.get(common.saturating_sub(1));
             if old.map(|(id, _)| *id) == new.map(|link| link.id) {
                 break;
             }
@@ -29,7 +30,8 @@ impl Oracle {
         let mut changes = Vec::new();
         for link in chain.iter().skip(common) {
             if let Some(parent) = parent {
-                let (child_id, parent_id) = (link.id, parent.id);
+                let child_id = link.id;
+                let parent_id = parent.id;
                 let linked = link.previous == parent_id.hash;
                 if !linked || child_id.height != parent_id.height.next() || child_id.term < parent_id.term {
                     return Err(new_violation(

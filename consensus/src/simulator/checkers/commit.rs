@@ -106,7 +106,9 @@ impl Oracle {
     pub(super) fn check_commit_position(&mut self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         let history = self.nodes.entry(node.slot).or_default();
         let before = std::mem::replace(&mut history.commit, status.commit.height);
-        let (commit, tip, durable) = (status.commit, status.tip, status.durable);
+        let commit = status.commit;
+        let tip = status.tip;
+        let durable = status.durable;
         if commit.height < before {
             return violation("I9", format!("{}: commit height decreased from {before} to {commit}", node.slot));
         }

@@ -20,7 +20,8 @@ impl Oracle {
             return Ok(());
         }
         if height < before || height > status.commit.height || height > status.durable.height {
-            let (commit, durable) = (status.commit, status.durable);
+            let commit = status.commit;
+            let durable = status.durable;
             return violation(
                 "I9",
                 format!("{slot} executed {height} after {before}, commit {commit}, durable {durable}"),

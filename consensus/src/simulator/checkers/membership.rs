@@ -53,7 +53,8 @@ impl Oracle {
         let before = below.find(|link| link.configuration.is_some());
         let uncommitted = before.filter(|before| before.id.height > self.final_height());
         if let Some(before) = uncommitted {
-            let (one, two) = (before.id, link.id);
+            let one = before.id;
+            let two = link.id;
             return violation("I11", format!("{slot} appended membership block {two} before {one} was committed"));
         }
         let members = before.and_then(|before| before.configuration.as_ref());

@@ -56,7 +56,8 @@ impl BallotContract {
             StepInput::Piece(..) => check_removed_candidate(step)?,
             _ => {}
         }
-        let (role, mut new_ballot) = (step.after.role, None);
+        let role = step.after.role;
+        let mut new_ballot = None;
         for output in step.paxos_outputs {
             match &output.message {
                 PaxosMessage::HeartbeatRequest { round } => self.round = *round,

@@ -80,7 +80,8 @@ impl DownloadContract {
     }
 
     fn check_stored_piece(&self, step: &EngineStep<'_>, from: Slot, target: BlockId) -> InvariantResult {
-        let (tip, term) = (step.after.tip, step.after.term);
+        let tip = step.after.tip;
+        let term = step.after.term;
         if tip == step.before.tip {
             return Ok(());
         }

@@ -79,7 +79,9 @@ impl IoContract {
 
     /// Checks the conditions that must hold once an event has been processed completely.
     pub(super) fn check_after_event(&self, status: &EngineStatus, window_bytes: u64) -> InvariantResult {
-        let (reads, answered, role) = (self.reads, self.answered, status.role);
+        let reads = self.reads;
+        let answered = self.answered;
+        let role = status.role;
         if answered > reads || (answered < reads && role != Role::Leader) {
             let detail = format!("a {role:?} has responded to {answered} of {reads} reads");
             return contract_violation("C-7r", detail);

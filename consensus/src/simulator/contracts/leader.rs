@@ -63,7 +63,8 @@ impl LeaderContract {
             return if stepped_down { self.check_step_down(step) } else { Ok(()) };
         }
         if self.term != step.after.term {
-            let (term, fetches) = (step.after.term, self.pending_fetches);
+            let term = step.after.term;
+            let fetches = self.pending_fetches;
             *self = Self { term, pending_fetches: fetches, ..Self::default() };
         }
         self.observe_step(step, accepts_proposals, disk_full);
@@ -96,7 +97,8 @@ impl LeaderContract {
     }
 
     fn observe_step(&mut self, step: &EngineStep<'_>, accepts_proposals: bool, disk_full: bool) {
-        let (now, status) = (step.now, step.after);
+        let now = step.now;
+        let status = step.after;
         // A clock jump or a pause invalidates the measured durations.
         let clock_jumped = now.since(self.last_step) > step.settings.election_max_ms;
         self.last_step = now;
@@ -136,7 +138,8 @@ impl LeaderContract {
     }
 
     fn check_next_send(&mut self, from: Slot, step: &EngineStep<'_>) -> InvariantResult {
-        let (before, after) = (step.before.peers.get(&from), step.after.peers.get(&from));
+        let before = step.before.peers.get(&from);
+        let after = step.after.peers.get(&from);
         let (Some(peer), Some(before), Some(after)) = (self.peers.get_mut(&from), before, after) else {
             return Ok(());
         };
@@ -165,7 +168,8 @@ impl LeaderContract {
     }
 
     fn check_deadlines(&self, step: &EngineStep<'_>) -> InvariantResult {
-        let (now, election_max_ms) = (step.now, step.settings.election_max_ms);
+        let now = step.now;
+        let election_max_ms = step.settings.election_max_ms;
         let lost = |peer: &ObservedPeer| peer.waiting_since.is_some_and(|since| now.since(since) > election_max_ms);
         if let Some((slot, _)) = self.peers.iter().find(|(_, peer)| lost(peer)) {
             return contract_violation("R-13", format!("blocks in flight to {slot} were lost and not sent again"));

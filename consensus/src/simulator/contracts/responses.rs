@@ -53,7 +53,8 @@ fn check_read_token_echo(
     if rejection.read_token == 0 || (is_active && rejection.term == append.term) {
         return Ok(());
     }
-    let (append_term, own_term) = (append.term, rejection.term);
+    let append_term = append.term;
+    let own_term = rejection.term;
     contract_violation(
         "C-2r",
         format!("a {role:?} in term {own_term} echoed the read token of an Append from term {append_term}"),
@@ -67,12 +68,14 @@ fn check_reported_tip(step: &EngineStep<'_>, append: &AppendSummary, rejection: 
     if !logs_match || rejection.tip.height <= shared {
         return Ok(());
     }
-    let (reported, previous) = (rejection.tip, append.previous);
+    let reported = rejection.tip;
+    let previous = append.previous;
     contract_violation("R-16", format!("reported tip {reported} although the leader's {previous} matches"))
 }
 
 fn check_conflict_not_followed(step: &EngineStep<'_>, append: &AppendSummary) -> InvariantResult {
-    let (from, received) = (append.from, append.previous);
+    let from = append.from;
+    let received = append.previous;
     let is_current_heartbeat =
         append.term == step.after.term && received.term <= append.term && append.last == received;
     let conflicting = append.held.filter(|held| held.term == received.term && *held != received);

@@ -69,7 +69,8 @@ impl VotingContract {
     }
 
     fn check_grant(&self, step: &EngineStep<'_>, to: Slot, request: &VoteRequest) -> InvariantResult {
-        let (candidate_tip, own_tip) = (request.last, step.before.tip);
+        let candidate_tip = request.last;
+        let own_tip = step.before.tip;
         if (candidate_tip.term, candidate_tip.height) < (own_tip.term, own_tip.height) {
             return contract_violation("V-6", format!("voted for {to}, whose tip {candidate_tip} is behind {own_tip}"));
         }

@@ -89,7 +89,8 @@ impl Store {
 
     /// Drops the blocks that are not known to be committed, as a starting node does if they are corrupt.
     pub(super) fn lose_tail(&mut self) {
-        let (base, tip) = (self.base().id, self.tip().id);
+        let base = self.base().id;
+        let tip = self.tip().id;
         if base != tip {
             self.recovering = Some(tip);
             self.log.truncate(index(base.height) + 1);

@@ -64,7 +64,8 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn start(slot: Slot, machine: &mut Machine, settings: EngineSettings, rules: Rules, now: u64) -> Self {
         machine.disk.view = machine.disk.durable.clone();
-        let (store, clock) = (&machine.disk.view, Tick(now + machine.clock_jumps_ms));
+        let store = &machine.disk.view;
+        let clock = Tick(now + machine.clock_jumps_ms);
         let restored = store.restore(slot);
         let base = restored.state.base;
         let known = restored.state.blocks.iter().map(TestBlock::id).chain([base]).collect();
@@ -131,7 +132,8 @@ impl Host<'_> {
         self.network.schedule(self.network.now + self.process.tick_ms, self.node, Event::Tick);
         self.step(Input::Tick);
         self.execute();
-        let (clock, process) = (self.clock(), &mut *self.process);
+        let clock = self.clock();
+        let process = &mut *self.process;
         if let Some(oldest) = process.work.writes.values().next() {
             self.machine.longest_wait_ms = self.machine.longest_wait_ms.max(clock.since(*oldest));
         }
@@ -145,7 +147,8 @@ impl Host<'_> {
     }
 
     fn execute(&mut self) {
-        let (status, Disk { view, durable, .. }) = (self.process.engine.status(), &mut self.machine.disk);
+        let status = self.process.engine.status();
+        let Disk { view, durable, .. } = &mut self.machine.disk;
         assert_eq!(
             (status.tip, status.commit),
             (view.tip().id, self.process.commit.id),
@@ -154,7 +157,8 @@ impl Host<'_> {
         if let Some(lock) = view.lock.as_ref().filter(|_| status.role != Role::Recovering) {
             self.oracle.check_lock(self.slot, lock.block);
         }
-        let (limit, free_at) = (status.commit.height.min(status.durable.height), &mut self.process.executor_free_at);
+        let limit = status.commit.height.min(status.durable.height);
+        let free_at = &mut self.process.executor_free_at;
         assert!(view.executed <= limit, "I9: executed blocks are no longer committed and durable");
         while view.executed < limit && *free_at <= self.network.now {
             view.executed = view.executed.next();
@@ -165,7 +169,8 @@ impl Host<'_> {
         }
         *free_at = self.network.now.max(*free_at);
         durable.executed = view.executed;
-        let (height, digest) = (view.executed, view.at(view.executed).id.hash);
+        let height = view.executed;
+        let digest = view.at(view.executed).id.hash;
         if self.process.work.executed.insert(self.slot, height) != Some(height) {
             self.step(Input::Executed { report: ExecutionReport { height, digest } });
         }
@@ -185,7 +190,8 @@ impl Host<'_> {
     }
 
     fn receive(&mut self, envelope: Envelope) {
-        let (from, session) = (self.network.slots[envelope.from], envelope.session);
+        let from = self.network.slots[envelope.from];
+        let session = envelope.session;
         self.machine.received_bytes += envelope.packet.blocks().iter().map(TestBlock::size).sum::<u64>();
         match envelope.packet {
             Packet::Forward(writes) => self.process.work.admit(writes),
@@ -250,7 +256,8 @@ impl Host<'_> {
         while let Some(at) = self.process.engine.proposal()
             && (at.opening || !self.must_pace(at.parent.height.next()))
         {
-            let (store, lie) = (&self.machine.disk.view, self.machine.lie);
+            let store = &self.machine.disk.view;
+            let lie = self.machine.lie;
             let Some(contents) = self.process.work.build(at, self.slot, store, self.network.now, lie) else {
                 return;
             };
@@ -274,7 +281,8 @@ impl Host<'_> {
     }
 
     fn perform(&mut self, outputs: Vec<Output<TestBlock>>) {
-        let (mut new_lock, mut certificate) = (None, None);
+        let mut new_lock = None;
+        let mut certificate = None;
         for output in self.process.engine.take_bft_outputs() {
             self.show_signatures(&output);
             match output {
@@ -325,7 +333,8 @@ impl Host<'_> {
 
     /// A leader's own signatures appear only in its certificates.
     fn show_signatures(&mut self, output: &BftOutput<TestBlock>) {
-        let (slot, durable) = (self.slot, &self.machine.disk.durable);
+        let slot = self.slot;
+        let durable = &self.machine.disk.durable;
         match output {
             _ if !self.is_honest() => {}
             BftOutput::Send { to, message: BftMessage::Vote(vote), .. } => {
@@ -372,8 +381,10 @@ impl Host<'_> {
 
     /// Reads blocks up to the first corrupt one, which it reports.
     fn load(&mut self, fetch: FetchId, first: Height, last: Height, max_bytes: u64) {
-        let (store, done_at) = (&self.machine.disk.view, self.network.now + 1);
-        let (mut blocks, mut bytes) = (Vec::new(), 0);
+        let store = &self.machine.disk.view;
+        let done_at = self.network.now + 1;
+        let mut blocks = Vec::new();
+        let mut bytes = 0;
         for block in (first.0..=last.0).map(|height| store.at(Height(height))) {
             let BlockId { height, hash, .. } = block.id;
             if store.corrupt.contains(&height) {

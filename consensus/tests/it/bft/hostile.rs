@@ -61,8 +61,11 @@ impl Forger<'_> {
     }
 
     fn act(&mut self, kind: u8, to: usize) {
-        let (key, claim, block) = (Key(slot(LIAR)), self.claim(), self.block().id);
-        let (term, BlockId { height, hash, .. }) = (Term(self.near(self.world.latest_term().0)), self.claim());
+        let key = Key(slot(LIAR));
+        let claim = self.claim();
+        let block = self.block().id;
+        let term = Term(self.near(self.world.latest_term().0));
+        let BlockId { height, hash, .. } = self.claim();
         let executed = ExecutionReport { height, digest: hash };
         let message = match kind {
             0 | 1 => BftMessage::Status(Status {
@@ -84,8 +87,8 @@ impl Forger<'_> {
             10 => BftMessage::ReadRequest(height.0),
             11 => BftMessage::ReadResponse(self.near(2), claim),
             12 => {
-                let (session, message) =
-                    (self.world.process(to).sessions[&key.0], Message::Want(RepairRequest { height, hash }));
+                let session = self.world.process(to).sessions[&key.0];
+                let message = Message::Want(RepairRequest { height, hash });
                 return self.world.input(to, Input::Receive { from: key.0, session, message });
             }
             13 => return self.world.read(to),

@@ -26,11 +26,13 @@ fn networks(rules: Rules, tamper: fn(&mut Envelope) -> bool) -> [World; 2] {
 
 /// Writes at the honest nodes in turn, and checks the promised time, `k`, the memory and a read.
 fn endure(world: &mut World, seconds: usize) {
-    let (honest, nodes) = (world.honest(), world.machines.len());
+    let honest = world.honest();
+    let nodes = world.machines.len();
     for node in honest.iter().copied().cycle().take(seconds * 2) {
         world.write(node, 100);
         world.run(500);
-        let (waited_ms, footprint) = (world.machines[node].longest_wait_ms, world.footprint(node));
+        let waited_ms = world.machines[node].longest_wait_ms;
+        let footprint = world.footprint(node);
         assert!(waited_ms <= promised_ms(nodes), "progress: a write has waited {waited_ms} ms");
         assert!(footprint <= FOOTPRINT_PER_NODE * nodes, "node {node} keeps {footprint} values");
         assert_eq!(world.backoff(), 0);
@@ -192,10 +194,12 @@ fn a_leader_that_is_always_busy_is_replaced() {
 pub(super) fn lie_in_headers(rules: Rules) {
     for lie in [Lie::WrongResults, Lie::FrozenResults, Lie::FrozenTime] {
         for mut world in networks(rules, |_| true) {
-            let (voters, liars) = (world.machines.len(), world.oracle.liars.len());
+            let voters = world.machines.len();
+            let liars = world.oracle.liars.len();
             world.machines[1..=liars].iter_mut().for_each(|machine| machine.lie = Some(lie));
             world.grow(0, 1, 100);
-            let (written, time) = (world.status(0).commit.height, world.network.now + 1);
+            let written = world.status(0).commit.height;
+            let time = world.network.now + 1;
             for node in world.running() {
                 let host = world.host(node);
                 host.process.work.time = Some((time, host.clock()));

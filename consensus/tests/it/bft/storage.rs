@@ -27,7 +27,8 @@ pub(super) fn forget_an_opening_block(rules: Rules) {
 pub(super) fn forget_a_signature(rules: Rules) {
     for is_corrupt in [false, true] {
         let mut world = World::open(rules, 4, 0, &[1]);
-        let (older, base) = (world.machines[0].disk.durable.clone(), world.oracle.committed.clone());
+        let older = world.machines[0].disk.durable.clone();
+        let base = world.oracle.committed.clone();
         hide_certificates(&mut world, 1);
         world.crash(0, 0);
         let store = &mut world.machines[0].disk.durable;

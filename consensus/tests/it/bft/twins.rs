@@ -79,14 +79,16 @@ impl Run {
     /// Splits the nodes in two, with twins on different sides. Some kinds of message cross all the same, and some nodes
     /// miss a kind altogether.
     fn partition(&mut self) {
-        let (mut random, slots) = (self.random.split(), &self.world.network.slots);
+        let mut random = self.random.split();
+        let slots = &self.world.network.slots;
         let minority = [0, 200, 500][pick(&mut random, 3)];
         let mut sides: Vec<bool> = slots.iter().map(|_| random.chance(minority)).collect();
         for twin in self.slots..slots.len() {
             sides[twin] = !sides[slots[twin].0 as usize];
         }
         let crossing = [0, 0b1, 0b11, 0b11, random.bits()][pick(&mut random, 5)];
-        let (scarce, missing) = (random.bits() & random.bits() & !0b11, random.bits() | random.bits());
+        let scarce = random.bits() & random.bits() & !0b11;
+        let missing = random.bits() | random.bits();
         let late = [0, 0, 30][pick(&mut random, 3)];
         self.world.filter(move |sent| {
             let kind = 1
@@ -158,7 +160,8 @@ impl Run {
     /// Ends the faults. The twins stay, or all stop, so that every honest voter is needed. A recovering voter counts
     /// towards `f`, so if there may be one, one twin of each pair goes on alone.
     fn heal(&mut self) {
-        let (world, liars_stop) = (&mut self.world, self.random.chance(500));
+        let world = &mut self.world;
+        let liars_stop = self.random.chance(500);
         world.heal();
         for node in 0..world.machines.len() {
             (world.machines[node].sync_ms, world.machines[node].execution_ms) = (0, 0);
@@ -187,7 +190,11 @@ pub(super) fn simulate(rules: Rules, seed: u64) -> World {
 
 #[test]
 fn no_seed_violates_an_invariant() {
-    let (mut failed, mut terms, mut committed, mut abandoned, mut changed) = (Vec::new(), 0, 0, 0, 0);
+    let mut failed = Vec::new();
+    let mut terms = 0;
+    let mut committed = 0;
+    let mut abandoned = 0;
+    let mut changed = 0;
     let seeds = number("QUIPU_SEEDS", by_tier(200, 20_000));
     for seed in (0..seeds).map(|offset| first_seed().wrapping_add(offset)) {
         let Ok(world) = catch_unwind(|| simulate(Rules::Standard, seed)) else {

@@ -100,7 +100,8 @@ impl World {
     pub(super) fn start(&mut self, node: usize) {
         if self.processes[node].is_none() {
             self.record(node, &"starts");
-            let (slot, machine) = (self.network.slots[node], &mut self.machines[node]);
+            let slot = self.network.slots[node];
+            let machine = &mut self.machines[node];
             self.processes[node] =
                 Some(Process::start(slot, machine, self.settings, self.oracle.rules, self.network.now));
             self.handle(node, Event::Tick);
@@ -119,7 +120,8 @@ impl World {
 
     /// Replaces the sessions of a node's slot, or ends them if it is down.
     pub(super) fn reconnect(&mut self, node: usize) {
-        let (session, peer) = (SessionId(self.next_serial()), self.network.slots[node]);
+        let session = SessionId(self.next_serial());
+        let peer = self.network.slots[node];
         let (copies, others): (Vec<_>, Vec<_>) =
             self.running().into_iter().partition(|each| self.network.slots[*each] == peer);
         for other in others {
@@ -169,7 +171,8 @@ impl World {
     /// A measure of an engine's memory: the number of values in its state, without the log's entries.
     pub(super) fn footprint(&self, node: usize) -> usize {
         let state = format!("{:?}", self.process(node).engine);
-        let (log, after_log) = (state.find(" log: ").unwrap(), state.find(" membership: ").unwrap());
+        let log = state.find(" log: ").unwrap();
+        let after_log = state.find(" membership: ").unwrap();
         state.matches(',').count() - state[log..after_log].matches(',').count()
     }
 
@@ -206,7 +209,8 @@ impl World {
 
     /// Delivers a liar's message at once, past the filter.
     pub(super) fn inject(&mut self, from: usize, to: usize, message: BftMessage<TestBlock>) {
-        let (session, packet) = (self.process(to).sessions[&slot(from)], Packet::Bft(message));
+        let session = self.process(to).sessions[&slot(from)];
+        let packet = Packet::Bft(message);
         self.handle(
             to,
             Event::Arrived(Envelope { from, to, session, class: StreamClass::Control, delay_ms: 0, packet }),
@@ -252,21 +256,24 @@ impl World {
 
     /// Makes a node want the next term, as a timeout would.
     pub(super) fn time_out(&mut self, node: usize) {
-        let (status, voters) = (self.status(node), &self.process(node).commit.members.voters);
+        let status = self.status(node);
+        let voters = &self.process(node).commit.members.voters;
         let candidate = voters.iter().nth(usize::try_from(status.term.0).unwrap() % voters.len());
         let leader = status.leader.or(candidate.copied()).unwrap();
         self.input(node, Input::Distrust { leader });
     }
 
     pub(super) fn write(&mut self, node: usize, bytes: u64) {
-        let (number, mut host) = (self.next_serial(), self.host(node));
+        let number = self.next_serial();
+        let mut host = self.host(node);
         host.process.work.writes.insert(Write { number, bytes }, host.clock());
         host.forward();
         self.input(node, Input::Tick);
     }
 
     pub(super) fn read(&mut self, node: usize) {
-        let (ticket, host) = (ReadTicket(self.next_serial()), self.host(node));
+        let ticket = ReadTicket(self.next_serial());
+        let host = self.host(node);
         host.process.reads.insert(ticket, host.oracle.decided.clone());
         self.input(node, Input::Read { ticket });
     }

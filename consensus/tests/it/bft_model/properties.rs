@@ -24,7 +24,8 @@ pub(super) const ACCUSED: Condition = ("an honest voter signs two branches in on
         |_| true,
         |first, second| {
             first.term() == second.term() && {
-                let (first, second) = (&state.blocks[&first], &state.blocks[&second]);
+                let first = &state.blocks[&first];
+                let second = &state.blocks[&second];
                 first.prepares & second.prepares != 0 || first.commits & second.commits != 0
             }
         },

@@ -82,7 +82,8 @@ pub(super) fn exhaust(network: Network, forbidden: &[Condition], required: &[&[C
 /// Takes random walks from fixed seeds. If nothing is forbidden, it stops once it has reached the required states.
 pub(super) fn sample(network: Network, walks: u64, forbidden: &[Condition], required: &[&[Condition]]) {
     let mut missing = required.concat();
-    let (mut seed, mut steps) = (0, 0);
+    let mut seed = 0;
+    let mut steps = 0;
     while seed < walks && !(forbidden.is_empty() && missing.is_empty()) {
         seed += 1;
         walk(&network, seed, |state, schedule| {
@@ -102,8 +103,11 @@ pub(super) fn sample(network: Network, walks: u64, forbidden: &[Condition], requ
 /// walk seldom starts a new term, and offers each step to several nodes.
 fn walk(network: &Network, seed: u64, mut visit: impl FnMut(&State, &[(usize, Step)])) {
     let mut random = SimRng::new(seed);
-    let (new_term_permille, delivery_permille) = (random.between(30, 400), random.between(300, 900));
-    let (mut state, mut schedule, mut next_term) = (network.start(), Vec::new(), 2);
+    let new_term_permille = random.between(30, 400);
+    let delivery_permille = random.between(300, 900);
+    let mut state = network.start();
+    let mut schedule = Vec::new();
+    let mut next_term = 2;
     for _ in 0..WALK_LENGTH {
         let mut actions = Vec::new();
         network.actions(&state, &mut actions);

@@ -85,12 +85,16 @@ impl Liar {
     }
 
     fn request(&mut self, term: Term) -> VoteRequest {
-        let (round, last, membership) = (self.number(), self.id(), Height(self.number()));
+        let round = self.number();
+        let last = self.id();
+        let membership = Height(self.number());
         VoteRequest { term, round, last, membership, transfer: self.random.chance(300) }
     }
 
     fn answer(&mut self, term: Term) -> VoteResponse {
-        let (round, granted, last) = (self.random.below(20), self.random.chance(700), self.id());
+        let round = self.random.below(20);
+        let granted = self.random.chance(700);
+        let last = self.id();
         VoteResponse { term, round, granted, last, signature: VoteSignature::default() }
     }
 
@@ -100,11 +104,13 @@ impl Liar {
         match self.random.below(12) {
             0 | 1 => {
                 let (previous, blocks) = self.blocks();
-                let (commit, read_token) = (self.id(), self.number());
+                let commit = self.id();
+                let read_token = self.number();
                 Message::Append(Append { term, previous, blocks, commit, read_token, sign_at: Height(self.number()) })
             }
             2 => {
-                let (upto, read_token) = (self.id(), self.number());
+                let upto = self.id();
+                let read_token = self.number();
                 Message::Accepted(AppendAck { term, upto, executed: ExecutionReport::default(), read_token })
             }
             3 => Message::Rejected(AppendRejection {
@@ -120,7 +126,9 @@ impl Liar {
             6 => Message::PreVoteAnswer(self.answer(term)),
             7 => Message::VoteAnswer(self.answer(term)),
             8 => {
-                let (start, tip, accepted) = (self.number(), self.id(), self.id());
+                let start = self.number();
+                let tip = self.id();
+                let accepted = self.id();
                 if self.random.chance(500) {
                     Message::Hello(Hello {
                         incarnation: Incarnation::default(),
@@ -144,11 +152,13 @@ impl Liar {
                 }
             }
             9 => {
-                let (height, hash) = (Height(self.number()), self.id().hash);
+                let height = Height(self.number());
+                let hash = self.id().hash;
                 Message::Want(RepairRequest { height, hash })
             }
             10 => {
-                let (height, hash) = (Height(self.number()), self.id().hash);
+                let height = Height(self.number());
+                let hash = self.id().hash;
                 let block = Some(self.block());
                 Message::Found(RepairResponse { height, hash, block })
             }

@@ -142,7 +142,8 @@ impl History {
 
     /// I8 on disk: the term never falls, and the vote of a term is the one that it was.
     fn disk<R: Decides>(&mut self, before: &Node<R>, node: &Node<R>) {
-        let (old, new) = (before.vote(), node.vote());
+        let old = before.vote();
+        let new = node.vote();
         if new.term < old.term {
             self.breaks("I8");
         }

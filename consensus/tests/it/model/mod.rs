@@ -40,7 +40,8 @@ const WALKS: u32 = 200_000;
 
 /// Prints what a check came to; whether it was the whole space.
 fn report<R: Decides>(bounds: Bounds, begun: Instant, checker: &impl Checker<Network<R>>) -> bool {
-    let (unique, visited) = (checker.unique_state_count(), checker.model().visited.load(Ordering::Relaxed));
+    let unique = checker.unique_state_count();
+    let visited = checker.model().visited.load(Ordering::Relaxed);
     let (nodes, steps) = checker.model().parts();
     let whole = unique == visited;
     println!(

@@ -179,7 +179,9 @@ pub fn hunt<R: Into<ExtendedReport>>(name: &str, run: &(dyn Fn(SearchOptions) ->
         None => 2_000,
     });
     let begun = Instant::now();
-    let (mut said, mut flushed, mut broken) = (begun, begun, 0);
+    let mut said = begun;
+    let mut flushed = begun;
+    let mut broken = 0;
     let terminal = std::io::stderr().is_terminal();
     let totals = run_seeds(wanted.first, count, &|seed| run(wish(seed, false)), |totals| {
         for (seed, violation) in totals.violations.iter().skip(broken) {

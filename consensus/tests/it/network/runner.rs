@@ -41,7 +41,8 @@ pub struct Totals {
 
 impl Totals {
     fn add(&mut self, extended: ExtendedReport) {
-        let (report, topology) = (extended.run, extended.topology);
+        let report = extended.run;
+        let topology = extended.topology;
         self.paxos.add(extended.paxos);
         self.checked_l6 += u64::from(topology.checked_l6);
         self.checked_l7 += u64::from(topology.checked_l7);
@@ -75,7 +76,8 @@ impl Totals {
             }
         }
         if self.checked_l6 > 0 {
-            let (runs, (percent, seed)) = (self.checked_l6, self.commit_gap_percent);
+            let runs = self.checked_l6;
+            let (percent, seed) = self.commit_gap_percent;
             writeln!(
                 out,
                 "L6 applied to {runs} seeds: a write committed after at most {}.{:02} of {L6_TIMEOUTS} election \
@@ -85,7 +87,8 @@ impl Totals {
             )?;
         }
         if self.checked_l7 > 0 {
-            let (runs, (changes, seed)) = (self.checked_l7, self.leader_changes);
+            let runs = self.checked_l7;
+            let (changes, seed) = self.leader_changes;
             writeln!(
                 out,
                 "L7 applied to {runs} seeds: leadership settled after at most {changes} changes (seed {seed})"
@@ -151,7 +154,8 @@ pub fn run_seeds<R: Into<ExtendedReport>>(
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             let sender = sender.clone();
-            let (next, stop) = (&next, &stop);
+            let next = &next;
+            let stop = &stop;
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);

@@ -36,7 +36,8 @@ impl<'a> Arguments<'a> {
         let mut ways = Vec::new();
         for word in &self.plain {
             let (one, other) = word.split_once(['>', '-']).unwrap();
-            let (one, other) = (Slot(one.parse().unwrap()), Slot(other.parse().unwrap()));
+            let one = Slot(one.parse().unwrap());
+            let other = Slot(other.parse().unwrap());
             ways.push((one, other));
             if word.contains('-') {
                 ways.push((other, one));

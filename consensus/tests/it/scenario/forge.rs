@@ -94,7 +94,8 @@ impl<R: BallotRules + Clone> Script<R> {
     fn answer(&self, kind: &str, arguments: &Arguments<'_>) -> Message<Block> {
         let last = self.spoken(arguments).last().unwrap().id;
         if kind == "found" {
-            let (height, hash) = (last.height, last.hash);
+            let height = last.height;
+            let hash = last.hash;
             let block = self.spoken(arguments).pop();
             return Message::Found(RepairResponse { height, hash, block });
         }

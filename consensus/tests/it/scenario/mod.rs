@@ -405,7 +405,8 @@ impl<R: BallotRules + Clone> Script<R> {
     }
 
     fn start(&mut self, slot: Slot, engine: EngineKind) {
-        let (setup, now) = (self.setup_for(engine), Tick(self.now));
+        let setup = self.setup_for(engine);
+        let now = Tick(self.now);
         let node = self.node(slot);
         node.processes += 1;
         let mut number = Number(node.processes);

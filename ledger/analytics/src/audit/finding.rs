@@ -68,7 +68,8 @@ impl From<Finding> for AuditFinding {
             Place::Archive => FindingLocation::Copy,
         };
         // The released type needs a static string. A report has a bounded number of these short codes.
-        let (kind, detail) = (finding.kind.leak(), finding.detail);
+        let kind = finding.kind.leak();
+        let detail = finding.detail;
         Self { place, kind, detail }
     }
 }
@@ -81,7 +82,8 @@ pub(super) struct Findings {
 
 impl Findings {
     pub(super) fn new(limit: usize) -> Self {
-        let (list, limit) = (Vec::new(), limit.clamp(1, MAX_FINDINGS));
+        let list = Vec::new();
+        let limit = limit.clamp(1, MAX_FINDINGS);
         Self { list, limit }
     }
 

@@ -84,8 +84,10 @@ impl Job {
     }
 
     fn run_stages(&self, progress: &(dyn Fn(AuditProgress) + Sync)) -> Result<ChainAudit, AuditError> {
-        let (summaries, partials) = (Spill::new(self)?, Spill::new(self)?);
-        let (tasks, mut count) = (Spill::new(self)?, 0_u64);
+        let summaries = Spill::new(self)?;
+        let partials = Spill::new(self)?;
+        let tasks = Spill::new(self)?;
+        let mut count = 0_u64;
         self.run_stage(Stage::List, [], &mut |partition, packet| {
             if partition == COORDINATOR {
                 return summaries.push(packet);

@@ -180,7 +180,8 @@ impl Mapper<'_, '_> {
     /// Handles a header that commits to a new height. The reader has compared its results chain, unless that height is
     /// in an earlier segment.
     fn note_commitment(&mut self, block: &Block, events: &mut Events) {
-        let (height, executed) = (block.header().height, block.header().executed);
+        let height = block.header().height;
+        let executed = block.header().executed;
         let parent = self.context.as_ref().map(|before| before.tip().header().executed);
         if parent.is_none_or(|parent| parent.height == executed.height) {
             return;
@@ -194,7 +195,8 @@ impl Mapper<'_, '_> {
     }
 
     fn note_valid(&mut self, block: &Block, after: ChainContext, digest: Hash) {
-        let (height, hash) = (block.header().height, block.hash());
+        let height = block.header().height;
+        let hash = block.hash();
         if let Some((_, expected)) = self.job.options.expect.filter(|expect| expect.0 == height && expect.1 != hash) {
             let detail = format!("block {expected} was expected, the copy has {hash}");
             let finding = Finding::at(height, FindingKind::UnexpectedBlock.code(), detail);

@@ -73,7 +73,8 @@ mod tests {
         };
         let pool = rayon::ThreadPoolBuilder::new().num_threads(2).build().unwrap();
         pool.install(|| {
-            let (last_read, mut consumed) = (Cell::new(0), Vec::new());
+            let last_read = Cell::new(0);
+            let mut consumed = Vec::new();
             let ended = run((0..100).inspect(|item| last_read.set(*item)), work, |item| {
                 consumed.push(item);
                 if item < 50 { Ok(()) } else { Err(item) }

@@ -44,7 +44,8 @@ pub(super) struct Plan {
 }
 
 pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> Result<(), AuditError> {
-    let (mut archives, mut sorter) = (Vec::new(), job.sorter());
+    let mut archives = Vec::new();
+    let mut sorter = job.sorter();
     for packet in input {
         let packet = packet?;
         // A segment's summary sorts before the probes of its blocks.
@@ -62,7 +63,9 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
     }
     let archive = archives.pop().ok_or(AuditError::Packets("the listing is missing"))?;
     let stride = archive.segments.div_ceil(MAX_CHECKPOINTS).max(1);
-    let (mut plan, mut count, mut next) = (Plan::default(), 0_u32, Height::ZERO);
+    let mut plan = Plan::default();
+    let mut count = 0_u32;
+    let mut next = Height::ZERO;
     let mut awaited_probes = 0_u64;
     for row in sorter.finish().map_err(AuditError::Scratch)? {
         let segment = match packet::decode(&row.map_err(AuditError::Scratch)?.1)? {
@@ -103,7 +106,8 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
 impl Plan {
     /// Extends the valid part of the chain by the next segment, as far as that is valid.
     fn join(&mut self, segment: SegmentSummary, has_room: bool) {
-        let (first, last) = (segment.first, segment.last);
+        let first = segment.first;
+        let last = segment.last;
         let is_unreadable = segment.start.is_none() && segment.end.is_none();
         let fits = check_neighbours(self.end.map(|end| end.context), SegmentName { first, last }, segment.start);
         if let Some(finding) = fits.err().filter(|_| !is_unreadable) {

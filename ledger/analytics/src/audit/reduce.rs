@@ -126,7 +126,8 @@ impl<'r, 'o> Reducer<'r, 'o> {
             return Ok(());
         }
         let first_from = |height| self.plan.checkpoints.partition_point(|point| point.executed < height);
-        let (added, removed) = (first_from(start), first_from(end));
+        let added = first_from(start);
+        let removed = first_from(end);
         if added < removed {
             let element = value.to_prior(self.job.genesis.header().digesting()).element(key);
             let changes = &mut self.state_changes;

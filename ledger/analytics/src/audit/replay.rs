@@ -114,7 +114,8 @@ impl Blocks<'_> {
         let Some((key, value)) = self.rows.next().transpose().map_err(AuditError::Scratch)? else {
             return Ok(None);
         };
-        let (height, mut inputs) = (row::input_height(&key)?, Inputs::default());
+        let height = row::input_height(&key)?;
+        let mut inputs = Inputs::default();
         inputs.state.rule_cache = Some(Arc::clone(&self.rule_cache));
         inputs.state.lacks_values = self.plan.lacks_values;
         inputs.add(packet::decode(&value)?);
@@ -175,7 +176,8 @@ impl Replayer<'_> {
     /// The first header that commits to the outcomes of the block at `height`, or else the last valid block. The
     /// verifier reports a false outcome at the same height.
     fn first_commitment(&self, height: Height) -> Result<Height, AuditError> {
-        let (mut at, mut segment) = (height, None::<Segment>);
+        let mut at = height;
+        let mut segment = None::<Segment>;
         while self.plan.covers(at.next()) {
             at = at.next();
             let open = match &mut segment {

@@ -12,7 +12,8 @@ use super::{AuditError, Job};
 pub(super) fn run(job: &Job, input: &mut Input<'_>) -> Result<ChainAudit, AuditError> {
     let plan = Plan::receive(input)?;
     let mut findings = Findings::new(job.options.max_findings);
-    let (mut balance, mut changes) = (plan.sent, vec![LtHash::new(); plan.checkpoints.len()]);
+    let mut balance = plan.sent;
+    let mut changes = vec![LtHash::new(); plan.checkpoints.len()];
     for packet in input {
         let Packet::Partial(partial) = packet? else {
             return Err(UNEXPECTED);

@@ -60,7 +60,8 @@ pub(super) struct Value {
 impl Value {
     /// A whole value is hashed only here, because many balances are replaced before anything needs their stand-in.
     pub(super) fn to_prior(&self, mode: DigestMode) -> PriorValue {
-        let (version, bytes) = (self.version, self.bytes.as_slice());
+        let version = self.version;
+        let bytes = self.bytes.as_slice();
         let stand_in = if self.is_whole { mode.stand_in(bytes).into_owned() } else { bytes.to_vec() };
         PriorValue { version, stand_in }
     }

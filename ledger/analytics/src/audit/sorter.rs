@@ -80,7 +80,8 @@ impl Sorter {
         let row =
             |(_, offset): (u64, usize)| buffer.get(offset..).and_then(split_row).map(|(key, value, _)| (key, value));
         self.offsets.sort_unstable_by(|left, right| left.0.cmp(&right.0).then_with(|| row(*left).cmp(&row(*right))));
-        let (mut run, mut encoded) = (self.new_run()?, Vec::new());
+        let mut run = self.new_run()?;
+        let mut encoded = Vec::new();
         for (key, value) in self.offsets.drain(..).filter_map(row) {
             encoded.clear();
             encode_row(&mut encoded, key, value);
@@ -104,7 +105,8 @@ impl Sorter {
             return Ok(());
         }
         let rows = SortedRows::merge(files.drain(..))?;
-        let (mut merged, mut encoded) = (self.new_run()?, Vec::new());
+        let mut merged = self.new_run()?;
+        let mut encoded = Vec::new();
         for row in rows {
             let (key, value) = row?;
             encoded.clear();
@@ -124,7 +126,8 @@ pub(super) struct SortedRows {
 
 impl SortedRows {
     fn merge(files: impl Iterator<Item = File>) -> io::Result<Self> {
-        let (mut runs, mut heads) = (Vec::new(), BinaryHeap::new());
+        let mut runs = Vec::new();
+        let mut heads = BinaryHeap::new();
         for (index, mut file) in files.enumerate() {
             file.rewind()?;
             let mut run = BufReader::with_capacity(64 * 1024, file);
@@ -154,7 +157,8 @@ fn read_row(run: &mut impl BufRead) -> io::Result<Option<Row>> {
     let mut prefix = [0; PREFIX_BYTES];
     run.read_exact(&mut prefix)?;
     let (key_length, value_length) = decode_prefix(prefix);
-    let (mut key, mut value) = (vec![0; key_length], vec![0; value_length]);
+    let mut key = vec![0; key_length];
+    let mut value = vec![0; value_length];
     run.read_exact(&mut key)?;
     run.read_exact(&mut value)?;
     Ok(Some((key, value)))

@@ -70,7 +70,8 @@ impl Directory {
     ) -> Result<BTreeSet<(HeightRange, Table)>, TablesError> {
         let mut missing = BTreeSet::new();
         for table in format.tables() {
-            let (folder, mut found) = (self.path.join(table.name()), BTreeSet::new());
+            let folder = self.path.join(table.name());
+            let mut found = BTreeSet::new();
             for name in list(&folder)? {
                 let text = name.to_string_lossy();
                 if let Some(range) = HeightRange::parse(&text).filter(|range| *range <= last) {

@@ -53,7 +53,8 @@ pub fn level_4_row<T>(
         AssetAction::Close(account) => add(Table::StatusChanges, account, &status(Some(AccountStatus::Closed))),
         AssetAction::TakeOver { from, to, .. } => add(Table::IssuerChanges, to, &[Cell::text(&account_id(from))]),
         AssetAction::Refund { original, payment } => {
-            let (payer, owner) = (account_id(&payment.from), owner_id(&original.owner));
+            let payer = account_id(&payment.from);
+            let owner = owner_id(&original.owner);
             let [payer, original, owner] = [&payer, original.id.as_str(), &owner].map(Cell::text);
             let details = [payer, original, owner, Decimal(payment.amount.units())];
             add(Table::RefundedPayments, &payment.to, &details)
@@ -69,9 +70,12 @@ struct BlockRows<'a, S> {
 
 impl<S: RowSink> BlockRows<'_, S> {
     fn add_block(&mut self, recorded: &RecordedBlock, before: Option<&ChainContext>) -> Written<S> {
-        let (block, header) = (recorded.block(), recorded.block().header());
-        let (hash, previous) = (block.hash().to_string(), header.previous.to_string());
-        let (height, time) = (Number(header.height.get()), Cell::time(header.time));
+        let block = recorded.block();
+        let header = recorded.block().header();
+        let hash = block.hash().to_string();
+        let previous = header.previous.to_string();
+        let height = Number(header.height.get());
+        let time = Cell::time(header.time);
         let kind = match header.kind {
             BlockKind::Opening => "opening",
             BlockKind::Transactions => "transactions",
@@ -111,10 +115,14 @@ impl<S: RowSink> BlockRows<'_, S> {
         before: &ChainContext,
         (position, transaction, outcome): (u32, &SignedTransaction, Outcome),
     ) -> Written<S> {
-        let (body, membership) = (transaction.body(), before.tip().membership());
-        let (id, sender) = (transaction.id().to_string(), body.sender.to_string());
-        let (height, position) = (Number(header.height.get()), Number(position.into()));
-        let (time, id) = (Cell::time(header.time), Cell::text(&id));
+        let body = transaction.body();
+        let membership = before.tip().membership();
+        let id = transaction.id().to_string();
+        let sender = body.sender.to_string();
+        let height = Number(header.height.get());
+        let position = Number(position.into());
+        let time = Cell::time(header.time);
+        let id = Cell::text(&id);
         let [member, organisation] = membership
             .member(&body.sender)
             .map_or([Null; 2], |member| [Cell::text(&member.name), Cell::text(&member.organisation)]);
@@ -254,13 +262,15 @@ impl<S: RowSink> InstructionRows<'_, S> {
         [from, to]: [&Account; 2],
         details: [Cell<'_>; 2],
     ) -> Written<S> {
-        let (to, [amount, deadline]) = (to.to_text(self.membership), details);
+        let to = to.to_text(self.membership);
+        let [amount, deadline] = details;
         let [to, kind, id] = [&to, kind.name(), id.as_str()].map(Cell::text);
         self.push(Table::Holds, from, &[to, kind, id, amount, deadline])
     }
 
     fn push(&mut self, table: Table, account: &Account, details: &[Cell<'_>]) -> Written<S> {
-        let (name, id) = (account.to_text(self.membership), account_id(account));
+        let name = account.to_text(self.membership);
+        let id = account_id(account);
         let account = [self.asset.as_str(), &name, &id].map(Cell::text);
         self.sink.push(table, &[self.origin, &account, details], &[self.end])
     }
@@ -292,7 +302,8 @@ fn step_cells(step: Option<&Step>, is_applied: bool) -> [Cell<'static>; 2] {
 
 /// The columns `plain_key`, `plain_key_text`, `bucket` and `moved`.
 fn plain_key_cells<'a>(operation: &'a Operation, before: &ChainContext, step: Option<&Step>) -> [Cell<'a>; 4] {
-    let (stored, is_sharded) = (operation.key(), before.governance().is_sharded(operation.namespace()));
+    let stored = operation.key();
+    let is_sharded = before.governance().is_sharded(operation.namespace());
     // The failed write of a client that does not route has no bucket.
     let bucket = Some(stored).filter(|_| is_sharded).and_then(Bucket::of_stored);
     let key = bucket.map_or(stored, |_| plain_key(stored));

@@ -38,7 +38,8 @@ impl ExportState {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file.map_err(at(path))?,
         };
-        let (mut bytes, limit) = (Vec::new(), u64::try_from(MAX_STATE_BYTES).unwrap_or(u64::MAX));
+        let mut bytes = Vec::new();
+        let limit = u64::try_from(MAX_STATE_BYTES).unwrap_or(u64::MAX);
         file.take(limit).read_to_end(&mut bytes).map_err(at(path))?;
         match split_title(&bytes) {
             Some((4.., _)) => Err(TablesError::NewerFormat(path.to_owned())),
@@ -68,7 +69,8 @@ impl ExportState {
         let (start, end): (Option<StoredContext>, StoredContext) = codec::decode(body, MAX_STATE_BYTES).ok()?;
         let load =
             |(bytes, sum): StoredContext| ChainContext::decode(&bytes).ok().filter(|_| checksum(format, &bytes) == sum);
-        let (range_start, end) = (start.and_then(load), load(end)?);
+        let range_start = start.and_then(load);
+        let end = load(end)?;
         let first = range_start.as_ref().map_or(Height::ZERO, |start| start.height().next());
         (first == HeightRange::of(end.height()).first()).then_some(Self { format, range_start, end })
     }

@@ -146,7 +146,8 @@ impl TableWriter {
     /// If the block does not continue the tables' chain, or a file cannot be written.
     pub fn push(&mut self, recorded: &RecordedBlock) -> Result<(), TablesError> {
         let after = self.follow(recorded)?;
-        let (height, range) = (recorded.height(), HeightRange::of(recorded.height()));
+        let height = recorded.height();
+        let range = HeightRange::of(recorded.height());
         if height == range.first() {
             self.range_start.clone_from(&self.context);
             if self.height() < Some(range.last()) || self.is_missing(range) || self.is_adding_columns() {

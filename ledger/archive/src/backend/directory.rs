@@ -94,8 +94,10 @@ impl Backend for Directory {
     }
 
     fn write(&self, name: &str, contents: &mut dyn Read) -> io::Result<()> {
-        let (prefix, sweep) = (format!("{TEMPORARY_PREFIX}{name}."), self.claim_sweep());
-        let (mut file, mut has_more) = (self.step(move |dir| create_temporary(dir, &prefix, sweep))?, true);
+        let prefix = format!("{TEMPORARY_PREFIX}{name}.");
+        let sweep = self.claim_sweep();
+        let mut file = self.step(move |dir| create_temporary(dir, &prefix, sweep))?;
+        let mut has_more = true;
         while has_more {
             let mut part = Vec::new();
             has_more = to_u64((&mut *contents).take(STEP_BYTES).read_to_end(&mut part)?) == STEP_BYTES;

@@ -51,7 +51,8 @@ pub(super) fn parse_location(path: &str) -> Result<Location, ArchiveError> {
             "an S3 prefix has at most {MAX_PREFIX_BYTES} bytes, no control character, and no part that is empty, . or .."
         )));
     };
-    let (bucket, prefix) = (bucket.to_owned(), prefix.to_string());
+    let bucket = bucket.to_owned();
+    let prefix = prefix.to_string();
     Ok(Location::S3 { bucket, prefix })
 }
 
@@ -137,7 +138,8 @@ impl S3 {
                 options.extensions.insert(Expected::Range(range.clone()));
                 let result = self.store.get_opts(&path, options).await?;
                 let is_stated = result.extensions.get::<AssumedSize>().is_none();
-                let (size, mut bytes) = (result.meta.size, Vec::from(result.bytes().await?));
+                let size = result.meta.size;
+                let mut bytes = Vec::from(result.bytes().await?);
                 bytes.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
                 Ok((bytes, size, is_stated))
             });
@@ -159,7 +161,9 @@ impl S3 {
 
 impl Backend for S3 {
     fn list(&self, prefix: &str) -> io::Result<Vec<StoredObject>> {
-        let (prefix, mut objects, mut page_token) = (format!("{}{prefix}", self.folder), Vec::new(), None);
+        let prefix = format!("{}{prefix}", self.folder);
+        let mut objects = Vec::new();
+        let mut page_token = None;
         for number in 0_usize.. {
             let options = PaginatedListOptions {
                 delimiter: Some("/".into()),

@@ -45,7 +45,8 @@ fn a_missing_segment_is_found_even_if_it_is_the_last() {
 fn a_doubled_or_foreign_segment_is_found() {
     let chain = Chain::small("x");
     let memory = Memory::of(&chain, 4);
-    let (middle, last) = (file(4, 7), file(8, 10));
+    let middle = file(4, 7);
+    let last = file(8, 10);
     let of = |chain: &Chain, name: &str| Memory::of(chain, 4).get(name);
     for (name, bytes, kind) in [
         (format!("{middle}.copy"), memory.get(&middle), "extra_file"),

@@ -35,7 +35,8 @@ impl Chain {
 
     /// 23 blocks with policies, two membership changes and random traffic. Certificates are `lag` blocks behind.
     pub fn busy(format: u8, lag: usize) -> Self {
-        let (mut chain, mut traffic) = (ExportedChain::with_policies(format), Traffic::new(7));
+        let mut chain = ExportedChain::with_policies(format);
+        let mut traffic = Traffic::new(7);
         traffic.is_upgraded = true;
         chain.certificate_lag = Some(lag);
         traffic.fill(&mut chain, 6);
@@ -150,7 +151,8 @@ pub fn directory(path: &Path) -> Arc<dyn Backend> {
 
 /// Settings that do not depend on the environment, with one retry so that a lasting failure shows quickly.
 pub fn settings(endpoint: &str, id: &str, secret: &str) -> S3Settings {
-    let (id, secret) = (id.to_owned(), secret.to_owned());
+    let id = id.to_owned();
+    let secret = secret.to_owned();
     let mut settings = S3Settings::new(S3Credentials::Key { id, secret, token: None });
     (settings.endpoint, settings.region) = (Some(endpoint.to_owned()), "us-east-1".to_owned());
     settings.retries = 1;

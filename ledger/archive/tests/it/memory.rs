@@ -106,7 +106,8 @@ impl Backend for Memory {
     }
 
     fn write(&self, name: &str, reader: &mut dyn Read) -> io::Result<()> {
-        let (mut contents, mut bytes) = (self.call()?, Vec::new());
+        let mut contents = self.call()?;
+        let mut bytes = Vec::new();
         reader.read_to_end(&mut bytes)?;
         if contents.corrupts && name.ends_with(".qseg") {
             bytes[40] ^= 1;

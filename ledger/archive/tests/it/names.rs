@@ -79,7 +79,9 @@ fn invalid_settings_are_named_but_not_quoted() {
             ("secret access key", ["id", bad, "token"]),
             ("session token", ["id", "secret", bad]),
         ] {
-            let (id, secret, token) = (id.to_owned(), secret.to_owned(), Some(token.to_owned()));
+            let id = id.to_owned();
+            let secret = secret.to_owned();
+            let token = Some(token.to_owned());
             let key = S3Credentials::Key { id, secret, token };
             check(setting, &|settings| settings.credentials = key.clone());
         }

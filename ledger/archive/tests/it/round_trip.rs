@@ -18,7 +18,8 @@ use crate::parts::{Following, Parts};
 #[test]
 fn a_chain_is_read_back_and_verified_in_every_format() {
     for (format, lag, length) in [(1, 1, 1), (1, 3, 8), (2, 1, 4), (2, 5, 2), (2, 2, 1024), (3, 3, 4)] {
-        let (chain, dir) = (Chain::busy(format, lag), tempfile::tempdir().unwrap());
+        let chain = Chain::busy(format, lag);
+        let dir = tempfile::tempdir().unwrap();
         let backend = directory(&dir.path().join("new/archive"));
         let writer = chain.store(&backend, length).unwrap();
         assert_eq!(writer.stored(), Some(chain.last()));
@@ -46,7 +47,8 @@ fn a_block_is_stored_only_when_a_certified_header_commits_to_its_outcomes() {
     for _ in 2..=9 {
         generated.send([(ALICE, put("default", "key", "value"))]);
     }
-    let (chain, backend) = (Chain::finish(generated), Memory::default().backend());
+    let chain = Chain::finish(generated);
+    let backend = Memory::default().backend();
     // Block 9 certifies block 7, which commits to the outcomes of block 6.
     let mut writer = chain.run(&backend, 4, 10).unwrap();
     assert_eq!(writer.stored(), Some(Height(6)));
@@ -74,8 +76,10 @@ fn a_seal_follows_a_membership_change() {
 
 #[test]
 fn outcomes_that_differ_from_the_headers_are_refused() {
-    let (mut chain, backend) = (Chain::small("x"), Memory::default().backend());
-    let (block, mut outcomes) = (chain.blocks[6].block().clone(), chain.blocks[6].outcomes().to_vec());
+    let mut chain = Chain::small("x");
+    let backend = Memory::default().backend();
+    let block = chain.blocks[6].block().clone();
+    let mut outcomes = chain.blocks[6].outcomes().to_vec();
     outcomes.reverse();
     chain.blocks[6] = RecordedBlock::new(block, outcomes).unwrap();
     assert_eq!(refusal(chain.store(&backend, 4)).kind, "wrong_executed");

@@ -144,7 +144,8 @@ fn large_chain() -> Chain {
 }
 
 fn a_multipart_upload_is_all_or_nothing(server: &S3Server) {
-    let (chain, backend) = (large_chain(), open(&server.endpoint(), "large"));
+    let chain = large_chain();
+    let backend = open(&server.endpoint(), "large");
     chain.run(&backend, 16, 5).unwrap();
     // The first part arrives, and the second is cut. The request to abort the upload does not arrive either.
     let relay = Relay::start(server.port(), 8 * MIB + MIB / 2).unwrap();

@@ -12,7 +12,8 @@ use crate::memory::Memory;
 
 #[test]
 fn segments_that_the_listing_omits_are_written_and_read() {
-    let (chain, all) = (Chain::small("x"), [file(0, 3), file(4, 7), file(8, 10)]);
+    let chain = Chain::small("x");
+    let all = [file(0, 3), file(4, 7), file(8, 10)];
     for unlisted in all.chunks(1).chain([all.as_slice()]) {
         let memory = Memory::default();
         memory.lock().unlisted = unlisted.to_vec();
@@ -63,7 +64,8 @@ fn an_archive_that_vanishes_while_it_is_open_is_no_damage() {
 
 #[test]
 fn a_late_count_creates_no_manifest_in_a_place_that_has_become_empty() {
-    let (chain, memory) = (Chain::small("x"), Memory::default());
+    let chain = Chain::small("x");
+    let memory = Memory::default();
     let mut writer = chain.writer(&memory.backend(), 1).unwrap();
     for block in &chain.blocks {
         writer.push(block).unwrap();
@@ -101,7 +103,8 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: it waits until the manifest is due"]
     fn an_idle_writer_counts_its_full_segments_without_a_flush() {
-        let (chain, memory) = (Chain::small("x"), Memory::default());
+        let chain = Chain::small("x");
+        let memory = Memory::default();
         let mut writer = chain.writer(&memory.backend(), 4).unwrap();
         for block in &chain.blocks {
             writer.push(block).unwrap();

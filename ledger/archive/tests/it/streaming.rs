@@ -14,7 +14,8 @@ use crate::memory::Memory;
 /// A writer with segments of 16 blocks, which finds the blocks of `chain` from `pruned` on.
 fn writer(place: &Path, chain: &Chain, pruned: &Arc<AtomicU64>) -> ArchiveWriter {
     let archive = Archive::open_or_create(directory(place), chain.network(), SegmentLength::new(16).ok());
-    let (blocks, pruned) = (chain.blocks.clone(), Arc::clone(pruned));
+    let blocks = chain.blocks.clone();
+    let pruned = Arc::clone(pruned);
     let read_block = move |height: Height| {
         let kept = (height.get() >= pruned.load(Ordering::Relaxed)).then(|| blocks[height.get() as usize].clone());
         kept.ok_or_else(|| io::Error::other("pruned"))
@@ -24,7 +25,9 @@ fn writer(place: &Path, chain: &Chain, pruned: &Arc<AtomicU64>) -> ArchiveWriter
 
 #[test]
 fn a_short_segment_grows_although_its_blocks_are_pruned() {
-    let (chain, place, pruned) = (Chain::plain(20, true), tempfile::tempdir().unwrap(), Arc::default());
+    let chain = Chain::plain(20, true);
+    let place = tempfile::tempdir().unwrap();
+    let pruned = Arc::default();
     for counts in [[5, 8], [12, 21]] {
         let mut writer = writer(place.path(), &chain, &pruned);
         for count in counts {
@@ -39,7 +42,8 @@ fn a_short_segment_grows_although_its_blocks_are_pruned() {
 
 #[test]
 fn a_block_that_is_gone_or_has_changed_fails_the_upload() {
-    let (chain, fork) = (Chain::small("x"), Chain::small("y"));
+    let chain = Chain::small("x");
+    let fork = Chain::small("y");
     for (source, pruned, reason) in [(&chain, 1, "block 0 again for the upload: pruned"), (&fork, 0, "have changed")] {
         let place = tempfile::tempdir().unwrap();
         let mut writer = writer(place.path(), source, &Arc::new(pruned.into()));

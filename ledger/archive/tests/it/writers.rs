@@ -24,7 +24,8 @@ fn identities(memory: &Memory) -> Vec<(SegmentName, Hash)> {
 
 #[test]
 fn a_writer_resumes_at_every_height_and_a_repeated_run_writes_nothing() {
-    let (chain, memory) = (Chain::plain(10, true), Memory::default());
+    let chain = Chain::plain(10, true);
+    let memory = Memory::default();
     let backend = memory.backend();
     for count in 4..chain.blocks.len() {
         let writer = chain.run(&backend, 4, count).unwrap();
@@ -44,7 +45,8 @@ proptest! {
     /// A run with a smaller count than the one before it is a node that lags.
     #[test]
     fn any_split_into_runs_gives_the_same_archive(counts in prop::collection::vec(0..23_usize, 1..6), power in 0..5_u32) {
-        let (memory, length) = (Memory::default(), 1 << power);
+        let memory = Memory::default();
+        let length = 1 << power;
         for count in counts {
             BUSY.run(&memory.backend(), length, count).unwrap();
         }
@@ -58,7 +60,8 @@ proptest! {
 
 #[test]
 fn an_open_short_segment_stays_readable_when_it_is_replaced() {
-    let (chain, backend) = (Chain::plain(10, true), Memory::default().backend());
+    let chain = Chain::plain(10, true);
+    let backend = Memory::default().backend();
     chain.run(&backend, 8, 6).unwrap();
     let short = Archive::open(backend.clone()).unwrap().segment(Height(2)).unwrap();
     chain.store(&backend, 8).unwrap();
@@ -68,7 +71,8 @@ fn an_open_short_segment_stays_readable_when_it_is_replaced() {
 
 #[test]
 fn storage_that_forbids_deletion_is_usable() {
-    let (chain, memory) = (Chain::plain(7, true), Memory::default());
+    let chain = Chain::plain(7, true);
+    let memory = Memory::default();
     memory.lock().forbids_deletion = true;
     chain.run(&memory.backend(), 8, 6).unwrap();
     chain.store(&memory.backend(), 8).unwrap();
@@ -95,7 +99,8 @@ fn a_writer_that_is_stopped_after_any_call_leaves_a_valid_archive() {
     let chain = Chain::plain(10, true);
     for calls in 0.. {
         let memory = Memory::default();
-        let (backend, mut reported) = (memory.backend(), None);
+        let backend = memory.backend();
+        let mut reported = None;
         memory.lock().calls_left = Some(calls);
         let result = [5, 8, 11].into_iter().try_for_each(|count| {
             let mut writer = chain.writer(&backend, 4)?;
@@ -122,7 +127,8 @@ fn a_writer_that_is_stopped_after_any_call_leaves_a_valid_archive() {
 
 #[test]
 fn a_segment_that_does_not_read_back_is_not_reported_as_stored() {
-    let (chain, memory) = (Chain::plain(7, true), Memory::default());
+    let chain = Chain::plain(7, true);
+    let memory = Memory::default();
     let mut writer = chain.run(&memory.backend(), 8, 6).unwrap();
     memory.lock().corrupts = true;
     assert!(chain.feed(&mut writer, 8).is_err());
@@ -161,7 +167,8 @@ fn concurrent_writers_and_a_reader_share_a_directory() {
 
 #[test]
 fn a_writer_of_a_fork_is_refused_and_changes_nothing() {
-    let (chain, fork) = (Chain::small("x"), Chain::small("y"));
+    let chain = Chain::small("x");
+    let fork = Chain::small("y");
     // The first writer stores blocks 0 to 7: as a full segment, or as a short one that the fork could replace.
     for (length, is_opened_first) in [(8, false), (8, true), (16, false), (16, true)] {
         let memory = Memory::default();
@@ -177,7 +184,8 @@ fn a_writer_of_a_fork_is_refused_and_changes_nothing() {
 
 #[test]
 fn a_fork_cannot_fill_a_gap() {
-    let (chain, fork) = (Chain::small("x"), Chain::small("y"));
+    let chain = Chain::small("x");
+    let fork = Chain::small("y");
     let memory = Memory::of(&chain, 4).with(&file(4, 7), None);
     let before = memory.lock().files.clone();
     assert_eq!(refusal(fork.store(&memory.backend(), 4)).kind, "fork");
@@ -186,9 +194,11 @@ fn a_fork_cannot_fill_a_gap() {
 
 #[test]
 fn another_network_or_segment_length_is_refused() {
-    let (chain, other) = (Chain::small("x"), Chain::plain(12, true));
+    let chain = Chain::small("x");
+    let other = Chain::plain(12, true);
     let memory = Memory::of(&chain, 4);
-    let (backend, before) = (memory.backend(), memory.lock().files.clone());
+    let backend = memory.backend();
+    let before = memory.lock().files.clone();
     assert!(matches!(other.writer(&backend, 4), Err(ArchiveError::OtherNetwork { .. })));
     let pushed = chain.writer(&backend, 4).unwrap().push(&other.blocks[11]);
     assert!(matches!(pushed, Err(ArchiveError::OtherNetwork { .. })));
@@ -198,7 +208,8 @@ fn another_network_or_segment_length_is_refused() {
 
 #[test]
 fn a_forged_certificate_stores_nothing() {
-    let (mut chain, backend) = (Chain::plain(2, true), Memory::default().backend());
+    let mut chain = Chain::plain(2, true);
+    let backend = Memory::default().backend();
     let signatures = &mut chain.certificate.as_mut().unwrap().signatures;
     signatures[0].signature = *chain.blocks[2].block().signature().unwrap();
     assert_eq!(refusal(chain.store(&backend, 4)).kind, "wrong_stored_certificate");
@@ -207,7 +218,8 @@ fn a_forged_certificate_stores_nothing() {
 
 #[test]
 fn only_old_temporary_files_of_a_directory_are_removed() {
-    let (chain, dir) = (Chain::plain(3, true), tempfile::tempdir().unwrap());
+    let chain = Chain::plain(3, true);
+    let dir = tempfile::tempdir().unwrap();
     for (name, hours) in [(".upload-killed", 2), (".upload-running", 0), ("notes.txt", 2)] {
         let modified = SystemTime::now() - Duration::from_secs(hours * 3600);
         File::create(dir.path().join(name)).unwrap().set_modified(modified).unwrap();

@@ -176,7 +176,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_written_amount_reads_back(bits in any::<u128>(), shift in 2_u32..128, places in 0_u8..=18) {
-            let (amount, decimals) = (Amount((bits >> shift).max(1)), Decimals(places));
+            let amount = Amount((bits >> shift).max(1));
+            let decimals = Decimals(places);
             prop_assert_eq!(decimals.parse(&decimals.format(amount.units())), Ok(amount));
         }
 

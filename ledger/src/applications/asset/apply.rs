@@ -138,7 +138,9 @@ impl Instruction {
             (AssetAction::TakeOver { to, issued, limit, .. }, [old, new, issuer, nominee, statuses @ ..]) => {
                 ensure(optional::<Account>(nominee)?.as_ref() == Some(to), Detail::NotOwner)?;
                 statuses.iter().try_for_each(check_active)?;
-                let (available, held, credit_limit) = (issued.map_or(0, negative), 0, Some(*limit));
+                let available = issued.map_or(0, negative);
+                let held = 0;
+                let credit_limit = Some(*limit);
                 // Only the issuer has a limit, and the nominee is never the issuer, so the accounts differ.
                 ensure(optional(old)? == Some(Balance { available, held, credit_limit }), Detail::IssuerMismatch)?;
                 let before: Balance = optional(new)?.ok_or(Detail::UnknownAccount)?;

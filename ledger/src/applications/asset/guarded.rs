@@ -77,7 +77,8 @@ pub fn instructions_in(operations: &[Operation]) -> Vec<FoundInstruction> {
         let Operation::Put { namespace, key, value } = operation else {
             return None;
         };
-        let (id, instruction): (InstructionId, Instruction) = (decode(key).ok()?, decode(value).ok()?);
+        let id: InstructionId = decode(key).ok()?;
+        let instruction: Instruction = decode(value).ok()?;
         Some(FoundInstruction {
             operation: index,
             namespace: namespace.clone(),
@@ -183,7 +184,9 @@ impl fmt::Display for FoundInstruction {
                 write!(f, "payment of {} out of the hold {hold}", self.payment_text(payment))?;
             }
             AssetAction::Void { hold, from, to } => {
-                let (hold, from, to) = (hold.quoted(), from.quoted(), to.quoted());
+                let hold = hold.quoted();
+                let from = from.quoted();
+                let to = to.quoted();
                 write!(f, "release of the hold {hold} in {asset} from {from} to {to}, without payment")?;
             }
             AssetAction::Freeze(account, scope) => {
@@ -217,7 +220,8 @@ impl fmt::Display for FoundInstruction {
             }
             AssetAction::Nominate(None) => write!(f, "withdrawal of the nomination of an issuer of {asset}")?,
             AssetAction::TakeOver { from, to, issued, .. } => {
-                let (from, to) = (from.quoted(), to.quoted());
+                let from = from.quoted();
+                let to = to.quoted();
                 let issued = self.amount_text(issued.map_or(0, super::Amount::units));
                 write!(f, "change of the issuer from {from} to {to}, with {issued} issued")?;
             }

@@ -16,7 +16,8 @@ impl Instruction {
         let allowance =
             |payer: &Account, spender: &Owner| RecordKey::Allowance(payer.clone(), self.asset.clone(), spender.clone());
         let hold_of = |payer: &Account, hold: &Name| {
-            let (owner, id) = (payer.owner.clone(), hold.clone());
+            let owner = payer.owner.clone();
+            let id = hold.clone();
             RecordKey::Hold(InstructionId { owner, id })
         };
         match &self.action {
@@ -45,7 +46,8 @@ impl Instruction {
                 (vec![RecordKey::Nominee(self.asset.clone())], nominee.as_ref().map(account))
             }
             AssetAction::TakeOver { from, to, .. } => {
-                let (issuer, nominee) = (RecordKey::Issuer(self.asset.clone()), RecordKey::Nominee(self.asset.clone()));
+                let issuer = RecordKey::Issuer(self.asset.clone());
+                let nominee = RecordKey::Nominee(self.asset.clone());
                 (vec![account(from), account(to), issuer, nominee], None)
             }
             AssetAction::Allow { account: payer, spender, .. } => {

@@ -51,7 +51,8 @@ pub struct StatementLine {
 
 impl From<Posting> for StatementLine {
     fn from(posting: Posting) -> Self {
-        let (memo, original) = (Vec::new(), None);
+        let memo = Vec::new();
+        let original = None;
         Self { posting, memo, original }
     }
 }

@@ -10,7 +10,8 @@ const MAX_EXPONENT: u64 = 400;
 
 #[expect(clippy::indexing_slicing, reason = "evaluated at compile time")]
 static POWERS_OF_TEN: [u128; MAX_DIGITS + 1] = {
-    let (mut powers, mut n) = ([1; MAX_DIGITS + 1], 0);
+    let mut powers = [1; MAX_DIGITS + 1];
+    let mut n = 0;
     while n < MAX_DIGITS {
         powers[n + 1] = powers[n] * 10;
         n += 1;
@@ -83,7 +84,8 @@ impl Decimal {
 
     pub(super) fn checked_add(self, other: Self) -> Option<Self> {
         let exponent = self.exponent.min(other.exponent);
-        let (a, b) = (self.scaled_to(exponent)?, other.scaled_to(exponent)?);
+        let a = self.scaled_to(exponent)?;
+        let b = other.scaled_to(exponent)?;
         let magnitude = if self.negative == other.negative { a.checked_add(b)? } else { a.abs_diff(b) };
         Self::new(if a > b { self.negative } else { other.negative }, magnitude, exponent)
     }

@@ -187,7 +187,8 @@ impl<'a> Evaluator<'a> {
         operands: impl IntoIterator<Item = T>,
         mut test: impl FnMut(&mut Self, T) -> Evaluated<bool>,
     ) -> Evaluated {
-        let (pending, mut first_failure) = (self.heap.pending.len(), None);
+        let pending = self.heap.pending.len();
+        let mut first_failure = None;
         for operand in operands {
             match test(self, operand) {
                 Ok(value) if value == deciding => return Ok(Cell::bool(deciding)),

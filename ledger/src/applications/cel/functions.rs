@@ -217,7 +217,8 @@ fn split(text: Span, separator: Span, heap: &mut Heap<'_>, budget: &mut Budget) 
         return Err(Fault::Invalid("the separator is empty"));
     }
     budget.charge(1)?;
-    let (start, mut offset) = (heap.pending.len(), 0_usize);
+    let start = heap.pending.len();
+    let mut offset = 0_usize;
     let mut pending = std::mem::take(&mut heap.pending);
     // Each piece is charged at once, because the list can weigh 16 times as much as the text.
     let charged = heap.string(text).split(heap.string(separator)).try_for_each(|piece| {

@@ -255,7 +255,9 @@ impl Heap<'_> {
 
     #[inline]
     fn finish(&mut self, start: usize) -> Option<Span> {
-        let (first, mut weight, mut depth) = (self.cells.len(), 1_u64, 0);
+        let first = self.cells.len();
+        let mut weight = 1_u64;
+        let mut depth = 0;
         for index in start..self.pending.len() {
             let item = self.pending[index];
             let measures = self.weight_and_depth(item);
@@ -363,7 +365,8 @@ impl Heap<'_> {
             (Cell::Type(a), Cell::Type(b)) => a == b,
             (Cell::Int(int), other) | (other, Cell::Int(int)) => self.exact_int(other) == Some(int),
             (Cell::List(a), Cell::List(b)) | (Cell::Map(a), Cell::Map(b)) => {
-                let (a, b) = (self.items(a), self.items(b));
+                let a = self.items(a);
+                let b = self.items(b);
                 a.len() == b.len() && a.iter().zip(b).all(|(a, b)| self.equal(*a, *b))
             }
             _ => self.order(a, b) == Some(Ordering::Equal),

@@ -119,7 +119,8 @@ impl Reader<'_, '_> {
     /// Reads an array or object, from its opening bracket to `close`.
     fn container(&mut self, close: u8, depth: u8) -> Result<(), &'static str> {
         let depth = depth.checked_sub(1).ok_or("nested more than 32 deep")?;
-        let (start, object) = (self.heap.pending.len(), close == b'}');
+        let start = self.heap.pending.len();
+        let object = close == b'}';
         self.rest.split_off_first();
         let mut more = self.peek() != Some(close);
         while more {

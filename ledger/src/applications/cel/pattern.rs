@@ -114,7 +114,8 @@ impl Pattern {
     /// Whether some part of `text` matches. `states` is a buffer that the caller keeps to save allocations.
     pub(super) fn is_match(&self, text: &str, states: &mut Vec<State>) -> bool {
         self.expand(states);
-        let (mut chars, mut start) = (text.chars(), NOW);
+        let mut chars = text.chars();
+        let mut start = NOW;
         while let Some(c) = chars.next() {
             let end = if chars.as_str().is_empty() { NEXT } else { 0 };
             let matched = match u8::try_from(c) {
@@ -136,9 +137,13 @@ impl Pattern {
     /// Advances by one position, and returns whether a match ends. `^` passes the flow `start`, and `$` `end`.
     fn sweep(&self, states: &mut [State], start: u8, end: u8, accepts: impl Fn(&Class) -> bool) -> bool {
         // The flow into the current group and out of its finished branches. For the 32 possible outer ones, two stacks.
-        let (mut flow, mut entry, mut exit) = (NOW, NOW, 0);
-        let (mut entries, mut exits) = (0_u64, 0_u64);
-        let (classes, mut index) = (self.classes.as_slice(), 0);
+        let mut flow = NOW;
+        let mut entry = NOW;
+        let mut exit = 0;
+        let mut entries = 0_u64;
+        let mut exits = 0_u64;
+        let classes = self.classes.as_slice();
+        let mut index = 0;
         while let Some(state) = states.get_mut(index) {
             let State { kind, skip, again, mark } = *state;
             match kind {
@@ -172,7 +177,8 @@ impl Pattern {
             states.extend_from_slice(&self.states[done..at]);
             done = at;
             // Each round can copy what the earlier ones added, so the copied part doubles.
-            let (from, mut left) = (states.len().saturating_sub(back.into()), usize::from(count));
+            let from = states.len().saturating_sub(back.into());
+            let mut left = usize::from(count);
             while left > 0 {
                 let source = from..states.len().min(from.saturating_add(left));
                 left = left.saturating_sub(source.len());

@@ -18,7 +18,8 @@ pub(super) fn changes(
     budget: &mut Budget,
 ) -> Result<Cell, Fault> {
     let prefix = heap.string_or_bytes(prefix).ok_or(prefix.is_not("a string or bytes as the prefix"))?;
-    let (numbers, list) = (host.changes(string(namespace, heap)?, prefix)?, heap.pending.len());
+    let numbers = host.changes(string(namespace, heap)?, prefix)?;
+    let list = heap.pending.len();
     let [key_name, new_name, old_name] = ["key", "new", "old"].map(|name| Cell::String(heap.pool.add_string(name)));
     for number in numbers {
         let (key, [old, new]) = host.change(number)?;
@@ -33,7 +34,9 @@ pub(super) fn changes(
             budget.charge(steps_for(len))?;
             read_json(host.load(id)?, heap, budget)
         };
-        let (old, new, start) = (read(old)?, read(new)?, heap.pending.len());
+        let old = read(old)?;
+        let new = read(new)?;
+        let start = heap.pending.len();
         heap.pending.extend([key_name, key, new_name, new, old_name, old]);
         let change = heap.finish_map(start)?;
         heap.pending.push(change);
@@ -47,7 +50,8 @@ pub(super) fn paid(
     heap: &mut Heap<'_>,
     budget: &mut Budget,
 ) -> Result<Cell, Fault> {
-    let (asset, (owner, label)) = (string(asset, heap)?, account(to, heap).ok_or(NO_ACCOUNT)?);
+    let asset = string(asset, heap)?;
+    let (owner, label) = account(to, heap).ok_or(NO_ACCOUNT)?;
     let mut total = 0_u128;
     for number in host.instructions(string(namespace, heap)?, string(id, heap)?)? {
         budget.charge(STEPS_PER_INSTRUCTION)?;

@@ -29,7 +29,9 @@ impl Program {
     /// Follows the variable at `inner` outwards. A node comes after its operands, so one pass finds each enclosing one.
     fn usage(&self, variable: usize, mut inner: NodeId) -> Usage<'_> {
         use Binary::{Equal, Greater, GreaterOrEqual, In, Index, Less, LessOrEqual, NotEqual};
-        let (mut fields, mut others, mut is_whole) = (Vec::new(), Vec::new(), true);
+        let mut fields = Vec::new();
+        let mut others = Vec::new();
+        let mut is_whole = true;
         let name = |id| self.literal(id).filter(|(kind, _)| *kind == Type::String).map(|(_, text)| text);
         for (node, id) in self.nodes.iter().zip(0..) {
             let is_inner = move |operand: NodeId| operand.0 == inner.0;

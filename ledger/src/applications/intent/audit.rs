@@ -76,7 +76,9 @@ impl IntentAudit {
     }
 
     fn add(&mut self, id: IntentId, ledgers: &BTreeMap<NetworkId, &IntentRecords>) {
-        let (mut outcomes, mut prepared, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+        let mut outcomes = Vec::new();
+        let mut prepared = Vec::new();
+        let mut unknown = Vec::new();
         for (network, records) in ledgers {
             if let Some(StatusRecord { status, home }) = records.statuses.get(&id) {
                 self.missing.insert(*home);

@@ -23,7 +23,8 @@ pub type PolicyLookup<'p> = &'p dyn Fn(&Namespace) -> Option<Policy>;
 /// bucket if the namespace is sharded, so that the locks of a bucket are adjacent.
 #[must_use]
 pub fn lock_key(key: &StateKey) -> Vec<u8> {
-    let (namespace, key) = (key.namespace(), key.key());
+    let namespace = key.namespace();
+    let key = key.key();
     let start = hex::encode(key.get(..2).unwrap_or(key));
     let hash = Hash::of(Context::LockedKey, &[key]);
     format!("{LOCK_PREFIX}{namespace}/{start}/{hash}").into_bytes()

@@ -140,7 +140,8 @@ impl Owner {
     }
 
     fn set_if(&self, condition: Condition, owners: &Namespace, key: &[u8]) -> [Operation; 2] {
-        let (namespace, key) = (owners.clone(), key.to_vec());
+        let namespace = owners.clone();
+        let key = key.to_vec();
         let require = Operation::Require { namespace: namespace.clone(), key: key.clone(), condition };
         let value = self.encode();
         [require, Operation::Put { namespace, key, value }]

@@ -42,14 +42,15 @@ pub(crate) struct Write<'a> {
 impl<'a> Write<'a> {
     /// `None` if the write runs no rules. The policy refuses whatever does not decode.
     fn subject(&self, level: Level) -> Option<Subject<'a>> {
-        let (key, new) = (self.operation.key(), new_value(self.operation));
+        let key = self.operation.key();
+        let new = new_value(self.operation);
         let (key, decoded, is_grant) = match self.target {
             Target::Plain => (key.into(), None, false),
             Target::Sharded => (plain_key(key).into(), None, false),
             Target::Owner => (key.into(), Some(variables::owner(new?)?), false),
             Target::Instruction => {
-                let (id, instruction): (InstructionId, Instruction) =
-                    (asset::decode(key).ok()?, asset::decode(new?).ok()?);
+                let id: InstructionId = asset::decode(key).ok()?;
+                let instruction: Instruction = asset::decode(new?).ok()?;
                 let is_grant = matches!(instruction.action, AssetAction::Allow { .. });
                 (Vec::from(id.id.as_str()).into(), Some(variables::instruction(&id, &instruction, level)?), is_grant)
             }
@@ -129,7 +130,8 @@ impl<'a> Checker<'a> {
         let mut applying = write.programs().filter(|(rule, _)| subject.key.starts_with(&rule.prefix)).peekable();
         // Without a rule, a dry run need not fetch the key.
         applying.peek()?;
-        let (kind, trigger) = (|it: WriteKind| (it.name(), it.bit()), |it: Trigger| (it.name(), it.bit()));
+        let kind = |it: WriteKind| (it.name(), it.bit());
+        let trigger = |it: Trigger| (it.name(), it.bit());
         let (op, bit) = match write.target {
             Target::Instruction if subject.is_grant => trigger(Trigger::Allow),
             Target::Instruction => kind(WriteKind::Create),
@@ -149,7 +151,8 @@ impl<'a> Checker<'a> {
         writes: impl IntoIterator<Item = (L, Write<'r>)>,
         state: &mut dyn RuleState,
     ) -> Option<(L, Violation<'r>)> {
-        let (mut runs, mut first) = (BTreeMap::new(), None);
+        let mut runs = BTreeMap::new();
+        let mut first = None;
         for (label, write) in writes {
             if write.target == Target::Owner || !write.rules.has_trigger(Trigger::Transaction) {
                 continue;

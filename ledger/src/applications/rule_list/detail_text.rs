@@ -23,7 +23,8 @@ impl DetailText {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut words = text.splitn(3, ' ');
-        let (detail, rule) = (Detail::from_code(words.next()?)?, words.next());
+        let detail = Detail::from_code(words.next()?)?;
+        let rule = words.next();
         let namespace = words.next().map(Namespace::new).transpose().ok()?;
         let is_of_rule = matches!(detail, Detail::RuleFailed | Detail::UndeclaredRead);
         rule.is_none_or(|name| is_of_rule && is_rule_name(name)).then(|| Self {

@@ -203,7 +203,8 @@ impl<'a> Simulation<'a> {
     }
 
     fn run(mut self, input: &DryRunInput<'a>, setting: Setting<'_>, budget: u64, mode: Mode) -> DryRun {
-        let (mut checker, mut writes) = (Checker::new(budget, setting, mode), Vec::new());
+        let mut checker = Checker::new(budget, setting, mode);
+        let mut writes = Vec::new();
         let legs = input.legs.iter().enumerate();
         let all = legs.flat_map(|(leg, &(sender, operations))| operations.iter().map(move |each| (leg, sender, each)));
         for (index, (leg, sender, operation)) in all.enumerate().filter(|(_, (.., each))| each.writes()) {
@@ -332,7 +333,8 @@ impl<'a> Simulation<'a> {
         }
         let id = self.id_of(state_key);
         if self.reported.insert(id) {
-            let (leg, is_present) = (self.leg, self.load(id, Moment::Now).is_some());
+            let leg = self.leg;
+            let is_present = self.load(id, Moment::Now).is_some();
             self.result.reads.push(Read { leg, namespace, key, is_sharded, is_present, is_declared });
         }
         Ok(id)
@@ -344,7 +346,8 @@ impl RuleState for Simulation<'_> {
         let declared = self.declare(namespace, key);
         if let Err(cause) = declared {
             let shown = |bytes: &[u8], limit| escape_inline(bytes.get(..limit).unwrap_or(bytes));
-            let (namespace, key) = (shown(namespace.as_bytes(), MAX_NAMESPACE_BYTES), shown(key, MAX_KEY_BYTES));
+            let namespace = shown(namespace.as_bytes(), MAX_NAMESPACE_BYTES);
+            let key = shown(key, MAX_KEY_BYTES);
             self.undeclared = format!("the rule reads the key '{key}' of namespace {namespace}, but {cause}");
         }
         declared.ok()
@@ -373,7 +376,8 @@ impl RuleState for Simulation<'_> {
     fn written(&mut self) -> Vec<(Namespace, Vec<u8>, usize)> {
         let writes = self.declaring.iter().filter(|operation| operation.writes());
         Vec::from_iter(writes.map(|write| {
-            let (namespace, key) = (write.namespace(), write.key());
+            let namespace = write.namespace();
+            let key = write.key();
             let plain = if self.is_sharded(namespace) { plain_key(key) } else { key };
             (namespace.clone(), plain.to_vec(), self.id_of(StateKey::new(namespace, key)))
         }))

@@ -149,7 +149,8 @@ impl CompiledRules {
     /// The likely mistakes of these rules in a namespace with `policy`, on a chain at `level`. The texts are safe to print.
     #[must_use]
     pub fn warnings(&self, policy: Option<Policy>, level: Level) -> Vec<String> {
-        let (mut lines, has_assets) = (Vec::new(), policy == Some(Policy::Assets));
+        let mut lines = Vec::new();
+        let has_assets = policy == Some(Policy::Assets);
         for (rule, program) in self.list.0.iter().zip(&self.programs) {
             let (ops, mut never): (Vec<_>, Vec<_>) = rule.on_names().partition(|on| occurs(on, policy));
             // The default of `on` suits every policy.
@@ -183,7 +184,8 @@ impl CompiledRules {
     #[must_use]
     pub fn upgrade_warnings(&self) -> Vec<String> {
         let is_all_of_new = |usage: &Usage<'_>| name_of(usage) == "new" && usage.fields.is_empty() && usage.is_whole;
-        let (is_old, rules) = (self.level() < Level::APPLICATIONS, self.list.0.iter().zip(&self.programs));
+        let is_old = self.level() < Level::APPLICATIONS;
+        let rules = self.list.0.iter().zip(&self.programs);
         let affected = rules.filter(|(_, program)| is_old && program.usages().iter().any(is_all_of_new));
         Vec::from_iter(affected.map(|(NamedRule { name, .. }, _)| {
             format!(

@@ -88,7 +88,8 @@ impl Bucket {
 
     /// Whether the bucket is in the set with which `encoded` begins. This spares decoding for every operation.
     pub(crate) fn is_in_encoded(self, encoded: &[u8]) -> bool {
-        let ((index, bit), length_bytes) = (self.bit(), 2);
+        let (index, bit) = self.bit();
+        let length_bytes = 2;
         encoded.get(index.saturating_add(length_bytes)).is_some_and(|byte| byte & bit != 0)
     }
 }

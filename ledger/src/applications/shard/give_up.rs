@@ -40,7 +40,8 @@ impl GiveUp {
 
     /// Whether the buckets are the ledger's, and no counter falls.
     pub(crate) fn is_valid(&self) -> bool {
-        let (before, after) = (&self.before, self.after());
+        let before = &self.before;
+        let after = self.after();
         let frozen = before.outgoing.iter().flat_map(|outgoing| &outgoing.buckets);
         !self.buckets.is_empty()
             && self.buckets.without(&before.serving) == frozen.copied().collect()

@@ -100,7 +100,8 @@ impl ShardRecord {
         let is_valid = (1..=MAX_MOVE_BUCKETS).contains(&buckets.len())
             && buckets.is_sorted_by(|left, right| left < right)
             && buckets.iter().all(|bucket| self.serving.contains(*bucket));
-        let (buckets, stage) = (buckets.to_vec(), Stage::Frozen);
+        let buckets = buckets.to_vec();
+        let stage = Stage::Frozen;
         let mut next = self.sending(Outgoing { target, buckets, stage })?;
         let frozen = next.outgoing.iter().flat_map(|outgoing| &outgoing.buckets);
         frozen.for_each(|bucket| next.serving.set(*bucket, false));

@@ -314,7 +314,8 @@ impl ChainTip {
         membership: &Membership,
         signed: &SignedRequest,
     ) -> Result<(), MembershipChangeError> {
-        let (current, request) = (&self.in_force, &signed.request);
+        let current = &self.in_force;
+        let request = &signed.request;
         if !current.membership.parameters.certificates {
             return Err(MembershipChangeError::CertificatesOff);
         }

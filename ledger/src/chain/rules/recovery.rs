@@ -58,7 +58,9 @@ impl ChainTip {
         membership: &Membership,
         signed: &SignedRecovery,
     ) -> Result<(), BlockValidationError> {
-        let (header, current, request) = (block.header(), &self.in_force, &signed.request);
+        let header = block.header();
+        let current = &self.in_force;
+        let request = &signed.request;
         let certificate = block.body().certificate.as_ref();
         let certified = certificate.map_or(Height::ZERO, |certificate| certificate.height);
         let checks = [

@@ -20,7 +20,8 @@ const MAX_SETTINGS_BYTES: u64 = 1024 * 1024;
 /// # Errors
 /// If the file cannot be written.
 pub fn write_settings(dir: &Path, text: &str) -> Result<(), BackupError> {
-    let (path, content) = (dir.join(SETTINGS_FILE), format!("{}\n{text}", checksum_line(text)));
+    let path = dir.join(SETTINGS_FILE);
+    let content = format!("{}\n{text}", checksum_line(text));
     // The directory is synced with the manifest, if its file system allows that.
     let options = WriteOptions { durability: SyncMode::Contents, ..WriteOptions::default() };
     atomic_file::write(&path, content.as_bytes(), options).map_err(io_error_at(&path))
@@ -31,7 +32,8 @@ pub fn write_settings(dir: &Path, text: &str) -> Result<(), BackupError> {
 /// # Errors
 /// [`BackupError::WrongFile`] if they have been changed, and [`BackupError::System`] if they cannot be read.
 pub fn read_settings(dir: &Path) -> Result<Option<String>, BackupError> {
-    let (path, mut bytes) = (dir.join(SETTINGS_FILE), Vec::new());
+    let path = dir.join(SETTINGS_FILE);
+    let mut bytes = Vec::new();
     match File::open(&path).and_then(|file| file.take(MAX_SETTINGS_BYTES).read_to_end(&mut bytes)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(io_error_at(&path))?,

@@ -34,7 +34,8 @@ impl Store {
     ) -> Result<Vec<BackfillBlock>, StoreError> {
         let view = self.view()?;
         let mut blocks = Vec::new();
-        let (mut bytes, mut height) = (0_usize, last);
+        let mut bytes = 0_usize;
+        let mut height = last;
         while height >= first && bytes < max_bytes {
             let block = match self.block(height) {
                 Err(StoreError::NotHere { .. }) if !blocks.is_empty() => break,

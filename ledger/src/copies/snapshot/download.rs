@@ -165,7 +165,8 @@ impl SnapshotDownload {
     /// [`InvalidSyncData::Headers`] if they do not extend it, or are not certified.
     pub fn add_headers(&mut self, batch: HeaderBatch) -> Result<(), StateSyncError> {
         let verified = batch.verify(&self.tip, &self.store).map_err(InvalidSyncData::from)?;
-        let (tip, links) = (verified.tip.id(), &verified.links);
+        let tip = verified.tip.id();
+        let links = &verified.links;
         self.store.append_headers(links, &verified.certificate, tip)?;
         self.tip = verified.tip;
         self.replay_window_ms = self.store.replay_window_ms()?;

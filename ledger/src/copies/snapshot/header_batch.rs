@@ -83,7 +83,8 @@ impl Store {
     /// # Errors
     /// If a record is corrupt.
     pub fn header_run(&self, first: Height) -> Result<Option<HeaderBatch>, StoreError> {
-        let (mut max_headers, mut oversized) = (MAX_HEADER_BATCH, None);
+        let mut max_headers = MAX_HEADER_BATCH;
+        let mut oversized = None;
         while let Some(batch) = self.header_batch_up_to(first, max_headers)? {
             if max_headers == 1 || batch.length() <= BLOCK_BATCH_BYTES.saturating_mul(3) / 2 {
                 return Ok(Some(batch));

@@ -128,9 +128,12 @@ impl SnapshotDownload {
     /// Why the key index of the loaded journal does not fit above [`Self::set_min_free`], if it does not.
     fn lack_of_index_space(&self, options: &StoreOptions) -> Result<Option<io::Error>, StoreError> {
         let Some(floor) = self.min_free else { return Ok(None) };
-        let (needed, free) = (self.store().space_for_index(options)?, self.free_space()?);
+        let needed = self.store().space_for_index(options)?;
+        let free = self.free_space()?;
         Ok((needed > free.saturating_sub(floor)).then(|| {
-            let (needed, floor, free) = (needed.div_ceil(1 << 20), floor >> 20, free >> 20);
+            let needed = needed.div_ceil(1 << 20);
+            let floor = floor >> 20;
+            let free = free >> 20;
             let text = format!(
                 "not enough space to build the key index of the snapshot: that needs about {needed} MiB, {floor} MiB \
                  must stay free, and the disk has {free} MiB free"
@@ -145,7 +148,8 @@ impl SnapshotDownload {
         upgrade: RequiredLevel,
         fetch_block: &mut dyn FnMut(Height) -> Vec<BackfillBlock>,
     ) -> Result<Option<bool>, StoreError> {
-        let (store, height) = (self.store(), upgrade.height);
+        let store = self.store();
+        let height = upgrade.height;
         let found = if store.has_body(height)? {
             Some(block(store, height)?)
         } else {
@@ -194,7 +198,8 @@ impl SnapshotDownload {
     ) -> Result<Option<(ExecutionCommitment, LtHash)>, StateSyncError> {
         let store = self.store();
         store.clear_state()?;
-        let (mut lthash, mut last_key) = (LtHash::new(), None);
+        let mut lthash = LtHash::new();
+        let mut last_key = None;
         let digest_mode = header(store, Height::ZERO)?.digesting();
         let (state, journal) = manifest.parts();
         for hash in state {

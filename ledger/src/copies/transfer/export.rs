@@ -93,7 +93,8 @@ impl ExportSource {
     pub fn open(dir: &Path) -> Result<Self, ExportSourceError> {
         let (store, scratch) = Self::open_store(dir)?;
         if let Some(gap) = store.gap() {
-            let (first, last) = (gap.first, gap.last.height);
+            let first = gap.first;
+            let last = gap.last.height;
             return Err(ExportSourceError::Gap { first, last });
         }
         if store.pruned() > Height::ZERO {

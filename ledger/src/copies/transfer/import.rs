@@ -242,7 +242,8 @@ impl<R: Read> BlockSource for ExportBlockSource<R> {
 
     /// Estimates the total number of blocks from the average size of those read so far.
     fn count(&self) -> u64 {
-        let (length, count) = (u128::from(self.length), u128::from(self.count));
+        let length = u128::from(self.length);
+        let count = u128::from(self.count);
         let all = length.saturating_mul(count).checked_div(u128::from(self.reader.read()));
         all.and_then(|all| u64::try_from(all).ok()).unwrap_or(self.count)
     }

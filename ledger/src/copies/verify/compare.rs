@@ -66,7 +66,8 @@ impl Comparison {
     #[must_use]
     pub fn conflict(&self, ours: &VerifyReport, theirs: &VerifyReport) -> Option<AuditFinding> {
         self.common?;
-        let (one, other) = (self.ours?, self.theirs?);
+        let one = self.ours?;
+        let other = self.theirs?;
         let is_final = |report: &VerifyReport| report.certified.max(Some(report.committed)) >= Some(one.id.height);
         (is_final(ours) && is_final(theirs)).then(|| {
             let detail = format!(

@@ -334,7 +334,8 @@ impl<'a> Audit<'a> {
 
     /// Verifies a certificate of the tip or, at the `headers` level, defers that.
     fn on_certificate(&mut self, certificate: Certificate) {
-        let (header, membership) = (self.tip.header(), self.tip.membership());
+        let header = self.tip.header();
+        let membership = self.tip.membership();
         if self.options.level == Level::Headers {
             return self.deferred_signatures.set_certificate(certificate, header, membership);
         }

@@ -167,7 +167,9 @@ mod tests {
 
     /// Blocks of these sizes in which everything fails, and their results chain if `forged` is counted as applied.
     fn forge(sizes: &[u32], forged: (u64, usize)) -> (Vec<ReplayedBlock>, Hash) {
-        let (mut blocks, mut before, mut claimed) = (Vec::new(), Hash::ZERO, Hash::ZERO);
+        let mut blocks = Vec::new();
+        let mut before = Hash::ZERO;
+        let mut claimed = Hash::ZERO;
         for (height, size) in (0..).zip(sizes) {
             let mut results = failed(*size);
             blocks.push(ReplayedBlock {
@@ -201,7 +203,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_results_are_kept_if_no_header_commits_to_any() {
-        let (mut unconfirmed, results) = (UnconfirmedResults::default(), failed(1023));
+        let mut unconfirmed = UnconfirmedResults::default();
+        let results = failed(1023);
         for height in 0..300 {
             unconfirmed.push(ReplayedBlock {
                 height: Height(height),

@@ -60,7 +60,8 @@ impl Replay {
         last: Option<Height>,
         computed_from: Height,
     ) -> Result<Self, VerifyError> {
-        let (dir, settings) = (dir.join("replay"), replay_store_options());
+        let dir = dir.join("replay");
+        let settings = replay_store_options();
         if let Some(resumed) = Self::resume(&dir, &settings, last, computed_from) {
             return Ok(resumed);
         }
@@ -158,7 +159,9 @@ impl Replay {
 
     /// The records of intents and of shards in the replayed state.
     pub(super) fn linked_records(&mut self) -> Result<(IntentRecords, ShardRecords), VerifyError> {
-        let (mut intents, mut shards, system) = (IntentRecords::default(), ShardRecords::default(), system_key(&[]));
+        let mut intents = IntentRecords::default();
+        let mut shards = ShardRecords::default();
+        let system = system_key(&[]);
         let view = self.store.view().map_err(|error| store_error(&error))?;
         let state = view.records_from(Family::State, system.as_bytes());
         for record in state.map_err(|error| store_error(&error))? {
@@ -205,7 +208,8 @@ impl Replay {
                 let stored = copy.and_then(|copy| partial::stored_results(copy, height));
                 let difference = stored.and_then(|stored| replayed.compare(&stored.outcomes));
                 findings.extend(difference.map(|text| FindingKind::ChangedRecord.at_height(height, text)));
-                let (details, rules) = (replayed.details.clone(), self.executor.rule_details.clone());
+                let details = replayed.details.clone();
+                let rules = self.executor.rule_details.clone();
                 self.batch_details.insert(height, BlockDetails { details, rules });
                 self.unconfirmed.push(replayed);
                 Ok(Some(done.executed))

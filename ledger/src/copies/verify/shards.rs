@@ -88,7 +88,8 @@ impl ShardAudit {
         let frozen = records.values().flat_map(|record| &record.outgoing).flat_map(|outgoing| &outgoing.buckets);
         let moving = BucketSet::from_iter(frozen.copied().filter(|bucket| !served.contains(*bucket)));
         let is_unowned = |bucket: &Bucket| missing.is_empty() && !served.contains(*bucket) && !moving.contains(*bucket);
-        let (mut conflicts, mut behind) = (Vec::new(), BTreeSet::new());
+        let mut conflicts = Vec::new();
+        let mut behind = BTreeSet::new();
         for (shard, own) in &records {
             if records.values().any(|theirs| theirs.received_from(*shard) > own.sent) {
                 behind.insert(*shard);
@@ -134,7 +135,9 @@ mod tests {
 
     #[test]
     fn copies_from_any_two_stages_of_a_move_disagree_only_if_a_whole_handover_lies_between_them() {
-        let (from, to, nothing) = (network(1), network(2), Batch::default());
+        let from = network(1);
+        let to = network(2);
+        let nothing = Batch::default();
         let full = ShardRecord::new(Bucket::all().collect());
         let frozen = full.after_freeze(to, &Vec::from_iter(Bucket::all().take(3))).unwrap();
         let emptied = frozen.after_ship(&nothing).unwrap();

@@ -43,7 +43,8 @@ impl Audit<'_> {
             return Ok(());
         };
         let dir = replayed.store.dir().with_file_name("whole");
-        let (replay, expected) = (&replayed.store, replayed.checksums());
+        let replay = &replayed.store;
+        let expected = replayed.checksums();
         records::compare_meta(copy, replay, &mut self.record_findings)?;
         (self.progress)(VerifyProgress {
             step: VerifyPhase::Records,

@@ -55,7 +55,8 @@ impl Audit<'_> {
             return Ok(());
         };
         check.identify_signer(self.tip.membership());
-        let (tip, manifest) = (self.tip.id(), &check.signed.manifest);
+        let tip = self.tip.id();
+        let manifest = &check.signed.manifest;
         if (tip.height, tip.hash) != (manifest.height, manifest.block) {
             return Ok(());
         }

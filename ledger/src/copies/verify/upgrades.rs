@@ -90,7 +90,8 @@ impl UpgradeTracker {
     /// The valid ones among the upgrades that the copy claims for the tip: from its body, or else from the state.
     /// One from the state that this program does not implement is set aside for [`Self::check_unconfirmed`].
     fn confirm_claims(&mut self, tip: &ChainTip, copy: &RawStore) -> Vec<RequiredLevel> {
-        let (header, membership) = (tip.header(), tip.membership());
+        let header = tip.header();
+        let membership = tip.membership();
         let mut claims = self.claimed.iter().filter(|claim| claim.height == header.height).peekable();
         if let Some(block) = claims.peek().and_then(|claim| read_block(copy, claim.height)) {
             return upgrades_in(&block, membership, &self.governance);

@@ -77,7 +77,8 @@ pub(super) fn update_state_hash<'c>(
     digest_mode: DigestMode,
     difference: &mut LtHash,
 ) {
-    let (mut removed, mut entries) = (Vec::new(), Vec::new());
+    let mut removed = Vec::new();
+    let mut entries = Vec::new();
     for cell in cells.filter(|cell| !cell.written.is_empty()) {
         removed.extend(cell.before.as_ref().map(|before| before.element(&cell.key)));
         entries.extend(cell.last_written().map(|stored| (&cell.key, stored)));

@@ -198,7 +198,8 @@ where
     V: GovernedView + Sync,
     V::Error: Send,
 {
-    let (digest_mode, own_cache) = (block.header().digesting(), RuleCache::default());
+    let digest_mode = block.header().digesting();
+    let own_cache = RuleCache::default();
     let cache = view.rule_cache().unwrap_or(&own_cache);
     let mut lists = BTreeMap::new();
     for namespace in rules.checked_namespaces(block) {

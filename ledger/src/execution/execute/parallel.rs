@@ -120,7 +120,8 @@ pub(super) fn run_parallel<'b>(
     let cells: Vec<Mutex<KeyCell<'b>>> = cells.into_iter().map(Mutex::new).collect();
     let done = Mutex::new((Vec::with_capacity(plan.transactions.len()), LtHash::new()));
     pool.share(|| {
-        let (mut outputs, mut difference) = (Vec::new(), LtHash::new());
+        let mut outputs = Vec::new();
+        let mut difference = LtHash::new();
         let mut buffer = WriteBuffer::default();
         let run = |number: usize| {
             if let Some(planned) = plan.transactions.get(number) {

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_lengths_of_large_values_are_kept() {
-        let (cache, large) = (RuleCache::default(), RuleCache::LARGE_VALUE_BYTES);
+        let cache = RuleCache::default();
+        let large = RuleCache::LARGE_VALUE_BYTES;
         let hash = |number: usize| format!("{number:032}").into_bytes();
         cache.note_length(&hash(0), large - 1);
         assert_eq!(cache.length(&hash(0)), None);

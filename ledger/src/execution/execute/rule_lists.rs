@@ -165,7 +165,8 @@ impl<'a> TransactionChecks<'a> {
         is_step: bool,
     ) -> Self {
         // The memo of a step is the relayer's, which no signer of the intent has seen.
-        let (level, memo) = (block.governance.level(), if is_step { &[] } else { memo });
+        let level = block.governance.level();
+        let memo = if is_step { &[] } else { memo };
         Self {
             checker: Checker::new(budget_of(&operations, level), Setting { level, time, memo }, Mode::Verdict),
             reads: Reads { block, operations, operands, names: Vec::new(), loaded: BTreeMap::new(), copy: Vec::new() },
@@ -203,7 +204,8 @@ impl<'a> TransactionChecks<'a> {
         if !self.has_final_rules {
             return Ok(());
         }
-        let (block, reads) = (self.reads.block, &mut self.reads);
+        let block = self.reads.block;
+        let reads = &mut self.reads;
         let all = reads.operations.iter().zip(&reads.operands).zip(senders.zip(0..));
         let writes = all
             .filter_map(|((&operation, &cell), (sender, index))| Some((index, block.write(operation, cell, sender)?)));
@@ -249,7 +251,8 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
         let Reads { block, operations, operands, names, .. } = &mut *self.reads;
         if names.is_empty() {
             names.extend(operations.iter().zip(&*operands).filter_map(|(&operation, &cell)| {
-                let (namespace, mut key) = (operation.namespace(), operation.key());
+                let namespace = operation.namespace();
+                let mut key = operation.key();
                 if block.governance.is_sharded(namespace) {
                     key = Bucket::of_stored(key).map(|_| plain_key(key))?;
                 }
@@ -294,7 +297,8 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
     fn written(&mut self) -> Vec<(Namespace, Vec<u8>, usize)> {
         let all = self.reads.operations.iter().zip(&self.reads.operands);
         Vec::from_iter(all.filter(|(operation, _)| operation.writes()).map(|(write, &cell)| {
-            let (namespace, key) = (write.namespace(), write.key());
+            let namespace = write.namespace();
+            let key = write.key();
             let is_sharded = self.reads.block.governance.is_sharded(namespace);
             (namespace.clone(), if is_sharded { plain_key(key) } else { key }.to_vec(), cell)
         }))

@@ -162,7 +162,8 @@ impl HaltProof {
 
 impl fmt::Display for VerifiedHaltProof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (result_header, executed) = (self.certified.naming, self.certified.executed);
+        let result_header = self.certified.naming;
+        let executed = self.certified.executed;
         let height = result_header.height;
         match &self.held {
             VerifiedLocalClaim::Block(hash, local) => {

@@ -131,7 +131,8 @@ impl<P: ActiveEntries> EntryBuilder<'_, P> {
             (None, false) => return Ok(()),
         };
         let position = change.written.last().map_or(0, |written| written.position);
-        let (height, key) = (self.height, Some(key.clone()));
+        let height = self.height;
+        let key = Some(key.clone());
         let link = KeyLink { version: Version { height, position }, value, next, since };
         self.push(JournalEntry { key, link, height, supersedes });
         Ok(())

@@ -177,7 +177,8 @@ impl Journal {
     /// Like [`Self::append`]. Returns only the numbers.
     #[expect(single_use_lifetimes, reason = "`impl Trait` cannot have an anonymous lifetime")]
     pub(crate) fn extend<'e>(&mut self, entries: impl Iterator<Item = AppendedEntry<'e>>) -> Vec<usize> {
-        let (mut changed, mut encoded) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut encoded = Vec::new();
         for entry in entries {
             changed.extend(entry.supersedes.and_then(|index| self.set_active(index, false)));
             let own = self.set_active(self.size, entry.is_active);

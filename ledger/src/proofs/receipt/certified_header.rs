@@ -233,7 +233,8 @@ impl VerifiedCertification {
 impl fmt::Display for VerifiedCertification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let signers: Vec<String> = self.signers.iter().map(ToString::to_string).collect();
-        let (certified, in_force) = (self.block.height, self.in_force.height);
+        let certified = self.block.height;
+        let in_force = self.in_force.height;
         write!(
             f,
             "A majority of the voters of membership block {in_force} certified this in block {certified}: {}",

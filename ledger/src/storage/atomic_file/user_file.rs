@@ -76,7 +76,8 @@ fn write_beside(
     write: &dyn Fn(&File) -> io::Result<()>,
     rename: fn(&Path, &Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (dir, random) = (directory_of(target), quipu_crypto::random::bytes().map_err(io::Error::other)?);
+    let dir = directory_of(target);
+    let random = quipu_crypto::random::bytes().map_err(io::Error::other)?;
     let temporary = dir.join(format!(".quipu-{:016x}.tmp", u64::from_le_bytes(random)));
     let named = || write(&File::options().write(true).create_new(true).mode(mode).open(&temporary)?);
     #[cfg(all(target_os = "linux", feature = "store"))]
@@ -129,8 +130,10 @@ fn open_in_place(path: &Path) -> io::Result<File> {
 
 /// Writes over the old contents without truncating first, so that their space is still there to undo a failed write.
 fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let (file, mut old) = (open_in_place(path)?, Vec::new());
-    let (before, after) = (file.metadata()?.len(), bytes.len().try_into().map_err(io::Error::other)?);
+    let file = open_in_place(path)?;
+    let mut old = Vec::new();
+    let before = file.metadata()?.len();
+    let after = bytes.len().try_into().map_err(io::Error::other)?;
     (&file).take(after).read_to_end(&mut old)?;
     fill(&file, bytes).inspect_err(|_| drop((file.set_len(before), fill(&file, &old))))?;
     file.set_len(after).and_then(|()| file.sync_all())
@@ -152,13 +155,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         // The longest name leaves no room for a suffix.
         let name = "n".repeat(255);
-        let (file, link) = (dir.path().join(&name), dir.path().join("link"));
+        let file = dir.path().join(&name);
+        let link = dir.path().join("link");
         symlink(&name, &link).unwrap();
         replace(&link, b"first").unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
         let _only_root_may = chown(&file, Some(12), Some(34));
         let access = || fs::metadata(&file).map(|it| (it.mode(), it.uid(), it.gid())).unwrap();
-        let (before, reader) = (access(), File::open(&file).unwrap());
+        let before = access();
+        let reader = File::open(&file).unwrap();
         replace(&link, b"2nd").unwrap();
         assert_eq!(io::read_to_string(reader).unwrap(), "first");
         assert_eq!(fs::read(&file).unwrap(), b"2nd");

@@ -72,7 +72,8 @@ impl Store {
     /// # Errors
     /// If a header is corrupt.
     pub fn false_result(&self, accused: SignedHeader) -> Result<Option<Misbehaviour>, StoreError> {
-        let (executed, end) = (accused.header.executed, self.view()?.height());
+        let executed = accused.header.executed;
+        let end = self.view()?.height();
         let is_in_range = executed.height < accused.header.height && accused.header.height <= end;
         let Some(result_height) = self.first_result_header(executed.height, end)?.filter(|_| is_in_range) else {
             return Ok(None);
@@ -125,7 +126,8 @@ impl Store {
         let result_header = if ancestors.is_empty() {
             None
         } else {
-            let (header, path) = (codec::encode(first), path(first.height)?);
+            let header = codec::encode(first);
+            let path = path(first.height)?;
             Some(ResultHeaderProof { header, path })
         };
         let anchor = MembershipAnchor {

@@ -120,7 +120,8 @@ impl Store {
 
 /// Binary search for the first entry in `from..to` that was appended above `height`. Returns `to` if there is none.
 pub(crate) fn first_entry_above(view: &ReadView<'_>, from: u64, to: u64, height: Height) -> Result<u64, StoreError> {
-    let (mut from, mut to) = (from, to);
+    let mut from = from;
+    let mut to = to;
     while from < to {
         let middle = from.saturating_add(to.saturating_sub(from).div_euclid(2));
         if view.entry(middle)?.height > height {
@@ -229,7 +230,8 @@ impl<'s> HistoricalReader<'s> {
     fn entry_before(&self, height: Height, key: &[u8]) -> Result<Option<HistoricalEntry>, StoreError> {
         let below = height.previous().unwrap_or_default();
         let from = first_entry_above(&self.view, 0, self.total, below)?;
-        let (mut low, mut high) = (from, first_entry_above(&self.view, from, self.total, height)?);
+        let mut low = from;
+        let mut high = first_entry_above(&self.view, from, self.total, height)?;
         while low < high {
             let middle = low.saturating_add(high.saturating_sub(low).div_euclid(2));
             let entry = self.view.entry(middle)?;

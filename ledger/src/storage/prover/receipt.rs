@@ -99,7 +99,8 @@ impl Store {
         let below = height.previous().unwrap_or_default();
         let before = view.results(below)?.ok_or_else(|| missing_header_error(below))?;
         let mut after = Vec::new();
-        let (mut at, last) = (height, self.header_at(result_height)?.executed.height);
+        let mut at = height;
+        let last = self.header_at(result_height)?.executed.height;
         while at < last {
             at = at.next();
             after.push(self.block_results(view, at)?);
@@ -124,8 +125,8 @@ impl Store {
         since: Option<Height>,
     ) -> Result<Certification, StoreError> {
         let result_header = if result_height < certified {
-            let (header, path) =
-                (self.header_record(result_height)?.header, self.chain_path(result_height, certified)?);
+            let header = self.header_record(result_height)?.header;
+            let path = self.chain_path(result_height, certified)?;
             Some(ResultHeaderProof { header, path })
         } else {
             None

@@ -218,7 +218,8 @@ impl StateProofBuilder<'_> {
     /// The entries that cover the query, or `None` if finding even one would take more reads of the journal than a
     /// single proof is allowed.
     fn collect_entries(&self, query: &StateQuery) -> Result<Option<Vec<ProofEntry>>, StoreError> {
-        let (start_key, deadline) = (query.start_key(), self.reader.view.store().page_deadline());
+        let start_key = query.start_key();
+        let deadline = self.reader.view.store().page_deadline();
         let is_single_key = matches!(query, StateQuery::Key(_));
         let Some(first) = self.reader.find(&start_key, !is_single_key)? else {
             return Ok(None);

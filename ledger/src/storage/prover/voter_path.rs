@@ -159,7 +159,9 @@ impl<'s> VoterPath<'s> {
     /// must have signed the certificate in that change's `Final` block. The next change always qualifies, because the
     /// trusted voters had to sign it.
     fn furthest_reachable_change(&self, last: Height) -> Result<Option<(Height, Certificate)>, StoreError> {
-        let (mut low, mut high, mut farthest) = (self.in_force, last, None);
+        let mut low = self.in_force;
+        let mut high = last;
+        let mut farthest = None;
         while low < high {
             let middle = high.previous().unwrap_or_default();
             let middle = low.plus(middle.since(low).div_euclid(2)).next();
@@ -259,7 +261,8 @@ impl Store {
         last: Height,
         predicate: impl Fn(&Header) -> bool,
     ) -> Result<Height, StoreError> {
-        let (mut before, mut first) = (before, last);
+        let mut before = before;
+        let mut first = last;
         while first.since(before) > 1 {
             let middle = before.plus(first.since(before).div_euclid(2));
             if predicate(&self.header_at(middle)?) {

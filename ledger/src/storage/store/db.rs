@@ -228,7 +228,8 @@ impl Database {
     ) -> Result<Vec<T>, StoreError> {
         let in_overlay = self.overlay.view().get_many(family, keys);
         let others = keys.iter().zip(&in_overlay).filter(|(_, value)| value.is_none());
-        let (others, options) = (others.map(|(key, _)| key), self.scattered_read(family));
+        let others = others.map(|(key, _)| key);
+        let options = self.scattered_read(family);
         let stored = (self.db).batched_multi_get_cf_opt(self.family(family)?, others, false, &options);
         let mut stored = stored.into_iter();
         let results = keys.iter().zip(in_overlay).map(|(key, value)| match value {

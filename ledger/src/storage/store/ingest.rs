@@ -195,7 +195,8 @@ impl Store {
         if self.view()?.computed_from()? == height {
             return Ok(());
         }
-        let (family, mut batch) = (self.0.database.family(Family::Meta)?, WriteBatch::default());
+        let family = self.0.database.family(Family::Meta)?;
+        let mut batch = WriteBatch::default();
         match height {
             Height::ZERO => batch.delete_cf(family, meta::COMPUTED_FROM),
             _ => batch.put_cf(family, meta::COMPUTED_FROM, height_key(height)),
@@ -211,7 +212,8 @@ impl Store {
         let outcomes = stored.map(|stored| stored.outcomes).unwrap_or_default();
         let results = ResultsRecord { executed, outcomes };
         let mut batch = WriteBatch::default();
-        let (family, key) = (database.family(Family::Results)?, height_key(executed.height));
+        let family = database.family(Family::Results)?;
+        let key = height_key(executed.height);
         batch.put_cf(family, key, codec::encode(&results));
         let family = database.family(Family::Meta)?;
         batch.put_cf(family, meta::EXECUTED, codec::encode(&executed));

@@ -182,7 +182,8 @@ impl Store {
     fn catch_up(&self, index: JournalIndex) -> Result<OpenIndex, IndexError> {
         const REPORT_EVERY: u64 = 1 << 20;
         let view = self.view()?;
-        let (from, total) = (index.trees().size(), view.journal_size()?);
+        let from = index.trees().size();
+        let total = view.journal_size()?;
         let checkpointer = self.keeps_index().then(|| Checkpointer::new(&self.0.database, from));
         if checkpointer.is_some() {
             check_space(&view, from, total)?;
@@ -215,7 +216,8 @@ fn check_space(view: &ReadView<'_>, from: u64, to: u64) -> Result<(), StoreError
     if needed <= free {
         return Ok(());
     }
-    let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
+    let needed = needed.div_ceil(1 << 20);
+    let free = free >> 20;
     let advice = format!("it needs about {needed} MiB, and {free} MiB are free. Free some space, and start again");
     Err(write_error(view.store().dir(), &io::Error::other(advice)))
 }

@@ -44,7 +44,8 @@ pub(crate) fn may_upgrade(block: &Block) -> bool {
 
 /// The upgrades that executing `block` applies, in order.
 pub(crate) fn upgrades_in(block: &Block, membership: &Membership, governance: &Governance) -> Vec<RequiredLevel> {
-    let (height, levels) = (block.header().height, governance.levels_raised_by(block, membership));
+    let height = block.header().height;
+    let levels = governance.levels_raised_by(block, membership);
     levels.map(|level| RequiredLevel { level, height }).collect()
 }
 
@@ -221,7 +222,8 @@ impl<'l> PendingLog<'l> {
     /// Reads the membership blocks up to `height`, newest first, until one lists the system namespace.
     fn initial_governance(&self, height: Height) -> Result<Governance, StoreError> {
         let mut at = self.header(height)?.membership.min(height);
-        let (cache, newest) = (&self.store.0.initial_governance, self.header(at)?.hash());
+        let cache = &self.store.0.initial_governance;
+        let newest = self.header(at)?.hash();
         if let Some((_, governance)) = cache.lock().clone().filter(|(hash, _)| *hash == newest) {
             return Ok(governance);
         }
@@ -269,7 +271,8 @@ impl ReadView<'_> {
     /// record that execution cannot have written is a [`StoreError::DamagedRecord`]. Approvals do not prove that an
     /// upgrade was in a block, so one that this program does not implement is listed like any other.
     pub(crate) fn read_governance(&self, height: Height) -> Result<(Governance, Vec<RequiredLevel>), StoreError> {
-        let (log, system) = (PendingLog::of(self.store()), system_namespace());
+        let log = PendingLog::of(self.store());
+        let system = system_namespace();
         let levels = self.scan(&system, LEVEL_PREFIX.as_bytes(), None, MAX_UPGRADES, MAX_BLOCK_BYTES)?;
         let mut levels = levels.items;
         levels.sort_by_key(|entry| entry.version);

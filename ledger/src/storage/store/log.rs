@@ -225,7 +225,8 @@ impl Store {
         let Some(last) = from.previous().filter(|last| *last >= executed) else {
             return Err(error);
         };
-        let (first, end) = (height_key(from), height_key(tip.height.next()));
+        let first = height_key(from);
+        let end = height_key(tip.height.next());
         for family in [Family::Headers, Family::Bodies, Family::Certificates] {
             batch.delete_range_cf(self.0.database.family(family)?, first, end);
         }
@@ -264,7 +265,8 @@ impl Store {
             // Both blocks were replaced between the two reads.
             return self.block(height);
         }
-        let (height, damage) = (above, BlockCorruption::Chain);
+        let height = above;
+        let damage = BlockCorruption::Chain;
         Err(StoreError::DamagedBlock { height, damage })
     }
 
@@ -515,7 +517,8 @@ fn next_term(
     tip: Height,
     term_at: &impl Fn(Height) -> Result<Term, StoreError>,
 ) -> Result<Height, StoreError> {
-    let (mut low, mut step) = (first, 1_u64);
+    let mut low = first;
+    let mut step = 1_u64;
     let mut high = tip;
     loop {
         let probe = low.plus(step).min(tip);

@@ -57,7 +57,8 @@ fn assert_actions(ledger: &mut Ledger, cases: &[(u8, AssetAction, Verdict)]) {
 
 #[test]
 fn draws_in_one_block_use_up_an_allowance_and_a_grant_replaces_it() {
-    let (mut ledger, exceeds) = (granted(), Err("exceeds_allowance"));
+    let mut ledger = granted();
+    let exceeds = Err("exceeds_allowance");
     let by_bob = |id, units| instruct(member("bob"), id, "EUR", take(units));
     let block = [
         (BOB, vec![by_bob("a", 6), by_bob("b", 5)]),
@@ -135,7 +136,8 @@ fn a_draw_checks_the_allowance_and_then_all_that_a_transfer_does() {
 
 #[test]
 fn the_members_of_an_organisation_share_its_allowance_until_the_owner_is_revoked() {
-    let (mut ledger, spender) = (granted(), Owner::Organisation(name("org-1")));
+    let mut ledger = granted();
+    let spender = Owner::Organisation(name("org-1"));
     let shared = AssetAction::Allow {
         account: account("alice"),
         spender: spender.clone(),
@@ -153,7 +155,8 @@ fn the_members_of_an_organisation_share_its_allowance_until_the_owner_is_revoked
 
 #[test]
 fn allowances_work_only_while_a_rule_is_on_allow() {
-    let (mut ledger, off) = (ledger(), Err("allowances_off"));
+    let mut ledger = ledger();
+    let off = Err("allowances_off");
     assert_actions(&mut ledger, &[(ALICE, grant(10), off), (BOB, take(1), Err("no_allowance"))]);
     enforce(&mut ledger, "cash", "allow", "true");
     assert_eq!(ledger.act(ALICE, grant(10)), PASS);
@@ -237,7 +240,8 @@ fn a_refund_restores_no_allowance_and_copies_list_a_draw_as_a_transfer() {
         assert_actions(ledger, &cases);
     };
     assert_copies_continue(&mut ledger, extend, |_, store| {
-        let (view, cursor) = (store.view().unwrap(), (Some(after), store.tip().height));
+        let view = store.view().unwrap();
+        let cursor = (Some(after), store.tip().height);
         let page = view.statement_lines(
             &namespace("cash"),
             (&account("alice"), &name("EUR")),

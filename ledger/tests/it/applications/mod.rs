@@ -59,7 +59,8 @@ fn refused_operation(ledger: &Ledger) -> Option<usize> {
 
 /// A dry run for the next block, and every key that it has asked for.
 fn predict(ledger: &Ledger, legs: &[Leg], memo: &[u8], declare_reads: bool) -> (DryRun, Vec<StateKey>) {
-    let (chain, mut asked) = (&ledger.chain, Vec::new());
+    let chain = &ledger.chain;
+    let mut asked = Vec::new();
     let member = |signer| chain.tip.membership().member(&member_key(signer).public()).unwrap();
     let lists = ledger.scan(SYSTEM_NAMESPACE, RULES_PREFIX.as_bytes());
     let lists = lists.into_iter().map(|(key, list)| {

@@ -17,7 +17,8 @@ use crate::rule_lists::{FAILED, PASS, UNDECLARED};
 /// Follows the applied instructions, and asserts that each draw is covered and that the records have the rest. Returns
 /// the number of draws.
 fn assert_draws_are_covered(ledger: &Ledger) -> usize {
-    let (mut allowances, mut draws) = (BTreeMap::new(), 0);
+    let mut allowances = BTreeMap::new();
+    let mut draws = 0;
     for recorded in ledger.chain.recorded() {
         let applied = recorded.transactions().filter(|(.., outcome)| *outcome == Outcome::Applied);
         for found in applied.flat_map(|(_, transaction, _)| instructions_in(&transaction.body().operations)) {
@@ -50,7 +51,8 @@ fn assert_draws_are_covered(ledger: &Ledger) -> usize {
 
 #[test]
 fn parallel_execution_equals_serial_and_draws_never_exceed_an_allowance() {
-    let (mut details, mut draws) = (BTreeSet::new(), 0);
+    let mut details = BTreeSet::new();
+    let mut draws = 0;
     for seed in 0..by_tier(3, 40) {
         let ledger = Ledger::with_random_applications(seed, by_tier(6, 20));
         draws += assert_draws_are_covered(&ledger);
@@ -73,15 +75,18 @@ fn the_store_and_the_verifiers_replay_random_chains_across_the_upgrade() {
 
 #[test]
 fn a_dry_run_gives_the_verdict_of_a_transaction_or_an_intent_and_finds_every_missing_read() {
-    let (mut ledger, mut traffic) = (Ledger::with_random_applications(0, 1), Traffic::new(1));
-    let (mut seen, mut refusing) = (BTreeSet::new(), 0);
+    let mut ledger = Ledger::with_random_applications(0, 1);
+    let mut traffic = Traffic::new(1);
+    let mut seen = BTreeSet::new();
+    let mut refusing = 0;
     for round in 0..by_tier(500, 6_000) {
         if round % 5 == 0 {
             let space = traffic.pick(&["cash", "deeds", "default", SPREAD]);
             let _ = ledger.approve(random_level_6_list(space, &mut traffic));
         }
         ledger.choose_memo(&mut traffic);
-        let (is_intent, declares) = (round % 3 == 0, round % 2 == 0);
+        let is_intent = round % 3 == 0;
+        let declares = round % 2 == 0;
         let mut legs =
             Vec::from_iter((0..=u8::from(is_intent)).map(|_| ledger.random_level_6_operations(&mut traffic)));
         let memo = ledger.chain.memo.clone().filter(|_| !is_intent).unwrap_or_default();

@@ -32,7 +32,8 @@ fn rules_run_after_all_operations_in_the_order_of_their_writes_and_then_of_the_l
     let rules = [at_end("ab", "false"), at_end("b", "false"), at_end("a", "false"), rule("each", "key != 'z'")];
     assert_eq!(ledger.approve(set_rules("default", rules)), PASS);
     enforce(&mut ledger, "notary", "transaction", "false");
-    let (to, unruled) = (|key| write(key, "1"), [write("c", "1"), require("default", "a", Absent)]);
+    let to = |key| write(key, "1");
+    let unruled = [write("c", "1"), require("default", "a", Absent)];
     for (operations, index, name) in [
         ([to("a"), to("b")], 2, "a"),
         ([to("ab"), to("ab")], 2, "ab"),
@@ -170,7 +171,8 @@ fn paid_adds_this_transactions_transfers_and_draws_with_the_id_asset_and_payee()
     assert_eq!(ledger.act(CAROL, allow("carol", "alice", 9, NEVER)), PASS);
     ledger.enforce("default", &format!("paid('cash', 'EUR', {BOB_ACCOUNT}, key) == new"));
     let by_alice = |id, asset, action| instruct(member("alice"), id, asset, action);
-    let (five, mut labelled) = (payment("alice", "bob", 5), payment("alice", "bob", 5));
+    let five = payment("alice", "bob", 5);
+    let mut labelled = payment("alice", "bob", 5);
     labelled.to.label = Some(name("fees"));
     let cases = [
         (vec![write("a", "5"), pay("a", "alice", "bob", 5)], PASS),
@@ -223,7 +225,8 @@ fn paid_is_an_error_for_wrong_operands_and_for_a_sum_of_39_digits() {
 #[test]
 fn changes_and_paid_charge_at_every_call() {
     let mut ledger = ledger();
-    let (long, paid) = (format!("{:32}", 1), format!("paid('cash', 'EUR', {BOB_ACCOUNT}, 'id')"));
+    let long = format!("{:32}", 1);
+    let paid = format!("paid('cash', 'EUR', {BOB_ACCOUNT}, 'id')");
     assert_eq!(ledger.send(ALICE, [write("stored", &long)]), PASS);
     for (call, operation, steps) in [
         ("changes('default', 'x')", write("a", "1"), 9),

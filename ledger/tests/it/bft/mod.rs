@@ -20,7 +20,8 @@ use crate::policies::spec::{has_python, verify};
 use crate::python;
 
 fn carrying(tip: &ChainTip, certificate: Certificate) -> Block {
-    let (items, certificate) = (transactions_of(Vec::new()).items, Some(certificate));
+    let items = transactions_of(Vec::new()).items;
+    let certificate = Some(certificate);
     next(tip, Body { items, certificate })
 }
 
@@ -28,7 +29,8 @@ fn carrying(tip: &ChainTip, certificate: Certificate) -> Block {
 fn a_quorum_is_the_smallest_number_of_which_any_two_share_an_honest_voter() {
     let rule = QuorumRule::Byzantine;
     for voters in 1..=64 {
-        let (size, liars) = (rule.size(voters), rule.tolerated(voters));
+        let size = rule.size(voters);
+        let liars = rule.tolerated(voters);
         assert!((3 * liars + 1..=3 * liars + 3).contains(&voters));
         assert_eq!((1..).find(|size| 2 * size > voters + liars), Some(size));
         assert!(size <= voters - liars, "the honest voters of {voters} are a quorum");
@@ -40,7 +42,8 @@ fn a_quorum_is_the_smallest_number_of_which_any_two_share_an_honest_voter() {
 fn openings_and_certificates_need_two_thirds_in_both_verifiers() {
     for (voters, size) in [(1, 1), (4, 3), (5, 4), (6, 4), (7, 5)] {
         let genesis = genesis_in(BFT_HEADER_VERSION, 1, membership(voters));
-        let (start, slots) = (ChainTip::genesis(&genesis).unwrap(), Vec::from_iter(0..voters));
+        let start = ChainTip::genesis(&genesis).unwrap();
+        let slots = Vec::from_iter(0..voters);
         for (votes, signatures, invalid) in [(size, size, None), (size - 1, size, Some(1)), (size, size - 1, Some(2))] {
             let first = opening(&start, Term(1), 0, &slots[..votes]);
             let tip = start.extend(&first).unwrap();

@@ -34,7 +34,8 @@ struct Files {
 
 impl Files {
     fn add(&mut self, kind: &str, why: &str, bytes: &[u8], fault: Option<&str>) {
-        let (genesis, policy) = (&self.genesis, &VerifyPolicy::default());
+        let genesis = &self.genesis;
+        let policy = &VerifyPolicy::default();
         let error = match kind {
             "receipt" => error_text(Receipt::decode(bytes).unwrap().verify(genesis, policy)),
             "proof" => error_text(StateProof::decode(bytes).unwrap().verify(genesis, policy)),
@@ -138,7 +139,8 @@ fn add_evidence(ledger: &mut Ledger, files: &mut Files) {
 
 fn encodings(opening: &Header) -> [Value; 2] {
     let statement = commit_statement(opening, Term(1));
-    let (network, hash) = (encoded(&statement.network), encoded(&statement.hash));
+    let network = encoded(&statement.network);
+    let hash = encoded(&statement.hash);
     let fields =
         json!({ "engine": "raft", "hash": hash, "height": "1", "membership": "0", "network": network, "view": "1" });
     [("quipu v1 bft commit", COMMIT), ("quipu v1 bft prepare", PREPARE)].map(|(context, digest)| {

@@ -60,8 +60,11 @@ impl Dice {
 /// Repeats `case`, which returns whether its input was accepted or matched. Both answers must be frequent.
 fn fuzz(case: fn(&mut Dice) -> bool) {
     let mut dice = Dice(first_seed().wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-    let (start, seconds, at_least) = (Instant::now(), number("QUIPU_FUZZ_SECONDS", 0), by_tier(1500, 200_000));
-    let (mut cases, mut positive) = (0, 0);
+    let start = Instant::now();
+    let seconds = number("QUIPU_FUZZ_SECONDS", 0);
+    let at_least = by_tier(1500, 200_000);
+    let mut cases = 0;
+    let mut positive = 0;
     while cases < at_least || start.elapsed().as_secs() < seconds {
         cases += 1;
         positive += u64::from(case(&mut dice));
@@ -98,7 +101,8 @@ fn any_expression_has_one_result_and_an_exact_cost() {
             // With a host, `changes` and `paid` go on where `eval` ends with an error.
             let steps = steps + [0, dice.below(500) as u64][dice.below(2)];
             let [plain, traced] = [false, true].map(|trace| {
-                let (mut host, mut budget) = (OneValue { value, loads: 0 }, Budget::at_level_6(steps));
+                let mut host = OneValue { value, loads: 0 };
+                let mut budget = Budget::at_level_6(steps);
                 let mut evaluator = Evaluator::new(&mut host, &mut budget);
                 (if trace { evaluator.explain(&program).0 } else { evaluator.check(&program) }, budget.used())
             });
@@ -115,7 +119,8 @@ fn same(ours: &Value, theirs: &Json) -> bool {
         (Value::String(a), Json::String(b)) => a == b,
         (Value::Int(a), Json::Number(b)) => b.as_i64() == Some(*a) || (*a == 0 && b.as_f64() == Some(0.0)),
         (Value::Decimal(a), Json::Number(b)) if !b.is_i64() => {
-            let (a, b) = (a.to_string().parse::<f64>().unwrap(), b.as_f64().unwrap());
+            let a = a.to_string().parse::<f64>().unwrap();
+            let b = b.as_f64().unwrap();
             (a - b).abs() <= b.abs() * 1e-14 + 1e-300
         }
         (Value::List(a), Json::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
@@ -170,7 +175,9 @@ fn decimals_agree_with_scaled_integers() {
         let [a, b] = [(); 2].map(|()| format!("{}{}", dice.word("0 -0"), dice.words("0 0 0 1 2 5 9", 18)));
         let [a, b] = [a, b].map(|digits| digits.parse::<i128>().unwrap());
         let [x, y, sum, difference] = [a, b, a + b, a - b].map(|number| format!("decimal('{number}e-6')"));
-        let (product, whole, less) = (a * b, a / 1_000_000, a < b);
+        let product = a * b;
+        let whole = a / 1_000_000;
+        let less = a < b;
         all_give(
             "true",
             &format!(
@@ -215,7 +222,10 @@ fn pattern(dice: &mut Dice, text: &[char], depth: usize) -> (String, [usize; 2],
         (0..=text.len()).map(|at| u16::from(from(at)) << (at + by)).collect()
     };
     let empty = step(0, &|_| true);
-    let (mut source, mut size, mut branch, mut earlier) = (String::new(), [0; 2], empty.clone(), step(0, &|_| false));
+    let mut source = String::new();
+    let mut size = [0; 2];
+    let mut branch = empty.clone();
+    let mut earlier = step(0, &|_| false);
     for _ in 0..dice.below(6) {
         let kind = dice.below(16);
         let (atom, mut atom_size, mut ends) = match kind {
@@ -236,7 +246,8 @@ fn pattern(dice: &mut Dice, text: &[char], depth: usize) -> (String, [usize; 2],
         };
         source += &atom;
         if kind > 3 && dice.below(3) > 0 {
-            let (n, more) = (dice.below(4), dice.below(4));
+            let n = dice.below(4);
+            let more = dice.below(4);
             let (repeat, required, optional, factor) = match dice.below(6) {
                 0 => ("*".into(), 0, text.len(), 1),
                 1 => ("+".into(), 1, text.len(), 1),
@@ -267,7 +278,8 @@ fn the_matcher_agrees_with_the_definition_of_a_pattern() {
             let bindings = [("key", text.as_str().into())];
             [Budget::new, Budget::at_level_6].map(|budget| run_with(&check(source), &bindings, budget(10_000)))
         };
-        let (anywhere, whole) = (ends.iter().any(|ends| *ends != 0), ends[0] >> chars.len() == 1);
+        let anywhere = ends.iter().any(|ends| *ends != 0);
+        let whole = ends[0] >> chars.len() == 1;
         for (source, added, matches) in [(&source, 0, anywhere), (&format!("^({source})$"), 3, whole)] {
             let sizes = size.map(|size| size + added);
             let level = match sizes {

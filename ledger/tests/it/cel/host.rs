@@ -64,7 +64,8 @@ fn compile(source: &str) -> Program {
 /// Runs the rules of one operation with 100 steps. Returns the last verdict, the steps and the number of loads.
 fn check(value: &str, rules: &[&str]) -> (Result<bool, ErrorKind>, u64, usize) {
     let programs: Vec<_> = rules.iter().copied().map(compile).collect();
-    let (mut host, mut budget) = (OneValue { value, loads: 0 }, Budget::new(100));
+    let mut host = OneValue { value, loads: 0 };
+    let mut budget = Budget::new(100);
     let mut evaluator = Evaluator::new(&mut host, &mut budget);
     let mut verdicts: Vec<_> = programs.iter().map(|program| evaluator.check(program)).collect();
     (verdicts.pop().unwrap().map_err(|error| error.kind), budget.used(), host.loads)
@@ -112,7 +113,8 @@ fn nothing_absorbs_an_undeclared_or_failed_read() {
 
 #[test]
 fn changes_pays_for_each_value_at_each_call() {
-    let (value, rule) = (format!("{:16}", true), "changes('n', 'a k')[0].new");
+    let value = format!("{:16}", true);
+    let rule = "changes('n', 'a k')[0].new";
     // Six nodes and three operands; the key; two values; the list.
     let steps = 6 + 3 + 5 + 2 * 3 + 9;
     assert_eq!(check(&value, &[rule]), (Ok(true), steps, 2));
@@ -135,7 +137,8 @@ fn paid_needs_an_account_and_a_sum_of_at_most_38_digits() {
     const ANN: &str = "{'owner': 'member:ann', 'label': null}";
     let paid = |to: &str, instructions| {
         let program = compile(&format!("paid('n', 'EUR', {to}, '{}') == decimal('5e37')", "i".repeat(instructions)));
-        let (mut host, mut budget) = (OneValue { value: "", loads: 0 }, Budget::new(1000));
+        let mut host = OneValue { value: "", loads: 0 };
+        let mut budget = Budget::new(1000);
         let verdict = Evaluator::new(&mut host, &mut budget).check(&program);
         (verdict.map_err(|error| error.kind), budget.used())
     };
@@ -159,7 +162,8 @@ fn a_program_knows_whether_it_reads_keys() {
 }
 
 fn explain(value: &str, source: &str) -> Vec<String> {
-    let (program, mut host) = (compile(source), OneValue { value, loads: 0 });
+    let program = compile(source);
+    let mut host = OneValue { value, loads: 0 };
     let (_, parts) = Evaluator::new(&mut host, &mut Budget::new(10_000)).explain(&program);
     let lines = parts.into_iter().map(|part| {
         let (Ok(value) | Err(value)) = part.value;

@@ -66,7 +66,8 @@ fn each_function_costs_what_the_format_says() {
         19 paid(s, s, l, s)
     ";
     for (steps, source) in cases(table).map(|case| case.split_once(' ').unwrap()) {
-        let (steps, run) = (steps.parse().unwrap(), |limit| run_with(source, &bindings, Budget::at_level_6(limit)));
+        let steps = steps.parse().unwrap();
+        let run = |limit| run_with(source, &bindings, Budget::at_level_6(limit));
         assert_eq!(run(1000).1, steps, "{source}");
         assert_ne!(run(steps).0, "budget", "{source}");
         assert_eq!(run(steps - 1).0, "budget", "{source}");
@@ -90,7 +91,8 @@ fn patterns_are_smaller() {
 fn a_uuid_costs_175_steps_instead_of_619() {
     let source =
         "id.matches('^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$')".replace("a-f", "a-fA-F");
-    let (bindings, nodes) = ([("id", "123e4567-e89b-12d3-a456-426614174000".into())], 3);
+    let bindings = [("id", "123e4567-e89b-12d3-a456-426614174000".into())];
+    let nodes = 3;
     assert_eq!(run(&source, &bindings, 1000), ("true".into(), nodes + 619));
     assert_eq!(run_with(&source, &bindings, Budget::at_level_6(1000)), ("true".into(), nodes + 175));
 }

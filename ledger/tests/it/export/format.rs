@@ -149,7 +149,8 @@ fn a_copy_without_the_whole_chain_is_refused_and_says_what_is_missing() {
     let raw = Raw::with(Family::Meta, meta::PRUNED, &height_key(Height(5)));
     assert!(matches!(refused(raw), ExportSourceError::Pruned { from: Height(5) }));
 
-    let (first, last) = (Height(3), original().1.blocks[9].header().executed);
+    let first = Height(3);
+    let last = original().1.blocks[9].header().executed;
     let raw = Raw::with(Family::Meta, meta::GAP, &codec::encode(&Gap { first, last }));
     match refused(raw) {
         ExportSourceError::Gap { first: Height(3), last: found } => assert_eq!(found, last.height),

@@ -43,9 +43,11 @@ fn audit(ledgers: [&Ledger; 2]) -> IntentAudit {
 #[test]
 fn a_swap_commits_on_both_ledgers_and_no_replay_changes_that() {
     let (mut home, mut other, signed) = prepared();
-    let (intent, decision) = (&signed.intent, decide(&signed.intent, Commit, [&mut other]));
+    let intent = &signed.intent;
+    let decision = decide(&signed.intent, Commit, [&mut other]);
     assert_eq!(home.step(&decision), Ok(()));
-    let (own, remote) = (finish(intent, Commit, None), finish(intent, Commit, Some(&mut home)));
+    let own = finish(intent, Commit, None);
+    let remote = finish(intent, Commit, Some(&mut home));
     assert_eq!(home.step(&own), Ok(()));
     assert_eq!(audit([&home, &other]).open[0].prepared, [other.network()]);
     assert_eq!(other.step(&remote), Ok(()));
@@ -101,11 +103,13 @@ fn a_refusal_allows_an_abort_and_prevents_a_commit() {
 
 #[test]
 fn home_aborts_from_its_deadline_on_whatever_its_links_are() {
-    let (mut home, mut other) = (Ledger::new(0), Ledger::new(1));
+    let mut home = Ledger::new(0);
+    let mut other = Ledger::new(1);
     assert_eq!(other.approve(home.link_action()), Ok(()));
     let signed = intent(&home, [leg(&other, ALICE, [put("default", "key", "")])]);
     assert_eq!(other.prepare(&signed), Ok(()));
-    let (abort, deadline) = (decide(&signed.intent, Abort, []), signed.intent.deadline);
+    let abort = decide(&signed.intent, Abort, []);
+    let deadline = signed.intent.deadline;
     home.chain.clock = Some(TimeMs(deadline.get() - 1));
     assert_eq!(home.step(&abort), Err("not_refused"));
     home.chain.clock = Some(deadline);
@@ -135,7 +139,8 @@ fn messages_between_ledgers_are_state_proofs_of_exactly_their_record() {
     let [first, second] = ["a", "b"].map(|key| intent(&home, [leg(&ledger, ALICE, [put("default", key, "")])]));
     let genuine = decided(&mut ledger, &mut home, &first);
     decided(&mut ledger, &mut home, &second);
-    let (id, key) = (first.intent.id(), DecisionRecord::key(first.intent.id()));
+    let id = first.intent.id();
+    let key = DecisionRecord::key(first.intent.id());
     let proof = home.proof(&key).into_vec();
     let mut false_proofs = vec![
         home.proof(&DecisionRecord::key(second.intent.id())).into_vec(),
@@ -208,7 +213,8 @@ fn a_commit_applies_after_its_signer_has_lost_all_rights() {
 fn a_commit_applies_after_the_deadline_of_a_hold() {
     let [mut home, mut ledger] = Ledger::linked();
     let soon = ledger.chain.next_time().plus(2000);
-    let (later, paid) = (soon.plus(60_000), || payment("alice", "bob", 10));
+    let later = soon.plus(60_000);
+    let paid = || payment("alice", "bob", 10);
     let hold = |id, deadline| instruct(member("alice"), id, "EUR", hold_action(paid(), deadline));
     assert_eq!(ledger.send(ALICE, [hold("posted", later), hold("voided", soon)]), Ok(()));
     let post = post_action("posted", paid());
@@ -233,7 +239,8 @@ fn administrators_can_end_an_intent_whose_home_is_lost_and_the_audit_shows_a_spl
         decision,
         authority: Authority::Request(sequence),
     };
-    let (commit, next) = (decide(&intent, Commit, [&mut other]), other.chain.next_sequence());
+    let commit = decide(&intent, Commit, [&mut other]);
+    let next = other.chain.next_sequence();
     assert_eq!(other.step(&by_request(Abort, next)), Err("not_proven"));
     assert_eq!(other.approve(GovernanceAction::EndIntent(swap(&home, &other).intent.id(), Abort)), Ok(()));
     assert_eq!(other.approve(GovernanceAction::EndIntent(intent.id(), Abort)), Ok(()));
@@ -253,7 +260,8 @@ fn administrators_can_end_an_intent_whose_home_is_lost_and_the_audit_shows_a_spl
 #[test]
 fn the_largest_intent_fits_all_its_transactions() {
     let [mut home, mut ledger] = Ledger::linked();
-    let (payment, deadline) = (payment("alice", "bob", 1), ledger.chain.next_time().plus(600_000));
+    let payment = payment("alice", "bob", 1);
+    let deadline = ledger.chain.next_time().plus(600_000);
     // A hold locks four keys, which is the most.
     let hold =
         |number: usize| instruct(member("alice"), &number.to_string(), "EUR", hold_action(payment.clone(), deadline));

@@ -22,10 +22,12 @@ pub fn assert_copies_continue(
     extend: impl FnOnce(&mut Ledger),
     inspect: impl Fn(&Ledger, &Store),
 ) {
-    let (source, genesis) = (ledger.store().clone(), ledger.chain.blocks[0].clone());
+    let source = ledger.store().clone();
+    let genesis = ledger.chain.blocks[0].clone();
     let snapshot = StateSnapshot::take(&source).unwrap().unwrap();
     ledger.chain.finish();
-    let (copy, dir) = (copy_of(ledger.store()), tempfile::tempdir().unwrap());
+    let copy = copy_of(ledger.store());
+    let dir = tempfile::tempdir().unwrap();
     let audit = verify::audit_store(copy.path(), &genesis, VerifyOptions::default(), &mut |_| ()).unwrap();
     assert_eq!((audit.report.findings, audit.intents), (vec![], ledger.intent_records()));
     let report = verify_export(&ledger.chain.export(), &genesis);
@@ -46,7 +48,8 @@ fn a_reopened_or_restored_store_keeps_enforcing_locks_and_shards() {
     let mut moving = Move::new(SPREAD);
     assert_eq!(moving.source.prepare(&swap(&moving.source, &moving.target)), Ok(()));
     moving.turns(&[Freeze, Receive]);
-    let (frozen, mut ledger) = (moving.put("key", ""), moving.source);
+    let frozen = moving.put("key", "");
+    let mut ledger = moving.source;
     let writes = [pay("late", "alice", "carol", 1), frozen, put(SPREAD, "plain", ""), put("default", "key", "")];
     let extend = |ledger: &mut Ledger| {
         let verdicts = ledger.run(writes.map(|write| (ALICE, vec![write])));

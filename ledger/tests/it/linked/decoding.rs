@@ -73,7 +73,8 @@ fn changed_records_steps_and_requests_cause_no_panic() {
     let config = quipu_fixtures::cases(300, 10_000);
     let ledger = RefCell::new(ledger);
     let outcome = TestRunner::new(config).run(&cases, |(sample, edits, random)| {
-        let (mut ledger, operations) = (ledger.borrow_mut(), sample.get(&samples));
+        let mut ledger = ledger.borrow_mut();
+        let operations = sample.get(&samples);
         decode_all(&ledger, &random, &random);
         let mut block = vec![(CAROL, with_first_value(&ledger, operations, &random))];
         for (index, operation) in operations.iter().enumerate() {
@@ -83,7 +84,8 @@ fn changed_records_steps_and_requests_cause_no_panic() {
             let mut value = value.clone();
             for (at, inserted, removed) in &edits {
                 // Most edits keep the length, so that the value often still decodes.
-                let (start, removed) = (at.index(value.len() + 1), if *removed == 0 { 1 } else { inserted.len() });
+                let start = at.index(value.len() + 1);
+                let removed = if *removed == 0 { 1 } else { inserted.len() };
                 value.splice(start..value.len().min(start + removed), inserted.iter().copied());
             }
             decode_all(&ledger, key, &value);

@@ -29,7 +29,8 @@ fn action(request: GiveUp) -> GovernanceAction {
 
 /// The delete of the key that `put` writes.
 fn undo(put: &Operation) -> Operation {
-    let (namespace, key) = (put.namespace().clone(), put.key().to_vec());
+    let namespace = put.namespace().clone();
+    let key = put.key().to_vec();
     Operation::Delete { namespace, key }
 }
 
@@ -41,7 +42,8 @@ fn assert_python_agrees(ledger: &Ledger) {
 
 #[test]
 fn level_5_refuses_the_request_and_the_step_as_it_does_unknown_bytes() {
-    let (mut ledger, buckets) = (Move::new(SPREAD).source, [Bucket::of(b"key")]);
+    let mut ledger = Move::new(SPREAD).source;
+    let buckets = [Bucket::of(b"key")];
     ledger.upgrade(Level(5));
     let request = ledger.request(0, action(giving_up(&ledger, SPREAD, &buckets)));
     for operations in [request, discard(&ledger, SPREAD, &buckets, &[])] {
@@ -59,8 +61,11 @@ fn level_5_refuses_the_request_and_the_step_as_it_does_unknown_bytes() {
 fn a_request_names_the_record_ends_its_move_and_lowers_no_counter() {
     let mut moving = with_keys(SPREAD);
     moving.turns(&[Freeze, Receive, Ship]);
-    let (frozen, peer, last) = (moving.bucket(), moving.target.network(), undo(&moving.put("c", "")));
-    let (ledger, served) = (&mut moving.source, Bucket::of(b"served"));
+    let frozen = moving.bucket();
+    let peer = moving.target.network();
+    let last = undo(&moving.put("c", ""));
+    let ledger = &mut moving.source;
+    let served = Bucket::of(b"served");
     assert_eq!(ledger.approve(action(giving_up(ledger, SPREAD, &[served]))), Err("malformed"));
     let mut request = giving_up(ledger, SPREAD, &[frozen]);
     (request.sent, request.received) = (9, vec![(peer, 4)]);
@@ -92,7 +97,8 @@ fn a_request_names_the_record_ends_its_move_and_lowers_no_counter() {
     assert_eq!(changed(&|it| it.received.push((peer, 5))), Err("malformed"));
 
     // A key that is written just before the request must not outlive a step just after it.
-    let (put, mut second) = (vec![stored(SPREAD, "served", "")], giving_up(ledger, SPREAD, &[Bucket::of(b"other")]));
+    let put = vec![stored(SPREAD, "served", "")];
+    let mut second = giving_up(ledger, SPREAD, &[Bucket::of(b"other")]);
     second.before.serving.set(served, false);
     let block = [put.clone(), early, put, discard(ledger, SPREAD, &[served], &[]), ledger.request(1, action(second))];
     assert_eq!(
@@ -106,9 +112,12 @@ fn a_request_names_the_record_ends_its_move_and_lowers_no_counter() {
 fn a_step_deletes_only_keys_of_given_up_buckets_past_the_policy_and_the_rules_and_moves_wait_for_the_last() {
     const SPACE: &str = "notary";
     let mut moving = with_keys(SPACE);
-    let (live, live_key) = (moving.bucket(), undo(&moving.put("a", "")));
-    let (put, [stale, empty]) = (stored(SPACE, "stale", ""), [b"stale", b"empty"].map(|key| Bucket::of(key)));
-    let (ledger, delete) = (&mut moving.source, undo(&put));
+    let live = moving.bucket();
+    let live_key = undo(&moving.put("a", ""));
+    let put = stored(SPACE, "stale", "");
+    let [stale, empty] = [b"stale", b"empty"].map(|key| Bucket::of(key));
+    let ledger = &mut moving.source;
+    let delete = undo(&put);
     assert_eq!(ledger.send(ALICE, [put.clone()]), Ok(()));
     assert_eq!(ledger.approve(set_rules(SPACE, [rule("never", "false")])), Ok(()));
     let step = [discard(ledger, SPACE, &[], &[stale]), vec![delete.clone()]].concat();
@@ -116,7 +125,8 @@ fn a_step_deletes_only_keys_of_given_up_buckets_past_the_policy_and_the_rules_an
     assert_eq!(ledger.approve(action(giving_up(ledger, SPACE, &[stale, empty]))), Ok(()));
     assert_eq!(moving.turn(), (Freeze, Err("out_of_turn")));
 
-    let (ledger, both) = (&mut moving.source, [stale, empty]);
+    let ledger = &mut moving.source;
+    let both = [stale, empty];
     let mut send = |done: &[Bucket], rest: &[Bucket], then: Option<&Operation>| {
         let mut operations = discard(ledger, SPACE, done, rest);
         operations.extend(then.cloned());
@@ -146,7 +156,8 @@ fn a_step_deletes_only_keys_of_given_up_buckets_past_the_policy_and_the_rules_an
 #[test]
 fn a_bucket_is_not_done_while_an_intent_can_still_put_a_key_there() {
     let Move { source, target, .. } = &mut with_keys(SPREAD);
-    let (put, buckets) = (stored(SPREAD, "key", "late"), [Bucket::of(b"key")]);
+    let put = stored(SPREAD, "key", "late");
+    let buckets = [Bucket::of(b"key")];
     let signed = intent(target, [leg(source, ALICE, [put.clone()])]);
     assert_eq!(source.prepare(&signed), Ok(()));
     assert_eq!(source.approve(action(giving_up(source, SPREAD, &buckets))), Ok(()));

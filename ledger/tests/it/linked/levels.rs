@@ -24,7 +24,8 @@ fn below_its_level_a_step_or_a_request_fails_as_unknown_bytes_do() {
         if level > Level::INITIAL {
             ledger.upgrade(level);
         }
-        let (ring, space) = (Ring::new(vec![ledger.network()]), namespace(SPREAD));
+        let ring = Ring::new(vec![ledger.network()]);
+        let space = namespace(SPREAD);
         let mut expired = swap(&ledger, &other).intent;
         expired.deadline = fixture::START;
         let steps = [
@@ -90,8 +91,10 @@ impl GovernedView for Recording<'_> {
 
 fn reads(ledger: &mut Ledger, operations: &[Operation]) -> Vec<StateKey> {
     let transaction = ledger.chain.sign(ALICE, 30_000, operations.to_vec());
-    let (chain, body) = (&ledger.chain, fixture::transactions_of(vec![transaction]));
-    let (view, block) = (Recording(&chain.maps, Mutex::default()), fixture::next(&chain.tip, body));
+    let chain = &ledger.chain;
+    let body = fixture::transactions_of(vec![transaction]);
+    let view = Recording(&chain.maps, Mutex::default());
+    let block = fixture::next(&chain.tip, body);
     execute_governed(&Sequential, &view, &block, chain.tip.membership(), &chain.governance).unwrap();
     view.1.into_inner().unwrap()
 }
@@ -99,7 +102,8 @@ fn reads(ledger: &mut Ledger, operations: &[Operation]) -> Vec<StateKey> {
 #[test]
 fn a_ledger_without_links_reads_no_lock() {
     let writes = [put("default", "key", ""), put("deeds", "plot", ""), pay("id", "alice", "bob", 1)];
-    let (before, mut ledger) = (reads(&mut Ledger::at_level(0, Level::POLICIES), &writes), Ledger::new(0));
+    let before = reads(&mut Ledger::at_level(0, Level::POLICIES), &writes);
+    let mut ledger = Ledger::new(0);
     assert_eq!(reads(&mut ledger, &writes), before);
     assert!(before.iter().all(|key| key.namespace() != SYSTEM_NAMESPACE));
     // One lock for each operation's key, and one for each of the two accounts.

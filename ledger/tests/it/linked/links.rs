@@ -30,7 +30,8 @@ fn roll_back(signed: &SignedIntent, proof: impl Into<ByteBuf>) -> Step {
 
 #[test]
 fn a_link_needs_an_approved_request_with_exactly_its_effects() {
-    let (mut ledger, other) = (Ledger::new(0), Ledger::new(1));
+    let mut ledger = Ledger::new(0);
+    let other = Ledger::new(1);
     let request = ledger.request(0, other.link_action());
     let foreign = [&request[..1], &Ledger::new(2).link_action().effects()].concat();
     assert_eq!(ledger.send(CAROL, foreign), Err("malformed"));
@@ -92,13 +93,15 @@ fn a_link_follows_changes_of_voters_and_never_goes_back() {
 fn former_voters_can_forge_only_until_the_link_is_advanced() {
     for is_advanced in [false, true] {
         let [mut home, mut ledger] = Ledger::linked();
-        let (signed, mut forger) = (swap(&home, &ledger), Forger::of(0));
+        let signed = swap(&home, &ledger);
+        let mut forger = Forger::of(0);
         assert_eq!(ledger.prepare(&signed), Ok(()));
         home.replace_voter();
         for step in home.advances(ledger.link(home.network())).iter().filter(|_| is_advanced) {
             assert_eq!(ledger.step(step), Ok(()));
         }
-        let (link, key) = (ledger.link(home.network()), DecisionRecord::key(signed.intent.id()));
+        let link = ledger.link(home.network());
+        let key = DecisionRecord::key(signed.intent.id());
         let record = codec::encode(&DecisionRecord { decision: Abort, ledgers: Vec::new() });
         let foreign = Forger::of(9).proof(&link, &key, &record);
         assert_eq!(ledger.step(&roll_back(&signed, foreign)), Err("not_proven"));

@@ -33,7 +33,8 @@ impl Move {
         let next = first.with(ledgers[1].network());
         shard(&mut ledgers, space, &first, &next);
         let [source, target] = ledgers;
-        let (planned, mut tags) = (next.buckets_of(target.network()), (0..100).map(|number| format!("{{{number}}}")));
+        let planned = next.buckets_of(target.network());
+        let mut tags = (0..100).map(|number| format!("{{{number}}}"));
         let tag = tags.find(|tag| planned.contains(Bucket::of(tag.as_bytes()))).unwrap();
         Self { source, target, space, tag }
     }
@@ -125,7 +126,8 @@ fn a_bucket_is_served_by_at_most_one_ledger_and_no_step_can_be_replayed() {
 #[test]
 fn a_move_needs_the_same_ring_on_both_ledgers_and_follows_it() {
     let mut moving = Move::new(SPREAD);
-    let (ring, (mut step, batch)) = (moving.source.ring(SPREAD), moving.next(0));
+    let ring = moving.source.ring(SPREAD);
+    let (mut step, batch) = moving.next(0);
     let staying = ring.buckets_of(moving.source.network()).iter().next().unwrap();
     step.record = moving.source.shard_record(SPREAD).after_freeze(step.peer, &[staying]).unwrap();
     assert_eq!(moving.send(&step, &batch), Err("not_planned"));
@@ -170,7 +172,8 @@ fn a_bucket_with_a_lock_is_not_emptied_even_if_the_key_is_absent() {
         moving.turns(&[Freeze, Receive]);
         assert_eq!(moving.turn(), (Ship, Err(if is_present { "locked" } else { "not_empty" })));
 
-        let (early, Move { source, target, .. }) = (moving.next(0), &mut moving);
+        let early = moving.next(0);
+        let Move { source, target, .. } = &mut moving;
         assert_eq!(target.step(&decide(&signed.intent, Decision::Commit, [source])), Ok(()));
         let commit = source.operations(&finish(&signed.intent, Decision::Commit, Some(target)));
         let block = [(CAROL, commit), (CAROL, carrying(source, &early.0, &early.1))];
@@ -187,7 +190,8 @@ fn a_write_once_key_moves_and_stays_write_once() {
     assert_eq!(moving.write("deed", "second"), [Err("already_written"), NOT_SERVED]);
     moving.turns(&[Freeze, Receive, Ship, Receive, Ship, Receive, Close]);
     assert_eq!(moving.write("deed", "second"), [NOT_SERVED, Err("already_written")]);
-    let (namespace, key) = (namespace("notary"), stored_key(format!("{}deed", moving.tag).as_bytes()));
+    let namespace = namespace("notary");
+    let key = stored_key(format!("{}deed", moving.tag).as_bytes());
     assert_eq!(moving.target.send(ALICE, [Operation::Delete { namespace, key }]), Err("read_only"));
     assert_eq!(moving.values(), [vec![], vec![b"first"]]);
 }
@@ -195,7 +199,8 @@ fn a_write_once_key_moves_and_stays_write_once() {
 #[test]
 fn the_largest_key_with_the_largest_value_can_be_moved() {
     let mut moving = Move::new(SPREAD);
-    let (key, value) = ("k".repeat(MAX_SHARDED_KEY_BYTES - moving.tag.len()), "v".repeat(MAX_SHARDED_VALUE_BYTES));
+    let key = "k".repeat(MAX_SHARDED_KEY_BYTES - moving.tag.len());
+    let value = "v".repeat(MAX_SHARDED_VALUE_BYTES);
     assert_eq!(moving.write(&key, &value)[0], Ok(()));
     moving.turns(&[Freeze, Receive, Ship, Receive, Ship, Receive, Close]);
     assert!(moving.values() == [vec![], vec![value.as_bytes()]]);

@@ -25,7 +25,8 @@ fn alone(ledger: &Ledger, home: &Ledger, signer: u8, operations: impl Into<Vec<O
 /// Asserts that the intent cannot be prepared, and can be refused permanently with this code only.
 #[track_caller]
 fn assert_refuses(ledger: &mut Ledger, signed: &SignedIntent, code: &'static str) {
-    let (locks, refuse) = (ledger.lock_count(), |code| Step::Refuse(signed.clone(), name(code)));
+    let locks = ledger.lock_count();
+    let refuse = |code| Step::Refuse(signed.clone(), name(code));
     assert_eq!(ledger.prepare(signed), Err(code));
     assert_eq!(ledger.step(&refuse("another_code")), Err("not_refused"));
     assert_eq!(ledger.step(&refuse(code)), Ok(()));
@@ -59,7 +60,8 @@ fn the_id_is_the_hash_of_every_field_so_no_signature_survives_a_change() {
 fn a_missing_or_bad_signature_records_nothing() {
     let [mut home, other] = Ledger::linked();
     let original = swap(&home, &other);
-    let (id, carol) = (original.intent.id(), fixture::member_key(CAROL));
+    let id = original.intent.id();
+    let carol = fixture::member_key(CAROL);
     let changes: [&dyn Fn(&mut SignedIntent); 6] = [
         &|signed| signed.signatures.truncate(1),
         &|signed| signed.signatures.reverse(),
@@ -150,7 +152,8 @@ fn a_leg_may_lock_only_keys_that_a_signer_could_write() {
         (BOB, ALICE, balance),
     ];
     for (reader, writer, read) in reads {
-        let (mut ledger, read) = (Ledger::new(0), [read]);
+        let mut ledger = Ledger::new(0);
+        let read = [read];
         assert_eq!(ledger.approve(home.link_action()), Ok(()));
         assert_eq!(ledger.send(reader, read.clone()), Ok(()));
         let freezing = alone(&ledger, &home, reader, read.clone());
@@ -200,7 +203,8 @@ fn no_leg_names_the_system_namespace() {
 #[test]
 fn the_deadline_must_be_ahead_by_at_most_a_day() {
     let [mut ledger, home] = Ledger::linked();
-    let (now, template) = (ledger.chain.next_time(), alone(&ledger, &home, ALICE, [put("default", "key", "")]));
+    let now = ledger.chain.next_time();
+    let template = alone(&ledger, &home, ALICE, [put("default", "key", "")]);
     ledger.chain.clock = Some(now);
     let until = |ms| signed(Intent { deadline: now.plus(ms), ..template.intent.clone() });
     assert_refuses(&mut ledger, &until(0), "intent_expired");
@@ -210,9 +214,11 @@ fn the_deadline_must_be_ahead_by_at_most_a_day() {
 
 #[test]
 fn a_ledger_prepares_only_its_own_part_and_only_with_the_links_to_end_it() {
-    let ([mut home, mut other], third) = (Ledger::linked(), Ledger::new(2));
+    let [mut home, mut other] = Ledger::linked();
+    let third = Ledger::new(2);
     assert_eq!(other.prepare(&swap(&home, &third)), Err("wrong_network"));
-    let (unknown_home, unknown_participant) = (swap(&third, &other), swap(&home, &third));
+    let unknown_home = swap(&third, &other);
+    let unknown_participant = swap(&home, &third);
     assert_refuses(&mut other, &unknown_home, "not_linked");
     assert_refuses(&mut home, &unknown_participant, "not_linked");
 
@@ -269,7 +275,8 @@ fn a_namespace_gets_no_policy_and_no_shards_under_a_lock() {
 #[test]
 fn a_payer_cannot_keep_the_payee_from_posting_a_hold() {
     let [mut ledger, home] = Ledger::linked();
-    let (deadline, paid) = (ledger.chain.next_time().plus(60_000), payment("alice", "bob", 10));
+    let deadline = ledger.chain.next_time().plus(60_000);
+    let paid = payment("alice", "bob", 10);
     let hold = hold_action(paid.clone(), deadline);
     assert_eq!(ledger.send(ALICE, [instruct(member("alice"), "held", "EUR", hold)]), Ok(()));
     let read = |record: RecordKey| require_bytes("cash.balance", &codec::encode(&record), Condition::Present);

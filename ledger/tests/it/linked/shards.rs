@@ -32,8 +32,10 @@ fn sharding(ledger: &Ledger, space: &str, keys: &[&str]) -> GovernanceAction {
 fn a_fourth_ledger_gets_about_a_quarter_of_the_buckets_and_no_other_bucket_moves() {
     let network = |set: u8, number: u8| NetworkId(Hash::of(Context::Network, &[&[set, number]]));
     for set in 0..20 {
-        let (three, fourth) = (Ring::new((0..3).map(|number| network(set, number)).collect()), network(set, 3));
-        let (before, after) = (three.owners(), three.with(fourth).owners());
+        let three = Ring::new((0..3).map(|number| network(set, number)).collect());
+        let fourth = network(set, 3);
+        let before = three.owners();
+        let after = three.with(fourth).owners();
         let moved = Vec::from_iter(before.iter().zip(&after).filter(|(from, to)| from != to));
         assert!(moved.iter().all(|(_, to)| **to == fourth));
         let percent = moved.len() * 100 / usize::from(BUCKETS);
@@ -55,7 +57,8 @@ fn each_ledgers_own_state_says_which_buckets_it_serves() {
     let [mut ledger, home] = Ledger::linked();
     // The ring plans every bucket for this ledger.
     assert_eq!(ledger.approve(sharding(&ledger, SPREAD, &["own"])), Ok(()));
-    let (own, foreign) = (stored_key(b"own"), stored_key(b"foreign"));
+    let own = stored_key(b"own");
+    let foreign = stored_key(b"foreign");
     let misplaced = [&own[..2], b"foreign"].concat();
     for (key, expected) in [
         (&foreign[..], Err("wrong_shard")),
@@ -64,7 +67,8 @@ fn each_ledgers_own_state_says_which_buckets_it_serves() {
         (b"own", Err("not_routed")),
         (&own, Ok(())),
     ] {
-        let (namespace, key) = (namespace(SPREAD), key.to_vec());
+        let namespace = namespace(SPREAD);
+        let key = key.to_vec();
         let operations = [
             put_bytes(SPREAD, &key, b""),
             Operation::Delete { namespace: namespace.clone(), key: key.clone() },
@@ -100,7 +104,8 @@ fn only_an_empty_namespace_without_owners_can_be_sharded() {
     assert_eq!(ledger.approve(owned), Err("namespace_in_use"));
     assert_eq!(ledger.approve(sharding(&ledger, "new", &["key"])), Err("namespace_in_use"));
 
-    let (own, foreign) = (ledger.ring("new"), Ring::new(vec![Ledger::founded(1).network()]));
+    let own = ledger.ring("new");
+    let foreign = Ring::new(vec![Ledger::founded(1).network()]);
     assert_eq!(ledger.approve(GovernanceAction::SetRing(namespace("new"), foreign)), Err("malformed"));
     assert_eq!(ledger.approve(GovernanceAction::SetRing(namespace(SPREAD), own)), Err("not_sharded"));
 }
@@ -114,7 +119,8 @@ fn a_proof_of_absence_needs_a_proof_of_ownership_at_the_same_height() {
     let prove_record = |ledger: &mut Ledger, space| {
         ledger.prove(StateQuery::Key(system_key(&ShardRecord::key(&namespace(space)))), None)
     };
-    let (own, foreign) = (stored_key(b"{own}key"), stored_key(b"foreign"));
+    let own = stored_key(b"{own}key");
+    let foreign = stored_key(b"foreign");
     let before_sharding = prove_key(&mut ledger, &own);
     assert_eq!(ledger.approve(sharding(&ledger, SPREAD, &["own"])), Ok(()));
     let ownership = prove_record(&mut ledger, SPREAD);
@@ -135,7 +141,8 @@ fn a_proof_of_absence_needs_a_proof_of_ownership_at_the_same_height() {
         assert!(matches!(verify(&ownership, keys), Err(ShardProofError::NotServed)));
     }
     assert_eq!(ledger.send(ALICE, [stored(SPREAD, "{own}key", "value")]), Ok(()));
-    let (ownership, keys) = (prove_record(&mut ledger, SPREAD), ledger.prove(prefix(&stored_key(b"{own}")), None));
+    let ownership = prove_record(&mut ledger, SPREAD);
+    let keys = ledger.prove(prefix(&stored_key(b"{own}")), None);
     assert_eq!(verify(&ownership, keys).unwrap().entries[0].key, b"{own}key");
 }
 
@@ -161,7 +168,8 @@ fn a_scan_of_buckets_merges_them_in_the_order_of_the_plain_keys() {
             if reverse {
                 expected.reverse();
             }
-            let (mut found, mut after) = (Vec::new(), None);
+            let mut found = Vec::new();
+            let mut after = None;
             loop {
                 let page = view.scan_buckets(&range, &buckets, after.as_deref(), limits).unwrap();
                 assert!(

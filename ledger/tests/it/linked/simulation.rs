@@ -10,7 +10,8 @@ use crate::policies::spec::{assert_same_replay, has_python};
 const SPARE_SEEDS: u64 = 30;
 
 fn run_seeds(options: Options, required: &[&str]) {
-    let (count, mut coverage) = (number("QUIPU_SEEDS", by_tier(2, 60)), Coverage::new());
+    let count = number("QUIPU_SEEDS", by_tier(2, 60));
+    let mut coverage = Coverage::new();
     for (seed, done) in (first_seed()..).zip(1..=count + SPARE_SEEDS) {
         eprintln!("QUIPU_FIRST_SEED={seed}");
         for (event, times) in Simulation::new(seed, options).run().unwrap().coverage {

@@ -42,17 +42,21 @@ fn require_account(owner: &str) -> Operation {
 
 /// Alice holds 10 for Bob.
 fn hold(ledger: &Ledger, id: &str) -> Operation {
-    let (payment, deadline) = (payment("alice", "bob", 10), ledger.chain.next_time().plus(600_000));
+    let payment = payment("alice", "bob", 10);
+    let deadline = ledger.chain.next_time().plus(600_000);
     instruct(member("alice"), id, "EUR", AssetAction::Hold { payment, deadline })
 }
 
 fn post(id: &str) -> Operation {
-    let (hold, payment) = (name(id), payment("alice", "bob", 10));
+    let hold = name(id);
+    let payment = payment("alice", "bob", 10);
     instruct(member("bob"), id, "EUR", AssetAction::Post { hold, payment })
 }
 
 fn void(owner: &str, id: &str) -> Operation {
-    let (hold, from, to) = (name(id), account("alice"), account("bob"));
+    let hold = name(id);
+    let from = account("alice");
+    let to = account("bob");
     instruct(member(owner), id, "EUR", AssetAction::Void { hold, from, to })
 }
 

@@ -95,7 +95,8 @@ fn bank(days: usize) -> Ledger {
 type Listing<T> = Result<Vec<T>, Vec<T>>;
 
 fn all_pages<T>(mut read: impl FnMut(Option<Version>) -> Result<Page<T, Version>, StoreError>) -> Listing<T> {
-    let (mut items, mut after) = (Vec::new(), None);
+    let mut items = Vec::new();
+    let mut after = None;
     for _ in 0..100 {
         let page = match read(after) {
             Err(StoreError::NotHere { .. }) => return Err(items),
@@ -132,7 +133,8 @@ fn filtered(all: &[StatementLine]) -> Vec<(StatementFilter, Vec<StatementLine>)>
     let times = all.iter().map(|line| line.posting.time.0).flat_map(|time| time - 1..=time + 1);
     let mut cases = Vec::new();
     for time in BTreeSet::from_iter(times.chain([0, u64::MAX])) {
-        let (at, later) = (Some(TimeMs(time)), Some(TimeMs(time.saturating_add(DAY_MS))));
+        let at = Some(TimeMs(time));
+        let later = Some(TimeMs(time.saturating_add(DAY_MS)));
         for (since, until) in [(at, None), (None, at), (at, later), (later, at)] {
             let range = since.unwrap_or(TimeMs(0))..until.unwrap_or(TimeMs(u64::MAX));
             let mut lines = Vec::from_iter(all.iter().filter(|line| range.contains(&line.posting.time)).cloned());
@@ -169,7 +171,8 @@ fn lines_have_their_references_and_the_old_call_lists_new_kinds_as_transfers() {
     let old = all_pages(|after| {
         view.statement(&namespace("cash"), &account("alice"), &name("EUR"), after, 2).map(Option::unwrap)
     });
-    let (old, rent) = (old.unwrap(), instruction_id("alice", &format!("rent-{}", lines[1].posting.time.0)));
+    let old = old.unwrap();
+    let rent = instruction_id("alice", &format!("rent-{}", lines[1].posting.time.0));
     let expected = [
         (Transfer, Transfer, 100, ""),
         (Transfer, Transfer, -5, "rent"),
@@ -185,7 +188,8 @@ fn lines_have_their_references_and_the_old_call_lists_new_kinds_as_transfers() {
         (Transfer, Transfer, 100, ""),
     ];
     assert_eq!([lines.len(), old.len()], [expected.len(); 2]);
-    let (mut total, mut held) = (0, 0);
+    let mut total = 0;
+    let mut held = 0;
     for ((line, mut old), expected) in lines.iter().zip(old).zip(expected) {
         let kind = line.posting.kind;
         assert_eq!((kind, old.kind, old.amount, str::from_utf8(&line.memo).unwrap()), expected);
@@ -250,7 +254,8 @@ fn assert_whole_or_a_start<T: Debug + PartialEq>(listed: Listing<T>, expected: &
 
 /// Asserts that `partial` answers as `complete` does, or with `NotHere`. It must list all lines from `known` on.
 fn assert_never_wrong(partial: &Store, complete: &Store, known: TimeMs) {
-    let (view, truth) = (partial.view().unwrap(), complete.view().unwrap());
+    let view = partial.view().unwrap();
+    let truth = complete.view().unwrap();
     let all = statement(&truth, OLDEST_FIRST, 100).unwrap();
     for (filter, lines) in filtered(&all) {
         let listed = statement(&view, filter, 4);
@@ -293,13 +298,15 @@ fn a_store_from_a_snapshot_answers_rightly_or_not_at_all() {
     // Carol's status is in the snapshot, and is absent in the end.
     assert_eq!(ledger.act(CAROL, freeze("carol")), Ok(()));
     let source = ledger.store().clone();
-    let (snapshot, taken_at) = (StateSnapshot::take(&source).unwrap().unwrap(), source.tip().height);
+    let snapshot = StateSnapshot::take(&source).unwrap().unwrap();
+    let taken_at = source.tip().height;
     ledger.chain.finish();
     assert_eq!(ledger.act(CAROL, unfreeze("carol")), Ok(()));
     let last_day = add_day(&mut ledger);
     ledger.chain.finish();
 
-    let (dir, genesis) = (tempfile::tempdir().unwrap(), ledger.chain.blocks[0].clone());
+    let dir = tempfile::tempdir().unwrap();
+    let genesis = ledger.chain.blocks[0].clone();
     let restored = join_from(ledger.store(), &genesis, dir.path(), &snapshot);
     let _executor = catch_up(&restored, &ledger.chain.blocks);
 

@@ -72,7 +72,8 @@ fn request_encoding() -> Value {
 
 fn encodings() -> Vec<Value> {
     let instructions = actions().map(|(_, action, fields)| {
-        let (asset, fields) = (name("EUR"), json!({ "action": fields, "asset": "EUR" }));
+        let asset = name("EUR");
+        let fields = json!({ "action": fields, "asset": "EUR" });
         example("Instruction", &Instruction { asset, action }, &fields)
     });
     let keys = [
@@ -119,7 +120,8 @@ fn malformed() -> Vec<Value> {
 fn with_long_names() -> Vec<Operation> {
     let long = format!("{:\"<64}", "x, ordered by the issuer\n");
     let labelled = || with_label(member(&long), &long);
-    let (original, amount) = (instruction_id(&long, &long), Amount::MAX);
+    let original = instruction_id(&long, &long);
+    let amount = Amount::MAX;
     let actions = [
         AssetAction::Refund { original, payment: Payment { from: labelled(), to: labelled(), amount } },
         freeze(&long),

@@ -13,7 +13,8 @@ use crate::fixture::{delete, put};
 /// The results of the release's check, of admission at level 0, and of admission after an upgrade.
 fn check(chain: &mut Chain, sender: u8, operations: Vec<Operation>) -> [Result<(), Reason>; 3] {
     let transaction = chain.sign(sender, operations);
-    let (body, membership) = (transaction.body(), &chain.membership);
+    let body = transaction.body();
+    let membership = &chain.membership;
     let [before, after] = [false, true].map(|is_upgraded| check_admissible(body, membership, is_upgraded));
     [check_rights(body, membership), before, after]
 }
@@ -33,7 +34,8 @@ fn only_an_upgrade_above_the_level_needs_its_approvals_verified_on_append() {
 fn level_0_admits_only_approved_requests_beyond_what_the_release_does() {
     let mut chain = Chain::new(2);
     chain.grant("deeds", &[Grant::Everyone]);
-    let (upgrade, request) = (chain.upgrade(1), chain.set_policy(0, "cash", Policy::Assets));
+    let upgrade = chain.upgrade(1);
+    let request = chain.set_policy(0, "cash", Policy::Assets);
     let refused = |operation| Err(Reason::NotPermitted { operation });
     for approved in [upgrade.to_put(), request.to_put()] {
         assert_eq!(check(&mut chain, CAROL, vec![approved.clone()]), [refused(0), Ok(()), Ok(())]);

@@ -149,7 +149,8 @@ impl Chain {
     }
 
     pub fn execute(&mut self, block: &Block) -> Result<Vec<Verdict>, ExecuteError<Infallible>> {
-        let (membership, governance) = (&self.membership, &self.governance);
+        let membership = &self.membership;
+        let governance = &self.governance;
         let governed = execute_governed(&Sequential, &self.maps, block, membership, governance)?;
         assert_eq!(execute_governed(&Threads(3), &self.maps, block, membership, governance)?, governed);
         let effects = Effects { changes: governed.all_changes(), ..governed.effects.clone() };

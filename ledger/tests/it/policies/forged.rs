@@ -62,7 +62,8 @@ impl Forgery {
 
     /// Verifies a store with the forged blocks, outcomes and state.
     fn findings_in_store(&self) -> Vec<AuditFinding> {
-        let (dir, blocks) = (tempfile::tempdir().unwrap(), &self.chain.blocks);
+        let dir = tempfile::tempdir().unwrap();
+        let blocks = &self.chain.blocks;
         let store = create(dir.path(), &blocks[0]);
         let _executor = catch_up(&store, &blocks[..=self.chain.results.len()]);
         let last = LogChange::Append(blocks.last().unwrap().clone());
@@ -94,7 +95,9 @@ fn assert_each_broken_rule_is_named(format: u8) {
         (put("deeds", "plot", "mine"), Detail::NotOwner),
     ] {
         let forgery = Forgery::new(format, &[operation]);
-        let (height, id, code) = (forgery.height, forgery.ids[0], detail.code());
+        let height = forgery.height;
+        let id = forgery.ids[0];
+        let code = detail.code();
         let truth = format!("as applied, but replaying the chain gives {code}: {detail}");
 
         let findings = forgery.findings_in_export();

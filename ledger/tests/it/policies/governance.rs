@@ -200,7 +200,8 @@ proptest! {
     #[test]
     fn a_chain_that_is_never_upgraded_has_the_released_effects(plans in model::plans(1..5)) {
         let (membership, blocks) = model::chain(&plans);
-        let (mut maps, governance) = (Maps::default(), Governance::genesis(&membership));
+        let mut maps = Maps::default();
+        let governance = Governance::genesis(&membership);
         for block in &blocks[1..] {
             let governed = execute_governed(&Sequential, &maps, block, &membership, &governance).unwrap();
             prop_assert_eq!(&governed.effects, &execute(&maps, block, &membership).unwrap());

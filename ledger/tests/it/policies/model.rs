@@ -357,7 +357,9 @@ fn blocks() -> impl Strategy<Value = Vec<Vec<(u8, Vec<Choices>)>>> {
 /// Runs the blocks on a chain and on the model, and returns every verdict and the final books. The chain moves from
 /// level 1 to level 4 before the block with the index `upgrade`, and gets controls a block later.
 fn compare(format: u8, upgrade: usize, blocks: &[Vec<(u8, Vec<Choices>)>]) -> (Vec<Verdict>, Books) {
-    let (mut chain, mut books, mut all) = (Chain::with_policies(format), Books::default(), Vec::new());
+    let mut chain = Chain::with_policies(format);
+    let mut books = Books::default();
+    let mut all = Vec::new();
     for (index, block) in blocks.iter().enumerate() {
         if index == upgrade {
             assert_eq!(chain.send(CAROL, [chain.upgrade(4).to_put()]), Ok(()));
@@ -367,7 +369,9 @@ fn compare(format: u8, upgrade: usize, blocks: &[Vec<(u8, Vec<Choices>)>]) -> (V
             assert_eq!(chain.send(CAROL, request.operations()), Ok(()));
             books.has_controls = true;
         }
-        let (time, mut transactions, mut expected) = (chain.next_time(), Vec::new(), Vec::new());
+        let time = chain.next_time();
+        let mut transactions = Vec::new();
+        let mut expected = Vec::new();
         for (choice, choices) in block {
             let steps: Vec<_> = choices.iter().map(|choices| build(&books, &chain, *choices)).collect();
             let rightful = (0..3)

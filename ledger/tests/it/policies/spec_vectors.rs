@@ -44,7 +44,8 @@ fn request_encodings() -> Vec<Value> {
     let chain = ExportedChain::new(HEADER_VERSION, |_| ());
     let upgrade = chain.upgrade(1);
     let request = approve_request(chain.request(300, "cash", Policy::Assets));
-    let (network, expires_at) = (encoded(&upgrade.request.network), "1700000602000");
+    let network = encoded(&upgrade.request.network);
+    let expires_at = "1700000602000";
     let upgrade_fields = json!({ "expires_at": expires_at, "level": "1", "network": network });
     let request_fields = json!({
         "action": { "set_policy": { "namespace": "cash", "policy": "assets" } },
@@ -78,7 +79,8 @@ fn request_encodings() -> Vec<Value> {
 }
 
 fn asset_encodings() -> Vec<Value> {
-    let (alice, alice_fields) = (account("alice"), json!({ "label": null, "owner": { "member": "alice" } }));
+    let alice = account("alice");
+    let alice_fields = json!({ "label": null, "owner": { "member": "alice" } });
     let customer = with_label(Owner::Organisation(name("bank")), "customer-17");
     let customer_fields = json!({ "label": "customer-17", "owner": { "organisation": "bank" } });
     let payment = Payment { from: alice.clone(), to: customer.clone(), amount: Amount::new(1250).unwrap() };
@@ -88,7 +90,9 @@ fn asset_encodings() -> Vec<Value> {
     let definition_fields = json!({ "cap": MAX_AMOUNT, "decimals": "18", "issuer": alice_fields });
     let id = instruction_of(member("alice"), "invoice-17");
     let id_fields = json!({ "id": "invoice-17", "owner": { "member": "alice" } });
-    let (asset, hold, deadline) = (name("EUR"), name("order"), TimeMs(300));
+    let asset = name("EUR");
+    let hold = name("order");
+    let deadline = TimeMs(300);
     let instruction = |action, fields| {
         let asset = asset.clone();
         example("Instruction", &Instruction { asset, action }, &json!({ "action": fields, "asset": "EUR" }))
@@ -178,8 +182,11 @@ fn readings() -> Vec<Value> {
     let [policy, defined] = guards("cash", "EUR");
     let put = |owner, id, action| instruct(member(owner), id, "EUR", action);
     let customer = with_label(Owner::Organisation(name("bank")), "customer-17");
-    let (hold, deadline) = (name("order"), TimeMs(300));
-    let (from, to, reserved) = (account("alice"), account("bob"), payment("alice", "bob", 5));
+    let hold = name("order");
+    let deadline = TimeMs(300);
+    let from = account("alice");
+    let to = account("bob");
+    let reserved = payment("alice", "bob", 5);
     let pay = put("alice", "invoice-17", AssetAction::Transfer(payment("alice", "bob", 1250)));
     let every_action = vec![
         put("mint", "1", AssetAction::Define(definition.clone())),
@@ -196,7 +203,9 @@ fn readings() -> Vec<Value> {
     let [other_policy, other_namespace] = guards("coins", "EUR");
     let imitation = "EUR\" from alice to bob (id 17, \\ \u{202e}\n\u{20ac})";
     let labelled = with_label(member("carol"), imitation);
-    let (hold, from, to) = (name(imitation), labelled.clone(), labelled.clone());
+    let hold = name(imitation);
+    let from = labelled.clone();
+    let to = labelled.clone();
     let post = AssetAction::Post {
         hold: hold.clone(),
         payment: Payment { from: labelled.clone(), ..payment("carol", "bob", 1) },

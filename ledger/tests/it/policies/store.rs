@@ -37,14 +37,17 @@ fn computed_values_and_details_can_be_read_at_every_height() {
         let second_payment = block[2].id();
         chain.run(block);
         let paid = chain.height();
-        let (payment, deadline) = (payment("alice", "bob", 5), chain.tip.header().time.plus(60_000));
+        let payment = payment("alice", "bob", 5);
+        let deadline = chain.tip.header().time.plus(60_000);
         let hold = hold_action(payment.clone(), deadline);
         let held = chain.apply(ALICE, instruct("alice", "hold", hold));
         let hold = name("hold");
         let posted = chain.apply(BOB, instruct("bob", "post", AssetAction::Post { hold, payment }));
         chain.settle();
 
-        let (view, balances, alice) = (chain.store.view().unwrap(), namespace("cash.balance"), balance_key("alice"));
+        let view = chain.store.view().unwrap();
+        let balances = namespace("cash.balance");
+        let alice = balance_key("alice");
         let governance = view.governance().unwrap();
         assert_eq!(governance.level(), Level::POLICIES);
         assert_eq!(Vec::from_iter(governance.policies()), [(&namespace("cash"), Policy::Assets)]);
@@ -87,7 +90,8 @@ fn computed_values_and_details_can_be_read_at_every_height() {
         }
 
         // The stored bytes: not deleted, operation 0, one byte of value, which is the policy's tag.
-        let (key, position) = (StateKey::new(&namespace(SYSTEM_NAMESPACE), b"policy/cash"), 0);
+        let key = StateKey::new(&namespace(SYSTEM_NAMESPACE), b"policy/cash");
+        let position = 0;
         let key = schema::history_key(&key, version_at(3, position));
         assert!(records(&chain.store, Family::History).contains(&(key, vec![0, 0, 1, 2])));
         let key = [paid.get().to_be_bytes().as_slice(), &[0, 0, 0, 1]].concat();
@@ -134,7 +138,8 @@ fn the_required_level_follows_the_log() {
         assert_eq!((store.required_level(), format_of(&store)), (None, 5));
 
         let upgrade = chain.sign(CAROL, chain.upgrade(1, 2));
-        let (block, from) = (chain.next_block(vec![upgrade]), Height(3));
+        let block = chain.next_block(vec![upgrade]);
+        let from = Height(3);
         let append = LogChange::Append(block.clone());
         store.write_log(&[append.clone(), LogChange::Truncate { from }], false).unwrap();
         assert_eq!((store.required_level(), format_of(&store)), (None, 5));
@@ -152,7 +157,8 @@ fn the_required_level_follows_the_log() {
         assert_eq!(store.required_level(), required(UNKNOWN_LEVEL, Height(4)));
         assert!(chain.executor().execute(&block).unwrap_err().is_upgrade_needed());
         assert_eq!((store.view().unwrap().height(), store.poisoned()), (from, None));
-        let (copy, scratch) = (copy_of(&store), tempfile::tempdir().unwrap());
+        let copy = copy_of(&store);
+        let scratch = tempfile::tempdir().unwrap();
         for opened in
             [Store::open_with(copy.path(), &small_store()), Store::open_read_only(copy.path(), scratch.path())]
         {

@@ -32,7 +32,8 @@ pub type Kind = (u8, bool);
 pub fn for_every_kind(test: impl Fn(Kind) + Sync) {
     std::thread::scope(|scope| {
         for kind in [(1, false), (1, true), (2, false), (2, true)] {
-            let (test, thread) = (&test, std::thread::Builder::new().name(format!("{kind:?}")));
+            let test = &test;
+            let thread = std::thread::Builder::new().name(format!("{kind:?}"));
             thread.spawn_scoped(scope, move || test(kind)).unwrap();
         }
     });

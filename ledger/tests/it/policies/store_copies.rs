@@ -57,7 +57,9 @@ fn an_import_has_the_same_records_and_verifies() {
     for_every_kind(|kind| {
         let (mut chain, _) = bank_with_overdraft(kind);
         chain.settle();
-        let (dir, genesis, export) = (tempfile::tempdir().unwrap(), &chain.blocks[0], chain.export());
+        let dir = tempfile::tempdir().unwrap();
+        let genesis = &chain.blocks[0];
+        let export = chain.export();
         let options = VerifyOptions::default;
         let report = transfer::import((export.as_slice(), 0), genesis, dir.path(), options(), &mut |_| ());
         assert_eq!(report.unwrap().findings, []);
@@ -164,7 +166,8 @@ fn verification_stops_at_a_valid_upgrade_that_it_does_not_implement() {
 fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
     for_every_kind(|kind| {
         let (mut chain, overdraft) = bank_with_overdraft(kind);
-        let (source, from) = (chain.store.clone(), overdraft.height.next());
+        let source = chain.store.clone();
+        let from = overdraft.height.next();
         let snapshot = StateSnapshot::take(&source).unwrap().unwrap();
         let block = vec![chain.pay(1), chain.pay(91)];
         chain.run(block);
@@ -176,7 +179,9 @@ fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
         assert_eq!((store.gap(), store.required_level(), format_of(&store)), (None, source.required_level(), 6));
         assert_eq!(meta_record(&store, "computed_from"), Some(height_key(from).to_vec()));
 
-        let (view, balances, alice) = (store.view().unwrap(), namespace("cash.balance"), balance_key("alice"));
+        let view = store.view().unwrap();
+        let balances = namespace("cash.balance");
+        let alice = balance_key("alice");
         assert_eq!(view.governance(), source.view().unwrap().governance());
         let is_unknown = |error: StoreError| matches!(error, StoreError::NotHere { from: known, .. } if known == from);
         let scan = |height| store.scan_history(&balances, &[], None, height, 100, usize::MAX);
@@ -228,7 +233,8 @@ fn a_store_from_a_snapshot_before_the_upgrade_records_it_and_knows_everything() 
 
 /// Restores the snapshot of `copy`. Returns what its sender is blamed for, or `None` for "upgrade needed".
 fn blame(chain: &StoredChain, copy: &TempDir) -> Option<InvalidSyncData> {
-    let (peer, dir) = (open(copy.path()), tempfile::tempdir().unwrap());
+    let peer = open(copy.path());
+    let dir = tempfile::tempdir().unwrap();
     let snapshot = StateSnapshot::take(&peer).unwrap().unwrap();
     match chain.restore(dir.path(), &snapshot).1 {
         Ok(RestoreOutcome::Deceived(_, _, data)) => Some(data),
@@ -315,7 +321,8 @@ fn an_upgrade_in_a_certified_state_gives_upgrade_needed() {
         panic!("an upgrade is a put");
     };
     let lthash = meta_record(&chain.store, "lattice").unwrap();
-    let (mut lthash, version) = (LtHash::from_bytes(&lthash.try_into().unwrap()), Version { height, position: 0 });
+    let mut lthash = LtHash::from_bytes(&lthash.try_into().unwrap());
+    let version = Version { height, position: 0 };
     let digesting = chain.tip.header().digesting();
     lthash.add_element(&digesting.element(&StateKey::new(namespace, key), StoredRef { version, value }));
     let mut executed = chain.executor().executed();
@@ -335,16 +342,19 @@ fn an_upgrade_in_a_downloaded_block_gives_upgrade_needed() {
     let mut chain = StoredChain::new((2, false));
     let upgrade = chain.upgrade(UNKNOWN_LEVEL, 2);
     let transaction = chain.sign(CAROL, upgrade.clone());
-    let (id, outcome) = (transaction.id(), Outcome::Applied);
+    let id = transaction.id();
+    let outcome = Outcome::Applied;
     let mut executed = chain.executor().executed();
     chain.append(chain.next_block(vec![transaction]));
     // What a later program would store and certify. No execution by this one gives the certified state.
-    let (height, raw) = (chain.height(), Raw::of(copy_of(&chain.store).path()));
+    let height = chain.height();
+    let raw = Raw::of(copy_of(&chain.store).path());
     let mut record = |results: &[TransactionResult]| {
         executed.height = executed.height.next();
         executed.results_chain = result::results_chain(&executed.results_chain, results);
         let outcomes = results.iter().map(|result| result.outcome).collect();
-        let (key, record) = (height_key(executed.height), ResultsRecord { executed, outcomes });
+        let key = height_key(executed.height);
+        let record = ResultsRecord { executed, outcomes };
         raw.put(Family::Results, &key, &codec::encode(&record));
         executed
     };
@@ -369,7 +379,8 @@ fn the_level_outlasts_the_pruning_of_its_block_but_not_a_corrupt_tail() {
         let mut chain = StoredChain::new(kind);
         let upgrade = chain.sign(CAROL, chain.upgrade(1, 2));
         chain.append(chain.next_block(vec![upgrade]));
-        let (block, key) = (chain.blocks[2].clone(), height_key(Height(2)));
+        let block = chain.blocks[2].clone();
+        let key = height_key(Height(2));
         let torn = changed(&chain.store, |raw| raw.put(Family::Headers, &key, b"torn"));
         let store = open(torn.path());
         assert_eq!((store.required_level(), meta_record(&store, "level")), (None, None));
@@ -410,12 +421,14 @@ fn an_interrupted_restore_does_not_keep_the_level_of_an_unverified_state() {
     chain.run(Vec::new());
     chain.settle();
     let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(1, 2), height));
-    let (peer, dir) = (open(copy.path()), tempfile::tempdir().unwrap());
+    let peer = open(copy.path());
+    let dir = tempfile::tempdir().unwrap();
     let (own, download) = chain.download(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap());
     drop(download);
 
     // A damaged block stops the restore after the state is loaded, and before it is verified.
-    let (staging, staged) = (dir.path().join("staging"), dir.path().join("staging/store"));
+    let staging = dir.path().join("staging");
+    let staged = dir.path().join("staging/store");
     let raw = Raw::of(&staged);
     raw.put(Family::Bodies, &height_key(height.next()), b"damaged");
     let damaged = raw.into_dir();
@@ -433,7 +446,8 @@ fn only_a_computed_key_of_an_upgraded_store_has_a_value_in_its_history() {
     for mut chain in [StoredChain::new((2, false)), StoredChain::bank((2, false))] {
         chain.list(&["default", "other.balance"]);
         for space in ["default", "other.balance"] {
-            let (height, space) = (chain.apply(ALICE, put(space, "key", "value")), namespace(space));
+            let height = chain.apply(ALICE, put(space, "key", "value"));
+            let space = namespace(space);
             let key = schema::history_key(&StateKey::new(&space, b"key"), Version { height, position: 0 });
             let copy = changed(&chain.store, |raw| raw.put(Family::History, &key, &[0, 0, 0]));
             let store = open(copy.path());

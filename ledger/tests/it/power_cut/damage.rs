@@ -235,7 +235,8 @@ fn damaged_bytes_are_never_served_and_only_logs_shorten() {
     let script = script::write();
     let reference = super::reference(&script);
     let whole = (0..50).find_map(|_| whole(&script)).expect("a log grows");
-    let (image, last) = (&whole.image, whole.last);
+    let image = &whole.image;
+    let last = whole.last;
     assert_eq!(read(&reference, image, last, last), Ok(Outcome::Harmless));
     let some = usize::try_from(super::number("QUIPU_DAMAGES", quipu_testkit::by_tier(1, 3))).unwrap();
     let mut work = Vec::new();

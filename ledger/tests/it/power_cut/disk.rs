@@ -313,7 +313,8 @@ fn a_list_of_files_that_was_synced_is_there_wherever_it_is_named() {
     let bytes = b"files".to_vec();
     disk.change(list, Change::Write { offset: 0, bytes });
     disk.save(Some(list), disk.extent(Some(list)));
-    let (from, to) = ("000002.dbtmp".to_owned(), "CURRENT".to_owned());
+    let from = "000002.dbtmp".to_owned();
+    let to = "CURRENT".to_owned();
     disk.make(from.clone());
     disk.name(Naming::Rename { from, to });
     let images = (0..100).map(|seed| disk.image(&disk.moment(), Cut::Scattered(seed)));

@@ -158,7 +158,8 @@ impl Images<'_> {
                 Err(error) if self.is_refusal(at, *cut, error) => return None,
                 Err(error) => error.clone(),
             };
-            let (boundary, cut) = (*boundary, *cut);
+            let boundary = *boundary;
+            let cut = *cut;
             Some(Failure { boundary, cut, what })
         };
         self.asked.iter().filter_map(judge).collect()

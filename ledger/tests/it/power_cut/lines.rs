@@ -19,7 +19,8 @@ pub struct Line<'t> {
 impl Line<'_> {
     /// Without all the bytes of a long write.
     pub fn shown(&self) -> String {
-        let (begin, end) = (self.begin.unwrap_or_default(), self.end.unwrap_or_default());
+        let begin = self.begin.unwrap_or_default();
+        let end = self.end.unwrap_or_default();
         format!("{} {begin:.200} ... {end:.200}", self.thread)
     }
 }
@@ -31,7 +32,8 @@ pub fn lines(trace: &str) -> Result<Vec<Line<'_>>, String> {
     for text in trace.lines() {
         let unread = || format!("not a line of a trace: {text:.200}");
         let (thread, rest) = text.split_once(' ').ok_or_else(unread)?;
-        let (thread, rest) = (thread.parse().map_err(|_| unread())?, rest.trim_start());
+        let thread = thread.parse().map_err(|_| unread())?;
+        let rest = rest.trim_start();
         let name = rest.trim_start_matches("<... ");
         let is_made_up = name.starts_with("???") || (killed_at.is_some() && name.starts_with("syscall_"));
         if is_made_up || rest.starts_with("---") || rest.starts_with("+++") {

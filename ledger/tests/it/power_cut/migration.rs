@@ -44,7 +44,8 @@ fn sweep(fixture: &str, folder: &str, [old, new]: [u32; 2]) {
     let original = Layout::read(&dir);
     assert!(original.format == old && !original.retired.is_empty());
     let (disk, boundaries) = record(&dir);
-    let (expected, migrated) = (restart(&dir), Layout::read(&dir));
+    let expected = restart(&dir);
+    let migrated = Layout::read(&dir);
     assert_eq!(migrated, Layout { format: new, retired: Vec::new(), has_retired_tables: false });
     let genesis = Store::open(&dir).unwrap().block(Height::ZERO).unwrap().unwrap();
     let report = verify::run(&dir, &genesis, VerifyOptions::default(), &mut |_| {}).unwrap();
@@ -91,7 +92,8 @@ fn check_image(image: &Image, [original, migrated]: [&Layout; 2], expected: &Con
 /// Unpacks the store of a compatibility fixture's first node, and returns its directory.
 fn unpack(fixture: &str, folder: &str, into: &Path) -> PathBuf {
     let archive = format!("../tools/tests/compatibility/fixtures/{fixture}/format-2.tar.gz");
-    let (archive, data) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(archive), format!("{folder}/node1/data"));
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(archive);
+    let data = format!("{folder}/node1/data");
     let status = Command::new("tar").arg("-xzf").arg(archive).arg(&data).current_dir(into).status();
     assert!(status.unwrap().success());
     into.join(data).canonicalize().unwrap()
@@ -102,7 +104,8 @@ fn record(dir: &Path) -> (Disk, Vec<(Moment, bool)>) {
     let mut disk = Disk::holding(trace::read_directory(dir));
     let (output, events) = runs::trace_test("power_cut::migration::the_process_that_is_traced", dir, "", &mut disk);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let (mut boundaries, mut is_migrated) = (Vec::new(), false);
+    let mut boundaries = Vec::new();
+    let mut is_migrated = false;
     for event in events {
         match event {
             Event::Mark(_) => is_migrated = true,

@@ -45,7 +45,8 @@ pub fn can_trace() -> bool {
 /// Runs an ignored test of this program under `strace`, and replays on `disk` what it does to `dir`.
 pub fn trace_test(test: &str, dir: &Path, life: &str, disk: &mut Disk) -> (Output, Vec<Event>) {
     let scratch = tempfile::tempdir().unwrap();
-    let (trace, marks) = (scratch.path().join("trace"), scratch.path().join("marks"));
+    let trace = scratch.path().join("trace");
+    let marks = scratch.path().join("marks");
     File::create(&marks).unwrap();
     let marks = marks.canonicalize().unwrap();
     let output = trace::traced(&std::env::current_exe().unwrap(), &trace)
@@ -93,7 +94,8 @@ impl<'s> Recording<'s> {
 
     /// Lets the process perform everything up to the operation `last`.
     pub fn live(&mut self, last: usize, end: End) {
-        let (dir, life) = (self.store(), format!("{} {last} {end:?}", self.next));
+        let dir = self.store();
+        let life = format!("{} {last} {end:?}", self.next);
         let disk = self.disks.last_mut().unwrap();
         let (output, events) = trace_test("power_cut::runs::the_process_that_is_traced", &dir, &life, disk);
         let stopped = output.status.success();
@@ -104,7 +106,8 @@ impl<'s> Recording<'s> {
             match event {
                 Event::Mark(mark) => self.mark(&mark),
                 Event::Boundary(moment) => {
-                    let (disk, moment) = (self.disks.len() - 1, moment);
+                    let disk = self.disks.len() - 1;
+                    let moment = moment;
                     let now = self.now.clone();
                     self.boundaries.push(Boundary { disk, moment, ..now });
                 }

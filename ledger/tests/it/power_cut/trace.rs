@@ -98,7 +98,9 @@ impl<'d> Follower<'d> {
 
     /// Applies an unfinished call if that brings the model closer to the real directory.
     fn decide(&mut self, call: &str) -> Outcome<()> {
-        let (before, events, disk) = (self.differences().len(), self.events.len(), self.disk.clone());
+        let before = self.differences().len();
+        let events = self.events.len();
+        let disk = self.disk.clone();
         let answer = if call.starts_with("write(") || call.starts_with("pwrite64(") {
             call.split(", ").nth(2).unwrap_or_default()
         } else {
@@ -218,7 +220,8 @@ impl<'d> Follower<'d> {
 
     fn opened(&mut self, call: &Call<'_>) -> Outcome<()> {
         let number = u32::try_from(call.answer).map_err(|_| "no descriptor")?;
-        let (path, how) = (call.arguments.get(1), *call.arguments.get(2).ok_or("no flags")?);
+        let path = call.arguments.get(1);
+        let how = *call.arguments.get(2).ok_or("no flags")?;
         if Path::new(&text(path.ok_or("no path")?)?) == self.marks {
             self.descriptors.insert(number, Descriptor::Marks);
             return Ok(());
@@ -282,7 +285,8 @@ impl<'d> Follower<'d> {
                 }
             }
             Descriptor::File { file, position } => {
-                let (file, bytes) = (*file, bytes()?);
+                let file = *file;
+                let bytes = bytes()?;
                 let offset = at.unwrap_or(*position);
                 if at.is_none() {
                     *position += bytes.len();

@@ -31,7 +31,8 @@ fn judged_result(chain: &Chain, proof: MisbehaviourProof) -> Result<VerifiedEvid
 #[test]
 fn each_kind_of_lie_is_proven_and_said_in_words() {
     let mut chain = Chain::founded(1);
-    let (one, other) = (another(&chain.tip, 1), another(&chain.tip, 2));
+    let one = another(&chain.tip, 1);
+    let other = another(&chain.tip, 2);
     let blocks = guilty(&chain, Misbehaviour::in_blocks(&one, &other).unwrap());
     assert_eq!((blocks.slot, blocks.said.code()), (Slot(0), "two_blocks"));
     assert_eq!(blocks.key, node_key(0).public());
@@ -43,7 +44,8 @@ fn each_kind_of_lie_is_proven_and_said_in_words() {
     }
 
     // One voter is in both majorities of a term, and so is the leader that opened it with either.
-    let (low, high) = (chain.tip.clone(), chain.tip.extend(&one).unwrap());
+    let low = chain.tip.clone();
+    let high = chain.tip.extend(&one).unwrap();
     let openings = [opening(&low, Term(2), 1, &[0, 1]), opening(&high, Term(2), 2, &[0, 2])];
     let lies = Misbehaviour::in_openings((&openings[0], low.id()), (&openings[1], high.id()));
     let [lie] = lies.as_slice() else { panic!("{lies:?}") };
@@ -174,7 +176,8 @@ fn an_honest_node_has_nothing_to_fear() {
     let next_one = another(&chain.tip.extend(&given_up).unwrap(), 1);
     assert_eq!(Misbehaviour::in_blocks(&given_up, &next_one), None);
     // The organisations had it recover twice from the same block.
-    let (mut one, mut other) = (Chain::founded(1), Chain::founded(1));
+    let mut one = Chain::founded(1);
+    let mut other = Chain::founded(1);
     other.tip = one.tip.clone();
     one.recover(0);
     other.recover_until(0, 70_000);
@@ -263,8 +266,11 @@ proptest! {
     ) {
         let vote = |term, candidate, voter, block: u8| {
             let last = BlockId { height: Height(1), term: Term(0), hash: Hash::from_bytes([block; 32]) };
-            let (network, engine) = (network(), EngineId::Raft);
-            let (term, candidate, voter) = (Term(term), Slot(candidate), Slot(voter));
+            let network = network();
+            let engine = EngineId::Raft;
+            let term = Term(term);
+            let candidate = Slot(candidate);
+            let voter = Slot(voter);
             let vote = VoteStatement { network, engine, term, candidate, voter, last };
             (vote, node_key(0).sign(&vote.hash()))
         };
@@ -276,12 +282,16 @@ proptest! {
 
         let stored = |view, height, block: u8| {
             let hash = Hash::from_bytes([block; 32]);
-            let (network, engine, membership) = (network(), EngineId::Raft, Height::ZERO);
-            let (view, height) = (Term(view), Height(height));
+            let network = network();
+            let engine = EngineId::Raft;
+            let membership = Height::ZERO;
+            let view = Term(view);
+            let height = Height(height);
             let statement = CommitStatement { network, engine, view, height, hash, membership };
             (statement, node_key(0).sign(&statement.digest()))
         };
-        let (one, other) = (stored(terms.0, heights.0, blocks.0), stored(terms.1, heights.1, blocks.1));
+        let one = stored(terms.0, heights.0, blocks.0);
+        let other = stored(terms.1, heights.1, blocks.1);
         let lies = terms.0 == terms.1 && heights.0 == heights.1 && blocks.0 != blocks.1;
         prop_assert_eq!(Misbehaviour::in_stored(Slot(0), one, other).is_some(), lies);
         prop_assert_eq!(Misbehaviour::in_stored(Slot(0), one, other), Misbehaviour::in_stored(Slot(0), other, one));

@@ -80,7 +80,8 @@ fn a_receipt_cannot_replace_the_voters_of_block_0() {
 #[test]
 fn a_certificate_of_one_change_decides_no_other() {
     let mut honest = Chain::founded(1);
-    let (carried_out, never) = (honest.request(with_newcomer(3)), honest.request(with_newcomer(9)));
+    let carried_out = honest.request(with_newcomer(3));
+    let never = honest.request(with_newcomer(9));
     let certificate = honest.begin_change(carried_out, &by(&[0, 1]));
     honest.end_change(&certificate);
     let id = honest.put(&by(&[0, 3]));
@@ -139,7 +140,8 @@ fn signatures_count_under_no_membership_but_the_one_that_they_were_given_under()
 /// The same organisations have two networks, with the same keys in both.
 #[test]
 fn a_receipt_of_one_network_proves_nothing_in_another() {
-    let (mut here, mut there) = (Chain::founded(1), Chain::founded(2));
+    let mut here = Chain::founded(1);
+    let mut there = Chain::founded(2);
     let id = there.put(&by(&[0, 1]));
     assert_eq!(judged(&here, &there.receipt(id)), Err(ReceiptError::WrongNetwork));
     // A transaction of this one, in a block of the other.

@@ -189,7 +189,8 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
     };
 
     // The first certificate is old, the newest is not.
-    let (first, newest) = (chain.receipt(id), chain.reaching(id, NEWEST));
+    let first = chain.receipt(id);
+    let newest = chain.reaching(id, NEWEST);
     assert_eq!(judge(&first, None, Some(noted)), Ok(()));
     let later = Some(noted.plus(1));
     let refused = judge(&first, None, later).unwrap_err();

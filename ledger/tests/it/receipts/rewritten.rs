@@ -106,7 +106,8 @@ impl Forger {
             let term = rest.first().map(|block| block.header().term);
             rest.retain(|block| Some(block.header().term) == term);
         }
-        let (mut changed, mut carried) = (edit != Edit::Change, None);
+        let mut changed = edit != Edit::Change;
+        let mut carried = None;
         for old in rest {
             let parent = tip.header().clone();
             let mut body = self.body(&tip, &old, old.header().term, carried.clone());
@@ -167,7 +168,8 @@ fn verified(dir: &Path, genesis: &Block, expect: Option<&Block>) -> VerifyReport
 #[test]
 fn no_certified_block_is_changed_inserted_or_removed_without_a_majority_of_keys() {
     let original = original();
-    let (genesis, last) = (&original.blocks[0], original.blocks.last().unwrap());
+    let genesis = &original.blocks[0];
+    let last = original.blocks.last().unwrap();
     let honest = Forger { has: None, certificates: Certificates::Keep, ends: false };
     let dir = tempfile::tempdir().unwrap();
     honest.write(dir.path(), &original, original.blocks.len(), Edit::Change);

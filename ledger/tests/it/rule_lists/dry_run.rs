@@ -14,7 +14,8 @@ use crate::fixture::member_key;
 use crate::generated::traffic::Traffic;
 
 fn predict(ledger: &Ledger, sender: u8, operations: &[Operation], declare_reads: bool) -> DryRun {
-    let (chain, key) = (&ledger.chain, member_key(sender).public());
+    let chain = &ledger.chain;
+    let key = member_key(sender).public();
     let member = chain.tip.membership().members.iter().find(|member| member.key == key);
     let lists = ledger.scan(SYSTEM_NAMESPACE, RULES_PREFIX.as_bytes()).into_iter().map(|(key, list)| {
         let compiled = RuleList::decode(list).unwrap().compile().unwrap();
@@ -32,12 +33,15 @@ fn predict(ledger: &Ledger, sender: u8, operations: &[Operation], declare_reads:
 
 #[test]
 fn a_dry_run_gives_the_verdict_of_execution_and_finds_every_missing_read() {
-    let (mut ledger, mut traffic, mut seen) = (Ledger::with_random_rules(0, 2), Traffic::new(1), BTreeSet::new());
+    let mut ledger = Ledger::with_random_rules(0, 2);
+    let mut traffic = Traffic::new(1);
+    let mut seen = BTreeSet::new();
     for round in 0..by_tier(300, 6_000) {
         if round % 5 == 0 {
             let _ = ledger.approve(random_list(&mut traffic));
         }
-        let ((sender, mut operations), declares) = (ledger.random_operations(&mut traffic), round % 2 == 0);
+        let (sender, mut operations) = ledger.random_operations(&mut traffic);
+        let declares = round % 2 == 0;
         let run = predict(&ledger, sender, &operations, declares);
         if declares {
             operations.extend(run.requires(0));

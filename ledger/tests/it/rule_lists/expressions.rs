@@ -75,7 +75,9 @@ fn generated_expressions_have_the_same_results_and_steps_in_python() {
     if !has_python() {
         return;
     }
-    let (count, mut kinds, mut levels) = (by_tier(1_000, 100_000), BTreeSet::new(), BTreeSet::new());
+    let count = by_tier(1_000, 100_000);
+    let mut kinds = BTreeSet::new();
+    let mut levels = BTreeSet::new();
     let cases = run_script(&["generate", &first_seed().to_string(), &count.to_string()]);
     assert_eq!(cases.lines().count(), count);
     for line in cases.lines() {

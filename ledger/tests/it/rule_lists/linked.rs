@@ -40,7 +40,8 @@ fn assert_vote(ledger: &mut Ledger, signed: &SignedIntent, verdict: Verdict) {
 fn rules_check_each_leg_with_its_signer_at_prepare_and_never_at_finish() {
     let [mut ledger, mut home] = linked();
     ledger.enforce("default", "key == sender.member && get('audit', 'stop') == null");
-    let (write, read) = (|key| put("default", key, ""), || require("audit", "stop", Absent));
+    let write = |key| put("default", key, "");
+    let read = || require("audit", "stop", Absent);
     let by_alice = leg(&ledger, ALICE, [write("alice")]);
     // Carol relays the steps, and only Bob may write in `audit`.
     for (second, verdict, detail) in [
@@ -103,7 +104,8 @@ fn rules_see_keys_without_their_bucket_and_do_not_check_moves() {
     }
     let block =
         [vec![item.clone()], vec![item, reads[0].clone()], vec![orphan, reads[1].clone()]].map(|each| (ALICE, each));
-    let (served, elsewhere) = ([UNDECLARED, PASS, FAILED], [Err("wrong_shard"); 3]);
+    let served = [UNDECLARED, PASS, FAILED];
+    let elsewhere = [Err("wrong_shard"); 3];
     assert_eq!(moving.source.send(ALICE, [put(SPREAD, "{{{", "")]), Err("not_routed"));
     assert_eq!([moving.source.run(block.clone()), moving.target.run(block.clone())], [served, elsewhere]);
     moving.turns(&[Freeze, Receive, Ship, Receive, Ship, Receive, Close]);

@@ -35,7 +35,8 @@ fn with_hold() -> Ledger {
 
 #[test]
 fn a_limit_holds_for_transfers_holds_posts_refunds_and_legs() {
-    let (mut ledger, home) = (with_hold(), Ledger::founded(1));
+    let mut ledger = with_hold();
+    let home = Ledger::founded(1);
     assert_eq!(ledger.approve(home.link_action()), PASS);
     ledger.enforce("cash", "!has(new.amount) || new.amount <= 10");
     for (units, verdict, left) in [(11, FAILED, FUNDS - 20), (10, PASS, FUNDS - 60)] {

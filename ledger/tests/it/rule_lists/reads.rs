@@ -160,7 +160,8 @@ fn a_failed_or_false_read_stops_the_block_and_unused_values_are_not_read() {
     let chain = &mut ledger.chain;
     let transactions = [operations, vec![delete("default", "old")]].map(|each| chain.sign(ALICE, 30_000, each));
     chain.end_with(transactions.into());
-    let (block, membership) = (chain.blocks.last().unwrap(), chain.tip.membership());
+    let block = chain.blocks.last().unwrap();
+    let membership = chain.tip.membership();
 
     for (space, name) in keys.map(|key| ("default", key)).into_iter().chain([(SYSTEM_NAMESPACE, "rules/default")]) {
         let key = StateKey::new(&namespace(space), name.as_bytes());
@@ -184,17 +185,20 @@ fn a_failed_or_false_read_stops_the_block_and_unused_values_are_not_read() {
 
 #[test]
 fn with_a_cache_a_value_that_exceeds_the_budget_is_read_only_once() {
-    let (mut ledger, large) = (ledger(), " ".repeat(100_000));
+    let mut ledger = ledger();
+    let large = " ".repeat(100_000);
     assert_eq!(ledger.send(ALICE, [put("default", "large", &large)]), PASS);
     ledger.enforce("default", "old_raw != null");
     assert_eq!(ledger.send(ALICE, [delete("default", "large")]), FAILED);
-    let (chain, cache) = (&mut ledger.chain, RuleCache::default());
+    let chain = &mut ledger.chain;
+    let cache = RuleCache::default();
     let again = chain.sign(ALICE, 30_000, vec![delete("default", "large")]);
     chain.end_with(vec![again]);
     for answer in [Ok(Some(large.into_bytes())), Err(())] {
         let key = StateKey::new(&namespace("default"), b"large");
         let view = Faulty { maps: &chain.maps, cache: Some(&cache), key, answer };
-        let (block, membership) = (chain.blocks.last().unwrap(), chain.tip.membership());
+        let block = chain.blocks.last().unwrap();
+        let membership = chain.tip.membership();
         let governed = execute_governed(&Sequential, &view, block, membership, &chain.governance);
         assert_eq!(governed.unwrap().details, [(0, Detail::RuleFailed)]);
     }

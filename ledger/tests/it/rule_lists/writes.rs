@@ -21,7 +21,8 @@ fn the_first_matching_rule_that_is_not_true_refuses_the_whole_transaction() {
     ];
     let rules = rules.map(|(name, prefix, on, check)| NamedRule { prefix: prefix.into(), on, ..rule(name, check) });
     assert_eq!(ledger.approve(set_rules("default", rules)), PASS);
-    let (write, remove) = (|key, value| put("default", key, value), || delete("default", "a/"));
+    let write = |key, value| put("default", key, value);
+    let remove = || delete("default", "a/");
     for (operations, name) in [
         (vec![write("a", "0"), write("ba/", "0"), write("a/", "0")], "create"),
         (vec![write("a/", "not JSON")], "create"),
@@ -46,7 +47,8 @@ fn the_first_matching_rule_that_is_not_true_refuses_the_whole_transaction() {
 #[test]
 fn a_rule_sees_the_write_its_sender_and_the_block_time() {
     let mut ledger = ledger();
-    let (write, binary) = (|value| put("default", "é", value), put_bytes("default", b"\xff", b"\"\xff\""));
+    let write = |value| put("default", "é", value);
+    let binary = put_bytes("default", b"\xff", b"\"\xff\"");
     for (check, operation, verdict) in [
         ("[op, key, old, old_raw, new, new_raw] == ['create', 'é', null, null, [1], b'[1.0]']", write("[1.0]"), PASS),
         ("[op, old, old_raw, new_raw] == ['update', [1], b'[1.0]', b'']", write(""), PASS),
@@ -84,7 +86,8 @@ fn grants_and_policies_come_first_and_companions_have_no_rules() {
     for space in ["audit", "cash", "deeds", "notary"] {
         ledger.enforce(space, "false");
     }
-    let (ruled, unmet) = (put("notary", "free", ""), require("default", "key", Condition::Present));
+    let ruled = put("notary", "free", "");
+    let unmet = require("default", "key", Condition::Present);
     let cases = [
         (vec![ruled.clone(), put("audit", "key", "")], Err("not_permitted")),
         (vec![ruled.clone(), delete("notary", "taken")], Err("read_only")),

@@ -55,7 +55,8 @@ fn histories_scans_and_proofs_from_a_slow_archive_end_early_and_continue() {
     assert!(store.prune(LAST).unwrap() > at);
     let archive = Arc::new(SlowArchive { blocks: filled.blocks, is_slow: AtomicBool::new(false) });
     let pruned = store.with_archive(Arc::<SlowArchive>::clone(&archive));
-    let (stores, namespace) = ((&source().store, &pruned, &*archive), Namespace::new("default").unwrap());
+    let stores = (&source().store, &pruned, &*archive);
+    let namespace = Namespace::new("default").unwrap();
 
     assert_continues(stores, |store, after| {
         let view = store.view().unwrap();
@@ -72,7 +73,8 @@ fn histories_scans_and_proofs_from_a_slow_archive_end_early_and_continue() {
             panic!("no proof")
         };
         let proven = proof.verify(&filled.genesis, &VerifyPolicy::default()).unwrap();
-        let (items, next) = (proven.entries, proven.next);
+        let items = proven.entries;
+        let next = proven.next;
         Page { items, next }
     });
 }

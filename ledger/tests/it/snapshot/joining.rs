@@ -139,11 +139,13 @@ fn a_forged_journal_is_found_in_a_copy_with_a_gap() {
         report(database.into_dir().path()).findings[0].kind
     };
     let old = raw::Raw::in_format_3(&newcomer.data());
-    let (places, new) = (old.records(Family::Places), newcomer.data());
+    let places = old.records(Family::Places);
+    let new = newcomer.data();
     let old = old.into_dir();
     assert_sound(old.path());
 
-    let (key, other) = (&*places[1].0, Some(&*places[2].1));
+    let key = &*places[1].0;
+    let other = Some(&*places[2].1);
     for (key, place, kind) in [
         (key, None, "missing_record"),
         (key, other, "changed_record"),
@@ -205,7 +207,8 @@ fn a_download_is_not_resumed_after_its_node_was_recreated() {
     let arrival = newcomer.arrival(&own);
     assert_eq!(arrival.tip(), arrived);
     drop(arrival);
-    let (genesis, place) = (&source().filled.genesis, newcomer.dir.path().join("anew"));
+    let genesis = &source().filled.genesis;
+    let place = newcomer.dir.path().join("anew");
     let anew = Store::create_with(&place, own.network(), genesis, Incarnation([8; 16]), &small_store()).unwrap();
     assert_eq!(newcomer.arrival(&anew).tip(), anew.tip());
 }
@@ -244,7 +247,8 @@ fn a_store_whose_place_was_taken_is_not_gone_on_with() {
 }
 
 fn chunks(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<Vec<u8>> {
-    let (mut chunks, mut chunk) = (Vec::new(), Chunk::default());
+    let mut chunks = Vec::new();
+    let mut chunk = Chunk::default();
     for (key, value) in records {
         if chunk.push(key, value) {
             chunks.push(std::mem::take(&mut chunk).encode());
@@ -335,7 +339,8 @@ fn headers_between_large_memberships_travel_in_messages_of_bounded_length() {
 
 #[test]
 fn backfill_corrects_the_position_of_a_transaction_that_was_sent_again_meanwhile() {
-    let (newcomer, blocks) = (Newcomer::new(), &source().filled.blocks);
+    let newcomer = Newcomer::new();
+    let blocks = &source().filled.blocks;
     let store = newcomer.join();
     let old = blocks.iter().find_map(|block| block.transactions().first()).unwrap();
     let again = next(&tip_of(blocks), transactions_of(vec![old.clone()]));

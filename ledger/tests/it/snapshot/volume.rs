@@ -20,7 +20,8 @@ fn names(dir: &Path) -> Vec<String> {
 #[test]
 fn a_linked_directory_keeps_its_link_and_its_other_files() {
     let newcomer = Newcomer::new();
-    let (data, volume) = (newcomer.data(), newcomer.dir.path().join("volume"));
+    let data = newcomer.data();
+    let volume = newcomer.dir.path().join("volume");
     fs::rename(&data, &volume).unwrap();
     std::os::unix::fs::symlink(&volume, &data).unwrap();
     fs::create_dir(volume.join("lost+found")).unwrap();
@@ -34,16 +35,19 @@ fn a_linked_directory_keeps_its_link_and_its_other_files() {
 
 #[test]
 fn after_a_kill_at_any_step_there_is_a_whole_store() {
-    let (old, new) = (Newcomer::new(), Newcomer::new());
+    let old = Newcomer::new();
+    let new = Newcomer::new();
     with_blocks(&new, 2, &source().filled.blocks[1..=3]);
     let store_files = |node: &Newcomer| {
         let mut names = names(&node.data());
         names.retain(|name| name != "CURRENT" && name != "incarnation.toml");
         names
     };
-    let (old_files, new_files) = (store_files(&old), store_files(&new));
+    let old_files = store_files(&old);
+    let new_files = store_files(&new);
     // Whether the old `CURRENT` is gone, how many other files are, how many are linked, and whether `CURRENT` is back.
-    let (removed, linked) = (old_files.len(), new_files.len());
+    let removed = old_files.len();
+    let linked = new_files.len();
     for step in [
         (false, 0, 0, false),
         (true, 0, 0, false),
@@ -52,7 +56,8 @@ fn after_a_kill_at_any_step_there_is_a_whole_store() {
         (true, removed, linked, true),
     ] {
         let (is_committed, removed, linked, is_complete) = step;
-        let (home, scratch) = (raw::copy_of(old.dir.path()), tempfile::tempdir().unwrap());
+        let home = raw::copy_of(old.dir.path());
+        let scratch = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         let incoming = data.join(INCOMING);
         fs::rename(raw::copy_of(&new.data()).keep(), &incoming).unwrap();
@@ -75,8 +80,10 @@ fn after_a_kill_at_any_step_there_is_a_whole_store() {
 
         // A caller that does not know of the interruption gets the whole store too, and cannot replace it by an empty one.
         if is_committed && !is_complete {
-            let (copy, genesis) = (raw::copy_of(&data), &source().filled.genesis);
-            let (network, incarnation) = (genesis.header().network, Incarnation([9; 16]));
+            let copy = raw::copy_of(&data);
+            let genesis = &source().filled.genesis;
+            let network = genesis.header().network;
+            let incarnation = Incarnation([9; 16]);
             if removed == 0 {
                 assert!(Store::create_with(copy.path(), network, genesis, incarnation, &small_store()).is_err());
             }

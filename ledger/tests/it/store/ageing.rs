@@ -45,7 +45,8 @@ fn eager() -> StoreOptions {
 
 #[test]
 fn the_number_of_tables_does_not_grow_with_the_flushes_and_bodies_are_not_rewritten() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let blocks = aged::chain(quipu_testkit::by_tier(80, 400), 5_000);
     let store = aged::write(dir.path(), &blocks[..4], 1, &eager());
     // Only the names: the open store deletes tables and logs meanwhile.
@@ -66,7 +67,8 @@ fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
     if !has_file_limit(128, "an_uncompacted_store_is_read_and_then_compacted_with_few_open_files") {
         return;
     }
-    let (young, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let young = tempfile::tempdir().unwrap();
+    let old = tempfile::tempdir().unwrap();
     let blocks = aged::chain(280, 10);
     drop(aged::write(young.path(), &blocks, usize::MAX, &small()));
     aged::copy_uncompacted(young.path(), old.path(), 140, true);
@@ -137,7 +139,8 @@ fn running_out_of_file_descriptors_at_any_point_is_not_damage() {
     if !has_file_limit(256, "running_out_of_file_descriptors_at_any_point_is_not_damage") {
         return;
     }
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     // Blob files are opened when they are first read, long after the database.
     let blocks = aged::chain(8, 5_000);
     drop(aged::write(dir.path(), &blocks, 3, &small()));

@@ -19,7 +19,8 @@ fn a_copy_made_under_load_has_all_that_was_executed_and_nothing_in_parts() {
     let blocks = &blocks[..600];
     let store = create(&dir.path().join("store"), &blocks[0]);
     let mut executor = Executor::open(&store).unwrap();
-    let (executed, done) = (AtomicU64::new(0), AtomicBool::new(false));
+    let executed = AtomicU64::new(0);
+    let done = AtomicBool::new(false);
     let mut model = Model::new(&blocks[0]);
     let mut copies = 0;
     thread::scope(|scope| {

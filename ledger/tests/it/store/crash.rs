@@ -113,7 +113,9 @@ fn nothing_acknowledged_is_lost_and_what_is_derived_fits_together() {
     let (membership, blocks) = chain();
     let mut model = Model::new(&blocks[0]);
     drop(create(dir.path(), &blocks[0]));
-    let (mut acknowledged, mut replayed, mut rounds) = (0, 0, 0);
+    let mut acknowledged = 0;
+    let mut replayed = 0;
+    let mut rounds = 0;
     // The last round starts a child that has nothing left to write. That also happens if one outruns its kill.
     let mut is_last_round = false;
     while !is_last_round {

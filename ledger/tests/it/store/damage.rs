@@ -82,7 +82,8 @@ fn a_missing_or_misplaced_record_is_found() {
 fn a_block_left_from_before_is_found_at_every_height_below_the_tip() {
     let plan = |pause_ms| BlockPlan::new(pause_ms, Vec::new());
     let branch = |pause_ms| model::chain(&[plan(1), plan(pause_ms), plan(pause_ms), plan(pause_ms)]).1;
-    let (old, new) = (branch(1), branch(2));
+    let old = branch(1);
+    let new = branch(2);
     assert_eq!(old[2], new[2]);
     for stale in 3..=5_u64 {
         let dir = tempfile::tempdir().unwrap();

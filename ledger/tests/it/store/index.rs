@@ -47,7 +47,8 @@ impl Round {
 /// Returns block 0, and `count` rounds that each insert, overwrite or delete `keys` keys. The first round is the same for
 /// every `value`.
 fn history(value: &str, count: usize, keys: usize) -> (Block, Vec<Round>) {
-    let (mut chain, mut from) = (Chain::founded(1), Height(1));
+    let mut chain = Chain::founded(1);
+    let mut from = Height(1);
     let rounds = Vec::from_iter((0..count).map(|round| {
         let writes = Vec::from_iter((0..keys).map(|number| {
             let key = (number * (1 + round % 3)).to_string();
@@ -235,7 +236,8 @@ fn proofs_are_right_while_blocks_are_executed() {
     let mut executor = Executor::open(&store).unwrap();
     let entries = |proof: &StateProof| proof.verify(&genesis, &VerifyPolicy::default()).unwrap().entries;
     for (before, round) in rounds.iter().zip(&rounds[1..]) {
-        let (at, expected) = (Some(before.executed.height), entries(&before.proof));
+        let at = Some(before.executed.height);
+        let expected = entries(&before.proof);
         let race = || {
             std::thread::scope(|scope| {
                 let execution = scope.spawn(|| round.apply(&store, &mut executor));
@@ -256,7 +258,8 @@ mod full_tier {
     #[ignore = "full tier: a checkpoint is due only after 500,000 entries"]
     fn a_start_after_a_crash_continues_from_the_periodic_checkpoint() {
         let (genesis, mut rounds) = history("v", 22, 30_000);
-        let (dir, last) = (tempfile::tempdir().unwrap(), rounds.pop().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let last = rounds.pop().unwrap();
         let store = create(dir.path(), &genesis);
         let mut executor = Executor::open(&store).unwrap();
         for round in &rounds {

@@ -21,7 +21,8 @@ fn check(keys: usize, key_bytes: usize) {
         let transactions = block.chunks(50).map(|writes| chain.transaction(writes.to_vec())).collect();
         chain.settle(transactions, &by(&[0, 1]));
     }
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let store = create(dir.path(), &chain.genesis);
     let mut executor = Executor::open(&store).unwrap();
     let (_, blocks) = chain.store.blocks(Height(1), chain.executed().height, usize::MAX).unwrap();

@@ -68,7 +68,8 @@ fn all_blocks(store: &Store) -> Result<Vec<Block>, StoreError> {
 /// The path, time of change and content of every file in `dir`.
 pub fn listing(dir: &Path) -> Vec<(PathBuf, SystemTime, Vec<u8>)> {
     let describe = |path: PathBuf| {
-        let (modified, content) = (path.metadata().unwrap().modified(), std::fs::read(&path));
+        let modified = path.metadata().unwrap().modified();
+        let content = std::fs::read(&path);
         (path, modified.unwrap(), content.unwrap())
     };
     quipu_testkit::files::paths(dir).into_iter().map(describe).collect()

@@ -132,7 +132,8 @@ proptest! {
     fn keys_sort_as_what_they_stand_for(a in (state_key(), version()), b in (state_key(), version())) {
         let order = |key: &StateKey| (key.namespace().len(), key.namespace().to_owned(), key.key().to_vec());
         prop_assert_eq!(a.0.as_bytes().cmp(b.0.as_bytes()), order(&a.0).cmp(&order(&b.0)));
-        let (one, two) = (schema::history_key(&a.0, a.1), schema::history_key(&a.0, b.1));
+        let one = schema::history_key(&a.0, a.1);
+        let two = schema::history_key(&a.0, b.1);
         prop_assert_eq!(one.cmp(&two), a.1.cmp(&b.1));
         prop_assert!(a.0 == b.0 || !one.starts_with(&schema::history_prefix(&b.0)));
     }

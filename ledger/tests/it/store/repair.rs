@@ -106,8 +106,10 @@ fn a_record_of_another_height_is_written_over() {
 #[test]
 fn a_sound_block_that_does_not_belong_there_is_written_over() {
     let blocks = chain(1);
-    let (dir, elsewhere) = (stored(&blocks), stored(&chain(2)));
-    let (database, stale) = (open_db(dir.path()), open_db(elsewhere.path()));
+    let dir = stored(&blocks);
+    let elsewhere = stored(&chain(2));
+    let database = open_db(dir.path());
+    let stale = open_db(elsewhere.path());
     for family in [Family::Headers, Family::Bodies] {
         let old = get_record(&stale, family, schema::height_key(Height(5)));
         change_record(&database, family, 5, |value| *value = old);
@@ -125,7 +127,8 @@ fn a_sound_block_that_does_not_belong_there_is_written_over() {
 
 #[test]
 fn only_the_block_that_the_chain_names_is_written_back() {
-    let (blocks, other) = (chain(1), chain(2));
+    let blocks = chain(1);
+    let other = chain(2);
     for wrong in [&other[3], &other[9]] {
         let dir = stored(&blocks);
         let store = open(dir.path());
@@ -200,7 +203,8 @@ fn a_block_that_fails_the_database_checksum_is_restored() {
 #[test]
 fn corruption_behind_the_caches_is_found_on_the_disk() {
     let blocks = chain(1);
-    let (dir, scratch) = (stored(&blocks), tempfile::tempdir().unwrap());
+    let dir = stored(&blocks);
+    let scratch = tempfile::tempdir().unwrap();
     let file = file_of(dir.path(), Family::Bodies, "sst");
     let store = open(dir.path());
     let looked = || {
@@ -223,10 +227,12 @@ fn corruption_behind_the_caches_is_found_on_the_disk() {
 #[test]
 fn the_disk_can_be_looked_at_while_much_is_written() {
     let blocks = chain(1);
-    let (dir, scratch) = (stored(&blocks), tempfile::tempdir().unwrap());
+    let dir = stored(&blocks);
+    let scratch = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let again = restoring(&blocks);
-    let (looks, count) = (AtomicUsize::new(0), quipu_testkit::by_tier(12, 40));
+    let looks = AtomicUsize::new(0);
+    let count = quipu_testkit::by_tier(12, 40);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut written = 0;

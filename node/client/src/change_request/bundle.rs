@@ -183,8 +183,10 @@ mod tests {
     use crate::change_request::tests::genesis;
 
     fn file() -> RequestFile<RequestBundle> {
-        let (block, administrator) = (genesis(), SecretKey::from_seed([2; 32]));
-        let (network, expires_at) = (block.header().network, TimeMs(5));
+        let block = genesis();
+        let administrator = SecretKey::from_seed([2; 32]);
+        let network = block.header().network;
+        let expires_at = TimeMs(5);
         let upgrade = Upgrade { network, level: Level::POLICIES, expires_at };
         let action = GovernanceAction::SetPolicy(Namespace::new("a").unwrap(), Policy::Owned);
         let policy = GovernanceRequest { network, sequence: 0, expires_at, action };

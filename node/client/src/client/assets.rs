@@ -314,7 +314,8 @@ impl Assets {
 
     /// Whether issuers may freeze accounts and order transfers in this namespace.
     pub async fn has_controls(&self) -> Result<bool, ReadError> {
-        let (system, key) = (system_namespace(), controls_key(&self.namespace));
+        let system = system_namespace();
+        let key = controls_key(&self.namespace);
         Ok(self.client.read_entry(&system, key.key(), None, self.timeout).await?.0.is_some())
     }
 
@@ -324,7 +325,8 @@ impl Assets {
         let Some(found) = self.asset(asset).await? else {
             return Ok(None);
         };
-        let (from, limit) = (found.issuer().clone(), found.definition.cap.unwrap_or(Amount::MAX));
+        let from = found.issuer().clone();
+        let limit = found.definition.cap.unwrap_or(Amount::MAX);
         let balance = self.balance(&from, asset, None).await?.ok_or(ReadError::Mismatch)?;
         let issued = Amount::new(balance.value.available.unsigned_abs()).ok();
         Ok(Some(AssetAction::TakeOver { from, to, issued, limit }))

@@ -74,7 +74,8 @@ impl<T: Send + 'static> BlockReader<T> {
     pub async fn next(&mut self) -> Option<Result<T, ReadError>> {
         let room = self.window.saturating_sub(self.pending.len());
         for height in self.heights.by_ref().take(room) {
-            let (reader, decode) = (self.reader.clone(), self.decode);
+            let reader = self.reader.clone();
+            let decode = self.decode;
             let request = async move { decode(fetch(&reader, Height(height)).await?) };
             self.pending.push_back(tokio::spawn(request));
         }

@@ -80,7 +80,8 @@ impl ClaimError {
             Self::NoOwnedNamespace => format!("{option} applies only to puts into a namespace with the policy `owned`"),
             Self::InvalidOwner(text, error) => format!("{option} {}: {error}", quoted(text)),
             Self::ForeignOwner { owner, member, organisation } => {
-                let (member, organisation) = (quoted(member), quoted(organisation));
+                let member = quoted(member);
+                let organisation = quoted(organisation);
                 format!("{option}: {owner} is neither the sender {member} nor its organisation {organisation}")
             }
             Self::NameTooLong(namespace) => format!("the name '{namespace}' is too long for an owned namespace"),
@@ -173,7 +174,8 @@ impl Claims<'_> {
         if owner.is_represented_by(sender) {
             return Ok(owner);
         }
-        let (member, organisation) = (sender.name.clone(), sender.organisation.clone());
+        let member = sender.name.clone();
+        let organisation = sender.organisation.clone();
         Err(ClaimError::ForeignOwner { owner, member, organisation })
     }
 }
@@ -228,7 +230,8 @@ fn prepend_claims(owner: &Owner, keys: &[(&Namespace, &[u8])], given: &[Operatio
     let added = operations.len();
     operations.extend_from_slice(given);
     if added > 0 && operations.len() > MAX_OPERATIONS {
-        let (keys, given) = (keys.len(), given.len());
+        let keys = keys.len();
+        let given = given.len();
         return Err(ClaimError::TooManyOperations { keys, added, given });
     }
     Ok(Claimed { operations, added })

@@ -169,7 +169,8 @@ impl NodeConnection {
             return response.await.map_err(|_| NodeConnectionError::Closed);
         };
         let sent_tick = self.in_flight.ticks.load(Ordering::Relaxed);
-        let (mut stalled_for, base_timeout) = (Duration::ZERO, timeout);
+        let mut stalled_for = Duration::ZERO;
+        let base_timeout = timeout;
         loop {
             tokio::select! {
                 response = &mut response => return response.map_err(|_| NodeConnectionError::Closed),
@@ -277,9 +278,11 @@ struct LivenessMonitor {
 
 impl LivenessMonitor {
     async fn run(self) {
-        let (mut datagrams_seen, mut frames_at_last_packet) = (0, 0);
+        let mut datagrams_seen = 0;
+        let mut frames_at_last_packet = 0;
         // Ticks since the last packet arrived, and those among them since the client sent something.
-        let (mut quiet_ticks, mut unacked_ticks) = (0_u32, 0_u32);
+        let mut quiet_ticks = 0_u32;
+        let mut unacked_ticks = 0_u32;
         // Minimum number of ticks to wait. It rises after a late acknowledgement and then decays, because an overloaded
         // node acknowledges late.
         let mut grace_ticks = 0_u32;

@@ -23,7 +23,8 @@ impl Client {
         request: RoutedRequest<'_>,
         timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
-        let (body, is_copied) = (request.body, AtomicBool::new(false));
+        let body = request.body;
+        let is_copied = AtomicBool::new(false);
         let copies = async {
             sleep(SUBMISSION_TIMEOUT).await;
             Box::pin(self.send_copies(id, body, &is_copied)).await
@@ -51,7 +52,8 @@ impl Client {
     async fn send_copies(&self, id: TransactionId, body: &AnyRequestBody, sent: &AtomicBool) -> TransactionStatus {
         let request = EncodedRequest::new(body, false);
         loop {
-            let (router, next_round) = (self.router(), instant_after(SUBMISSION_TIMEOUT));
+            let router = self.router();
+            let next_round = instant_after(SUBMISSION_TIMEOUT);
             for node in router.nodes.iter().skip(router.trusted_with_submissions()) {
                 let _permit = self.0.copies.acquire().await;
                 let response =

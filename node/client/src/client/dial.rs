@@ -54,8 +54,8 @@ impl Dialler {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
         });
-        let (alpns, limit) =
-            ([CLIENT_ALPN_4, CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN], self.settings.connect_timeout);
+        let alpns = [CLIENT_ALPN_4, CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN];
+        let limit = self.settings.connect_timeout;
         let result = self.connector.connect(address, key, &alpns, transport, limit).await;
         result.map_err(|error| match error {
             HandshakeError::Signer(error) => AttemptError::Signer(error),

@@ -156,7 +156,8 @@ impl KnownNetwork {
     /// Starts from `block`, if that is a later membership block of this network.
     #[must_use]
     pub fn with_trusted_membership(mut self, block: Block) -> Self {
-        let (header, current) = (block.header(), self.membership.header());
+        let header = block.header();
+        let current = self.membership.header();
         if header.network == current.network && header.height > current.height && block.membership().is_some() {
             self.membership = block;
         }
@@ -238,7 +239,8 @@ impl KnownNetwork {
 
     /// The genesis and the policy with which to verify `proof`.
     pub(crate) fn trust_for(&self, proof: &Certification) -> Result<(&Block, VerifyPolicy), InvalidProofReason> {
-        let (trust, not_before) = (self.trusted_checkpoint(), None);
+        let trust = self.trusted_checkpoint();
+        let not_before = None;
         // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
         if trust.is_some() && proof.since.is_none() {
             return Err(InvalidProofReason::WrongStart);

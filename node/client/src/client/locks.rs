@@ -55,7 +55,8 @@ fn level_4_balances(found: FoundInstruction) -> Option<Vec<StateKey>> {
         AssetAction::Close(account) => vec![account],
         _ => return None,
     };
-    let (balances, asset) = (Policy::Assets.companion(&found.namespace)?, found.instruction.asset);
+    let balances = Policy::Assets.companion(&found.namespace)?;
+    let asset = found.instruction.asset;
     let key = |account| StateKey::new(&balances, &codec::encode(&RecordKey::Account(account, asset.clone())));
     Some(accounts.into_iter().map(key).collect())
 }

@@ -130,7 +130,9 @@ impl Client {
         options: &ReadOptions<Vec<u8>>,
         timeout: Duration,
     ) -> Result<Listing<Entry, Vec<u8>>, ReadError> {
-        let (mut items, mut after, mut pinned) = (Vec::new(), options.after.clone(), options.at);
+        let mut items = Vec::new();
+        let mut after = options.after.clone();
+        let mut pinned = options.at;
         // `at` is sent only once the state has moved on: older nodes without a state journal refuse it.
         let mut at = options.at;
         loop {
@@ -178,7 +180,9 @@ impl Client {
         options: &ReadOptions<Version>,
         timeout: Duration,
     ) -> Result<Listing<VersionEntry, Version>, ReadError> {
-        let (mut items, mut after, mut pinned) = (Vec::new(), options.after, options.at);
+        let mut items = Vec::new();
+        let mut after = options.after;
+        let mut pinned = options.at;
         loop {
             let limit = options.page_size(items.len());
             let build_request = |consistency| {
@@ -244,7 +248,8 @@ fn scan_request(
     limit: u32,
     consistency: Consistency,
 ) -> AnyRequestBody {
-    let (range, after) = (range.clone(), after.map(ByteBuf::from));
+    let range = range.clone();
+    let after = after.map(ByteBuf::from);
     if range.reverse || range.end.is_some() {
         return AnyRequestBody::Extended(ExtendedRequestBody::ScanRange { range, after, at, limit, consistency });
     }

@@ -194,7 +194,8 @@ impl Reader {
     /// Finds the last executed block before `time`, or else block 0, by a binary search over the blocks. Fails with
     /// [`Unavailable::NotKnownHere`] if the nodes have pruned it.
     pub async fn height_before(&self, time: TimeMs) -> Result<Height, ReadError> {
-        let (mut low, mut high) = (Height::ZERO, self.height(Consistency::Linearizable).await?.next());
+        let mut low = Height::ZERO;
+        let mut high = self.height(Consistency::Linearizable).await?.next();
         let mut found = Ok(low);
         while low.next() < high {
             let middle = Height(low.0.midpoint(high.0));

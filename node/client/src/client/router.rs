@@ -149,7 +149,8 @@ impl RequestRouter {
         let eligible = || {
             if may_be_censored { self.trusted_with_submissions() } else { self.nodes.len() }
         };
-        let (mut patience, mut permit) = (SUBMISSION_TIMEOUT, None);
+        let mut patience = SUBMISSION_TIMEOUT;
+        let mut permit = None;
         let mut backoff = INITIAL_BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
         if !self.nodes.get(index).is_none_or(RemoteNode::is_connected) {
@@ -237,7 +238,8 @@ impl RequestRouter {
                 } else {
                     Duration::ZERO
                 };
-                let (node, wait) = (self.nodes.get(index), delay.saturating_add(head_start));
+                let node = self.nodes.get(index);
+                let wait = delay.saturating_add(head_start);
                 delay = delay.saturating_add(DIAL_STAGGER);
                 Box::pin(async move {
                     sleep(wait).await;

@@ -191,7 +191,8 @@ impl Client {
         at: Option<Height>,
         timeout: Duration,
     ) -> Result<Option<Vec<u8>>, ReadError> {
-        let (system, key) = (system_namespace(), RuleList::key(namespace));
+        let system = system_namespace();
+        let key = RuleList::key(namespace);
         let (mut entry, executed) = self.read_entry(&system, &key, None, timeout).await?;
         let wanted = at.unwrap_or(executed);
         if wanted > executed {
@@ -216,7 +217,8 @@ impl Client {
         let Some(text) = self.failure_text(status, timeout).await? else {
             return Ok((None, None));
         };
-        let (detail, mut rule) = (text.detail, RuleRefusal::named_by(text, status.outcome, operations));
+        let detail = text.detail;
+        let mut rule = RuleRefusal::named_by(text, status.outcome, operations);
         if let Some(rule) = &mut rule {
             rule.message = Box::pin(self.rule_message(rule, status.version.height, timeout)).await;
         }

@@ -51,7 +51,8 @@ impl Client {
     }
 
     async fn look_up_trusting(&self, transaction: &SignedTransaction, timeout: Duration) -> FailureCheck {
-        let (id, expires_at) = (transaction.id(), Some(transaction.body().expires_at));
+        let id = transaction.id();
+        let expires_at = Some(transaction.body().expires_at);
         let mut backoff = Backoff::new(timeout);
         loop {
             match self.call(RequestBody::Lookup { id, expires_at }, timeout).await {
@@ -92,7 +93,8 @@ impl Client {
             _ => *MAX_LIFETIME_RANGE_MS.end(),
         };
         let ask = |voter: &Endpoint| client.ask_voter(voter.slot, transaction, max_lifetime_ms, timeout);
-        let (mut pending, mut answers) = (FuturesUnordered::from_iter(voters.iter().map(ask)), Vec::new());
+        let mut pending = FuturesUnordered::from_iter(voters.iter().map(ask));
+        let mut answers = Vec::new();
         loop {
             let answer = pending.next().await?;
             answers.push(answer);
@@ -112,7 +114,8 @@ impl Client {
         if voters.iter().all(is_known) {
             return Some(self.clone());
         }
-        let (key, settings) = (self.connection_key(), ClientSettings::default());
+        let key = self.connection_key();
+        let settings = ClientSettings::default();
         Self::with_contacts_and_signer(voters.to_vec(), network.contacts(), key, settings).ok()
     }
 
@@ -124,7 +127,8 @@ impl Client {
         max_lifetime_ms: u64,
         timeout: Duration,
     ) -> Option<FailureCheck> {
-        let (mut id, expires_at) = (transaction.id(), transaction.body().expires_at);
+        let mut id = transaction.id();
+        let expires_at = transaction.body().expires_at;
         let mut backoff = Backoff::new(timeout);
         loop {
             let lookup = RequestBody::Lookup { id, expires_at: Some(expires_at) };

@@ -90,7 +90,8 @@ impl Client {
         is_new: bool,
         timeout: Duration,
     ) -> Result<TransactionStatus, SendError> {
-        let (mut backoff, mut may_be_accepted) = (Backoff::new(timeout), false);
+        let mut backoff = Backoff::new(timeout);
+        let mut may_be_accepted = false;
         let unresolved = |cause| SendError::Unresolved(signed.clone(), cause);
         let rejection = loop {
             let is_first = is_new && !may_be_accepted;
@@ -122,7 +123,8 @@ impl Client {
                 return Err(unresolved(None));
             }
         };
-        let (id, expires_at) = (signed.id(), Some(signed.body().expires_at));
+        let id = signed.id();
+        let expires_at = Some(signed.body().expires_at);
         loop {
             match Box::pin(self.reader(backoff.remaining()).lookup(id, expires_at)).await {
                 Ok(Lookup::Executed(status)) => return Ok(status),

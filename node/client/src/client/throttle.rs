@@ -129,7 +129,8 @@ mod tests {
     /// Simulates `ms` milliseconds of a node that completes `rate` transactions per ms and queues up to `queue`, while
     /// the client offers `offered` per ms. Returns how many were sent, completed and rejected by the node.
     fn offer(offered: u32, rate: usize, queue: usize, ms: u32) -> [usize; 3] {
-        let (throttle, begun) = (Throttle::default(), Instant::now());
+        let throttle = Throttle::default();
+        let begun = Instant::now();
         let mut waiting = VecDeque::new();
         let [mut sent, mut finished, mut refused] = [0, 0, 0];
         for now in (0..ms).map(|ms| begun + MS * ms) {
@@ -171,7 +172,8 @@ mod tests {
 
     #[test]
     fn a_throttled_caller_gets_the_last_response_and_passes_after_the_cooldown() {
-        let (throttle, begun) = (Throttle::default(), Instant::now());
+        let throttle = Throttle::default();
+        let begun = Instant::now();
         throttle.on_response(&BUSY, begun);
         assert!((0..INITIAL_CREDITS).all(|_| throttle.try_acquire(begun).is_ok()));
         assert_eq!(throttle.try_acquire(begun), Err(BUSY));

@@ -83,7 +83,8 @@ impl Client {
                 *room = room.checked_sub(key.as_bytes().len())?;
                 Some(ByteBuf::from(key.as_bytes()))
             }));
-            let (asked, request) = (keys.len(), ExtendedRequestBody::Values { keys, before });
+            let asked = keys.len();
+            let request = ExtendedRequestBody::Values { keys, before };
             match self.read_extended(request, None, timeout).await? {
                 ExtendedResponseBody::Values(page)
                     if (1..=asked).contains(&page.len())

@@ -66,7 +66,8 @@ impl Client {
     /// [`ProofError`]. It says nothing about the transaction's outcome.
     pub async fn receipt(&self, id: TransactionId, timeout: Duration) -> Result<VerifiedReceipt, ProofError> {
         let network = self.verifier().await?;
-        let (newest, since) = (false, network.trusted_height());
+        let newest = false;
+        let since = network.trusted_height();
         let verify = |response| {
             let ResponseBody::Proof { receipt } = response else {
                 return Ok(None);
@@ -130,7 +131,8 @@ impl Client {
         at: Option<Height>,
         timeout: Duration,
     ) -> Result<Vec<u8>, ProofError> {
-        let (network, query) = (self.verifier().await?, StateQuery::Key(key));
+        let network = self.verifier().await?;
+        let query = StateQuery::Key(key);
         let request = RequestBody::ProveState {
             question: query.clone(),
             at,
@@ -177,8 +179,11 @@ impl Client {
         timeout: Duration,
         verify: impl Fn(ResponseBody) -> Verdict<T>,
     ) -> Result<T, ProofError> {
-        let (started, request, verify) = (Instant::now(), &request, &verify);
-        let (error, pending) = (&Mutex::new(ProofError::TimedOut), &AtomicUsize::new(0));
+        let started = Instant::now();
+        let request = &request;
+        let verify = &verify;
+        let error = &Mutex::new(ProofError::TimedOut);
+        let pending = &AtomicUsize::new(0);
         let poll = |node: Option<Slot>| async move {
             if node.is_some() {
                 sleep(FIRST_NODE_TIME.min(timeout.checked_div(2).unwrap_or_default())).await;

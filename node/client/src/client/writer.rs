@@ -301,7 +301,8 @@ impl Writer {
 
     /// The result of a write that has ended with `delivery`.
     pub(crate) async fn conclude(&self, delivery: Delivery) -> Result<Applied, WriteError> {
-        let (id, detail) = (delivery.status.id, delivery.detail);
+        let id = delivery.status.id;
+        let detail = delivery.detail;
         let Outcome::Failed(reason) = delivery.status.outcome else {
             return Ok(Applied::new(id, delivery.status.version));
         };
@@ -325,7 +326,8 @@ impl Writer {
         id: &Name,
         instruction: &Instruction,
     ) -> Result<Option<Owner>, ReadError> {
-        let (client, issuer) = (&self.client, &asset.issuer().owner);
+        let client = &self.client;
+        let issuer = &asset.issuer().owner;
         let (membership, assets) =
             tokio::try_join!(client.membership(self.timeout), client.assets(asset.namespace(), self.timeout))?;
         let Some((signer, assets)) = membership.member(&self.key.public()).zip(assets) else {
@@ -364,7 +366,8 @@ impl Writer {
     /// # Errors
     /// [`ReadError`].
     pub async fn find_earlier(&self, operations: &[Operation]) -> Result<Option<Applied>, ReadError> {
-        let (mut version, mut instructions) = (None, 0_usize);
+        let mut version = None;
+        let mut instructions = 0_usize;
         for sent in instructions_in(operations) {
             let Some(assets) = self.client.assets(&sent.namespace, self.timeout).await? else {
                 continue;

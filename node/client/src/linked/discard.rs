@@ -34,7 +34,8 @@ impl Shards {
         shard: &Ledger,
         mut report: impl FnMut(MoveProgress),
     ) -> Result<MoveProgress, LinkedError> {
-        let (mut progress, mut backoff) = (MoveProgress::default(), Backoff::new(shard.timeout));
+        let mut progress = MoveProgress::default();
+        let mut backoff = Backoff::new(shard.timeout);
         loop {
             let buckets = shard.buckets_to_discard(&self.namespace).await?;
             progress.remaining = buckets.len();
@@ -59,7 +60,9 @@ impl Shards {
     ) -> Result<(), LinkedError> {
         let first = Vec::from_iter(rest.iter().take(MAX_DISCARD_BUCKETS));
         self.release_locks(shard, &first).await?;
-        let (mut done, mut deletes, mut bytes) = (Vec::new(), Vec::new(), 0_usize);
+        let mut done = Vec::new();
+        let mut deletes = Vec::new();
+        let mut bytes = 0_usize;
         'fill: for chunk in first.chunks(READ_AT_ONCE.0) {
             let pages = try_join_all(chunk.iter().map(|bucket| self.read_bucket(shard, *bucket))).await?;
             for (bucket, page) in chunk.iter().zip(pages) {
@@ -78,7 +81,9 @@ impl Shards {
                 }
             }
         }
-        let (namespace, buckets, keys) = (self.namespace.clone(), done.len(), deletes.len());
+        let namespace = self.namespace.clone();
+        let buckets = done.len();
+        let keys = deletes.len();
         let step = Step::Discard(DiscardStep { namespace, done, rest }).operations(shard.network(), &|_| None);
         shard.submit(&[step, deletes].concat()).await?;
         progress.buckets = progress.buckets.saturating_add(buckets);

@@ -42,8 +42,10 @@ impl Shards {
 
     /// Reads `restored`, the current shards, and the former ones that a shard with the newest ring has not unlinked.
     async fn read_linked_shards(&self, restored: NetworkId) -> Result<Vec<ShardState>, LinkedError> {
-        let (surveyed, ring) = (self.survey().await, self.ring());
-        let (mut states, mut linked) = (BTreeMap::new(), BTreeSet::from([restored]));
+        let surveyed = self.survey().await;
+        let ring = self.ring();
+        let mut states = BTreeMap::new();
+        let mut linked = BTreeSet::from([restored]);
         for (network, state) in surveyed {
             if state.is_ok() || ring.ledgers.contains(&network) {
                 let state = state?;
@@ -164,7 +166,8 @@ mod tests {
 
     #[test]
     fn nothing_is_given_up_if_current_keys_could_be_lost() {
-        let (restored, sound) = (record(&[1, 2], 0, &[(2, 2)]), record(&[2, 3], 0, &[(0, 3)]));
+        let restored = record(&[1, 2], 0, &[(2, 2)]);
+        let sound = record(&[2, 3], 0, &[(0, 3)]);
         assert!(plan_for(&[&restored, &sound]).is_ok());
         for (result, cause) in [
             (plan_for(&[&record(&[1, 2], 3, &[]), &sound]), "remembers all"),

@@ -148,7 +148,8 @@ impl IntentRun<'_> {
     }
 
     fn has_reached(&self, phase: Phase) -> bool {
-        let (intent, is_decided) = (&self.requester.signed.intent, self.progress.decision.is_some());
+        let intent = &self.requester.signed.intent;
+        let is_decided = self.progress.decision.is_some();
         let has_answered = |network: &NetworkId| matches!(self.progress.statuses.get(network), Some(Some(_)));
         match phase {
             Phase::Prepared => is_decided || intent.ledgers().iter().all(has_answered),
@@ -179,10 +180,12 @@ impl IntentRun<'_> {
     /// Reads every ledger once, and sends each step as soon as the responses so far make it due. Returns whether
     /// another attempt could get further.
     async fn attempt(&mut self, phase: Phase, request_timeout: Duration) -> bool {
-        let (intent, reader) = (&self.requester.signed.intent, &self.requester.clone());
+        let intent = &self.requester.signed.intent;
+        let reader = &self.requester.clone();
         // The ledgers with a request in flight, or one that has failed in this attempt.
         let mut busy = self.networks();
-        let (mut reads, mut steps) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut reads = FuturesUnordered::new();
+        let mut steps = FuturesUnordered::new();
         for network in self.networks() {
             reads.push(async move { (network, reader.read(network, request_timeout).await) });
         }
@@ -205,7 +208,8 @@ impl IntentRun<'_> {
                 continue;
             }
             self.progress.is_expired |= wall_time() >= intent.deadline;
-            let (decided_at, is_first) = (self.decided_at, self.progress.statuses.values().all(Option::is_none));
+            let decided_at = self.decided_at;
+            let is_first = self.progress.statuses.values().all(Option::is_none);
             for task in self.progress.tasks(intent) {
                 let target = match task {
                     Task::Prepare(network) | Task::Finish(network, _) => network,
@@ -276,7 +280,8 @@ impl Requester<'_> {
         ledger.timeout = ledger.timeout.min(timeout);
         let mut peers = if network == intent.home { intent.ledgers() } else { [intent.home].into() };
         peers.remove(&network);
-        let (status_key, decision_key) = (StatusRecord::key(self.id), DecisionRecord::key(self.id));
+        let status_key = StatusRecord::key(self.id);
+        let decision_key = DecisionRecord::key(self.id);
         let (governance, status, decision, links) = tokio::try_join!(
             ledger.governance(),
             ledger.record(&status_key, StatusRecord::decode),
@@ -297,7 +302,8 @@ impl Requester<'_> {
 
     /// Sends a step. `is_first` means that no ledger knows the intent yet.
     async fn perform(&self, task: &Task, decided_at: Height, is_first: bool) -> Result<Effect, LinkedError> {
-        let (intent, home) = (self.signed.intent.clone(), self.signed.intent.home);
+        let intent = self.signed.intent.clone();
+        let home = self.signed.intent.home;
         let (target, step, status, decision) = match *task {
             Task::Prepare(network) => return self.prepare(network, is_first).await,
             Task::Decide(decision, ref sources) => {
@@ -358,7 +364,9 @@ impl Requester<'_> {
         key: &[u8],
         height: Height,
     ) -> Result<ByteBuf, LinkedError> {
-        let (link, verifier, source) = (self.link(verifier, source)?, self.view(verifier)?, self.view(source)?);
+        let link = self.link(verifier, source)?;
+        let verifier = self.view(verifier)?;
+        let source = self.view(source)?;
         verifier.ledger.proof_from(&source.ledger, link, key, height).await
     }
 

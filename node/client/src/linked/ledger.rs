@@ -170,7 +170,9 @@ impl Ledger {
     /// # Errors
     /// [`LinkedError::Read`].
     pub async fn deciding_transaction(&self, id: IntentId) -> Result<Option<TransactionId>, LinkedError> {
-        let (system, key, options) = (system_namespace(), DecisionRecord::key(id), ReadOptions::default());
+        let system = system_namespace();
+        let key = DecisionRecord::key(id);
+        let options = ReadOptions::default();
         let history = self.client.history(&system, &key, &options, self.timeout).await;
         Ok(history.map_err(|error| self.error(error))?.items.first().map(|version| version.id))
     }
@@ -225,7 +227,8 @@ impl Ledger {
 
     /// All records of the system namespace that have this prefix.
     pub(super) async fn scan(&self, prefix: &[u8]) -> Result<Vec<Entry>, LinkedError> {
-        let (system, options) = (system_namespace(), ReadOptions::default());
+        let system = system_namespace();
+        let options = ReadOptions::default();
         let listing = self.client.scan(&system, prefix, &options, self.timeout).await;
         Ok(listing.map_err(|error| self.error(error))?.items)
     }

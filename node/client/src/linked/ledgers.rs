@@ -95,7 +95,8 @@ impl Ledgers {
         if let Some(ledger) = self.find(network) {
             return Ok(ledger);
         }
-        let (known, key) = (self.known(), Contact::key(network));
+        let known = self.known();
+        let key = Contact::key(network);
         let mut lookups = FuturesUnordered::new();
         for ledger in &known {
             let key = &key;

@@ -53,7 +53,8 @@ impl Shards {
         patience: Duration,
         mut report: impl FnMut(MoveProgress),
     ) -> Result<MoveProgress, LinkedError> {
-        let (mut progress, mut backoff) = (MoveProgress::default(), Backoff::new(patience));
+        let mut progress = MoveProgress::default();
+        let mut backoff = Backoff::new(patience);
         loop {
             let before = (progress.buckets, progress.keys);
             let result = match self.plan_move(&mut progress).await {
@@ -84,7 +85,9 @@ impl Shards {
         }
         self.refuse_rolled_back(&states).await?;
         let responding = Vec::from_iter(states.iter().filter(|(_, state)| state.is_ok()).map(|(network, _)| *network));
-        let (owners, mut moves, mut failure) = (ring.owners(), Vec::new(), None);
+        let owners = ring.owners();
+        let mut moves = Vec::new();
+        let mut failure = None;
         let mut settled = 0_usize;
         for (network, state) in states {
             let (source, record) = match state {
@@ -147,8 +150,11 @@ impl Shards {
 
     /// Sends the steps of one move until its source has closed it.
     async fn carry_out(&self, planned: &PlannedMove, progress: &mut MoveProgress) -> Result<(), LinkedError> {
-        let (source, target) = (&planned.source, &self.ledgers.get(planned.target).await?);
-        let (from, to, key) = (source.network(), planned.target, ShardRecord::key(&self.namespace));
+        let source = &planned.source;
+        let target = &self.ledgers.get(planned.target).await?;
+        let from = source.network();
+        let to = planned.target;
+        let key = ShardRecord::key(&self.namespace);
         // A shard with stale keys refuses every step, so buckets that were frozen for it would stay frozen.
         tokio::try_join!(self.discard(source, drop), self.discard(target, drop))?;
         loop {
@@ -229,7 +235,8 @@ impl Shards {
     /// Keys of frozen buckets that fit into one transaction. Empty once the buckets are.
     async fn next_batch(&self, source: &Ledger, buckets: &[Bucket]) -> Result<Batch, LinkedError> {
         self.release_locks(source, buckets).await?;
-        let (mut batch, mut bytes) = (Batch::default(), 0_usize);
+        let mut batch = Batch::default();
+        let mut bytes = 0_usize;
         for chunk in buckets.chunks(READ_AT_ONCE.0) {
             let pages = try_join_all(chunk.iter().map(|bucket| self.read_bucket(source, *bucket))).await?;
             for Entry { key, value, .. } in pages.into_iter().flatten() {

@@ -27,7 +27,8 @@ impl Ledger {
         (height, since): (Height, Option<Height>),
         limit: u32,
     ) -> Result<StateProof, LinkedError> {
-        let (mut backoff, mut awaited) = (Backoff::new(self.timeout), height.next());
+        let mut backoff = Backoff::new(self.timeout);
+        let mut awaited = height.next();
         loop {
             // The leadership check of a linearizable read also makes the followers report what they have executed,
             // which the leader needs before it can commit to that state.
@@ -66,7 +67,8 @@ impl Ledger {
         key: &[u8],
         height: Height,
     ) -> Result<ByteBuf, LinkedError> {
-        let (record, since) = (system_key(key), trusted_height(&link));
+        let record = system_key(key);
+        let since = trusted_height(&link);
         let query = StateQuery::Key(record.clone());
         let mut proof = match source.prove(&query, (height, since), 1).await {
             // The nodes have joined from a later snapshot.

@@ -106,7 +106,8 @@ impl<'a> Relayer<'a> {
         &self,
         mut report: impl FnMut(RelayEvent<'_>) -> Result<(), E>,
     ) -> Result<Vec<LinkedError>, E> {
-        let (mut known, mut errors) = (self.ledgers.known(), Vec::new());
+        let mut known = self.ledgers.known();
+        let mut errors = Vec::new();
         known.retain(|ledger| !self.search.down.contains_key(&ledger.network()));
         let pairs = known.iter().flat_map(|from| known.iter().map(move |to| (from, to)));
         let pairs = Vec::from_iter(pairs.filter(|(from, to)| from.network() != to.network()));

@@ -51,7 +51,9 @@ impl Ledgers {
     /// # Errors
     /// [`RulesError::UnknownTransaction`] only if every ledger that admits the client has answered so.
     pub async fn explain_rules(&self, id: TransactionId) -> Result<(Ledger, Explained), LinkedError> {
-        let (mut asked, mut searches, mut failure) = (BTreeSet::new(), FuturesUnordered::new(), None);
+        let mut asked = BTreeSet::new();
+        let mut searches = FuturesUnordered::new();
+        let mut failure = None;
         loop {
             for ledger in self.known().into_iter().take(MAX_SHARD_SOURCES) {
                 if asked.insert(ledger.network()) {
@@ -87,7 +89,9 @@ impl Ledgers {
 impl Ledger {
     /// The rule for which this ledger has refused an intent. `None` if there is none, or no node can name it.
     pub async fn refusing_rule(&self, id: IntentId) -> Option<RuleRefusal> {
-        let (client, system, key) = (&self.client, system_namespace(), StatusRecord::key(id));
+        let client = &self.client;
+        let system = system_namespace();
+        let key = StatusRecord::key(id);
         let version = client.read_entry(&system, &key, None, self.timeout).await.ok()?.0?.version;
         let text = client.detail_text(version, self.timeout).await.ok()??;
         let rule = RuleRefusal::named_by(text, Outcome::Applied, &[])?;

@@ -28,7 +28,8 @@ impl Ledgers {
     }
 
     async fn settle_intent(&self, signed: &SignedIntent) -> Result<Option<Written>, LinkedError> {
-        let (id, home) = (signed.intent.id(), self.get(signed.intent.home).await?);
+        let id = signed.intent.id();
+        let home = self.get(signed.intent.home).await?;
         let mut run = self.relay(signed);
         run.run(Phase::Finished, home.timeout).await?;
         if run.progress().decision == Some(Decision::Commit) {

@@ -42,7 +42,8 @@ impl Shards {
         consistency: Consistency,
     ) -> Result<(Option<Entry>, Ledger, Height), LinkedError> {
         let read = |ledger: Ledger| async move {
-            let (reader, stored) = (ledger.reader(), stored_key(key));
+            let reader = ledger.reader();
+            let stored = stored_key(key);
             match reader.get_at(&self.namespace, &stored, at, consistency).await {
                 Ok((entry, height)) => {
                     let entry = entry.map(|entry| Entry { key: key.to_vec(), ..entry });
@@ -68,11 +69,13 @@ impl Shards {
         if !self.routes.read().is_stranded(ledger.network(), Bucket::of(key)) {
             return Ok(None);
         }
-        let (stored, mut options) = (stored_key(key), ReadOptions::default());
+        let stored = stored_key(key);
+        let mut options = ReadOptions::default();
         (options.limit, options.consistency) = (1, consistency);
         let listing = ledger.client.scan(&self.namespace, &stored, &options, ledger.timeout).await;
         let listing = listing.map_err(|error| ledger.error(error))?;
-        let (found, key) = (listing.items.into_iter().find(|entry| entry.key == stored), key.to_vec());
+        let found = listing.items.into_iter().find(|entry| entry.key == stored);
+        let key = key.to_vec();
         Ok(found.map(|entry| (Some(Entry { key, ..entry }), ledger, listing.height)))
     }
 
@@ -110,7 +113,8 @@ impl Shards {
     ) -> Result<Vec<(NetworkId, ShardPage)>, LinkedError> {
         let only = Bucket::of_prefix(&range.prefix);
         let mut missing: BucketSet = Bucket::all().filter(|bucket| only.is_none_or(|only| only == *bucket)).collect();
-        let (mut pages, mut backoff) = (Vec::new(), self.begin().await);
+        let mut pages = Vec::new();
+        let mut backoff = self.begin().await;
         loop {
             let mut routed: BTreeMap<NetworkId, BucketSet> = BTreeMap::new();
             for bucket in missing.iter() {
@@ -145,8 +149,10 @@ impl Shards {
     /// move shows as a deletion on one ledger and a put on the next.
     pub async fn history(&self, key: &[u8], consistency: Consistency) -> Vec<KeyHistory> {
         self.survey_briefly().await;
-        let (stored, options) = (stored_key(key), ReadOptions { consistency, ..ReadOptions::default() });
-        let (is_first_ring, serving) = (self.ring().epoch == 1, self.route(Bucket::of(key)));
+        let stored = stored_key(key);
+        let options = ReadOptions { consistency, ..ReadOptions::default() };
+        let is_first_ring = self.ring().epoch == 1;
+        let serving = self.route(Bucket::of(key));
         let read = async |network| {
             // No key has moved yet.
             if is_first_ring && network != serving {
@@ -175,9 +181,11 @@ impl Shards {
         let Some((bucket, stored)) = with_bucket(&self.namespace, query) else {
             return Ok(None);
         };
-        let (key, stored) = (&ShardRecord::key(&self.namespace), &stored);
+        let key = &ShardRecord::key(&self.namespace);
+        let stored = &stored;
         let prove = |ledger: Ledger| async move {
-            let (reader, system) = (ledger.reader(), system_namespace());
+            let reader = ledger.reader();
+            let system = system_namespace();
             let read = reader.get_at(&system, key, at, Consistency::Linearizable).await;
             let (record, height) = read.map_err(|error| ledger.error(error))?;
             let record = record.and_then(|entry| ShardRecord::decode(&entry.value).ok());
@@ -200,7 +208,8 @@ impl Shards {
     /// # Errors
     /// [`LinkedError::Read`].
     pub async fn count_keys(&self, ledger: &Ledger) -> Result<u64, LinkedError> {
-        let (mut total, mut after) = (0_u64, None);
+        let mut total = 0_u64;
+        let mut after = None;
         loop {
             let namespace = self.namespace.clone();
             let request = ExtendedRequestBody::CountKeys { namespace, after };

@@ -59,7 +59,8 @@ impl Shards {
     pub fn split(&self, operations: &[Operation]) -> Result<Vec<(NetworkId, Vec<Operation>)>, LinkedError> {
         let mut groups: Vec<(NetworkId, Vec<Operation>)> = Vec::new();
         for operation in operations {
-            let (mut operation, mut network) = (operation.clone(), self.ledgers.first().network());
+            let mut operation = operation.clone();
+            let mut network = self.ledgers.first().network();
             if *operation.namespace() == self.namespace {
                 let is_large =
                     matches!(&operation, Operation::Put { value, .. } if value.len() > MAX_SHARDED_VALUE_BYTES);
@@ -93,7 +94,8 @@ impl Shards {
             let delivery = writer.deliver(&stored, Self::MOVED).await;
             delivery.map_err(|error| LinkedError::Write(ledger.name, error))
         };
-        let (mut backoff, mut retries) = (self.begin().await, Retries::DEFAULT);
+        let mut backoff = self.begin().await;
+        let mut retries = Retries::DEFAULT;
         retries.by_caller = Self::MOVED;
         loop {
             if let Some(delivery) = self.deliver(operations, send).await? {
@@ -158,7 +160,8 @@ impl Shards {
         }
         let mut intent = self.draft_intent(&home, groups.clone()).await?;
         loop {
-            let (signed, id) = (self.sign_intent(&home, intent.clone()).await?, intent.id());
+            let signed = self.sign_intent(&home, intent.clone()).await?;
+            let id = intent.id();
             let mut run = self.ledgers.relay(&signed);
             run.run(Phase::Finished, home.timeout).await?;
             if run.progress().decision == Some(Decision::Commit) {
@@ -228,7 +231,8 @@ impl Shards {
         for leg in &intent.legs {
             keys.insert(leg.signer, self.ledger(leg.network).await?.signer());
         }
-        let (mut signed, unsent) = (SignedIntent::new(intent), |error| LinkedError::Write(home.name.clone(), error));
+        let mut signed = SignedIntent::new(intent);
+        let unsent = |error| LinkedError::Write(home.name.clone(), error);
         for key in keys.values() {
             let result = run_signer(key, move |key| Ok(signed.sign_with(key).map(|_| signed)?)).await;
             signed = result.map_err(|error| unsent(error.into()))?;

@@ -140,7 +140,8 @@ impl Shards {
     /// # Errors
     /// [`LinkedError::NotJoined`] after the first ledger's timeout, or if the ledger cannot be read.
     pub async fn ledger(&self, network: NetworkId) -> Result<Ledger, LinkedError> {
-        let (ledger, mut backoff) = (self.ledgers.get(network).await?, self.backoff());
+        let ledger = self.ledgers.get(network).await?;
+        let mut backoff = self.backoff();
         while !self.routes.read().claims.contains_key(&network) {
             if let Some((ring, record)) = self.read_state(network, Consistency::Linearizable).await?.part {
                 self.routes.write().claims.insert(network, (ring.epoch, record));
@@ -164,7 +165,8 @@ impl Shards {
     /// Updates the routes if they may be outdated. A shard that was shut down or restored from a backup refuses
     /// nothing, so the client cannot wait for a refusal. The methods that read and write call this themselves.
     pub async fn refresh(&self) {
-        let (now, checked_at) = (Instant::now(), *self.checked_at.lock());
+        let now = Instant::now();
+        let checked_at = *self.checked_at.lock();
         if checked_at.is_some_and(|at| at.elapsed() < RING_CHECK_INTERVAL) {
             return;
         }
@@ -222,8 +224,11 @@ impl Shards {
 
     /// `waits` limit the time until the next response: before two shards have responded, and after that.
     async fn survey_within(&self, waits: Option<[Duration; 2]>, consistency: Consistency) -> States {
-        let (mut states, mut ring) = (States::new(), self.ring());
-        let (mut asked, mut reads, mut held) = (BTreeSet::new(), FuturesUnordered::new(), BucketSet::default());
+        let mut states = States::new();
+        let mut ring = self.ring();
+        let mut asked = BTreeSet::new();
+        let mut reads = FuturesUnordered::new();
+        let mut held = BucketSet::default();
         let read = |network| async move { (network, self.read_state(network, consistency).await) };
         loop {
             reads.extend(ring.ledgers.iter().copied().filter(|it| asked.insert(*it)).map(read));
@@ -259,7 +264,8 @@ impl Shards {
         consistency: Consistency,
     ) -> Result<ShardState, LinkedError> {
         let ledger = self.ledgers.get(network).await?;
-        let (reader, system) = (ledger.reader(), system_namespace());
+        let reader = ledger.reader();
+        let system = system_namespace();
         let read = async |key: Vec<u8>| match reader.get_at(&system, &key, None, consistency).await {
             Ok((entry, _)) => Ok(entry),
             Err(error) => Err(ledger.error(error)),

@@ -60,7 +60,8 @@ pub(super) async fn check_replaced(
     let AssetAction::Allow { account, spender, grant } = &prepared.instruction.action else {
         return Ok(None);
     };
-    let (namespace, asset) = (&prepared.namespace, &prepared.instruction.asset);
+    let namespace = &prepared.namespace;
+    let asset = &prepared.instruction.asset;
     let mut in_asset = earlier.iter().filter(|it| it.namespace == *namespace && it.instruction.asset == *asset);
     let is_changed_earlier = in_asset.any(|it| changed_allowance(it) == Some((account, spender)));
     // The ledger refuses any other signer, and that is the error to show.
@@ -80,7 +81,8 @@ pub(super) async fn check_replaced(
     if old.is_none() && !spender.is_listed_in(&context.membership) {
         let stored = assets.instruction(&prepared.id).await?;
         if !stored.is_some_and(|stored| prepared.is_repeat_of(&stored.value)) {
-            let (name, account) = (context.show_owner(spender), context.show(account));
+            let name = context.show_owner(spender);
+            let account = context.show(account);
             let text = format!("{name} is not in the network, and has no allowance on {account}");
             let hint = "`quipu asset balance` lists the spenders";
             return Err(PlanError::refused(Detail::UnknownOwner, text, hint));

@@ -163,7 +163,8 @@ impl AssetContext {
     /// Reads `OWNER[/LABEL]`. Without a text, returns the signer's own account.
     pub fn account(&self, text: Option<&str>) -> Result<Account, PlanError> {
         let Some(text) = text else {
-            let (owner, label) = (self.signer()?, None);
+            let owner = self.signer()?;
+            let label = None;
             return Ok(Account { owner, label });
         };
         Account::parse(text, &self.membership)
@@ -206,9 +207,11 @@ impl AssetContext {
 
     /// Says that an account is not open, and how to open it.
     pub fn no_account(&self, namespace: &Namespace, asset: &Name, account: &Account) -> (String, String) {
-        let (shown, owner) = (self.show(account), self.show_owner(&account.owner));
+        let shown = self.show(account);
+        let owner = self.show_owner(&account.owner);
         let hint = if account.owner.is_listed_in(&self.membership) {
-            let (account, asset) = (shell_word(&shown), shell_word(&asset.to_string()));
+            let account = shell_word(&shown);
+            let asset = shell_word(&asset.to_string());
             format!("{owner} can open it with `quipu asset open {account} --asset {asset} --namespace {namespace}`")
         } else {
             format!("no member or organisation is named {owner}; see `quipu member list`")

@@ -245,7 +245,8 @@ impl Draft {
         let Some(stored) = assets.instruction(id).await? else {
             return Ok(false);
         };
-        let (asset, height) = (&stored.value.asset, stored.version.height);
+        let asset = &stored.value.asset;
+        let height = stored.version.height;
         let first = context.definition(&self.namespace, asset).await?.issuer;
         for at in [height, Height(height.0.saturating_sub(1))] {
             let later = assets.later_issuer(asset, Some(at)).await?;
@@ -291,7 +292,8 @@ impl Draft {
             }
             DraftAction::Void(reference) => {
                 let OpenHold { asset, payment, .. } = self.find_hold(context, reference, earlier).await?;
-                let (hold, Payment { from, to, .. }) = (reference.hold.clone(), payment);
+                let hold = reference.hold.clone();
+                let Payment { from, to, .. } = payment;
                 return Ok((asset, AssetAction::Void { hold, from, to }));
             }
             DraftAction::Freeze(asset, account, scope) => {
@@ -351,7 +353,8 @@ impl Draft {
         reference: &HoldReference,
         earlier: &[&Prepared],
     ) -> Result<OpenHold, PlanError> {
-        let (namespace, hold) = (&self.namespace, &reference.hold);
+        let namespace = &self.namespace;
+        let hold = &reference.hold;
         let assets = context.assets(namespace).await?;
         let payer = match &reference.from {
             Some(text) => Some(context.account(Some(text))?),
@@ -363,7 +366,8 @@ impl Draft {
             _ if !holds.is_empty() => {}
             // The instruction outlives the hold, so this also finds one that is closed.
             Some(Account { owner, .. }) => {
-                let (owner, id) = (owner.clone(), hold.clone());
+                let owner = owner.clone();
+                let id = hold.clone();
                 let stored = assets.instruction(&InstructionId { owner, id }).await?;
                 holds.extend(stored.and_then(|stored| hold_of(stored.value)));
             }
@@ -418,7 +422,8 @@ impl Draft {
         context: &mut AssetContext,
     ) -> Result<Vec<(InstructionId, Instruction)>, PlanError> {
         let Some(id) = &self.id else { return Ok(Vec::new()) };
-        let (assets, mut attempts) = (context.assets(&self.namespace).await?, Vec::new());
+        let assets = context.assets(&self.namespace).await?;
+        let mut attempts = Vec::new();
         for owner in context.represented() {
             let id = InstructionId { owner, id: id.clone() };
             let stored = assets.instruction(&id).await?;

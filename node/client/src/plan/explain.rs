@@ -38,7 +38,8 @@ impl<'p> Refusal<'p> {
     /// if there is nothing to add to the detail.
     pub async fn explain(&self, context: &mut AssetContext) -> Option<(String, String)> {
         let Prepared { namespace, id, instruction, .. } = self.refused;
-        let (asset, payment) = (&instruction.asset, self.refused.payment());
+        let asset = &instruction.asset;
+        let payment = self.refused.payment();
         let list = format!("`quipu asset list --namespace {namespace}");
         Some(match (self.detail, &instruction.action) {
             (Detail::NotOwner, _) => self.not_owner(context).await?,
@@ -100,7 +101,8 @@ impl<'p> Refusal<'p> {
     }
 
     async fn allowance_cause(&self, context: &mut AssetContext) -> Option<Explanation> {
-        let (refused, asset) = (self.refused, &self.refused.instruction.asset);
+        let refused = self.refused;
+        let asset = &self.refused.instruction.asset;
         let Payment { from, amount, .. } = match &refused.instruction.action {
             AssetAction::Draw(payment) => payment,
             AssetAction::Allow { grant: Some(grant), .. } if self.detail == Detail::DeadlinePassed => {
@@ -109,7 +111,8 @@ impl<'p> Refusal<'p> {
             }
             _ => return None,
         };
-        let (spender, owner) = (context.show_owner(&refused.id.owner), context.show_owner(&from.owner));
+        let spender = context.show_owner(&refused.id.owner);
+        let owner = context.show_owner(&from.owner);
         let account = format!("the {asset} account of {}", context.show(from));
         let hint = format!("{owner} can grant a new allowance with `quipu asset allow`");
         let assets = context.assets(&refused.namespace).await.ok()?;
@@ -136,7 +139,8 @@ impl<'p> Refusal<'p> {
     }
 
     async fn level_4_cause(&self, context: &mut AssetContext) -> Option<String> {
-        let (refused, asset) = (self.refused, &self.refused.instruction.asset);
+        let refused = self.refused;
+        let asset = &self.refused.instruction.asset;
         let assets = context.assets(&refused.namespace).await.ok()?;
         let balance = async |account| Some(assets.balance(account, asset, Some(self.height)).await.ok()??.value);
         Some(match (self.detail, &refused.instruction.action) {
@@ -185,7 +189,8 @@ impl<'p> Refusal<'p> {
     /// Names the account that is frozen, if that is the refusal, or else the one that is closed.
     async fn status_cause(&self, context: &mut AssetContext) -> Option<String> {
         let assets = context.assets(&self.refused.namespace).await.ok()?;
-        let (asset, is_frozen) = (&self.refused.instruction.asset, self.detail == Detail::AccountFrozen);
+        let asset = &self.refused.instruction.asset;
+        let is_frozen = self.detail == Detail::AccountFrozen;
         for account in self.accounts() {
             let state = match assets.status(account, asset, Some(self.height)).await.ok()? {
                 Some(AccountStatus::Frozen) if is_frozen => "frozen",
@@ -199,7 +204,8 @@ impl<'p> Refusal<'p> {
     }
 
     async fn not_owner(&self, context: &mut AssetContext) -> Option<Explanation> {
-        let (issuer, asset) = (self.refused.issuer(), &self.refused.instruction.asset);
+        let issuer = self.refused.issuer();
+        let asset = &self.refused.instruction.asset;
         let (account, act) = match &self.refused.instruction.action {
             AssetAction::Define(_) => (issuer, format!("make {} an issuer", context.show(issuer))),
             AssetAction::Open(account) => (account, format!("open the account {}", context.show(account))),
@@ -231,7 +237,8 @@ impl<'p> Refusal<'p> {
             AssetAction::TakeOver { to, .. } => (to, format!("make {} the issuer", context.show(to))),
             _ => return None,
         };
-        let (owner, signer) = (context.show_owner(&account.owner), context.show_owner(&context.signer().ok()?));
+        let owner = context.show_owner(&account.owner);
+        let signer = context.show_owner(&context.signer().ok()?);
         let hint = format!("the sender was {signer}; sign with a key of {owner} (--key or QUIPU_KEY)");
         Some((format!("only {owner} can {act}"), hint))
     }
@@ -248,7 +255,8 @@ impl<'p> Refusal<'p> {
 
     async fn id_used(&self, context: &mut AssetContext) -> Option<Explanation> {
         let Prepared { namespace, id, .. } = self.refused;
-        let (name, owner) = (&id.id, context.show_owner(&id.owner));
+        let name = &id.id;
+        let owner = context.show_owner(&id.owner);
         let stored = context.assets(namespace).await.ok()?.instruction(id).await.ok()?;
         let new_id = "each instruction needs an id of its own".to_owned();
         let Some(stored) = stored else {
@@ -290,7 +298,8 @@ impl<'p> Refusal<'p> {
         if !(0..payment.amount.units()).contains(&funds) {
             return None;
         }
-        let (funds, needed) = (self.refused.money(funds), self.refused.money(payment.amount.units()));
+        let funds = self.refused.money(funds);
+        let needed = self.refused.money(payment.amount.units());
         if let Some(cap) = cap {
             let cap = self.refused.money(cap.units());
             let cause = format!("only {funds} of the cap of {cap} can still be issued, and the payment needs {needed}");
@@ -325,7 +334,8 @@ impl<'p> Refusal<'p> {
     /// The hold that the refused post or void names.
     async fn hold(&self, context: &mut AssetContext) -> Option<OpenHold> {
         let (hold, from) = closed_hold(&self.refused.instruction.action)?;
-        let (owner, id) = (from.owner.clone(), hold.clone());
+        let owner = from.owner.clone();
+        let id = hold.clone();
         let assets = context.assets(&self.refused.namespace).await.ok()?;
         hold_of(assets.instruction(&InstructionId { owner, id }).await.ok()??.value)
     }

@@ -73,7 +73,8 @@ pub fn parse_operation(operation: serde_json::Value, namespace: &Namespace) -> R
 
 /// The line in which each object of a valid list of objects starts.
 fn start_lines(text: &str) -> impl Iterator<Item = usize> {
-    let (mut rest, mut line) = (text, 1_usize);
+    let mut rest = text;
+    let mut line = 1_usize;
     std::iter::from_fn(move || {
         let (before, object) = rest.split_at_checked(rest.find('{')?)?;
         let mut values = serde_json::Deserializer::from_str(object).into_iter::<IgnoredAny>();
@@ -93,7 +94,8 @@ fn char_at(text: &str, line: usize, column: usize) -> Option<char> {
 
 /// `operation` is the index of the operation that was being read, and `found` the character at which the parser stopped.
 fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<char>) -> ParseError {
-    let (line, column) = (error.line(), error.column());
+    let line = error.line();
+    let column = error.column();
     let full = error.to_string();
     let problem = full.strip_suffix(&format!(" at line {line} column {column}"));
     let problem: String = problem.unwrap_or(&full).chars().take(MAX_MESSAGE_CHARS).collect();
@@ -259,7 +261,8 @@ impl Fields {
         let step = match op.as_str() {
             "put" | "delete" | "require" => Step::Operation(self.into_operation(namespace)?),
             "hand-over" if is_bare => {
-                let (key, to) = (self.take_key()?, named.required("to")?);
+                let key = self.take_key()?;
+                let to = named.required("to")?;
                 Step::HandOver { namespace, key, to }
             }
             op if INSTRUCTIONS.contains(&op) && is_bare && self.key.is_none() => {
@@ -287,7 +290,8 @@ impl Fields {
 
     /// `op` must be a put, a delete or a require.
     fn into_operation(mut self, namespace: Namespace) -> Result<Operation, String> {
-        let (key, value) = (self.take_key()?, self.value.map(|value| value.0));
+        let key = self.take_key()?;
+        let value = self.value.map(|value| value.0);
         if self.absent == Some(false) || self.present == Some(false) {
             return Err("`absent` and `present` can only be true; use the other one, or omit the field".to_owned());
         }

@@ -46,7 +46,8 @@ pub fn namesakes(owner: &Owner) -> [Owner; 2] {
 
 /// The members and the organisations.
 pub(super) fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> {
-    let (members, organisations) = (membership.members.iter(), membership.organisations.iter());
+    let members = membership.members.iter();
+    let organisations = membership.organisations.iter();
     let members = members.map(|it| Name::new(&it.name).map(Owner::Member));
     let organisations = organisations.map(|it| Name::new(&it.name).map(Owner::Organisation));
     members.chain(organisations).flatten()
@@ -63,7 +64,8 @@ pub(super) struct PastOwners {
 impl PastOwners {
     /// Starts at the membership before the one in `block`.
     pub(super) fn before(block: &Block) -> Self {
-        let (owners, unread) = (BTreeSet::new(), previous_membership(block));
+        let owners = BTreeSet::new();
+        let unread = previous_membership(block);
         Self { owners, unread }
     }
 }
@@ -112,9 +114,12 @@ impl AssetContext {
         if self.is_offline() || draft.id.is_none() || payment.from.as_deref().map(Kinds::of) != Some(Kinds::Either) {
             return Ok(());
         }
-        let (assets, own) = (self.assets(&draft.namespace).await?, &prepared.id);
+        let assets = self.assets(&draft.namespace).await?;
+        let own = &prepared.id;
         for owner in namesakes(&own.owner).into_iter().filter(|owner| *owner != own.owner) {
-            let (shown, name, id) = (self.show_owner(&owner), own.owner.name(), own.id.clone());
+            let shown = self.show_owner(&owner);
+            let name = own.owner.name();
+            let id = own.id.clone();
             let is_used = assets.instruction(&InstructionId { owner, id }).await?.is_some();
             if is_used && assets.instruction(own).await?.is_none() {
                 let text = format!("the payer {name} is ambiguous: {shown} has already used the id {}", own.id);

@@ -104,7 +104,9 @@ impl Prepared {
 
     /// The guard on a later issuer, unless one of the instructions of its `transaction` changes the issuer.
     pub(super) fn issuer_guard(&self, transaction: &[&Self]) -> Option<Operation> {
-        let (namespace, asset, issuer) = (&self.namespace, &self.instruction.asset, self.later_issuer.as_ref()?);
+        let namespace = &self.namespace;
+        let asset = &self.instruction.asset;
+        let issuer = self.later_issuer.as_ref()?;
         let mut take_overs = transaction.iter().filter(|it| it.is_take_over());
         let changes = take_overs.any(|it| it.namespace == *namespace && it.instruction.asset == *asset);
         asset::issuer_guard(namespace, asset, issuer).filter(|_| !changes)

@@ -77,7 +77,8 @@ impl DraftRefund {
                 PlanError::refused(Detail::ExceedsPayment, text, "`quipu asset statement` shows the refunds")
             })?
         };
-        let (from, to) = (paid.to, paid.from);
+        let from = paid.to;
+        let to = paid.from;
         let payment = Payment { from, to, amount };
         Ok((asset, AssetAction::Refund { original, payment }))
     }
@@ -115,9 +116,11 @@ impl DraftRefund {
         earlier: &[&Prepared],
         known_owner: Option<Owner>,
     ) -> Result<Refundable, PlanError> {
-        let (assets, name) = (context.assets(&draft.namespace).await?, &self.original);
+        let assets = context.assets(&draft.namespace).await?;
+        let name = &self.original;
         let account = |text: Option<&str>| text.map(|text| context.account(Some(text))).transpose();
-        let (payer, payee) = (account(self.to.as_deref())?, account(self.from.as_deref())?);
+        let payer = account(self.to.as_deref())?;
+        let payee = account(self.from.as_deref())?;
         let owners: BTreeSet<Owner> = match (self.stated_owner(context)?, &payer, known_owner) {
             (Some(owner), ..) | (None, None, Some(owner)) => [owner].into(),
             // The payer may have left the network. The id of a post belongs to its payee, and that of a draw to anyone.

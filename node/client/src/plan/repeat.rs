@@ -23,7 +23,8 @@ pub(super) async fn record_of(context: &mut AssetContext, prepared: &Prepared) -
     if !context.acts_for(&prepared.id.owner) {
         return Ok(None);
     }
-    let (assets, asset) = (context.assets(&prepared.namespace).await?, &prepared.instruction.asset);
+    let assets = context.assets(&prepared.namespace).await?;
+    let asset = &prepared.instruction.asset;
     if let Some(stored) = assets.instruction(&prepared.id).await? {
         let record = Record {
             namespace: prepared.namespace.clone(),
@@ -53,6 +54,7 @@ pub(super) async fn record_of(context: &mut AssetContext, prepared: &Prepared) -
         }
         _ => return Ok(None),
     };
-    let (namespace, key) = (assets.balances().clone(), codec::encode(&key));
+    let namespace = assets.balances().clone();
+    let key = codec::encode(&key);
     Ok(Some(Record { namespace, key, value }))
 }

@@ -77,8 +77,10 @@ impl PrivateNamespace {
     /// # Errors
     /// [`PrivateError::NotPrivate`], or if a read fails.
     pub async fn check(&self) -> Result<()> {
-        let (Writer { client, timeout, .. }, namespace) = (&self.writer, &self.namespace);
-        let (system, shard) = (system_namespace(), ShardRecord::key(namespace));
+        let Writer { client, timeout, .. } = &self.writer;
+        let namespace = &self.namespace;
+        let system = system_namespace();
+        let shard = ShardRecord::key(namespace);
         let cause = if self.membership.rights(namespace).is_none() {
             "it does not exist"
         } else if client.policy(namespace, *timeout).await?.is_some() {
@@ -92,7 +94,8 @@ impl PrivateNamespace {
     }
 
     pub(super) async fn check_rules(&self, at: Option<Height>) -> Result<()> {
-        let (namespace, expected) = (&self.namespace, rules(&self.namespace));
+        let namespace = &self.namespace;
+        let expected = rules(&self.namespace);
         // The unproven read also checks the protocol level, and answers on a chain that is too new for a proof.
         if self.writer.client.rules(namespace, at, self.writer.timeout).await? == expected
             && let Some(record) = self.entry(&system_namespace(), &RuleList::key(namespace), at).await?
@@ -147,7 +150,8 @@ impl PrivateNamespace {
     /// The record of an organisation's recipient, and the recipient if it is valid. It is not if the organisation has
     /// been removed since it was published, because the name then has a new holder.
     pub(super) async fn reader_record(&self, name: &str) -> Result<(Option<Vec<u8>>, Option<Recipient>)> {
-        let (Writer { client, timeout, .. }, key) = (&self.writer, [READER_PREFIX, name].concat());
+        let Writer { client, timeout, .. } = &self.writer;
+        let key = [READER_PREFIX, name].concat();
         let Some(entry) = self.entry(&self.namespace, key.as_bytes(), None).await? else {
             return Ok((None, None));
         };
@@ -204,7 +208,8 @@ impl PrivateNamespace {
         at: Option<Height>,
         (seen, executed): (&[Entry], Height),
     ) -> Result<Option<VerifiedState>> {
-        let (Writer { client, timeout, .. }, refusal) = (&self.writer, &Mutex::new(None));
+        let Writer { client, timeout, .. } = &self.writer;
+        let refusal = &Mutex::new(None);
         let Some(network) = &client.verifier().await.ok().filter(crate::KnownNetwork::has_state_proofs) else {
             return Ok(None);
         };

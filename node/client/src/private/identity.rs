@@ -131,7 +131,9 @@ fn read_keys(path: &Path) -> io::Result<Vec<x25519::Identity>> {
 /// appended backup, counts where it first appears.
 fn parse_keys(text: &str) -> std::result::Result<Vec<x25519::Identity>, String> {
     let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
-    let (mut lines, mut keys, mut has_pem_key) = (lines.zip(1_usize..), Vec::new(), false);
+    let mut lines = lines.zip(1_usize..);
+    let mut keys = Vec::new();
+    let mut has_pem_key = false;
     let mut seen = BTreeSet::new();
     while let Some((line, number)) = lines.next() {
         let is_other_type = line.starts_with("AGE-SECRET-KEY-PQ-") || line.starts_with("AGE-PLUGIN-");

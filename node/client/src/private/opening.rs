@@ -62,7 +62,8 @@ pub(super) struct Opening {
 impl Opening {
     pub(super) fn new(key: &QualifiedKey, salt: [u8; 32], value: &[u8]) -> Self {
         let line = format!("{MAGIC}{} {}\n", hex::encode(salt), key.words);
-        let (bytes, value_start) = (Arc::new([line.as_bytes(), value].concat().into()), line.len());
+        let bytes = Arc::new([line.as_bytes(), value].concat().into());
+        let value_start = line.len();
         Self { bytes, value_start }
     }
 
@@ -72,7 +73,8 @@ impl Opening {
         let line = str::from_utf8(bytes.split_inclusive(|byte| *byte == b'\n').next()?).ok()?;
         let (salt, words) = line.strip_prefix(MAGIC)?.strip_suffix('\n')?.split_once(' ')?;
         let is_valid = is_hash(salt) && words == key.words && sha256(&bytes) == hash;
-        let (value_start, bytes) = (line.len(), Arc::new(bytes));
+        let value_start = line.len();
+        let bytes = Arc::new(bytes);
         is_valid.then_some(Self { bytes, value_start })
     }
 

@@ -21,7 +21,8 @@ impl PrivateNamespace {
     /// history to tell and another is.
     pub async fn publish(&self, identity: &Identity, replace: bool) -> Result<Option<Applied>> {
         self.check().await?;
-        let (name, new) = (self.organisation(), identity.recipient());
+        let name = self.organisation();
+        let new = identity.recipient();
         let (record, published) = self.reader_record(name).await?;
         match published {
             Some(old) if old.text() == new => return Ok(None),
@@ -46,8 +47,11 @@ impl PrivateNamespace {
     /// Whether this organisation has published `recipient` in a private namespace, and has last published another there.
     /// `None` if the nodes lack the history to tell.
     async fn is_replaced(&self, recipient: &str) -> Result<Option<bool>> {
-        let (Writer { client, timeout, .. }, key) = (&self.writer, [READER_PREFIX, self.organisation()].concat());
-        let (system, all_keys, all_versions) = (system_namespace(), ReadOptions::default(), ReadOptions::default());
+        let Writer { client, timeout, .. } = &self.writer;
+        let key = [READER_PREFIX, self.organisation()].concat();
+        let system = system_namespace();
+        let all_keys = ReadOptions::default();
+        let all_versions = ReadOptions::default();
         let lists = client.scan(&system, RULES_PREFIX.as_bytes(), &all_keys, *timeout).await?;
         let is_it = |value: &[u8]| Recipient::parse(value).is_some_and(|it| it.text() == recipient);
         let mut published = Vec::new();

@@ -114,7 +114,8 @@ impl PrivateNamespace {
         key: &str,
         hash: &str,
     ) -> Result<Zeroizing<Vec<u8>>> {
-        let (hash, key) = (decode_hash(key, hash.as_bytes())?, self.qualify(key)?);
+        let hash = decode_hash(key, hash.as_bytes())?;
+        let key = self.qualify(key)?;
         let (opening, _) = vault.load(&key, hash, self.organisation(), identity).await?;
         Ok(opening.value().to_vec().into())
     }
@@ -131,7 +132,8 @@ impl PrivateNamespace {
         at: Option<Height>,
     ) -> Result<Disclosure> {
         let Writer { client, timeout, .. } = &self.writer;
-        let (network, value) = (client.verifier().await?, self.get(vault, identity, key, at).await?);
+        let network = client.verifier().await?;
+        let value = self.get(vault, identity, key, at).await?;
         let block = client.read_block(value.version.height, *timeout).await?;
         let transaction = block.transactions().get(value.version.position as usize);
         let id = transaction.ok_or(ReadError::Mismatch)?.id();
@@ -149,7 +151,9 @@ impl PrivateNamespace {
             }
             Ok(Some(receipt.into_vec()))
         };
-        let (newest, since, transaction) = (false, None, id);
+        let newest = false;
+        let since = None;
+        let transaction = id;
         let request = RequestBody::Prove { id, newest, since };
         let receipt = client.first_verified(request, *timeout, verify).await?;
         Ok(Disclosure { value, transaction, receipt })

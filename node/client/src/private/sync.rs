@@ -107,10 +107,12 @@ impl PrivateNamespace {
         }
         let (erased, mut readable) = self.scan_keys().await?;
         readable.retain(|_| identity.is_some());
-        let (total, mut done) = (erased.len().saturating_add(readable.len()), 0..);
+        let total = erased.len().saturating_add(readable.len());
+        let mut done = 0..;
         let mut advance = || progress(done.next().unwrap_or(total), total);
         advance();
-        let (mut report, mut own) = (SyncReport::default(), Files::list(Some(vault)).await?);
+        let mut report = SyncReport::default();
+        let mut own = Files::list(Some(vault)).await?;
         let denials = Denials::default();
         if !erased.is_empty() {
             own.add(vault.list_versioned(String::new(), &denials).await?);
@@ -150,7 +152,10 @@ impl PrivateNamespace {
     /// The erased keys, and the keys that this organisation may read with their current hashes. It skips malformed
     /// records, which can only date from a time without the rules.
     async fn scan_keys(&self) -> Result<(Vec<QualifiedKey>, Vec<(QualifiedKey, String)>)> {
-        let (mut erased, mut readable, mut hashes, mut after) = (Vec::new(), Vec::new(), BTreeMap::new(), None);
+        let mut erased = Vec::new();
+        let mut readable = Vec::new();
+        let mut hashes = BTreeMap::new();
+        let mut after = None;
         loop {
             let (entries, next) = self.page(after).await?;
             for entry in entries {
@@ -185,7 +190,8 @@ impl SyncRun<'_> {
         key: QualifiedKey,
         current: String,
     ) -> Result<SyncReport> {
-        let (reader, mut report) = (self.namespace.organisation(), SyncReport::default());
+        let reader = self.namespace.organisation();
+        let mut report = SyncReport::default();
         let mut names = &own | &offered;
         names.insert(key.file_name(&current, reader));
         for name in names {
@@ -227,7 +233,8 @@ impl SyncRun<'_> {
 
     /// Whether a node says that the key was erased after the scan. A proof for every key would be too slow.
     async fn seems_erased(&self, key: &str) -> Result<bool> {
-        let (Writer { client, timeout, .. }, namespace) = (&self.namespace.writer, &self.namespace.namespace);
+        let Writer { client, timeout, .. } = &self.namespace.writer;
+        let namespace = &self.namespace.namespace;
         let record = [ACCESS_PREFIX, key].concat();
         let (entry, _) = client.read_entry(namespace, record.as_bytes(), None, *timeout).await?;
         Ok(entry.is_some_and(|entry| Access::decode(key, &entry.value).is_ok_and(|access| access.erased)))

@@ -110,7 +110,8 @@ impl Vault {
         opening: Opening,
         readers: impl Into<Arc<[(String, Recipient)]>>,
     ) -> Result<String> {
-        let (key, readers) = (key.clone(), readers.into());
+        let key = key.clone();
+        let readers = readers.into();
         self.run(move |backend| {
             let hash = sha256(&*opening.bytes);
             for (reader, recipient) in readers.iter() {
@@ -133,13 +134,16 @@ impl Vault {
         reader: &str,
         identity: &Identity,
     ) -> Result<(Opening, Vec<u8>)> {
-        let (name, limit) = (key.file_name(hash, reader), self.value_limit);
+        let name = key.file_name(hash, reader);
+        let limit = self.value_limit;
         let mismatch = PrivateError::Mismatch(format!(
             "the file of '{}' is damaged, does not match the chain, or is for a key that the identity lacks; {REPAIR} \
              ({self}/{name})",
             key.key
         ));
-        let (key, hash, identity) = (key.clone(), hash.to_owned(), identity.clone());
+        let key = key.clone();
+        let hash = hash.to_owned();
+        let identity = identity.clone();
         self.run(move |backend| {
             let file_limit = limit.saturating_add(OVERHEAD_BYTES);
             let file = match read_up_to(backend, &name, file_limit) {

@@ -97,7 +97,9 @@ impl PrivateNamespace {
             self.discard_put(vault, key, &put.hash).await?;
         }
         let applied = applied.map_err(|error| write_error(key, error));
-        let (applied, hash, access) = (self.clean_up(vault, key, applied).await?, put.hash, put.access);
+        let applied = self.clean_up(vault, key, applied).await?;
+        let hash = put.hash;
+        let access = put.access;
         Ok(Stored { applied, hash, access })
     }
 
@@ -123,7 +125,9 @@ impl PrivateNamespace {
         }
         let names = Vec::from_iter(access.readers.iter().filter(|name| self.is_in_network(name)));
         let reads = Vec::from_iter(names.iter().map(|name| self.reader_record(name)));
-        let (records, mut recipients, mut conditions) = (try_join_all(reads).await?, Vec::new(), Vec::new());
+        let records = try_join_all(reads).await?;
+        let mut recipients = Vec::new();
+        let mut conditions = Vec::new();
         for (name, (record, recipient)) in names.into_iter().zip(records) {
             // An invalid record gets no condition, because it could fill the transaction.
             if let Some(recipient) = recipient {
@@ -159,7 +163,8 @@ impl PrivateNamespace {
     /// # Errors
     /// If the vault fails.
     pub async fn discard_put(&self, vault: &Vault, key: &str, hash: &str) -> Result<()> {
-        let (prefix, hash) = (self.qualify(key)?.file_prefix(), decode_hash(key, hash.as_bytes())?);
+        let prefix = self.qualify(key)?.file_prefix();
+        let hash = decode_hash(key, hash.as_bytes())?;
         vault.purge(format!("{prefix}.{hash}")).await.map(drop)
     }
 
@@ -198,7 +203,8 @@ impl PrivateNamespace {
     ) -> Result<Shared> {
         let versions = Vec::from_iter(earlier.iter().copied().map(Some).chain([None]));
         let (mut access, unchanged) = self.live_access(vault, key).await?;
-        let (reader, mut applied) = (self.reader(with).await?, None);
+        let reader = self.reader(with).await?;
+        let mut applied = None;
         self.check_reader(&reader, identity)?;
         if access.add_reader(with)? {
             // A reader cannot be taken back, so first make sure that there are values to give it.
@@ -269,7 +275,8 @@ impl PrivateNamespace {
         } else if self.record("", key).await?.is_none() {
             return Ok(Vec::new());
         }
-        let (namespace, key) = (self.namespace.clone(), key.into());
+        let namespace = self.namespace.clone();
+        let key = key.into();
         operations.push(Operation::Delete { namespace, key });
         Ok(operations)
     }
@@ -292,7 +299,8 @@ impl PrivateNamespace {
     async fn own_access(&self, key: &str) -> Result<(Access, Operation)> {
         self.qualify(key)?;
         self.check().await?;
-        let (record, owner) = (self.record(ACCESS_PREFIX, key).await?, self.organisation());
+        let record = self.record(ACCESS_PREFIX, key).await?;
+        let owner = self.organisation();
         let access = match &record {
             Some(record) => Access::decode(key, record)?,
             None => Access { owner: owner.into(), readers: vec![owner.into()], erased: false },
@@ -302,7 +310,8 @@ impl PrivateNamespace {
         }
         // Otherwise a put would leave files that its sender cannot erase.
         if !self.membership.may_write(&self.member, &self.namespace) {
-            let (operation, namespace) = (0, self.namespace.clone());
+            let operation = 0;
+            let namespace = self.namespace.clone();
             return Err(WriteError::from(Rejection::NotPermitted { operation, namespace }).into());
         }
         Ok((access, self.unchanged(ACCESS_PREFIX, key, record)))
@@ -332,7 +341,9 @@ impl PrivateNamespace {
     }
 
     pub(super) fn put_operation(&self, prefix: &str, name: &str, value: impl Into<Vec<u8>>) -> Operation {
-        let (namespace, key, value) = (self.namespace.clone(), [prefix, name].concat().into(), value.into());
+        let namespace = self.namespace.clone();
+        let key = [prefix, name].concat().into();
+        let value = value.into();
         Operation::Put { namespace, key, value }
     }
 

@@ -24,7 +24,8 @@ fn signature_response(key_type: &[u8], signature: &[u8]) -> Vec<u8> {
 /// Signs with an agent that reads the request, sends `bytes` and hangs up.
 fn sign_against(bytes: &[u8]) -> Result<Signature, SignerError> {
     let dir = tempfile::tempdir().unwrap();
-    let (agent, public) = (SshAgent::at(dir.path().join("agent")), secret().public());
+    let agent = SshAgent::at(dir.path().join("agent"));
+    let public = secret().public();
     let listener = UnixListener::bind(&agent.socket).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -72,7 +73,8 @@ fn a_silent_agent_times_out_also_when_its_backlog_is_full() {
 #[test]
 fn no_key_signs_a_hash_as_a_handshake() {
     let dir = tempfile::tempdir().unwrap();
-    let (agent, public) = (SshAgent::at(dir.path().join("agent")), secret().public());
+    let agent = SshAgent::at(dir.path().join("agent"));
+    let public = secret().public();
     for key in [&AgentKey { agent, public, is_certified: false } as &dyn KeySigner, &secret()] {
         for message in [&[b' '; 32][..], &[b' '; 63], &[0; 130]] {
             assert_eq!(key.sign_handshake(message).unwrap_err().kind(), SignerErrorKind::NotAHandshake);
@@ -92,8 +94,11 @@ impl Refusing {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let agent = SshAgent::at(dir.path().join("agent"));
-        let (asked, is_locked) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-        let (listener, count, locked) = (UnixListener::bind(&agent.socket).unwrap(), asked.clone(), is_locked.clone());
+        let asked = Arc::new(AtomicUsize::new(0));
+        let is_locked = Arc::new(AtomicBool::new(false));
+        let listener = UnixListener::bind(&agent.socket).unwrap();
+        let count = asked.clone();
+        let locked = is_locked.clone();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let mut length = [0; 4];

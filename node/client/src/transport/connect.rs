@@ -56,7 +56,9 @@ pub async fn first_to_connect<T, E, F>(
 where
     F: Future<Output = Result<T, E>>,
 {
-    let (mut untried, mut running, mut errors) = (addresses.into_iter(), FuturesUnordered::new(), Vec::new());
+    let mut untried = addresses.into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut errors = Vec::new();
     loop {
         running.extend(untried.next().map(&connect));
         match timeout(NEXT_ADDRESS_DELAY, running.next()).await {

@@ -53,7 +53,8 @@ pub async fn resolve(names: &[String], max_wait: Duration) -> Result<Vec<SocketA
     let has_address = entries.iter().any(|entry| !entry.borrow().addresses.is_empty());
     let wait = if has_address { FRESH_ANSWER_WAIT } else { max_wait };
     let start = Instant::now();
-    let (mut addresses, mut error) = (Vec::new(), None);
+    let mut addresses = Vec::new();
+    let mut error = None;
     for (name, mut entry) in names.iter().zip(entries) {
         // If an address is cached, count from the start of the look-up, so that an overdue one causes no further wait.
         let since = entry.borrow().lookup_started.filter(|_| has_address).unwrap_or(start);
@@ -114,7 +115,8 @@ fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<DnsEntry>
     let entry = names.entry(name.to_owned()).or_default();
     if entry.borrow().lookup_started.is_none() {
         entry.send_modify(|entry| entry.lookup_started = Some(Instant::now()));
-        let (name, result) = (name.to_owned(), entry.clone());
+        let name = name.to_owned();
+        let result = entry.clone();
         // Not a blocking task of the runtime: shutting the runtime down would wait for the resolver.
         let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
             let answer = name.to_socket_addrs().map(|found| found.take(MAX_ADDRESSES).collect());

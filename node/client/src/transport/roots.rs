@@ -35,7 +35,8 @@ pub fn trusting_any_name(roots: Vec<CertificateDer<'static>>) -> Result<ClientCo
 }
 
 fn verifying(roots: Vec<CertificateDer<'static>>, checks_name: bool) -> Result<ClientConfig, VerifierBuilderError> {
-    let (mut config, mut store) = (trusting_none(), RootCertStore::empty());
+    let mut config = trusting_none();
+    let mut store = RootCertStore::empty();
     store.add_parsable_certificates(roots.clone());
     let provider = Arc::clone(config.crypto_provider());
     let standard = WebPkiServerVerifier::builder_with_provider(store.into(), provider).build()?;

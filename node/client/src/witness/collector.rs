@@ -137,9 +137,12 @@ impl Collector {
             let (other, _) = all.find(|(_, answer)| answer.as_ref().is_ok_and(disputes))?;
             Some(format!("{} than {}: {}", head.height, other.name, head.hash))
         };
-        let (mut entries, mut conflicts, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut conflicts = Vec::new();
+        let mut failures = Vec::new();
         for (index, (witness, answer)) in self.policy.witnesses().iter().zip(answers).enumerate() {
-            let (name, answer) = (&witness.name, answer.as_ref().map(|it| outcome(it, (height, hash))));
+            let name = &witness.name;
+            let answer = answer.as_ref().map(|it| outcome(it, (height, hash)));
             let conflict = match answer {
                 Ok(CosignOutcome::Conflict { hash }) => Some(format!("{height}: {hash}")),
                 _ => forked_head(index),
@@ -177,13 +180,15 @@ impl Collector {
                 (index, witness, response.await)
             }
         };
-        let (mut answers, mut pending) = (Vec::new(), FuturesUnordered::new());
+        let mut answers = Vec::new();
+        let mut pending = FuturesUnordered::new();
         for (index, witness) in self.connections.iter().enumerate() {
             let reason = if witness.is_some() { "no response in time" } else { "the policy has no address for it" };
             answers.push(Err(WitnessCallError::Unreachable(reason.to_owned())));
             pending.extend(witness.as_ref().map(|witness| send(index, witness, Duration::ZERO)));
         }
-        let (mut timer, mut is_ending) = (pin!(sleep(timeout)), false);
+        let mut timer = pin!(sleep(timeout));
+        let mut is_ending = false;
         while let Some((index, witness, answer)) = tokio::select! {
             next = pending.next() => next,
             () = &mut timer => None,

@@ -126,14 +126,16 @@ impl Feeder {
         // The node is asked first, so that a witness sees a feeder without a node as silent.
         let status = self.status().await?;
         (self.certified, self.has_leader) = (status.certified, status.leader.is_some());
-        let (mut head, mut futile) = (self.witness.head().await?, 0_u8);
+        let mut head = self.witness.head().await?;
+        let mut futile = 0_u8;
         self.head = Some(head.height);
         while head.height < status.certified {
             if futile == MAX_FUTILE_BATCHES {
                 return Err(FeedError::Behind);
             }
             let batch = self.headers(head.height.next()).await?;
-            let (last, hash) = (batch.certificate.height, batch.certificate.hash);
+            let last = batch.certificate.height;
+            let hash = batch.certificate.hash;
             if last > status.executed.height {
                 self.wait_until_executed(last, hash).await?;
             }

@@ -57,7 +57,8 @@ impl signature::Verifier<Vec<u8>> for RingVerifier {
                     Algorithm::PS512 => &schemes::RSA_PSS_2048_8192_SHA512,
                     _ => return Err(signature::Error::new()),
                 };
-                let (n, e) = (without_sign(n), e.as_slice());
+                let n = without_sign(n);
+                let e = e.as_slice();
                 RsaPublicKeyComponents { n, e }.verify(scheme, message, signature)
             }
             DecodingKeyKind::SecretOrDer(point) => {

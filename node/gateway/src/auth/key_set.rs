@@ -101,7 +101,8 @@ impl KeyCache {
 
     /// Waits for keys that are `sufficient`, or else were fetched after this call. `None` if the issuer is unavailable.
     pub(super) async fn refreshed(&self, sufficient: impl Fn(&KeySet) -> bool) -> Option<Arc<KeySet>> {
-        let (now, mut state) = (Instant::now(), self.state.clone());
+        let now = Instant::now();
+        let mut state = self.state.clone();
         let _already_requested = self.requests.try_send(());
         let wait = async {
             loop {
@@ -119,7 +120,8 @@ impl KeyCache {
 
 impl KeySet {
     fn new(document: KeyDocument, fetched_at: Instant) -> Self {
-        let (mut keys, mut problems) = (Vec::new(), BTreeSet::new());
+        let mut keys = Vec::new();
+        let mut problems = BTreeSet::new();
         for json in document.keys {
             let label = label(json.get("kid").and_then(Value::as_str));
             match IssuerKey::parse(json) {
@@ -169,7 +171,8 @@ impl IssuerKey {
             }
         }
         let jwk = Jwk::deserialize(&json).map_err(|_| MALFORMED)?;
-        let (key, common) = (DecodingKey::from_jwk(&jwk).map_err(|_| MALFORMED)?, jwk.common);
+        let key = DecodingKey::from_jwk(&jwk).map_err(|_| MALFORMED)?;
+        let common = jwk.common;
         if !matches!(common.public_key_use, None | Some(PublicKeyUse::Signature))
             || common.key_operations.is_some_and(|uses| !uses.contains(&KeyOperations::Verify))
         {

@@ -46,11 +46,13 @@ mod tests {
 
     #[test]
     fn each_caller_gets_its_burst_and_then_its_rate() {
-        let (mut limiter, start) = (CallerLimits::default(), Instant::now());
+        let mut limiter = CallerLimits::default();
+        let start = Instant::now();
         let mut admitted = |id: &str, rate, ms, requests| {
             let mut grant = Grant::new(String::new(), Vec::new(), Access::Read);
             grant.requests_per_second = rate;
-            let (caller, now) = (Identity { id: id.into(), grant }, start + Duration::from_millis(ms));
+            let caller = Identity { id: id.into(), grant };
+            let now = start + Duration::from_millis(ms);
             (0..requests).filter(|_| limiter.check(&caller, now).is_ok()).count()
         };
         assert_eq!(admitted("a", Some(10), 0, 99), 20);

@@ -48,12 +48,14 @@ fn add(file: &ConfigFile, name: &str, namespace: &str, access: Access) -> String
 async fn a_token_gives_exactly_its_grant() {
     let dir = tempfile::tempdir().unwrap();
     let file = ConfigFile::in_dir(dir.path());
-    let (token, reader) = (add(&file, "a", "usd", Access::Write), add(&file, "b", "*", Access::Read));
+    let token = add(&file, "a", "usd", Access::Write);
+    let reader = add(&file, "b", "*", Access::Read);
     let auth = Authenticator::open(file, None).unwrap();
     check(&auth, &token, "200 token:a with /a.key").await;
     check(&auth, &reader, "200 token:b with /b.key").await;
 
-    let (writer, reader) = (caller(&auth, &token).await, caller(&auth, &reader).await);
+    let writer = caller(&auth, &token).await;
+    let reader = caller(&auth, &reader).await;
     for access in [Access::Read, Access::Write] {
         for namespace in ["usd", "us", "usd.x", "USD", "", "*"] {
             assert_eq!(writer.require(access, namespace).is_ok(), namespace == "usd");
@@ -64,7 +66,8 @@ async fn a_token_gives_exactly_its_grant() {
         check(&auth, wrong, "401 the token is unknown").await;
     }
     check(&auth, &"a".repeat(MAX_TOKEN_BYTES + 1), "401 the Authorization header").await;
-    let (bearer, basic) = (format!("bEARER  {token}"), format!("Basic {token}"));
+    let bearer = format!("bEARER  {token}");
+    let basic = format!("Basic {token}");
     assert!(call_with(&auth, &[&bearer]).await.is_ok());
     for values in [&[] as &[&str], &[&token], &[&basic], &[&bearer, &bearer]] {
         assert!(call_with(&auth, values).await.is_err());
@@ -99,7 +102,8 @@ async fn a_change_of_the_file_applies_to_the_next_request_and_to_streams() {
 #[tokio::test]
 async fn the_development_token_is_private_lasts_and_works_only_in_development() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, path) = (ConfigFile::in_dir(dir.path()), dir.path().join("token"));
+    let file = ConfigFile::in_dir(dir.path());
+    let path = dir.path().join("token");
     let open = |is_development: bool| Authenticator::open(file.clone(), is_development.then_some((dir.path(), "k")));
     open(true).unwrap();
     let token = fs::read_to_string(&path).unwrap();

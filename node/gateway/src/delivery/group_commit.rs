@@ -60,7 +60,8 @@ impl GroupCommit {
     fn write(&self, puts: Vec<Put>) {
         // Log first, because a repeat sends a stored transaction without logging it again.
         log::flush();
-        let (mut batch, mut options) = (WriteBatch::default(), WriteOptions::default());
+        let mut batch = WriteBatch::default();
+        let mut options = WriteOptions::default();
         // The memtable finds the places of sorted keys faster. The sort is stable, so a key's later record still wins.
         let mut sorted = Vec::from_iter(&puts);
         sorted.sort_by_key(|put| put.key.0);
@@ -106,7 +107,8 @@ mod tests {
     fn a_batch_waits_only_under_load_and_only_while_it_grows() {
         // `arrivals` has the number of records that arrive in each pause.
         let check = |writes, arrivals: &[usize]| {
-            let ((sender, queue), mut arrivals) = (std::sync::mpsc::channel(), arrivals.iter());
+            let (sender, queue) = std::sync::mpsc::channel();
+            let mut arrivals = arrivals.iter();
             let mut pauses = Vec::new();
             sender.send(()).unwrap();
             let batch = collect((), &queue, writes, |pause| {

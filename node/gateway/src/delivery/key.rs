@@ -46,7 +46,8 @@ fn parse(value: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn unescape(quoted: &[u8]) -> Option<Vec<u8>> {
-    let (mut bytes, mut text) = (quoted.iter().copied(), Vec::new());
+    let mut bytes = quoted.iter().copied();
+    let mut text = Vec::new();
     while let Some(byte) = bytes.next() {
         text.push(match byte {
             b'"' => return None,

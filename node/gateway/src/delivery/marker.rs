@@ -163,7 +163,8 @@ impl<'a> Slot<'a> {
         if end == End::Open || reply.field("code") == PLAIN_VALUE {
             return Ok((reply, end));
         }
-        let (status, body) = (reply.status, String::from_utf8_lossy(&reply.body).into_owned());
+        let status = reply.status;
+        let body = String::from_utf8_lossy(&reply.body).into_owned();
         let write =
             Write { operations: self.operations(Outcome::Answered { status, body }).into(), ..Write::default() };
         let (recorded, _) = deliver(caller, None, |reply, _| reply, self.ledgers, write).await?;
@@ -172,7 +173,8 @@ impl<'a> Slot<'a> {
             Some(first) => Ok(first),
             None if recorded.status >= 500 => Ok((recorded, End::Open)),
             None => {
-                let (namespace, cause) = (self.markers.namespace.as_str(), recorded.field("detail"));
+                let namespace = self.markers.namespace.as_str();
+                let cause = recorded.field("detail");
                 tracing::error!(caller, namespace, %cause, "cannot write a marker");
                 let text = format!("no marker could be written; the caller's member must be a writer of '{namespace}'");
                 Err(retryable(MARKERS_UNAVAILABLE, &text))
@@ -194,7 +196,8 @@ impl<'a> Slot<'a> {
             let text = format!("'{}' is not a marker; delete it", String::from_utf8_lossy(&self.key));
             retryable(MARKERS_UNAVAILABLE, &text)
         })?;
-        let (reader, put) = (ledger.client.reader(ledger.timeout.min(READ_TIMEOUT)), self.put(value));
+        let reader = ledger.client.reader(ledger.timeout.min(READ_TIMEOUT));
+        let put = self.put(value);
         let id = match self.markers.author(&reader, &put, version).await.map_err(unknown)? {
             Author::Own(id) => id,
             // The member may once have been the gateway's, so applying the request again is no safer than the marker.

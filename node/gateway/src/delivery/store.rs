@@ -106,7 +106,8 @@ impl Store {
             }
         }
         let (queue, puts) = mpsc::channel();
-        let (locks, is_failing) = (Locks::default(), Arc::default());
+        let locks = Locks::default();
+        let is_failing = Arc::default();
         let group_commit = GroupCommit {
             database: Arc::clone(&database),
             locks: locks.clone(),

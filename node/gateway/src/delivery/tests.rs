@@ -62,7 +62,8 @@ async fn expired_records_are_ignored_and_then_removed() {
     for (state, hours, is_kept) in
         [(answered(), 0, true), (answered(), 2, false), (signed.clone(), 23, true), (signed, 25, false)]
     {
-        let (key, mut record) = (Key([hours; 32]), Record::new([0; 32], state));
+        let key = Key([hours; 32]);
+        let mut record = Record::new([0; 32], state);
         record.written_at -= HOUR * hours.into();
         store.put(key, &record).await.unwrap();
         store.database.flush().unwrap();
@@ -76,7 +77,8 @@ async fn expired_records_are_ignored_and_then_removed() {
 async fn a_store_that_is_in_use_foreign_or_damaged_is_refused_but_a_torn_write_is_not() {
     let dir = tempfile::tempdir().unwrap();
     let open = |network| Store::open(dir.path(), network, HOUR).map_err(|error| error.to_string());
-    let (store, record) = (open(NETWORK).unwrap(), Record::new([0; 32], answered()));
+    let store = open(NETWORK).unwrap();
+    let record = Record::new([0; 32], answered());
     assert!(open(NETWORK).unwrap_err().contains("another gateway"));
     for number in 0..9 {
         store.put(Key([number; 32]), &record).await.unwrap();

@@ -95,7 +95,8 @@ impl Draft for Steps<'_> {
             if options.owned.is_empty() && options.owner.is_none() {
                 return Ok(planned);
             }
-            let (ledger, owner) = (self.planner.ledgers.first(), options.owner.as_deref());
+            let ledger = self.planner.ledgers.first();
+            let owner = options.owner.as_deref();
             let claims = ledger.client.claims(self.planner.sender, owner, ledger.timeout);
             let claimed = Box::pin(claims.add_in(&options.owned, &planned.operations)).await?;
             Ok(Planned {
@@ -118,7 +119,8 @@ impl Steps<'_> {
 
     /// Only transfers use the cache. With an outdated issuer, for example, an issue would pay from the wrong account.
     async fn resolve(&self, options: &PlanOptions<'_>) -> Result<Planned, PlanError> {
-        let (planner, client) = (self.planner, &self.planner.ledgers.first().client);
+        let planner = self.planner;
+        let client = &self.planner.ledgers.first().client;
         let uses_cache = self.steps.iter().all(|step| match step {
             Step::Instruction(draft) => matches!(draft.action, DraftAction::Transfer(_)),
             step => matches!(step, Step::Operation(_)),
@@ -152,7 +154,8 @@ impl Steps<'_> {
             if step.needs_memo() && !options.has_memo {
                 return Err(PlanError::Invalid("a forced transfer needs a reason in `memo`".to_owned()));
             }
-            let (mut step, id) = (step.clone(), (options.default_id)(number));
+            let mut step = step.clone();
+            let id = (options.default_id)(number);
             if let Step::Instruction(draft) = &mut step {
                 match draft.action {
                     // These get the default id afterwards, which saves the reads for other spellings of a written id.

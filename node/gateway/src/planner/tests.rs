@@ -51,9 +51,12 @@ fn administrator() -> SecretKey {
 /// Adds the assets namespace `cash`. A namespace can get its policy only while it has no writers.
 async fn add_cash(ledger: &Ledger) {
     let approve = |hash| vec![(development::ORGANISATION.to_owned(), administrator().sign(&hash))];
-    let (network, expires_at, level) = (ledger.network(), clock::wall().plus(60_000), Level::POLICIES);
+    let network = ledger.network();
+    let expires_at = clock::wall().plus(60_000);
+    let level = Level::POLICIES;
     let request = Upgrade { network, level, expires_at };
-    let (writer, approvals) = (ledger.writer(), approve(request.hash()));
+    let writer = ledger.writer();
+    let approvals = approve(request.hash());
     writer.apply(&[Approved { request, approvals }.to_put()]).await.unwrap();
 
     let request = GovernanceRequest {
@@ -65,8 +68,10 @@ async fn add_cash(ledger: &Ledger) {
     let approvals = approve(request.hash());
     writer.apply(&Approved { request, approvals }.operations()).await.unwrap();
 
-    let (genesis, mut membership) = (ledger.genesis.block(), ledger.genesis.membership().clone());
-    let (name, writers) = (cash(), vec![Grant::Everyone]);
+    let genesis = ledger.genesis.block();
+    let mut membership = ledger.genesis.membership().clone();
+    let name = cash();
+    let writers = vec![Grant::Everyone];
     membership.namespaces.insert(0, NamespaceRights { name, writers });
     let request = ChangeRequest {
         network,

@@ -53,10 +53,13 @@ pub(crate) async fn get(
     // A disconnect cannot stop a read of the vault, so it must not release that read's permit either.
     let tasks = gateway.clone();
     let respond = async move {
-        let (is_raw, result) = (params.raw, Box::pin(read(&gateway, &caller, params)).await);
+        let is_raw = params.raw;
+        let result = Box::pin(read(&gateway, &caller, params)).await;
         audit::private_read(caller.id(), uri.path(), result.as_ref().map(|(_, found)| found.version));
         let (KeyPath { namespace, key }, found) = result?;
-        let (key, value, version) = (key.into_bytes(), found.value().to_vec(), found.version);
+        let key = key.into_bytes();
+        let value = found.value().to_vec();
+        let version = found.version;
         if is_raw {
             return memory.raw(value, [("quipu-version", version.to_string())]);
         }

@@ -21,7 +21,8 @@ const MAX_EVENT_BYTES: usize = 8 * 1024 * 1024;
 
 /// The response ends when the caller's token expires or is revoked, and when the gateway stops.
 pub(super) fn relay(reader: Reader, source: OpenStream) -> Response {
-    let (caller, mut stopping) = (reader.visibility.caller.clone(), reader.gateway.stopping.clone());
+    let caller = reader.visibility.caller.clone();
+    let mut stopping = reader.gateway.stopping.clone();
     let end = async move {
         tokio::select! {
             () = caller.revoked() => {}
@@ -77,7 +78,8 @@ impl Relay {
                 output.extend_from_slice(b":\n\n");
                 continue;
             };
-            let (name, data) = (field("event: ").unwrap_or_default(), field("data: ").unwrap_or_default());
+            let name = field("event: ").unwrap_or_default();
+            let data = field("data: ").unwrap_or_default();
             let data = match name {
                 "transaction" => self.reader.visibility.transaction(data.as_bytes()).await.ok()?,
                 "block" => Some(data.into()),
@@ -113,7 +115,8 @@ mod tests {
     proptest! {
         #[test]
         fn only_whole_events_are_taken(whole in "((.{1,9}\n){1,3}\n){0,5}", rest in "(.{1,9}\n?)?", size in 1..20_usize) {
-            let (mut partial, mut taken) = (Vec::new(), Vec::new());
+            let mut partial = Vec::new();
+            let mut taken = Vec::new();
             for chunk in format!("{whole}{rest}").as_bytes().chunks(size) {
                 taken.extend(take_whole_events(&mut partial, chunk));
             }

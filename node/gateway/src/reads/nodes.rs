@@ -84,7 +84,9 @@ impl Nodes {
         let started = Instant::now();
         let patience = if target.has_parameter("wait") { WAITING_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
         loop {
-            let (mut last, mut lacks_leader, mut causes) = (None, false, Vec::new());
+            let mut last = None;
+            let mut lacks_leader = false;
+            let mut causes = Vec::new();
             let order = self.nodes.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
             for (index, node) in order.take(self.nodes.len()) {
                 let attempt = timeout(patience, self.ask((index, node), target, memory)).await;
@@ -206,7 +208,8 @@ impl Answer {
 }
 
 pub(super) fn unavailable(detail: impl Into<String>) -> Problem {
-    let (title, hint) = ("No node answered the read", "retry after the time in Retry-After");
+    let title = "No node answered the read";
+    let hint = "retry after the time in Retry-After";
     Problem::new(("unavailable", StatusCode::SERVICE_UNAVAILABLE, title, hint), detail).with_retry_after(1000)
 }
 

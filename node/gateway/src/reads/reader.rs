@@ -82,7 +82,8 @@ impl Reader {
 
     /// Directs the read to another shard if that has the transaction, so that `wait` is not spent on the wrong ledger.
     pub(super) async fn locate_transaction(&mut self) -> Result<(), Problem> {
-        let (target, own) = (self.target.clone(), Arc::clone(&self.nodes));
+        let target = self.target.clone();
+        let own = Arc::clone(&self.nodes);
         self.target.remove_parameter("wait");
         let is_elsewhere = self.fetch().await?.status == StatusCode::NOT_FOUND
             && matches!(self.search_shards().await, Ok(Some(answer)) if answer.status == StatusCode::OK);

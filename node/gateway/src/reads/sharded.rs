@@ -36,9 +36,11 @@ struct ValueView {
 }
 
 pub(super) async fn value(shards: &Shards, mut params: Params, memory: MemoryReservation) -> Result<Response, Problem> {
-    let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
+    let at = params.take_parsed("at")?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
-    let (namespace, key) = (shards.namespace(), params.segment(3, "key")?);
+    let namespace = shards.namespace();
+    let key = params.segment(3, "key")?;
     let (entry, ledger, height) = shards.get(key, at, consistency).await.map_err(problem)?;
     let holder = match at {
         Some(_) => None,
@@ -69,7 +71,9 @@ pub(super) async fn scan(shards: &Shards, mut params: Params, reader: Reader) ->
     let turn = timeout(shards.ledgers().first().timeout, reader.gateway.upstreams.scans.acquire()).await;
     let _turn = turn.map_err(|_| reply::unavailable("too many scans of sharded namespaces are waiting"))?;
     let listing = shards.scan(&range, after.as_deref(), limit, consistency).await.map_err(problem)?;
-    let (mut entries, mut next, mut bytes) = (Vec::new(), listing.next, 0_usize);
+    let mut entries = Vec::new();
+    let mut next = listing.next;
+    let mut bytes = 0_usize;
     for (_, entry) in listing.items {
         entries.push(EntryView::new(shards.namespace().as_str(), &entry));
         bytes = bytes.saturating_add(entry.value.len());

@@ -64,7 +64,8 @@ async fn prove(ledgers: &Ledgers, answer: &mut Map<String, Value>) -> Result<(),
 
 /// The shard of this name. Its genesis came from a node, so the first ledger must prove its link to it.
 async fn linked_shard(ledgers: &Ledgers, name: &str) -> Result<Ledger, Unproven> {
-    let (first, find) = (ledgers.first(), || ledgers.known().into_iter().find(|it| it.name == name));
+    let first = ledgers.first();
+    let find = || ledgers.known().into_iter().find(|it| it.name == name);
     if find().is_none() {
         ledgers.add_linked(first).await?;
     }

@@ -31,7 +31,10 @@ impl WriteRequest {
         let request = self.open_private().await?;
         let format = body_format(&self.parts.headers)?;
         let (value, readers) = PrivatePutRequest::decode(format, body, readers.as_deref())?;
-        let (values, vault, identity, key) = (&request.values, &request.vault, &request.identity, &request.path.key);
+        let values = &request.values;
+        let vault = &request.vault;
+        let identity = &request.identity;
+        let key = &request.path.key;
         // A new plan follows a verified failure. That attempt's files may be for a replaced recipient, or of a key that
         // another organisation has taken, so that this one could never erase them.
         let last_hash = Mutex::new(None::<String>);
@@ -79,7 +82,8 @@ impl WriteRequest {
 
     pub(super) async fn erase_private(self) -> Result<Response, Problem> {
         let request = self.open_private().await?;
-        let (values, path) = (&request.values, &request.path);
+        let values = &request.values;
+        let path = &request.path;
         let plan = || {
             request.call(async {
                 let mut operations = values.prepare_erase(&path.key).await?;

@@ -246,7 +246,8 @@ mod tests {
             ][..]),
         ) {
             let decode = |shape: &str| PrivatePutRequest::decode(BodyFormat::Json, shape.replace('@', &secret).into(), None);
-            let (value, problem) = (decode(r#"{"value": "@"}"#).unwrap().0, decode(shape).unwrap_err());
+            let value = decode(r#"{"value": "@"}"#).unwrap().0;
+            let problem = decode(shape).unwrap_err();
             prop_assert_eq!((value.as_slice(), problem.status()), (secret.as_bytes(), 400));
             prop_assert!(!json!(problem).to_string().contains(&secret));
         }

@@ -31,7 +31,8 @@ pub(crate) fn field(dialect: Dialect, value: &[u8]) -> Option<Result<Vec<u8>, &'
 /// Appends the normal form of valid JSON to `out`.
 fn normalise(mut rest: &str, out: &mut Vec<u8>) -> Result<(), &'static str> {
     // For each open array or object, the places of its field names in `out`.
-    let (mut open, mut last_string) = (Vec::<Vec<Range<usize>>>::new(), 0..0);
+    let mut open = Vec::<Vec<Range<usize>>>::new();
+    let mut last_string = 0..0;
     while let Some((token, after)) = token_length(rest).and_then(|length| rest.split_at_checked(length)) {
         let start = out.len();
         if token.contains('\\') {
@@ -60,7 +61,9 @@ fn normalise(mut rest: &str, out: &mut Vec<u8>) -> Result<(), &'static str> {
 
 /// Keeps only the last field of each name in the object with which `out` ends.
 fn drop_repeated_fields(out: &mut Vec<u8>, names: &[Range<usize>]) {
-    let (mut seen, mut kept, mut end) = (BTreeSet::new(), Vec::with_capacity(names.len()), out.len());
+    let mut seen = BTreeSet::new();
+    let mut kept = Vec::with_capacity(names.len());
+    let mut end = out.len();
     for name in names.iter().rev() {
         kept.extend(out.get(name.start..end).filter(|_| seen.insert(out.get(name.clone()))));
         end = name.start;
@@ -74,7 +77,8 @@ fn drop_repeated_fields(out: &mut Vec<u8>, names: &[Range<usize>]) {
 
 /// The length of the string or unsigned number with which a part of valid JSON starts, or else 1.
 fn token_length(json: &str) -> Option<usize> {
-    let (mut bytes, mut is_escaped) = (json.bytes(), false);
+    let mut bytes = json.bytes();
+    let mut is_escaped = false;
     match bytes.next()? {
         b'"' => {
             let is_end = |byte| {

@@ -19,7 +19,8 @@ type FirstAssets<'a> = BTreeMap<[&'a [u8]; 2], u64>;
 impl Session {
     /// Gives the tables the rows that they would have if version 2 had written all blocks.
     pub(super) fn fill_version_2(&self) -> Result<()> {
-        let (connection, prefix) = (&self.connection, &self.sql.prefix);
+        let connection = &self.connection;
+        let prefix = &self.sql.prefix;
         // This comes first, because it locks out a mirror of an earlier release.
         connection.execute(&format!("UPDATE {prefix}quipu_mirror SET schema_version = {SCHEMA_VERSION}"))?;
         for table in version_2_tables() {
@@ -36,9 +37,12 @@ impl Session {
             Some(([fields.next()?, fields.next()?], number(fields.next()?)?))
         }));
         let writes = chain_table(Table::Writes);
-        let (columns, key, input) = (names(&writes.columns), names(&writes.key), self.sql.input(&writes.key));
+        let columns = names(&writes.columns);
+        let key = names(&writes.key);
+        let input = self.sql.input(&writes.key);
         let page = |filter| format!("SELECT {columns} FROM {prefix}writes {filter} ORDER BY {key} LIMIT {PAGE_ROWS}");
-        let (mut rows, next) = (connection.select(&page(String::new()))?, page(format!("WHERE ({key}) > ({input})")));
+        let mut rows = connection.select(&page(String::new()))?;
+        let next = page(format!("WHERE ({key}) > ({input})"));
         while let Some(last) = rows.last() {
             rows.iter().try_for_each(|write| self.fill_in(write, &assets))?;
             let after = Row::of(&Vec::from_iter(writes.key.iter().map(|column| field(last, column.name))));

@@ -27,7 +27,8 @@ pub(super) fn awaiting_restore() -> MirrorError {
 
 impl Database {
     fn connect(&self) -> Result<Session> {
-        let (warn, has_had_tables) = (self.warn.clone().unwrap_or(Arc::new(drop)), self.known.is_some());
+        let warn = self.warn.clone().unwrap_or(Arc::new(drop));
+        let has_had_tables = self.known.is_some();
         let connection: Box<dyn Connection> = match &self.target.0 {
             Location::Sqlite(path) => Box::new(sqlite::open(path, has_had_tables)?),
             Location::Postgres(server) => Box::new(postgres::Postgres::connect(server, has_had_tables, warn)?),

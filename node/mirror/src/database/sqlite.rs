@@ -80,7 +80,8 @@ impl Connection for Sqlite {
 
     fn query(&self, statement: &str, columns: &[Column], rows: &[&Row]) -> Result<Vec<Row>> {
         let mut statement = self.inner.prepare_cached(statement).map_err(classify)?;
-        let (width, mut results) = (statement.column_count(), Vec::new());
+        let width = statement.column_count();
+        let mut results = Vec::new();
         for row in rows {
             bind(&mut statement, columns, row)?;
             for result in statement.raw_query().mapped(|result| read_row(result, width)) {

@@ -52,9 +52,14 @@ enum Turn {
 
 /// Copies one ledger up to its newest block, or for ever.
 pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) -> Result<(), FollowError> {
-    let (options, is_first) = (&mirror.options, network == ledgers.first().network());
-    let (mut follower, mut nodes, mut pause) = (None, Nodes::default(), RETRY_PAUSE);
-    let (mut progress_at, mut warned_at, mut is_retry) = (Instant::now(), None::<Instant>, false);
+    let options = &mirror.options;
+    let is_first = network == ledgers.first().network();
+    let mut follower = None;
+    let mut nodes = Nodes::default();
+    let mut pause = RETRY_PAUSE;
+    let mut progress_at = Instant::now();
+    let mut warned_at = None::<Instant>;
+    let mut is_retry = false;
     let result = loop {
         let before = mirror.status(network).block;
         let round = async {
@@ -171,7 +176,8 @@ impl<'m> Follower<'m> {
 
     /// Tries one node after another. A node cannot complete the round while half of the voters report more blocks.
     async fn copy_from_any(&mut self, heads: &[Head<'_>], nodes: &Nodes) -> Result<Turn, FollowError> {
-        let (mut failure, mut silent) = (None, nodes.len());
+        let mut failure = None;
+        let mut silent = nodes.len();
         for head in heads {
             let copied = self.copy_from_node(head).await;
             let copied = self.flush_after(copied).await;
@@ -204,7 +210,9 @@ impl<'m> Follower<'m> {
 
     /// Copies what the node has reported. If the node is current, also waits until that is certified.
     async fn copy_from_node(&mut self, head: &Head<'_>) -> Result<Turn, FollowError> {
-        let (node, verified, follows) = (head.node, self.writer.verified().tip().id(), self.mirror.options.follow);
+        let node = head.node;
+        let verified = self.writer.verified().tip().id();
+        let follows = self.mirror.options.follow;
         self.writer.set_source(node.name());
         // If there is a further block, its link shows whether the chains are the same.
         if head.height == verified.height
@@ -217,7 +225,8 @@ impl<'m> Follower<'m> {
         let mut turn = self.fetch(node, goal).await?;
         let started = Instant::now();
         while head.is_current && turn == Turn::Complete {
-            let (verified, remaining) = (self.writer.verified().height(), ROUND_TIME.saturating_sub(started.elapsed()));
+            let verified = self.writer.verified().height();
+            let remaining = ROUND_TIME.saturating_sub(started.elapsed());
             if verified >= goal && (!follows || remaining.is_zero()) {
                 break;
             } else if remaining.is_zero() {
@@ -262,7 +271,8 @@ impl<'m> Follower<'m> {
     /// Copies up to the archive's end or its first gap. The last blocks may stay pending until a node continues them.
     async fn copy_from_archive(&mut self, archive: &Archive) -> Result<(), FollowError> {
         self.writer.set_source(&format!("the archive {archive}"));
-        let (archive, from) = (archive.clone(), self.writer.next());
+        let archive = archive.clone();
+        let from = self.writer.next();
         let (sender, mut blocks) = tokio::sync::mpsc::channel(PIPELINE_BLOCKS);
         let reading = tokio::task::spawn_blocking(move || {
             let mut reader = ArchiveReader::new(&archive, from)?;

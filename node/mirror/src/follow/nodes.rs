@@ -135,7 +135,10 @@ impl Nodes {
     /// false height cannot hold the mirror back. Returns the best node first. Fails if none answers.
     pub(super) async fn survey(&self, waits_for_all: bool) -> Result<Vec<Head<'_>>, ReadError> {
         let mut asked = FuturesUnordered::from_iter(self.nodes.iter().map(Node::head));
-        let (mut heads, mut tried, mut failure, mut limit) = (Vec::new(), Vec::new(), None, Duration::MAX);
+        let mut heads = Vec::new();
+        let mut tried = Vec::new();
+        let mut failure = None;
+        let mut limit = Duration::MAX;
         let half = self.nodes.iter().filter(|node| node.is_voter).count() / 2;
         let has_majority =
             |heads: &[Head<'_>]| heads.iter().filter(|head| head.is_current && head.node.is_voter).count() > half;
@@ -216,7 +219,8 @@ impl Node {
 
     /// Waits a limited time for the next block. The requests have no limit, because they also wait for the database.
     pub(super) async fn next_block(&self, blocks: &mut BlockReader) -> Result<Option<RecordedBlock>, FollowError> {
-        let (limit, started) = (*self.block_timeout.lock(), Instant::now());
+        let limit = *self.block_timeout.lock();
+        let started = Instant::now();
         let result = timeout(limit, blocks.next()).await;
         *self.block_timeout.lock() = started.elapsed().saturating_mul(2).clamp(REQUEST_TIMEOUT, MAX_BLOCK_TIMEOUT);
         let tried = || vec![format!("{}: no block within {limit:.0?}", self.name())];

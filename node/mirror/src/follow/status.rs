@@ -107,7 +107,8 @@ impl LedgerStatus {
 
     pub(super) fn on_position(&mut self, block: Option<BlockId>) {
         self.block = block;
-        let (height, source) = (self.height(), self.source_height.unwrap_or_default());
+        let height = self.height();
+        let source = self.source_height.unwrap_or_default();
         let earlier = self.awaited.filter(|(awaited, _)| height < *awaited && *awaited <= source);
         self.awaited = earlier.or((height < source).then_some((source, self.reported_at)));
     }
@@ -122,9 +123,11 @@ mod tests {
 
     #[test]
     fn the_lag_grows_only_while_blocks_or_reports_are_missing() {
-        let (mut status, start) = (LedgerStatus::new(NetworkId(Hash::ZERO)), Instant::now());
+        let mut status = LedgerStatus::new(NetworkId(Hash::ZERO));
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let (term, hash) = (Term::ZERO, Hash::ZERO);
+        let term = Term::ZERO;
+        let hash = Hash::ZERO;
         let block = |height| Some(BlockId { height, term, hash });
         status.on_report(Height(5), at(0));
         status.on_report(Height(9), at(6));

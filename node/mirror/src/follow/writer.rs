@@ -168,7 +168,8 @@ impl<'m> Writer<'m> {
 
     /// Passes a stored position and its rings on to the mirror.
     async fn publish(&self, position: Position) -> Result<(), MirrorError> {
-        let (network, context) = (position.network(), position.context());
+        let network = position.network();
+        let context = position.context();
         position.name().clone_into(&mut self.mirror.status(network).name);
         self.mirror.status(network).on_position(context.map(|context| context.tip().id()));
         if context.is_some_and(|context| context.governance().is_shard()) {
@@ -180,14 +181,16 @@ impl<'m> Writer<'m> {
 }
 
 async fn read_position(mirror: &Mirror, ledger: &Ledger, shards: Vec<NetworkId>) -> Result<Position, MirrorError> {
-    let (name, network) = (ledger.genesis.name().to_owned(), ledger.network());
+    let name = ledger.genesis.name().to_owned();
+    let network = ledger.network();
     mirror.in_database(move |database| database.position(&name, network, &shards)).await
 }
 
 /// The other shards of the ledger's namespaces according to one of its nodes, if any answers. The list is unverified,
 /// so it never causes a shard to be copied.
 async fn reported_shards(ledger: &Ledger) -> Vec<NetworkId> {
-    let (system, mut options) = (system_namespace(), ReadOptions::default());
+    let system = system_namespace();
+    let mut options = ReadOptions::default();
     (options.limit, options.consistency) = (MAX_RINGS, Consistency::Local);
     let listing = ledger.client.scan(&system, RING_PREFIX.as_bytes(), &options, RINGS_TIMEOUT).await;
     let entries = listing.into_iter().flat_map(|listing| listing.items);
@@ -197,7 +200,8 @@ async fn reported_shards(ledger: &Ledger) -> Vec<NetworkId> {
 
 /// The batch that continues from `position`, and the context at its end. Block 0 comes from the trusted genesis.
 fn first_batch(ledger: &Ledger, position: Position) -> (Batch, ChainContext) {
-    let (stored, mut batch) = (position.context().cloned(), Batch::new(position));
+    let stored = position.context().cloned();
+    let mut batch = Batch::new(position);
     let context = stored.unwrap_or_else(|| {
         let genesis = RecordedBlock::new(ledger.genesis.block(), Vec::new()).expect("block 0 has no transactions");
         let context = ChainContext::after(None, &genesis).expect("a validated genesis gives a valid block 0");

@@ -51,7 +51,8 @@ pub(super) struct Parameters<'a> {
 impl<'a> Parameters<'a> {
     /// `url` is what follows `postgres://`.
     pub(super) fn new(url: &'a str, environment: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, MirrorError> {
-        let (mut url, mut variables) = (url_parameters(url)?, BTreeMap::new());
+        let mut url = url_parameters(url)?;
+        let mut variables = BTreeMap::new();
         url.retain(|_, value| !value.is_empty());
         let read = |variable| environment(variable).filter(|value| !value.is_empty());
         for (variable, satisfied) in UNSUPPORTED {
@@ -98,7 +99,9 @@ fn url_parameters(url: &str) -> Result<BTreeMap<&str, String>, MirrorError> {
     let (rest, database) = rest.split_once('/').unwrap_or((rest, ""));
     let (user, address) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (hosts, ports): (Vec<_>, Vec<_>) = address.split(',').map(host_and_port).collect::<Result<_, _>>()?;
-    let (hosts, ports, names) = (hosts.join(","), ports.join(","), PARAMETERS.map(|(name, _)| name));
+    let hosts = hosts.join(",");
+    let ports = ports.join(",");
+    let names = PARAMETERS.map(|(name, _)| name);
     let parts = [("user", user), ("host", &hosts), ("port", &ports), ("dbname", database)];
     let query = query.split_terminator('&').map(|pair| pair.split_once('=').unwrap_or_default());
     let unknown = format!("the URL's parameters must be NAME=VALUE, with these names: {}", names.join(", "));

@@ -97,7 +97,8 @@ fn after_any_resume_true_outcomes_pass_and_a_false_one_is_never_released() {
             verifier.certify(&chain.certificate(chain.height())).unwrap();
             assert_eq!(released(&mut verifier), chain.height());
             for height in (start..blocks.len()).filter(|height| !blocks[*height].outcomes().is_empty()) {
-                let (mut forged, mut verifier) = (blocks.clone(), after(&blocks[..start]));
+                let mut forged = blocks.clone();
+                let mut verifier = after(&blocks[..start]);
                 let outcomes = vec![Outcome::Failed(Reason::Expired)];
                 forged[height] = RecordedBlock::new(chain.blocks[height].clone(), outcomes).unwrap();
                 assert_invalid(&feed(&mut verifier, &forged[start..]));

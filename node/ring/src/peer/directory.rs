@@ -57,7 +57,8 @@ impl PeerDirectory {
             Err(ArchiveError::NoArchive(_)) => None,
             Ok(archive) if archive.network() == network => Some(archive.segment_length()),
             Ok(archive) => {
-                let (dir, other) = (path.display(), archive.network());
+                let dir = path.display();
+                let other = archive.network();
                 return Err(PeerError::Settings(format!("{dir} belongs to network {other}; use another --dir")));
             }
             // The manifest says nothing that the ring does not, so it is written again.
@@ -125,7 +126,8 @@ impl PeerDirectory {
     }
 
     fn read(&self, name: &str, limit: usize) -> io::Result<Vec<u8>> {
-        let (mut bytes, limit) = (Vec::new(), u64::try_from(limit).unwrap_or(u64::MAX));
+        let mut bytes = Vec::new();
+        let limit = u64::try_from(limit).unwrap_or(u64::MAX);
         File::open(self.path.join(name))?.take(limit).read_to_end(&mut bytes)?;
         Ok(bytes)
     }

@@ -73,7 +73,9 @@ pub(super) fn check_position_is_free(ring: &Ring, own: &PeerContact) -> Result<(
 
 /// Polls the state machine for ever.
 pub(super) async fn drive(shared: Arc<Shared>) {
-    let (overlay, mut neighbours, mut save_at) = (&shared.overlay, Vec::new(), None);
+    let overlay = &shared.overlay;
+    let mut neighbours = Vec::new();
+    let mut save_at = None;
     loop {
         let (queries, current) = {
             let mut chord = overlay.chord.lock();

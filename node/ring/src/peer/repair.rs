@@ -83,7 +83,8 @@ pub(super) fn run(shared: &Shared) -> Result<(), PeerError> {
     loop {
         thread::sleep(shared.interval.saturating_mul(SETTLE_INTERVALS));
         shared.repairs.requests.lock().wants_pass = false;
-        let (started, before) = (Instant::now(), shared.store.firsts().len());
+        let started = Instant::now();
+        let before = shared.store.firsts().len();
         let shortfall = pass(shared);
         let was_short = shared.under_replicated.swap(shortfall.segments, Ordering::Relaxed);
         let reason = shortfall.reason.unwrap_or_else(|| "no further peer has answered".to_owned());
@@ -101,7 +102,8 @@ pub(super) fn run(shared: &Shared) -> Result<(), PeerError> {
         }
         let intervals = if shortfall.segments > 0 { SHORT_PAUSE_INTERVALS } else { PAUSE_INTERVALS };
         let pause = started.elapsed().saturating_mul(PAUSE_FACTOR).min(MAX_PAUSE);
-        let (ended, pause) = (Instant::now(), pause.max(shared.interval.saturating_mul(intervals)));
+        let ended = Instant::now();
+        let pause = pause.max(shared.interval.saturating_mul(intervals));
         while let Some(first) = shared.repairs.next_check(ended, pause) {
             check_in_full(shared, first);
         }
@@ -109,7 +111,8 @@ pub(super) fn run(shared: &Shared) -> Result<(), PeerError> {
 }
 
 fn pass(shared: &Shared) -> Shortfall {
-    let (mut firsts, mut shortfall) = (shared.store.firsts(), Shortfall::default());
+    let mut firsts = shared.store.firsts();
+    let mut shortfall = Shortfall::default();
     // The holders of a segment then rarely repair it at the same time, and restarts do not starve the last segments.
     let offset = usize::try_from(random()).unwrap_or(0).checked_rem(firsts.len());
     firsts.rotate_left(offset.unwrap_or(0));

@@ -84,7 +84,8 @@ pub(super) fn start(
 }
 
 async fn accept_connections(shared: Arc<Shared>, endpoint: quinn::Endpoint) {
-    let (handshakes, connections) = (Arc::new(Semaphore::new(MAX_HANDSHAKES)), Arc::default());
+    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    let connections = Arc::default();
     while let Some(incoming) = endpoint.accept().await {
         let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else {
             incoming.refuse();
@@ -110,7 +111,8 @@ async fn serve_connection(
     };
     drop(permit);
     let Some(key) = proven_key(&connection).filter(|key| is_authorised(&shared, key)) else {
-        let (key, from) = (proven_key(&connection).map(|key| key.to_string()), connection.remote_address());
+        let key = proven_key(&connection).map(|key| key.to_string());
+        let from = connection.remote_address();
         if shared.stranger_warnings.is_due() {
             tracing::warn!(key, %from, "refused a connection from a key that is not in the membership");
         }
@@ -198,7 +200,9 @@ fn describe(shared: &Shared) -> Description {
 fn answer_chord(shared: &Shared, key: PublicKey, from: Option<Sender>, request: quipu_chord::Request) -> Response {
     if let Some(from) = from.as_ref().filter(|from| from.segment_blocks != shared.length.get()) {
         if shared.length_warnings.is_due() {
-            let (peer, theirs, ours) = (Reason(&from.address), from.segment_blocks, shared.length);
+            let peer = Reason(&from.address);
+            let theirs = from.segment_blocks;
+            let ours = shared.length;
             tracing::warn!(%peer, theirs, %ours, "refused a peer of a ring with another segment length; if that is \
                 the right ring, restart this peer with --join");
         }
@@ -227,7 +231,8 @@ async fn send_range(
     respond(send, &Response::Data).await?;
     let end = start.saturating_add(MAX_READ_BYTES.min(length.into())).min(held.bytes);
     while start < end {
-        let (file, left) = (Arc::clone(&file), usize::try_from(end.saturating_sub(start)));
+        let file = Arc::clone(&file);
+        let left = usize::try_from(end.saturating_sub(start));
         let mut chunk = vec![0; left.map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES))];
         let read = spawn_blocking(move || file.read_exact_at(&mut chunk, start).map(|()| chunk)).await;
         let is_truncated = matches!(&read, Ok(Err(error)) if error.kind() == ErrorKind::UnexpectedEof);

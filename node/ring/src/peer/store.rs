@@ -107,7 +107,8 @@ impl Store {
         length: SegmentLength,
         max_bytes: u64,
     ) -> Result<Self, PeerError> {
-        let (dir, incoming_dir) = (directory.segments(), directory.incoming());
+        let dir = directory.segments();
+        let incoming_dir = directory.incoming();
         let store = Self {
             archive: Archive::without_manifest(directory_backend(&dir), network, length),
             dir,
@@ -128,7 +129,8 @@ impl Store {
             });
             let fault = opened.as_ref().err().map_or(Fault::Damaged, Fault::of);
             let held = opened.ok().flatten().as_ref().map(Held::of);
-            let (bytes, checksum) = (file.bytes, Hash::from_bytes([0; 32]));
+            let bytes = file.bytes;
+            let checksum = Hash::from_bytes([0; 32]);
             let copy = StoredCopy {
                 fault: held.is_none().then_some(fault),
                 held: held.unwrap_or(Held { name, bytes, checksum }),
@@ -223,7 +225,8 @@ impl Store {
 
     /// Deletes a copy, unless it has been replaced meanwhile.
     pub(super) fn remove(&self, held: Held) -> io::Result<()> {
-        let (_changing, mut state) = (self.changing.lock(), self.state.lock());
+        let _changing = self.changing.lock();
+        let mut state = self.state.lock();
         if state.copies.get(&held.name.first).is_some_and(|copy| copy.held == held) {
             self.replace(&mut state, held.name.first, None)?;
         }
@@ -301,7 +304,8 @@ impl Upload<'_> {
 
     /// Reads the index of the uploaded file.
     pub(super) fn segment(&self) -> Result<Segment, ArchiveError> {
-        let (network, length) = (self.store.archive.network(), self.store.archive.segment_length());
+        let network = self.store.archive.network();
+        let length = self.store.archive.segment_length();
         let archive = Archive::without_manifest(directory_backend(self.dir.path()), network, length);
         let missing = || ArchiveError::Scratch(io::ErrorKind::NotFound.into());
         Segment::open(&archive, self.name)?.ok_or_else(missing)
@@ -342,7 +346,8 @@ mod tests {
     const NETWORK: NetworkId = NetworkId(Hash::from_bytes([7; 32]));
 
     fn name(first: u64, last: u64) -> SegmentName {
-        let (first, last) = (Height(first), Height(last));
+        let first = Height(first);
+        let last = Height(last);
         SegmentName { first, last }
     }
 

@@ -149,7 +149,8 @@ impl Health {
         let Some(NodeHandles { status, store, .. }) = self.running() else {
             return Vec::new();
         };
-        let (chain_ahead_ms, clock) = (status.chain_ahead_ms(), status.get().clock);
+        let chain_ahead_ms = status.chain_ahead_ms();
+        let clock = status.get().clock;
         let chain = (chain_ahead_ms > CHAIN_AHEAD_WARNING_MS).then(|| {
             let seconds = chain_ahead_ms / 1_000;
             let text =
@@ -172,7 +173,8 @@ impl Health {
             status.archive.get().and_then(|archive| archive.writes.error().or_else(|| archive.checks.error()));
         let archive = archive.map(|error| FailedCheck::new("archive", error));
         let tasks = store.tasks().statuses().into_iter().filter_map(|(name, task)| {
-            let (error, failures) = (task.error?, task.consecutive_failures);
+            let error = task.error?;
+            let failures = task.consecutive_failures;
             let text = format!("{name}: {error} (failed attempts in a row: {failures})");
             Some(FailedCheck::new("task", text))
         });
@@ -218,7 +220,8 @@ impl Health {
 /// Checks the node's status for a full disk or a missing leader.
 fn check_status(status: &NodeStatus) -> Result<(), FailedCheck> {
     if status.disk.full {
-        let (free, floor) = (status.disk.free >> 20, status.disk.floor >> 20);
+        let free = status.disk.free >> 20;
+        let floor = status.disk.floor >> 20;
         let resumes = crate::storage::disk_monitor::resume_level(status.disk.floor).div_ceil(1 << 20);
         let was = if free < floor { "" } else { "and had " };
         let text = format!(

@@ -28,7 +28,8 @@ fn preference(headers: &HeaderMap, media_type: &str) -> Option<Preference> {
     let ranges = lines.flat_map(|line| split(line, ',')).enumerate();
     let covering = ranges.filter_map(|(position, range)| {
         let mut parts = split(range, ';');
-        let (name, names) = (parts.next()?, ["*/*", "application/*", media_type]);
+        let name = parts.next()?;
+        let names = ["*/*", "application/*", media_type];
         let specificity = names.iter().position(|known| known.eq_ignore_ascii_case(name))?;
         let weight = parts.find_map(|part| part.strip_prefix(['q', 'Q'])?.strip_prefix('=')?.parse().ok());
         Some(Preference {
@@ -42,7 +43,8 @@ fn preference(headers: &HeaderMap, media_type: &str) -> Option<Preference> {
 
 /// Splits `text` at each `separator` that is outside a quoted string, and trims the parts.
 fn split(text: &str, separator: char) -> impl Iterator<Item = &str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let is_separator = move |character| {
         is_quoted ^= character == '"' && !is_escaped;
         is_escaped = is_quoted && character == '\\' && !is_escaped;

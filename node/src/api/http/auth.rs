@@ -162,7 +162,8 @@ impl AccessControl {
     }
 
     fn find_session(&self, headers: &HeaderMap) -> Option<AccessGrant> {
-        let (presented, now) = (session_cookies(headers), Instant::now());
+        let presented = session_cookies(headers);
+        let now = Instant::now();
         let sessions = self.sessions.lock();
         let mut matching = sessions.iter().filter(|session| presented.contains(&session.cookie));
         let valid = matching.find(|session| session.expires > now && session.grant.is_valid());

@@ -311,7 +311,8 @@ impl CachedBlock {
 
     /// The list item of `transaction`, which is at `position`.
     pub(super) fn item(&self, position: usize, transaction: &SignedTransaction) -> Item {
-        let (body, (status, reason, failed_operation)) = (transaction.body(), self.outcome(position));
+        let body = transaction.body();
+        let (status, reason, failed_operation) = self.outcome(position);
         let instructions = self.instructions(position);
         let listed = instructions.get(..MAX_LISTED_INSTRUCTIONS).unwrap_or(instructions);
         Item {
@@ -352,7 +353,8 @@ impl CachedBlock {
     /// The JSON view of the transaction at `position`, or `None` if that is out of range.
     pub(super) fn transaction(&self, position: usize, certified: bool) -> Option<Transaction> {
         let transaction = self.block.transactions().get(position)?;
-        let (body, height) = (transaction.body(), self.height());
+        let body = transaction.body();
+        let height = self.height();
         let status = TransactionStatus {
             id: transaction.id(),
             version: Version { height, position: position.try_into().ok()? },

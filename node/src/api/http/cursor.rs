@@ -75,7 +75,8 @@ impl DescendingPage {
         let invalid = || Problem::invalid("'before' must be the `next` of the previous page, or HEIGHT.POSITION");
         let parse = |text: Vec<u8>| parse_version(&text).filter(|_| !text.contains(&b'+')).ok_or_else(invalid);
         let before = params.take_bytes("before")?.map(parse).transpose()?;
-        let (limit, mut consistency) = (params.take_limit()?, params.take_consistency()?);
+        let limit = params.take_limit()?;
+        let mut consistency = params.take_consistency()?;
         params.reject_unknown()?;
         if before > Some(start_of(api.executed_height().next())) {
             // The previous page may come from a node that is ahead. Catch up, or the blocks between would be skipped.

@@ -36,7 +36,8 @@ struct InstructionFilter {
 impl EventFilter {
     /// Takes the parameters `member`, `namespace`, `status`, `asset`, `account` and `owner`.
     pub(super) async fn from_params(api: &Api, params: &mut Params) -> Result<Self, Problem> {
-        let (member, filter) = (params.take_bytes("member")?, Self::of_namespace_and_status(params)?);
+        let member = params.take_bytes("member")?;
+        let filter = Self::of_namespace_and_status(params)?;
         Ok(Self {
             member: member.map(|member| resolve_member(api, &member)).transpose()?,
             instruction: InstructionFilter::from_params(api, params, filter.namespace.as_ref()).await?,
@@ -90,7 +91,8 @@ impl InstructionFilter {
         namespace: Option<&Namespace>,
     ) -> Result<Option<Self>, Problem> {
         let asset = params.take_bytes("asset")?;
-        let (account, owner) = (params.take_bytes("account")?, params.take_bytes("owner")?);
+        let account = params.take_bytes("account")?;
+        let owner = params.take_bytes("owner")?;
         if asset.is_none() && account.is_none() && owner.is_none() {
             return Ok(None);
         }

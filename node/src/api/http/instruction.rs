@@ -128,7 +128,10 @@ impl InstructionContent {
     pub(super) fn new(found: &FoundInstruction, membership: Option<&Membership>) -> Self {
         let mut found = found.clone();
         let action = &found.instruction.action;
-        let (mut cap, mut deadline, mut status, mut refunded) = (None, None, None, None);
+        let mut cap = None;
+        let mut deadline = None;
+        let mut status = None;
+        let mut refunded = None;
         let (kind, amount, hold) = match action {
             AssetAction::Define(definition) => {
                 // If the name is taken, the asset's definition is not the one that this instruction asks for.
@@ -171,8 +174,10 @@ impl InstructionContent {
             AssetAction::Define(definition) => Some(definition),
             _ => found.definition.as_ref(),
         };
-        let (named, text) = (NamedAccounts::of(action), |account| account_text(account, membership));
-        let (decimals, units) = (definition.map(|definition| definition.decimals), amount.map(Amount::units));
+        let named = NamedAccounts::of(action);
+        let text = |account| account_text(account, membership);
+        let decimals = definition.map(|definition| definition.decimals);
+        let units = amount.map(Amount::units);
         Self {
             namespace: found.namespace.to_string(),
             owner: owner_text(&found.id.owner, membership),
@@ -235,14 +240,19 @@ mod tests {
 
     /// A payment of 1250 units and its two guards. `name` is the asset, the owner and the id.
     fn guarded_payment(namespace: &str, name: &str) -> [Operation; 3] {
-        let (namespace, name) = (Namespace::new(namespace).unwrap(), Name::new(name).unwrap());
+        let namespace = Namespace::new(namespace).unwrap();
+        let name = Name::new(name).unwrap();
         let owner = Owner::Member(name.clone());
         let account = Account { owner: owner.clone(), label: None };
-        let (issuer, decimals) = (account.clone(), 2.try_into().unwrap());
+        let issuer = account.clone();
+        let decimals = 2.try_into().unwrap();
         let definition = AssetDefinition { issuer, decimals, cap: None };
         let [policy, definition] = asset::guards(&namespace, &name, &definition).unwrap();
-        let (from, to, amount) = (account.clone(), account, Amount::new(1250).unwrap());
-        let (asset, action) = (name.clone(), AssetAction::Transfer(Payment { from, to, amount }));
+        let from = account.clone();
+        let to = account;
+        let amount = Amount::new(1250).unwrap();
+        let asset = name.clone();
+        let action = AssetAction::Transfer(Payment { from, to, amount });
         let put = Instruction { asset, action }.to_put(&namespace, &InstructionId { owner, id: name });
         [put, policy, definition]
     }

@@ -198,7 +198,9 @@ mod tests {
 
     #[test]
     fn outlines_are_the_first_operations_without_values() {
-        let (namespace, key, value) = (Namespace::new("n").unwrap(), b"k".to_vec(), b"v".to_vec());
+        let namespace = Namespace::new("n").unwrap();
+        let key = b"k".to_vec();
+        let value = b"v".to_vec();
         let outline = json!({"kind": "put", "namespace": "n", "key": "k"});
         let operations = vec![Operation::Put { namespace, key, value }; 21];
         assert_eq!(outlines_json(&operations), json!(vec![outline; 20]));

@@ -140,7 +140,8 @@ impl Api {
 
     /// The current lists that have at least one rule.
     pub(super) fn rules_in_force(&self) -> Result<BTreeMap<Namespace, Arc<CompiledRules>>, Problem> {
-        let (records, mut lists) = (self.records(None)?, BTreeMap::new());
+        let records = self.records(None)?;
+        let mut lists = BTreeMap::new();
         if self.service.store.level_at(records.height) >= Level::RULES {
             let governance = self.service.read_store(|| self.service.store.view()?.governance())?;
             for namespace in governance.namespaces_with_rules() {

@@ -144,7 +144,8 @@ impl SubscriberGroups {
             all.notify(height);
         }
         for (position, transaction) in cached.block.transactions().iter().enumerate() {
-            let (body, instructions) = (transaction.body(), cached.instructions(position));
+            let body = transaction.body();
+            let instructions = cached.instructions(position);
             if let Some(groups) = self.by_sender.get_mut(&None) {
                 notify_namespaces(groups, &body.operations, instructions, height);
             }

@@ -52,7 +52,8 @@ impl ClientService {
                 consistency,
             } => {
                 let read = || {
-                    let (view, limit) = (self.store.view()?, clamp_page_size(limit));
+                    let view = self.store.view()?;
+                    let limit = clamp_page_size(limit);
                     let cursor = (after, at.unwrap_or_else(|| view.height()));
                     let page = view.statement_lines(&namespace, (&account, &asset), filter, cursor, limit)?;
                     let page = page.map(|page| StatementLinesPage {

@@ -19,7 +19,8 @@ impl ClientService {
         at: Option<Height>,
         limit: u32,
     ) -> Result<ResponseBody, StoreError> {
-        let (store, limit) = (&self.store, clamp_page_size(limit));
+        let store = &self.store;
+        let limit = clamp_page_size(limit);
         let after = after.map(|key| key.as_slice());
         let view = store.view()?;
         let executed = view.height();

@@ -69,7 +69,9 @@ impl ClientService {
             Err(StoreError::NotHere { .. }) if first < last && self.store.has_archive() => {}
             local => return local,
         }
-        let (mut blocks, mut bytes, started) = (Vec::new(), 0_usize, Instant::now());
+        let mut blocks = Vec::new();
+        let mut bytes = 0_usize;
+        let started = Instant::now();
         for height in (first.get()..=last.get()).rev().map(Height) {
             let block = match self.store.backfill_blocks(height, height, BLOCK_BATCH_BYTES) {
                 Err(error) if blocks.is_empty() => return Err(error),

@@ -13,7 +13,9 @@ const MAX_PAST_VALUES: usize = 4;
 
 impl ClientService {
     pub(super) fn values(&self, keys: &[ByteBuf], before: Option<Version>) -> Result<ResponseBody, StoreError> {
-        let (view, mut values, mut bytes) = (self.store.view()?, Vec::new(), 0_usize);
+        let view = self.store.view()?;
+        let mut values = Vec::new();
+        let mut bytes = 0_usize;
         for key in keys.iter().take(before.map_or(usize::MAX, |_| MAX_PAST_VALUES)) {
             let value = match StateKey::from_bytes(key) {
                 Ok(key) => value_before(&view, &key, before)?,

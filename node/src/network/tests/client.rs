@@ -127,7 +127,8 @@ async fn a_stranger_is_told_so_and_gets_no_stream() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
-    let (one, two) = (node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
+    let one = node(1, Arc::new(Echo));
+    let two = node(2, Arc::new(Echo));
     let client = client(&[&one, &two]);
     connect(&client, &one).await;
     ask_status(&client).await;
@@ -145,7 +146,8 @@ async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_long() {
-    let (one, two) = (patient_node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
+    let one = patient_node(1, Arc::new(Echo));
+    let two = node(2, Arc::new(Echo));
     let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
     connect(&client, &one).await;
     ask_status(&client).await;
@@ -156,7 +158,8 @@ async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_l
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_dies_with_a_call_that_it_acknowledged_is_left() {
     let held = Arc::new(Held::default());
-    let (one, two) = (patient_node(1, Arc::<Held>::clone(&held)), node(2, Arc::new(Echo)));
+    let one = patient_node(1, Arc::<Held>::clone(&held));
+    let two = node(2, Arc::new(Echo));
     // Nothing else than the link itself asks whether the node is still there.
     let settings = ClientSettings {
         request_timeout: Duration::from_secs(60),
@@ -194,7 +197,8 @@ async fn a_node_that_swallows_packets_is_left() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_leaves_a_node_that_never_responds() {
-    let (one, two) = (node(1, Arc::new(Held::default())), node(2, Arc::new(Echo)));
+    let one = node(1, Arc::new(Held::default()));
+    let two = node(2, Arc::new(Echo));
     let client = client(&[&one, &two]);
     connect(&client, &one).await;
     let begun = Instant::now();
@@ -210,7 +214,8 @@ fn a_node_is_not_left_because_this_process_stood_still() {
         builder.worker_threads(1).enable_all().build().unwrap()
     };
     // The nodes go on while the client stands still.
-    let (nodes, clients) = (runtime(), runtime());
+    let nodes = runtime();
+    let clients = runtime();
     let (one, two) =
         nodes.block_on(async { (scripted(1, vec![executed()]), scripted(2, vec![ResponseBody::Pending])) });
     let client = client(&[&one, &two]);
@@ -266,7 +271,8 @@ fn answering(slot: u32, answer: impl Fn(RequestBody) -> ResponseBody + Send + Sy
 
 /// A node that gives the `answers` in order, and then repeats the last one.
 fn scripted(slot: u32, answers: Vec<ResponseBody>) -> Node {
-    let (count, last) = (AtomicUsize::new(0), answers.len() - 1);
+    let count = AtomicUsize::new(0);
+    let last = answers.len() - 1;
     answering(slot, move |_| answers[count.fetch_add(1, Ordering::Relaxed).min(last)].clone())
 }
 
@@ -303,9 +309,11 @@ async fn a_rejection_after_a_possible_acceptance_counts_only_once_the_transactio
             ResponseBody::Rejected(Rejection::UnknownMember),
             ResponseBody::Never { height: Height(9) },
         ];
-        let (liar, mut body) = (scripted(1, answers), transaction().body().clone());
+        let liar = scripted(1, answers);
+        let mut body = transaction().body().clone();
         body.expires_at = TimeMs(expires_at);
-        let (client, signed) = (client(&[&liar]), SignedTransaction::sign(body, &key(MEMBER)).unwrap());
+        let client = client(&[&liar]);
+        let signed = SignedTransaction::sign(body, &key(MEMBER)).unwrap();
         connect(&client, &liar).await;
         let expected = match is_final {
             true => SendError::Rejected(signed.clone(), Rejection::UnknownMember),
@@ -353,11 +361,13 @@ async fn a_client_that_only_submits_follows_the_leader_without_a_failover() {
 
 /// A way to `node` on which each packet takes so long; its address.
 async fn slow_way(node: SocketAddr, delay: Duration) -> String {
-    let (near, far) = (bound().await, bound().await);
+    let near = bound().await;
+    let far = bound().await;
     let address = near.local_addr().unwrap().to_string();
     far.connect(node).await.unwrap();
     tokio::spawn(async move {
-        let (mut there, mut back) = ([0_u8; 65_536], [0_u8; 65_536]);
+        let mut there = [0_u8; 65_536];
+        let mut back = [0_u8; 65_536];
         let mut caller = None;
         loop {
             let (packet, to_node) = tokio::select! {
@@ -367,7 +377,9 @@ async fn slow_way(node: SocketAddr, delay: Duration) -> String {
                 }
                 Ok(length) = far.recv(&mut back) => (back[..length].to_vec(), false),
             };
-            let (near, far, caller) = (Arc::clone(&near), Arc::clone(&far), caller);
+            let near = Arc::clone(&near);
+            let far = Arc::clone(&far);
+            let caller = caller;
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
                 let _gone = match (to_node, caller) {
@@ -403,7 +415,8 @@ async fn a_client_prefers_a_distant_leader_to_a_follower_that_connects_first() {
         while client.submit(&transaction(), LONG).await.unwrap() == executed() {}
     });
     let prefers_leader = || leader.network.clients() > 0 && client.preferred_index() == 1;
-    let (begun, mut times) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut times = 0;
     // What was under way elsewhere is answered meanwhile.
     while times < 10 {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -465,7 +478,8 @@ async fn a_transaction_that_was_never_sent_is_not_unresolved() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fresh_client_does_not_wait_for_a_first_node_that_is_away() {
-    let (one, two) = (node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
+    let one = node(1, Arc::new(Echo));
+    let two = node(2, Arc::new(Echo));
     let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
     one.kill().await;
     ask_status(&client).await;
@@ -504,9 +518,11 @@ async fn small_calls_are_cheap() {
     // QUIPU_MEASURE=20 makes a measurement of it; run it in a process of its own then.
     let times: u32 = std::env::var("QUIPU_MEASURE").map_or(1, |times| times.parse().unwrap());
     for (window, each) in [(1, 1000), (10, 300), (100, 100), (1000, 10), (10_000, 2)] {
-        let (cpu, before) = (cpu_seconds(), SERVED.load(Ordering::Relaxed));
+        let cpu = cpu_seconds();
+        let before = SERVED.load(Ordering::Relaxed);
         let rate = round_trips(&client, window, each * times).await;
-        let (total, served) = (window * each * times, SERVED.load(Ordering::Relaxed) - before);
+        let total = window * each * times;
+        let served = SERVED.load(Ordering::Relaxed) - before;
         let cost = (cpu_seconds() - cpu) / f64::from(total) * 1e6;
         println!("{window} in flight: {rate:.0}/s, {cost:.1} us of CPU a call, {served} served of {total}");
         assert!(served >= u64::from(total), "every call was served");

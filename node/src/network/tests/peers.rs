@@ -21,7 +21,8 @@ fn numbered(number: u64, length: usize) -> TransactionBytes {
 /// Sends `count` numbered frames of each class and checks that each class arrives in order.
 async fn exchange(from: &Node, session: SessionId, to: &mut Node, at: SessionId, count: u64) {
     let peers = from.network.peers();
-    let (slot, own) = (to.slot, from.slot);
+    let slot = to.slot;
+    let own = from.slot;
     let sender = std::thread::spawn(move || {
         for number in 0..count {
             assert!(peers.send(slot, session, StreamClass::Control, encode_frame(&clock(number))));
@@ -55,7 +56,8 @@ async fn frames_arrive_in_order_for_each_class() {
 
 /// Drops a node as kill -9 would, as far as its peer can tell, and starts it again at the same address.
 async fn restart(mut stays: Node, session: SessionId, goes: Node) {
-    let (slot, peer) = (goes.slot.0, stays.address());
+    let slot = goes.slot.0;
+    let peer = stays.address();
     let address = goes.kill().await;
     let begun = Instant::now();
     let mut back = Node::start_at(address, slot, directory_with(peer), Arc::new(Echo));

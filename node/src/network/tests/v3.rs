@@ -28,8 +28,8 @@ async fn frames_of_all_versions_arrive_in_the_order_of_their_stream() {
     let mut sender = Node::start(1);
     let (_directory, directory) = watch::channel(Arc::new(directory_with(sender.address())));
     let (events, mut inbound) = mpsc::unbounded_channel();
-    let (peers, events) =
-        (Peers::new(Level::INITIAL), InboundSender::with_quotas(move |event, _| events.send(event).is_ok()));
+    let peers = Peers::new(Level::INITIAL);
+    let events = InboundSender::with_quotas(move |event, _| events.send(event).is_ok());
     let settings = NetworkSettings::new(loopback(), Slot(2), network_id());
     let receiver = Network::start_with(peers, settings, &key(2), directory, events, Arc::new(Echo)).unwrap();
     sender.know(peer_at(2, receiver.local_addr().to_string()));

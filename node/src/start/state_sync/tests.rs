@@ -92,7 +92,8 @@ fn a_node_whose_peers_are_silent_retries_for_a_limited_time() {
 
 #[test]
 fn a_snapshot_whose_key_index_would_cross_the_floor_is_not_installed() {
-    let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+    let chain = Chain::new();
+    let dir = tempfile::tempdir().unwrap();
     // The chunks fit on the simulated disk, but the index is measured against the real one.
     let job = StateSyncJob { min_free: u64::MAX / 2, ..job(dir.path()) };
     let own = chain.begun(&job.data, Height::ZERO);
@@ -106,11 +107,13 @@ fn a_snapshot_whose_key_index_would_cross_the_floor_is_not_installed() {
 
 #[test]
 fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_free_space() {
-    let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+    let chain = Chain::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = &chain.blocks[0].membership().unwrap().nodes[0];
     let first_status = |store: &Store| initial_status::from_disk(node, store, &EvidenceFiles::open(store.clone()), MIB);
     let job = job(dir.path());
-    let (data, joining) = (job.data.clone(), Arc::clone(&job.status));
+    let data = job.data.clone();
+    let joining = Arc::clone(&job.status);
     let own = chain.begun(&data, Height::ZERO);
     std::fs::write(own.dir().join(INCARNATION_FILE), own.incarnation().to_string()).unwrap();
     let before = first_status(&own);
@@ -131,7 +134,8 @@ fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_fre
 
     let store = Store::open_with(&data, &small_store()).unwrap();
     let after = first_status(&store);
-    let (step, total) = (SyncPhase::History, store.gap().unwrap().last.height.get());
+    let step = SyncPhase::History;
+    let total = store.gap().unwrap().last.height.get();
     assert_eq!(after.arriving, Some(SyncProgress { step, done: 0, total }));
     assert_eq!(Vec::from_iter(after.accused.iter().map(|node| node.slot)), [Slot(2)]);
     assert!(after.disk.free > 0 && after.disk.floor == MIB, "{:?}", after.disk);

@@ -84,7 +84,8 @@ pub(super) fn start() -> io::Result<()> {
 }
 
 fn write_lines() {
-    let (mut reported, mut mid_line) = (0, false);
+    let mut reported = 0;
+    let mut mid_line = false;
     loop {
         let mut queue = QUEUE.lock();
         QUEUED.wait_while(&mut queue, |queue| queue.lines.is_empty());

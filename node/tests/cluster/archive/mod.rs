@@ -42,13 +42,16 @@ fn damage(segment: &Path) {
 /// Replaces the first segment with a well-formed one in which the block at `height` has the previous block's signature.
 fn forge_signature(place: &Path, height: Height) {
     let connect = |place: &Path| Location::Directory(place.to_owned()).connect(|| panic!("not in S3")).unwrap();
-    let (sound, scratch) = (Archive::open(connect(place)).unwrap(), tempfile::tempdir().unwrap());
+    let sound = Archive::open(connect(place)).unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let forged = Archive::open_or_create(connect(scratch.path()), sound.network(), Some(sound.segment_length()));
     let mut writer = ArchiveWriter::open(forged.unwrap(), scratch.path()).unwrap();
-    let (mut reader, mut previous) = (ArchiveReader::new(&sound, Height::ZERO).unwrap(), None);
+    let mut reader = ArchiveReader::new(&sound, Height::ZERO).unwrap();
+    let mut previous = None;
     while writer.stored().is_none() {
         let recorded = reader.next_block().unwrap().unwrap();
-        let (block, own) = (recorded.block(), recorded.block().signature().copied());
+        let block = recorded.block();
+        let own = recorded.block().signature().copied();
         let signature = if recorded.height() == height { previous } else { own };
         let block = Block::from_parts(block.header_bytes().to_vec(), signature, block.body_bytes().to_vec());
         let recorded = RecordedBlock::new(block.unwrap(), recorded.outcomes().to_vec());
@@ -70,7 +73,8 @@ fn receipt_request(written: &TransactionStatus) -> RequestBody {
 /// Checks every kind of read that needs the blocks of [`write_old_key`].
 fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[TransactionStatus; 2]) {
     assert!(network.pruned(node) > second.version.height);
-    let (genesis, policy) = (network.processes.genesis.block(), VerifyPolicy::default());
+    let genesis = network.processes.genesis.block();
+    let policy = VerifyPolicy::default();
     let ResponseBody::Proof { receipt } = network.call(node, &receipt_request(first)) else { panic!("no receipt") };
     let verified = Receipt::decode(&receipt).unwrap().verify(&genesis, &policy).unwrap();
     assert_eq!(verified.version, first.version);
@@ -84,7 +88,8 @@ fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[Tr
     let ResponseBody::Versions { versions, .. } = network.call(node, &history) else { panic!("no history") };
     assert_eq!(versions[0].value.as_ref().unwrap().as_slice(), b"one");
 
-    let (address, height) = (network.http(node), first.version.height);
+    let address = network.http(node);
+    let height = first.version.height;
     let get = |path: String| http::get(address, &path);
     let history = get("/v1/history/default/old?consistency=local".to_owned()).expect(200);
     assert!(history["entries"].as_array().unwrap().len() == 2 || history["next"].is_string());
@@ -123,7 +128,8 @@ fn assert_old_reads_fail(network: &Network, node: usize, first: &TransactionStat
 #[test]
 fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     let root = tempfile::tempdir().unwrap();
-    let (place, away) = (root.path().join("archive"), root.path().join("away"));
+    let place = root.path().join("archive");
+    let away = root.path().join("away");
     let sections = archive_in(&place) + PRUNING;
     let mut network = Network::start(3, &sections);
     let written = write_old_key(&network);
@@ -226,7 +232,8 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
 fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     let Some(server) = S3Server::start() else { return };
     let keys = tempfile::NamedTempFile::new().unwrap();
-    let (id, secret) = (S3Server::KEY_ID, S3Server::SECRET);
+    let id = S3Server::KEY_ID;
+    let secret = S3Server::SECRET;
     fs::write(&keys, format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}\n")).unwrap();
     let sections = format!(
         "{}s3_endpoint = '{}'\ns3_credentials_file = '{}'\n{PRUNING}",
@@ -284,7 +291,8 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
 #[test]
 fn config_check_reads_the_credentials_without_contacting_the_archive() {
     let network = Processes::make(1, |_| {}, |_| {});
-    let (dir, unused) = (network.dir(0), reserve_address());
+    let dir = network.dir(0);
+    let unused = reserve_address();
     let section =
         format!("[archive]\nplace = 's3://old'\ns3_endpoint = 'http://{unused}'\ns3_credentials_file = 's3.key'");
     fs::write(dir.join("node.toml"), format!("listen = '{unused}'\n{section}")).unwrap();

@@ -46,7 +46,8 @@ impl Network {
     /// Stops a node if it runs, and starts it with `sections`.
     pub(super) fn restart(&mut self, node: usize, sections: &str) {
         self.processes.stop(node);
-        let (listen, operations) = (self.http(node), self.nodes[node].1);
+        let listen = self.http(node);
+        let operations = self.nodes[node].1;
         let listeners = format!("listen = '{listen}'\nhttp.listen = '{listen}'\noperations.listen = '{operations}'");
         let path = self.processes.dir(node).join(CONFIG_FILE);
         fs::write(path, format!("{listeners}\n{sections}")).unwrap();
@@ -58,7 +59,8 @@ impl Network {
 
     /// Adds a learner and starts it. Returns its number.
     pub(super) fn join(&mut self, sections: &str) -> usize {
-        let (node, file) = (self.nodes.len(), self.processes.join(|_| {}));
+        let node = self.nodes.len();
+        let file = self.processes.join(|_| {});
         self.runtime.block_on(snapshot::add(&self.processes, &self.client, &file));
         self.nodes.push((file, reserve_address()));
         self.restart(node, sections);
@@ -108,7 +110,8 @@ impl Network {
 
     /// Sets a key. The transaction is signed again only if it has expired without being executed.
     pub(super) fn put(&self, key: &str, value: &str) -> TransactionStatus {
-        let (sender, network) = (&self.processes.client_key, self.processes.genesis.network_id());
+        let sender = &self.processes.client_key;
+        let network = self.processes.genesis.network_id();
         wait_for(&format!("{key} is written"), || {
             let mut body = body(sender, network, key, value);
             body.expires_at = self.processes.now().plus(SHORT_LIFETIME_MS - 1_000);

@@ -21,7 +21,8 @@ mod full_tier {
         let place = root.path().join("archive");
         fs::write(&place, "not a directory").unwrap();
         let sections = format!("{SMALL}{PRUNING}{}", archive_in(&place).replace("segment_blocks = 8\n", ""));
-        let (mut network, disks) = (Network::start(1, &sections), Disks::default());
+        let mut network = Network::start(1, &sections);
+        let disks = Disks::default();
         network.processes.stop(0);
         disks.move_to_volume(&network.processes.dir(0), 256);
         network.restart(0, &sections);
@@ -48,7 +49,8 @@ mod full_tier {
         }
         let root = tempfile::tempdir().unwrap();
         let sections = archive_in(root.path()) + PRUNING;
-        let (mut network, disks) = (Network::start(1, &sections), Disks::default());
+        let mut network = Network::start(1, &sections);
+        let disks = Disks::default();
         network.write_beyond(Height(10));
         network.processes.stop_and_skip_replay_window();
         network.restart(0, &sections);

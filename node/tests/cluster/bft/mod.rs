@@ -50,7 +50,8 @@ async fn four_nodes_keep_their_writes_and_locks_through_kills_and_need_three_to_
     network.launch(1);
     network.converged(&client).await;
     for receipt in receipts {
-        let (id, expires_at) = (receipt.id, None);
+        let id = receipt.id;
+        let expires_at = None;
         let found = client.call_node(slot(1), RequestBody::Lookup { id, expires_at }, WAIT);
         assert_eq!(found.await, Ok(ResponseBody::Executed(receipt)));
     }

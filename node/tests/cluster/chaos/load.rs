@@ -212,7 +212,8 @@ impl Worker {
     }
 
     fn put_register(&mut self) -> Operation {
-        let (key, value) = (self.register(), self.value());
+        let key = self.register();
+        let value = self.value();
         put(&key, &value)
     }
 
@@ -260,7 +261,8 @@ impl Worker {
         let begin = self.shared.now();
         let twice = self.random.chance(TWICE_PERMILLE);
         let picky = self.random.chance(self.shared.habits.picky_permille / 2);
-        let (first, other) = (self.node(), self.node());
+        let first = self.node();
+        let other = self.node();
         let also = async {
             if twice { self.client.call_node(other, submission(&transaction), PATIENCE / 3).await.ok() } else { None }
         };

@@ -323,7 +323,8 @@ impl Lab {
 
     /// Stops the clients and the nodes, so that the stores can be read.
     pub(crate) fn finish(&mut self, looker: &Client) {
-        let (client, slots) = (looker.clone(), self.processes.founders());
+        let client = looker.clone();
+        let slots = self.processes.founders();
         self.aside(async move { converged(&slots, &client).await });
         self.processes.stop_all_alike();
     }

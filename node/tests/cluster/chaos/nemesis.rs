@@ -217,7 +217,8 @@ impl<'a> Nemesis<'a> {
                 self.hold(ENGINE_SETTINGS.election_min_ms, 4 * ENGINE_SETTINGS.election_max_ms);
             }
             Fault::OneWay => {
-                let (node, out) = (self.victim(), self.random.chance(500));
+                let node = self.victim();
+                let out = self.random.chance(500);
                 let switch = &self.lab.switch;
                 for other in (0..nodes + CLIENT_SITES).filter(|other| *other != node) {
                     let (from, to) = if out { (node, other) } else { (other, node) };
@@ -322,7 +323,8 @@ impl<'a> Nemesis<'a> {
 
     fn demand_progress(&mut self, when: &str) {
         let acknowledged = || self.acknowledged.load(Ordering::Relaxed);
-        let (begin, before) = (Instant::now(), acknowledged());
+        let begin = Instant::now();
+        let before = acknowledged();
         self.lab.processes.wait_until(&format!("writes make progress {when}"), || {
             assert!(begin.elapsed() < PROGRESS_WITHIN, "{when}: no progress: {:#?}", self.lab.statuses(&self.looker));
             acknowledged() >= before + PROGRESS

@@ -13,7 +13,8 @@ impl Lab {
         let members = &self.processes.genesis.membership().nodes;
         for node in 0..self.nodes() {
             let sample = |peer: usize| {
-                let (name, value) = (&members[peer].name, u8::from(topology.links(node, peer)));
+                let name = &members[peer].name;
+                let value = u8::from(topology.links(node, peer));
                 format!("quipu_peer_reachable{{peer=\"{name}\"}} {value}")
             };
             let samples: Vec<String> = (0..self.nodes()).filter(|peer| *peer != node).map(sample).collect();
@@ -23,7 +24,8 @@ impl Lab {
 
     /// Waits until one scrape of a node has all these lines.
     fn wait_for_samples(&self, node: usize, samples: &[String]) {
-        let (ground, address) = (self.ground.clone(), self.admin_addresses[node]);
+        let ground = self.ground.clone();
+        let address = self.admin_addresses[node];
         let samples = samples.to_vec();
         // The switch carries no TCP, so a thread of its own moves to the node's site.
         let scraper = std::thread::spawn(move || {

@@ -267,7 +267,8 @@ impl Shared {
                     continue;
                 }
                 count(&counts.delayed);
-                let (out, datagram) = (Arc::clone(&out), buffer[..length].to_vec());
+                let out = Arc::clone(&out);
+                let datagram = buffer[..length].to_vec();
                 tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(delay)).await;
                     let _lost = out.try_send_to(&datagram, way.address);

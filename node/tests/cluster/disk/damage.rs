@@ -48,7 +48,8 @@ pub(crate) fn change_last(dir: &Path, family: Family) {
 }
 
 async fn block(client: &Client, node: usize, height: Height) -> ResponseBody {
-    let (slot, call) = (slot(node), RequestBody::Block { height: Some(height) });
+    let slot = slot(node);
+    let call = RequestBody::Block { height: Some(height) };
     client.call_node(slot, call, Duration::from_secs(5)).await.unwrap()
 }
 

@@ -88,7 +88,8 @@ async fn a_directory_that_was_wiped_and_made_anew_from_its_first_copy_does_not_v
 #[test]
 fn a_fresh_directory_with_the_old_key_is_refused_with_advice() {
     let mut network = Processes::make(1, |_| {}, |_| {});
-    let (dir, old) = (network.dir(0), network.dir(0).with_file_name("old"));
+    let dir = network.dir(0);
+    let old = network.dir(0).with_file_name("old");
     std::fs::rename(&dir, &old).unwrap();
     let listen = quipu_testkit::reserve_address();
     crate::processes::init(&dir, (listen, listen), |_| {});
@@ -153,7 +154,8 @@ async fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
     let all = network.converged(&client).await;
     // Of the two that start again neither has led, so none remembers what the other has acknowledged.
     let mut followers = (0..3).filter(|node| all[*node].leader != Some(all[*node].slot));
-    let (damaged, other) = (followers.next().unwrap(), followers.next().unwrap());
+    let damaged = followers.next().unwrap();
+    let other = followers.next().unwrap();
     (0..3).for_each(|node| network.kill(node));
     let dir = network.dir(damaged);
     change_last(&dir, Family::Headers);

@@ -8,10 +8,12 @@ use super::{Act, Copy, Placed, Recorded};
 /// Describes the first difference in a transaction, result or state. Returns `None` if one chain is a prefix of the
 /// other.
 pub(crate) fn fork(one: &Copy, other: &Copy, history: &[Recorded]) -> Option<String> {
-    let (here, there) = (&one.node, &other.node);
+    let here = &one.node;
+    let there = &other.node;
     let both = one.tip.min(other.tip);
     let upto = |copy: &Copy| copy.placed.partition_point(|placed| placed.version.height <= both);
-    let (ours, theirs) = (&one.placed[..upto(one)], &other.placed[..upto(other)]);
+    let ours = &one.placed[..upto(one)];
+    let theirs = &other.placed[..upto(other)];
     let same = ours.iter().zip(theirs).take_while(|(our, their)| our == their).count();
     if same < ours.len() || same < theirs.len() {
         let at = |placed: Option<&Placed>| {
@@ -20,7 +22,8 @@ pub(crate) fn fork(one: &Copy, other: &Copy, history: &[Recorded]) -> Option<Str
                 |placed| format!("{:?} {:?}: {}", placed.version, placed.outcome, told(placed, history)),
             )
         };
-        let (our, their) = (at(ours.get(same)), at(theirs.get(same)));
+        let our = at(ours.get(same));
+        let their = at(theirs.get(same));
         return Some(format!("the chains part: node {here} has {our}; node {there} has {their}"));
     }
     let differs = |height: &u64| one.executed.get(height) != other.executed.get(height);

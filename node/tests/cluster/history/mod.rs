@@ -93,7 +93,8 @@ pub(crate) fn copy(node: usize, data: &Path) -> Copy {
     let store = Store::open_read_only(data, scratch.path()).unwrap();
     let view = store.view().unwrap();
     let tip = view.height();
-    let (mut placed, mut executed) = (Vec::new(), BTreeMap::new());
+    let mut placed = Vec::new();
+    let mut executed = BTreeMap::new();
     for height in 1..=tip.get() {
         let block = store.block(Height(height)).unwrap().unwrap();
         let results = view.results(Height(height)).unwrap().unwrap();

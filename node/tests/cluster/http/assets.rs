@@ -22,7 +22,8 @@ fn on(asset: &str, id: &str, action: AssetAction) -> Operation {
 }
 
 fn hold(id: &str, from: &str, to: &str, units: u128) -> Vec<Operation> {
-    let (payment, deadline) = (payment(from, to, units), clock::wall().plus(600_000));
+    let payment = payment(from, to, units);
+    let deadline = clock::wall().plus(600_000);
     instruct(id, AssetAction::Hold { payment, deadline })
 }
 
@@ -58,7 +59,8 @@ fn balances_holds_and_statements_are_read_at_one_height() {
     let paid = bank.apply(pay("1", "a", "b", 250));
     let holds = [hold("h1", "a", "b", 300), hold("h2", "b", "a", 5), hold("h3", "mint", "b", 7)];
     let held = bank.apply(holds.concat());
-    let (hold, payment) = (name("h1"), payment("a", "b", 100));
+    let hold = name("h1");
+    let payment = payment("a", "b", 100);
     bank.apply(instruct("2", AssetAction::Post { hold, payment }));
 
     let eur = bank.read(EUR);
@@ -170,7 +172,8 @@ fn any_name_can_be_reached_and_a_filter_reads_a_bounded_part() {
     let open = |number| on("..", &format!("o{number}"), AssetAction::Open(account(&format!("x/{number}"))));
     bank.apply((0..1024).map(open).collect());
     let owner = Owner::Organisation(name("development"));
-    let (asset, mut id) = (name("EUR"), instruction_id("open"));
+    let asset = name("EUR");
+    let mut id = instruction_id("open");
     id.owner = owner.clone();
     let action = AssetAction::Open(Account { owner: owner.clone(), label: None });
     bank.apply(vec![Instruction { asset, action }.to_put(&namespace("cash"), &id)]);

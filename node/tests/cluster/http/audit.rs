@@ -17,7 +17,8 @@ use crate::processes::{Processes, SHORT_LIFETIME_MS, body};
 
 /// The items in `field` of all pages of `path`. `between` runs before each further page.
 fn follow(address: SocketAddr, path: &str, field: &str, mut between: impl FnMut()) -> Value {
-    let (mut items, mut before) = (Vec::new(), String::new());
+    let mut items = Vec::new();
+    let mut before = String::new();
     loop {
         let page = get(address, &format!("{path}{before}")).expect(200);
         items.extend_from_slice(page[field].as_array().unwrap());
@@ -41,7 +42,8 @@ fn listed(bank: &Bank, query: &str) -> Vec<String> {
 fn filters_follow_a_member_through_rotation_and_revocation() {
     let mut bank = Bank::start(|_| {}).open();
     let refused = row(&bank.send(pay("too much", "a", "b", 9999)), "id");
-    let (client, keys) = (bank.governor.key.clone(), [71, 72].map(|seed| SecretKey::from_seed([seed; 32])));
+    let client = bank.governor.key.clone();
+    let keys = [71, 72].map(|seed| SecretKey::from_seed([seed; 32]));
     let mut sent = Vec::new();
     // The second key passes to another name.
     for (name, key) in [("clerk", &keys[0]), ("clerk", &keys[1]), ("heir", &keys[1])] {
@@ -83,7 +85,8 @@ fn pages_are_bounded_and_have_no_gaps_or_repeats_while_blocks_arrive() {
     bank.served.network.wait_until("a block has three transactions", || {
         std::thread::scope(|scope| {
             let signed = [(); 12].map(|()| bank.governor.sign(vec![put("default", "k", "v")]));
-            let (address, kind) = (bank.served.address, [("Content-Type", "application/octet-stream")]);
+            let address = bank.served.address;
+            let kind = [("Content-Type", "application/octet-stream")];
             let threads = signed.map(|signed| {
                 scope.spawn(move || {
                     quipu_testkit::http::request(address, "POST /v1/transactions", &kind, signed.bytes())
@@ -135,7 +138,8 @@ mod full_tier {
     #[test]
     #[ignore = "full tier"]
     fn nodes_without_old_blocks_have_the_whole_history_and_say_which_transactions_they_lack() {
-        let (address, joiner) = (reserve_address(), reserve_address());
+        let address = reserve_address();
+        let joiner = reserve_address();
         let mut network = Processes::make_forgetful(1, |config| {
             config.history.keep_blocks = 5;
             config.http = Some(HttpSettings::local(address.port()));

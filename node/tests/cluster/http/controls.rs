@@ -33,10 +33,14 @@ fn statuses_refunds_issuers_and_references_are_shown() {
     apply("order", AssetAction::Order(payment("a", "b", 7)), "order - - a b 0.07 - mint");
     apply("thaw", AssetAction::Freeze(account("a"), None), "unfreeze a active - - - - mint");
     let nominated = apply("offer", AssetAction::Nominate(Some(account("a"))), "nominate a - - - - - mint");
-    let (from, to, issued, limit) = (account("mint"), account("a"), Amount::new(2000).ok(), Amount::MAX);
+    let from = account("mint");
+    let to = account("a");
+    let issued = Amount::new(2000).ok();
+    let limit = Amount::MAX;
     apply("accept", AssetAction::TakeOver { from, to, issued, limit }, "takeover - - a mint 20.00 - mint");
     apply("close", AssetAction::Close(account("mint")), "close mint closed - - - - a");
-    let (original, payment) = (instruction_id("invoice"), payment("b", "a", 50));
+    let original = instruction_id("invoice");
+    let payment = payment("b", "a", 50);
     apply("refund", AssetAction::Refund { original, payment }, "refund - - b a 0.50 invoice a");
 
     let statuses = |at: &str| rows(&bank.read(&format!("{EUR}/accounts?{at}"))["accounts"], "status");
@@ -51,7 +55,8 @@ fn statuses_refunds_issuers_and_references_are_shown() {
 }
 
 fn check_statement(bank: &Bank) {
-    let (path, fields) = (format!("{EUR}/accounts/client%2Fa/statement"), "kind amount memo original");
+    let path = format!("{EUR}/accounts/client%2Fa/statement");
+    let fields = "kind amount memo original";
     let all = bank.read(&path)["postings"].take();
     let mut expected = [
         "transfer 10.00 - -",
@@ -62,7 +67,8 @@ fn check_statement(bank: &Bank) {
     ];
     assert_eq!(rows(&all, fields), expected);
     let times = rows(&all, "time");
-    let (since, until) = (&times[1], &times[4]);
+    let since = &times[1];
+    let until = &times[4];
     let within = bank.read(&format!("{path}?since={since}&until={until}&reverse=true"));
     let wanted = times.iter().rev().filter(|time| (since..until).contains(time));
     assert_eq!(rows(&within["postings"], "time"), Vec::from_iter(wanted.cloned()));

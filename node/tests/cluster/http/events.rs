@@ -54,7 +54,8 @@ impl Reader {
 fn follow(served: &Served, reader: &mut Reader, count: usize) -> (Vec<String>, Vec<String>) {
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| {
-            let (mut read, mut events) = (Vec::new(), 0);
+            let mut read = Vec::new();
+            let mut events = 0;
             while read.len() < count {
                 let event = reader.told();
                 if event.name == "transaction" {

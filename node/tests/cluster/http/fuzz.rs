@@ -54,9 +54,11 @@ fn every_answer_is_one_that_the_description_has() {
     let bank = Bank::start(|http| http.requests_per_second = 0).open();
     bank.runtime.block_on(bank.governor.add_namespace("land", Policy::Owned));
     bank.apply(Owner::Member(name("client")).claim(&namespace("land.owner"), b"key").into());
-    let (payment, deadline) = (payment("a", "b", 1), clock::wall().plus(600_000));
+    let payment = payment("a", "b", 1);
+    let deadline = clock::wall().plus(600_000);
     bank.apply(instruct("hold", AssetAction::Hold { payment, deadline }));
-    let (known, served) = (bank.send(pay("refused", "a", "b", 9999)), &bank.served);
+    let known = bank.send(pay("refused", "a", "b", 9999));
+    let served = &bank.served;
     served.submit(&served.put("key", "value"));
     served.submit(&served.put("other key", "value"));
     // Requests must not wait for transactions that do not exist.

@@ -17,7 +17,8 @@ use crate::governed::{euro, instruction_id, name, namespace, payment};
 
 /// A transfer of 5 units from `client/a` to `client/b`, without guards.
 fn transfer(space: &str, asset: &str, id: &str) -> Operation {
-    let (asset, action) = (name(asset), AssetAction::Transfer(payment("a", "b", 5)));
+    let asset = name(asset);
+    let action = AssetAction::Transfer(payment("a", "b", 5));
     Instruction { asset, action }.to_put(&namespace(space), &instruction_id(id))
 }
 
@@ -60,7 +61,8 @@ fn a_node_explains_transactions_by_its_state_and_not_by_their_claims() {
     assert_eq!(amounts(&misguarded), ["0.05 5"]);
     assert_eq!(row(&misguarded, "reason detail"), "requirement_failed -");
     let early = bank.send(vec![transfer("cash", "USD", "5")]);
-    let (asset, action) = (name("USD"), AssetAction::Define(whole));
+    let asset = name("USD");
+    let action = AssetAction::Define(whole);
     let defined = bank.apply(vec![Instruction { asset, action }.to_put(&namespace("cash"), &instruction_id("6"))]);
     assert_eq!(rows(&defined["instructions"], "kind account decimals"), ["define client/mint 0"]);
     assert_eq!(amounts(&early), ["- 5"]);
@@ -73,10 +75,12 @@ fn a_node_explains_transactions_by_its_state_and_not_by_their_claims() {
 
     // The same bytes are data in an ordinary namespace, even in one that gets the policy later.
     bank.runtime.block_on(bank.governor.change_membership(|membership| {
-        let (name, writers) = (namespace("later"), vec![Grant::Everyone]);
+        let name = namespace("later");
+        let writers = vec![Grant::Everyone];
         membership.namespaces.push(NamespaceRights { name, writers });
     }));
-    let (put, key) = (transfer("later", "EUR", "7"), transfer("later", "EUR", "7").key().to_vec());
+    let put = transfer("later", "EUR", "7");
+    let key = transfer("later", "EUR", "7").key().to_vec();
     let delete = Operation::Delete { namespace: namespace("later"), key };
     let data = bank.apply(vec![transfer("default", "EUR", "7"), put, delete]);
     bank.runtime.block_on(async {

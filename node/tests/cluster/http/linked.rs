@@ -63,7 +63,8 @@ impl Site {
     }
 
     fn ledger(&self) -> Ledger {
-        let (genesis, governor) = (self.bank.served.network.genesis.clone(), &self.bank.governor);
+        let genesis = self.bank.served.network.genesis.clone();
+        let governor = &self.bank.governor;
         Ledger::new(genesis, governor.client.clone(), governor.key.clone(), WAIT)
     }
 
@@ -101,7 +102,8 @@ fn signed(home: &Site, legs: Vec<Leg>) -> SignedIntent {
 
 #[test]
 fn an_intent_is_in_doubt_with_its_keys_until_it_is_finished() {
-    let (here, there) = (Site::start(), Site::start());
+    let here = Site::start();
+    let there = Site::start();
     let bank = &here.bank;
     assert_eq!(bank.read("/v1/links")["links"], json!([]));
     assert_eq!(bank.read("/v1/intents")["intents"], json!([]));
@@ -218,8 +220,10 @@ fn state_path(key: &str) -> String {
 
 #[test]
 fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
-    let (here, there) = (Site::start(), Site::start());
-    let (bank, default) = (&here.bank, namespace("default"));
+    let here = Site::start();
+    let there = Site::start();
+    let bank = &here.bank;
+    let default = namespace("default");
     for path in ["/v1/shards/default", "/v1/shards/default/keys"] {
         bank.get(path).refused(404, "not_sharded");
     }
@@ -262,7 +266,8 @@ fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
     }));
     let applied = bank.apply(freeze.operations(here.id(), &|_| None));
     let step = &bank.read(&format!("/v1/transactions/{}", text(&applied["id"])))["step"];
-    let (own, other) = (here.id().to_string(), there.id().to_string());
+    let own = here.id().to_string();
+    let other = there.id().to_string();
     assert_eq!(*step, json!({"kind": "freeze", "ledger": other, "namespace": "default"}));
 
     let mut shards = bank.read("/v1/shards/default");

@@ -16,7 +16,8 @@ fn both_listeners_serve_ipv6_and_ipv4_mapped_addresses() {
     if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
         return quipu_testkit::skip("this machine has no IPv6 loopback address");
     }
-    let (v4, v6) = (IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST));
+    let v4 = IpAddr::from(Ipv4Addr::LOCALHOST);
+    let v6 = IpAddr::from(Ipv6Addr::LOCALHOST);
     let mapped = Ipv4Addr::LOCALHOST.to_ipv6_mapped().into();
     for (listen, connect) in [(v6, v6), (mapped, v4)] {
         let port = reserve_address().port();

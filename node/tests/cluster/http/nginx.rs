@@ -26,7 +26,8 @@ impl Nginx {
             quipu_testkit::skip("nginx is not on the PATH; see `cargo xtask setup`");
             return None;
         }
-        let (dir, address) = (tempfile::tempdir().unwrap(), reserve_address());
+        let dir = tempfile::tempdir().unwrap();
+        let address = reserve_address();
         certify(dir.path());
         let site = site
             .replace("127.0.0.1:7400", &node.to_string())

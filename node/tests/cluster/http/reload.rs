@@ -94,12 +94,14 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
             request(connect_tls(address, certificate, "localhost"), line, &[("Authorization", &bearer)]).status
         })
     };
-    let (old_certificate, old_key) = (certificate(&dir), fs::read(dir.join("http.key")).unwrap());
+    let old_certificate = certificate(&dir);
+    let old_key = fs::read(dir.join("http.key")).unwrap();
     // The node follows the files that it uses, so only other files depend on the reload.
     let new = dir.join("new");
     fs::create_dir(&new).unwrap();
     certify(&new);
-    let (new_certificate, new_key) = (certificate(&new), fs::read(new.join("http.key")).unwrap());
+    let new_certificate = certificate(&new);
+    let new_key = fs::read(new.join("http.key")).unwrap();
     edit(&dir, |config| {
         config.operations.tls = Some(Tls { certificate: "new/http.pem".into(), key: "new/http.key".into() });
         config.http.as_mut().unwrap().tls.clone_from(&config.operations.tls);

@@ -124,8 +124,10 @@ fn a_panic_is_logged_and_does_not_block() {
         command.env(IS_CHILD, "1").stdout(Stdio::null()).stderr(stderr);
         Process::adopt(command.spawn().unwrap())
     };
-    let ((_unread, blocked), (mut reader, working)) = (io::pipe().unwrap(), io::pipe().unwrap());
-    let (blocked, working) = (child(blocked), child(working));
+    let (_unread, blocked) = io::pipe().unwrap();
+    let (mut reader, working) = io::pipe().unwrap();
+    let blocked = child(blocked);
+    let working = child(working);
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
     assert!(log.contains("panicked at") && log.contains("on purpose"));

@@ -158,7 +158,8 @@ fn the_log_filter_is_changed_from_this_machine_or_with_a_token_and_by_no_web_pag
         let response = http::request(address, "PUT /log", headers, body.as_bytes());
         response.unwrap().status
     };
-    let (local, remote) = (("Host", "localhost"), ("Host", "ledger.example"));
+    let local = ("Host", "localhost");
+    let remote = ("Host", "ledger.example");
     assert_eq!(send(&[remote], "trace"), 421);
     assert_eq!(send(&[local, ("Origin", "http://ledger.example")], "trace"), 403);
     assert_eq!(send(&[local, ("Authorization", "Bearer guess")], "trace"), 401);

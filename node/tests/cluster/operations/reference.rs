@@ -67,7 +67,8 @@ struct Section<'a> {
 
 /// The section that a field holds, where it holds one: itself, perhaps, or in a list.
 fn held<'a>(field: &syn::Field, path: &str, sections: &'a BTreeMap<String, syn::ItemStruct>) -> Option<Section<'a>> {
-    let (mut kind, mut many) = (&field.ty, false);
+    let mut kind = &field.ty;
+    let mut many = false;
     loop {
         let syn::Type::Path(named) = kind else { return None };
         let last = named.path.segments.last().unwrap();
@@ -157,7 +158,8 @@ fn metrics() -> String {
         .to_owned();
     for metric in CATALOGUE {
         let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-        let (kind, labels) = (metric.kind.name(), labels.join(", "));
+        let kind = metric.kind.name();
+        let labels = labels.join(", ");
         writeln!(page, "| `{}` | {kind} | {labels} | {} |", metric.name, metric.help).unwrap();
     }
     page += "\n## Archive peers\n\nAn [archive peer](archive-peers.md) serves these at the address of `--operations`. \

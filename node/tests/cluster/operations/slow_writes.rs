@@ -113,7 +113,8 @@ fn check_outage(engine: EngineKind) {
     wait_for_line(&network, last, "stepped down", ("reason", "shutdown"));
     network.stop(node);
 
-    let (logged, summaries) = (lines(&network, node, "slow write"), lines(&network, node, "more writes"));
+    let logged = lines(&network, node, "slow write");
+    let summaries = lines(&network, node, "more writes");
     let ids = BTreeSet::from_iter(logged.iter().map(|line| line["id"].as_str()));
     let suppressed: u64 = summaries.iter().map(|line| line["suppressed"].as_u64().unwrap()).sum();
     assert_eq!([ids.len(), logged.len()], [writes.len() - suppressed as usize; 2]);

@@ -15,7 +15,8 @@ use crate::chaos::topology::Topology;
 #[test]
 fn in_a_constrained_election_the_outdated_hub_adopts_the_chain_and_leads() {
     let network = Network::start(EngineKind::Paxos);
-    let (lab, looker) = (&network.lab, &network.looker);
+    let lab = &network.lab;
+    let looker = &network.looker;
     let (_, hub) = network.settle();
     // In the full tier, the first pieces have left the holder's cache and are read from its store.
     let cached_pieces = ENGINE_SETTINGS.cache_bytes / ENGINE_SETTINGS.append_bytes;

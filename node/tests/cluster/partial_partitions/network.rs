@@ -100,9 +100,13 @@ impl Network {
 
     /// A task that ends when `node` has acknowledged one of its transactions.
     fn writer(&self, node: usize, value: &str) -> impl Future<Output = ()> + use<> {
-        let (genesis, key) = (&self.lab.processes.genesis, self.lab.processes.client_key.clone());
-        let (network, slot) = (genesis.network_id(), genesis.membership().nodes[node].slot);
-        let (client, acknowledged, value) = (self.client.clone(), Arc::clone(&self.acknowledged), value.to_owned());
+        let genesis = &self.lab.processes.genesis;
+        let key = self.lab.processes.client_key.clone();
+        let network = genesis.network_id();
+        let slot = genesis.membership().nodes[node].slot;
+        let client = self.client.clone();
+        let acknowledged = Arc::clone(&self.acknowledged);
+        let value = value.to_owned();
         async move {
             loop {
                 let transaction = put(&key, network, "key", &value).bytes().to_vec();

@@ -25,7 +25,8 @@ pub(crate) fn compare(network: &Processes) {
             let mut theirs = other.records(family).unwrap();
             let mut count = 0;
             for record in first.records(family).unwrap() {
-                let (own, theirs) = (record.unwrap(), theirs.next().map(Result::unwrap));
+                let own = record.unwrap();
+                let theirs = theirs.next().map(Result::unwrap);
                 assert_eq!(Some(as_told(family, own, theirs.as_ref())), theirs, "{family:?}");
                 count += 1;
             }

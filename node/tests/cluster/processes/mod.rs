@@ -93,7 +93,8 @@ impl Processes {
 
     /// Makes the directory of one more node, which is yet to be added to the network.
     pub(crate) fn join(&mut self, tune: impl Fn(&mut config::ConfigFile)) -> NodeFile {
-        let (dir, address) = (self.dir(self.count()), reserve_address());
+        let dir = self.dir(self.count());
+        let address = reserve_address();
         let node = init(&dir, (address, address), tune);
         std::fs::copy(self.dir(0).join(config::GENESIS_FILE), dir.join(config::GENESIS_FILE)).unwrap();
         self.nodes.push(Node::default());
@@ -435,7 +436,8 @@ async fn final_statuses(slots: &[Slot], client: &Client) -> Result<Vec<NodeStatu
             other => return Err(format!("slot {slot}: {other:?}")),
         }
     }
-    let (leader, tip) = (all[0].leader, all[0].tip);
+    let leader = all[0].leader;
+    let tip = all[0].tip;
     let agrees = |status: &NodeStatus| (status.leader, status.tip, status.executed.height) == (leader, tip, tip.height);
     if leader.is_none() || !all.iter().all(agrees) {
         return Err(format!("{all:?}"));

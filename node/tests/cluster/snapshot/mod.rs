@@ -45,7 +45,8 @@ impl Load {
     fn begin(network: &Processes) -> Self {
         let ahead_ms = network.now().since(clock::wall());
         let client = network.client();
-        let (key, id) = (network.client_key.clone(), network.genesis.network_id());
+        let key = network.client_key.clone();
+        let id = network.genesis.network_id();
         let stop = Arc::new(AtomicBool::new(false));
         let told = Arc::clone(&stop);
         let task = tokio::spawn(async move {
@@ -153,7 +154,8 @@ fn poll_every_millisecond(network: &Processes, node: usize, condition: impl Fn()
 async fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_with_the_whole_chain() {
     let mut network = Processes::make_forgetful(3, |_| {});
     (0..3).for_each(|node| network.launch(node));
-    let (client, mut slots) = (network.client(), network.founders());
+    let client = network.client();
+    let mut slots = network.founders();
     grow(&network, &client, &slots, by_tier(EAGER_BLOCKS, 3_000)).await;
     // The snapshot omits those blocks, so the new node has to backfill them.
     network.stop_and_skip_replay_window();
@@ -224,7 +226,8 @@ async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot()
     };
     let mut network = Processes::make_forgetful(3, forgetful);
     (0..3).for_each(|node| network.launch(node));
-    let (client, slots) = (network.client(), network.founders());
+    let client = network.client();
+    let slots = network.founders();
     let missed = grow(&network, &client, &slots, 5).await;
     network.stop(2);
     grow(&network, &client, &slots[..2], 20).await;
@@ -234,7 +237,8 @@ async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot()
     network.wait_until("the others have pruned", || (0..2).all(|node| network.deleted_below(node) > missed.plus(5)));
     // A leader may still have the blocks in memory.
     network.stop_all();
-    let (data, volume) = (network.dir(2).join("data"), tempfile::tempdir().unwrap());
+    let data = network.dir(2).join("data");
+    let volume = tempfile::tempdir().unwrap();
     std::fs::rename(&data, volume.path().join("data")).unwrap();
     std::os::unix::fs::symlink(volume.path().join("data"), &data).unwrap();
     (0..3).for_each(|node| network.launch(node));

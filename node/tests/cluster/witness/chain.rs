@@ -57,7 +57,8 @@ impl Chain {
     /// The genesis, an opening block and one more.
     pub(super) fn new() -> Self {
         let genesis = ceremony::read_complete(&fixture().join("genesis.toml")).unwrap().block();
-        let (tip, blocks) = (ChainTip::genesis(&genesis).unwrap(), vec![genesis]);
+        let tip = ChainTip::genesis(&genesis).unwrap();
+        let blocks = vec![genesis];
         Self { tip, blocks }.elect().grow(1)
     }
 
@@ -74,7 +75,9 @@ impl Chain {
     }
 
     fn push(mut self, term: Term, items: Items, certificate: Option<Certificate>) -> Self {
-        let (parent, body, leader) = (self.tip.header(), Body { items, certificate }, self.leader());
+        let parent = self.tip.header();
+        let body = Body { items, certificate };
+        let leader = self.leader();
         let header = self.tip.next(term, parent.time.plus(1), leader.slot, parent.executed, &body);
         let block = rules::seal(header, body, key_of(leader)).unwrap();
         self.tip = self.tip.extend(&block).unwrap();
@@ -84,7 +87,8 @@ impl Chain {
 
     /// The block carries the certificate of block 1, for which a witness must read an old header and membership.
     fn push_record(self, later_terms: u64, record: MembershipRecord) -> Self {
-        let (term, certificate) = (self.tip.id().term.plus(later_terms), self.batch(1..=1).certificate);
+        let term = self.tip.id().term.plus(later_terms);
+        let certificate = self.batch(1..=1).certificate;
         self.push(term, Items::Membership(record.into()), Some(certificate))
     }
 
@@ -107,7 +111,8 @@ impl Chain {
         edit(&mut membership);
         let request = ChangeRequest { nonce: Default::default(), ..change_request(&self.tip, TimeMs::MAX, membership) };
         let approvals = vec![(development::ORGANISATION.into(), key(approver).sign(&request.hash()))];
-        let (record, joint) = (self.tip.begin_change(SignedRequest { request, approvals }), self.height() + 1);
+        let record = self.tip.begin_change(SignedRequest { request, approvals });
+        let joint = self.height() + 1;
         let chain = self.push_record(0, record).elect();
         let record = chain.tip.end_change(&chain.batch(joint..=joint).certificate).unwrap();
         chain.push_record(0, record)

@@ -36,7 +36,8 @@ fn a_kill_or_an_error_at_any_write_step_leaves_one_history() {
     if !can_refuse() {
         return;
     }
-    let (first, second) = (Chain::new().rotate(), Chain::new().grow(3));
+    let first = Chain::new().rotate();
+    let second = Chain::new().grow(3);
     for (fault, exit_code) in [("signal=KILL", None), ("error=EIO", Some(1))] {
         for (step, (call, file, nth)) in STEPS.into_iter().enumerate() {
             println!("{fault} at {call} of {file:?}");
@@ -49,7 +50,8 @@ fn a_kill_or_an_error_at_any_write_step_leaves_one_history() {
             traced.arg(program());
             witness.restart_with(traced);
 
-            let (feeder, batch) = (witness.connect(FEEDERS[0]), first.batch(3..=4));
+            let feeder = witness.connect(FEEDERS[0]);
+            let batch = first.batch(3..=4);
             let feeding = RUNTIME.spawn(async move { feeder.extend(batch).await });
             assert_eq!(witness.process().wait_for_exit().code(), exit_code);
             feeding.abort();
@@ -74,7 +76,8 @@ fn an_interrupted_init_leaves_no_key_and_can_be_repeated() {
         return;
     }
     for nth in 1.. {
-        let (mut witness, mut traced) = (Witness::planned(), strace("/^rename", "signal=KILL", nth));
+        let mut witness = Witness::planned();
+        let mut traced = strace("/^rename", "signal=KILL", nth);
         traced.arg(program());
         let init = |program| witness.command(program).arg("--init").output().unwrap().status.success();
         if init(traced) {

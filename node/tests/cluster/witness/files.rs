@@ -37,7 +37,8 @@ fn is_damaged(dir: &Path) -> bool {
 
 #[test]
 fn a_directory_of_format_1_opens_and_continues() {
-    let (mut witness, chain) = (from_fixture(), stored_chain());
+    let mut witness = from_fixture();
+    let chain = stored_chain();
     witness.restart();
     assert!((0..=6).all(|height| witness.cosigns(&chain, height)));
     assert_eq!(witness.feed(&chain.recover()), Ok(8));
@@ -116,7 +117,8 @@ fn a_key_does_not_start_without_its_own_state() {
         witness.assert_refused(&[], 1, &format!("{name} is damaged: the file is missing"));
         witness.assert_refused(&["--init"], 1, "is not empty");
     }
-    let (old, new) = (from_fixture(), Witness::new());
+    let old = from_fixture();
+    let new = Witness::new();
     new.process().stop();
     fs::copy(old.dir.join(KEY_FILE), new.dir.join(KEY_FILE)).unwrap();
     new.assert_refused(&[], 1, "another witness's key");
@@ -131,7 +133,8 @@ fn damage_while_a_witness_runs_stops_it_before_it_signs() {
     let mut changed = chain.blocks[1].header().clone();
     changed.body_root = Hash::ZERO;
     for is_read_for_a_batch in [false, true] {
-        let (mut witness, header) = (from_fixture(), codec::encode(&changed));
+        let mut witness = from_fixture();
+        let header = codec::encode(&changed);
         witness.restart();
         edit(witness.dir.join("headers"), |bytes| {
             bytes[322..][..header.len()].copy_from_slice(&header);

@@ -39,7 +39,8 @@ fn one_of_two_histories_satisfies_three_of_four_in_every_split() {
     let histories = [Chain::new().grow(4), Chain::new().elect().grow(3)];
     for split in 0..8_usize {
         let honest = [0, 1, 2].map(|index| {
-            let (witness, first) = (Witness::new(), split >> index & 1);
+            let witness = Witness::new();
+            let first = split >> index & 1;
             assert_eq!(witness.extend(histories[first].batch(1..=4)), Ok(4));
             // The other history is offered from the start, from the fork and from the head, and is longer.
             let other = &histories[1 - first];
@@ -57,13 +58,16 @@ fn one_of_two_histories_satisfies_three_of_four_in_every_split() {
 
 #[test]
 fn of_two_racing_feeders_one_wins() {
-    let (witness, mut chain) = (Witness::new(), Chain::new());
+    let witness = Witness::new();
+    let mut chain = Chain::new();
     witness.feed(&chain).unwrap();
     let feeders = FEEDERS.map(|feeder| witness.connect(feeder));
     for round in 0..quipu_testkit::by_tier(10, 200) {
-        let (fork, branches) = (chain.height() + 1, [chain.clone().grow(2), chain.elect().grow(2)]);
+        let fork = chain.height() + 1;
+        let branches = [chain.clone().grow(2), chain.elect().grow(2)];
         let race = async |side: usize| {
-            let (feeder, branch) = (&feeders[side], &branches[side]);
+            let feeder = &feeders[side];
+            let branch = &branches[side];
             let head = feeder.extend(branch.batch(fork..=branch.height())).await.unwrap();
             let outcome = feeder.cosign(Height(fork), branch.hash(fork)).await.unwrap();
             let has_won = matches!(outcome, CosignOutcome::Cosigned { .. });
@@ -83,8 +87,10 @@ fn a_rotation_a_change_of_all_voters_and_a_recovery_are_followed() {
         }
         membership.next_slot = membership.next_slot.plus(3);
     });
-    let (after_change, chain) = (replaced.height() + 1, replaced.grow(1).recover().grow(1));
-    let (at_once, mut stepwise) = (Witness::new(), Witness::new());
+    let after_change = replaced.height() + 1;
+    let chain = replaced.grow(1).recover().grow(1);
+    let at_once = Witness::new();
+    let mut stepwise = Witness::new();
     let by_former_voters = chain.batch_certified_under(0, 1..=after_change);
     assert_invalid(&at_once.extend(by_former_voters), "certificate");
     assert_eq!(at_once.feed(&chain), Ok(chain.height()));
@@ -97,7 +103,9 @@ fn a_rotation_a_change_of_all_voters_and_a_recovery_are_followed() {
 
 #[test]
 fn a_recovery_below_the_head_is_refused_and_reported() {
-    let (mut witness, held, recovered) = (Witness::new(), Chain::new().grow(2), Chain::new().recover().grow(3));
+    let mut witness = Witness::new();
+    let held = Chain::new().grow(2);
+    let recovered = Chain::new().recover().grow(3);
     witness.feed(&held).unwrap();
     witness.restart();
     assert_eq!(witness.cosign(&recovered, 3), CosignOutcome::Conflict { hash: held.hash(3) });
@@ -115,7 +123,8 @@ fn a_recovery_below_the_head_is_refused_and_reported() {
 
 #[test]
 fn gaps_false_signatures_and_unlisted_feeders_change_nothing() {
-    let (witness, chain) = (Witness::new(), Chain::new().rotate().grow(200));
+    let witness = Witness::new();
+    let chain = Chain::new().rotate().grow(200);
     let refuses = |cause, edit: &dyn Fn(&mut HeaderBatch)| {
         let mut batch = chain.batch(1..=7);
         edit(&mut batch);

@@ -36,7 +36,9 @@ fn closed(connections: &[(Connection, quinn::SendStream)], code: CloseCode) -> u
 
 #[test]
 fn stalled_callers_displace_only_each_other() {
-    let (witness, chain, half_a_frame) = (Witness::new(), Chain::new(), [0, 0, 0, 9, 2]);
+    let witness = Witness::new();
+    let chain = Chain::new();
+    let half_a_frame = [0, 0, 0, 9, 2];
     let malformed = open(&witness, STRANGER, 1, 1, &[0, 0, 0, 1, 9]);
     wait_until("a malformed request is refused", || closed(&malformed, CloseCode::Protocol) == 1);
 
@@ -60,7 +62,8 @@ mod full_tier {
     #[test]
     #[ignore = "signs and verifies 300,000 headers"]
     fn memory_does_not_grow_with_the_chain() {
-        let (mut witness, chain) = (Witness::new(), Chain::new().grow(300_000));
+        let mut witness = Witness::new();
+        let chain = Chain::new().grow(300_000);
         let peak_kib = |witness: &Witness| {
             let process = procfs::process::Process::new(witness.process().id().try_into().unwrap());
             process.unwrap().status().unwrap().vmhwm.unwrap()

@@ -18,13 +18,18 @@ use super::process::{NETWORK, RUNTIME, STRANGER, Witness, identity};
 const HASH: Hash = Hash::from_bytes([7; 32]);
 
 static REQUESTS: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
-    let (batch, height, hash) = (Chain::new().rotate().batch(1..=5), Height(5), HASH);
+    let batch = Chain::new().rotate().batch(1..=5);
+    let height = Height(5);
+    let hash = HASH;
     [Request::Head, Request::Extend(batch), Request::Cosign { height, hash }].map(|request| codec::encode(&request))
 });
 
 fn responses() -> [Response; 6] {
-    let (network, height, hash) = (NetworkId(Hash::ZERO), Height(5), HASH);
-    let (time, signature) = (TimeMs(6), Signature::from_bytes([8; 64]));
+    let network = NetworkId(Hash::ZERO);
+    let height = Height(5);
+    let hash = HASH;
+    let time = TimeMs(6);
+    let signature = Signature::from_bytes([8; 64]);
     [
         Response::Head(WitnessHead { network, height, hash }),
         Response::Invalid("\x1b\n".to_owned()),

@@ -150,7 +150,8 @@ fn without_certificates_in_the_genesis_no_node_signs() {
 #[test]
 fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
     let (mut cluster, leader) = Cluster::with_leader(3);
-    let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let one = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let tip = cluster.chain_tip(leader);
     let own = signed(&tip, cluster.key(one));
     assert!(matches!(cluster.shown(one, leader, own.clone()), FrameRoute::On(_)));

@@ -112,7 +112,8 @@ impl Cluster {
 
     /// A status in which the liar claims the state of `node`.
     pub(crate) fn status_like(&self, node: usize) -> Status {
-        let (status, executed) = (self.replica(node).status(), self.executed(node));
+        let status = self.replica(node).status();
+        let executed = self.executed(node);
         Status {
             incarnation: self.membership().node(self.liars_slot()).unwrap().incarnation,
             term: status.term,
@@ -162,7 +163,8 @@ impl Cluster {
 
     /// The liar's vote for `node` to open its current term on its lock.
     pub(crate) fn liars_vote(&self, node: usize) -> Vote {
-        let (term, last) = (self.term(node), self.lock(node));
+        let term = self.term(node);
+        let last = self.lock(node);
         let parent = self.tip_at(last);
         let entries = vec![entry(&parent, self.sign_vote(self.slot(node), term, &parent))];
         let signature = VoteSignature(codec::encode(&entries));
@@ -192,7 +194,8 @@ impl Cluster {
 
     /// Like [`Self::signatures`], if two thirds of each voter set have signed.
     pub(crate) fn quorum(&self, phase: Phase, block: &ChainTip) -> Option<QuorumCertificate> {
-        let (all, members) = (self.signatures(phase, block), block.membership());
+        let all = self.signatures(phase, block);
+        let members = block.membership();
         let has_signed = |voter: &&&Node| all.signatures.iter().any(|each| each.slot == voter.slot);
         let is_enough = |voters: Vec<&Node>| 3 * voters.iter().filter(has_signed).count() >= 2 * voters.len();
         (is_enough(members.voters().collect()) && is_enough(members.outgoing.iter().collect())).then_some(all)
@@ -275,7 +278,8 @@ impl Cluster {
     /// Tries to move `nodes` to the next term in which the liar is the candidate, and returns that term. The other
     /// candidates give up, and their votes and downloads are lost, so no lock moves. No time passes.
     pub(crate) fn skip_to_liars_turn(&mut self, nodes: &[usize]) -> Term {
-        let (liar, mut status) = (self.liar().node, self.status_like(nodes[0]));
+        let liar = self.liar().node;
+        let mut status = self.status_like(nodes[0]);
         let voters = self.last_block(nodes[0]).membership().voters().count() as u64;
         status.wanted = Term((status.term.0 + 1..).find(|term| term % voters == liar as u64).unwrap());
         for &node in nodes.iter().cycle().take(nodes.len() * voters as usize) {

@@ -54,7 +54,8 @@ impl Cluster {
     /// Makes `node` the liar, and returns the others. Its replica now only answers the handshake of a restarted peer.
     pub(crate) fn take_over(&mut self, node: usize) -> Vec<usize> {
         let rewrite = |frame: Bytes| matches!(decode(&frame)?, PeerFrame::Engine(Message::Welcome(_))).then_some(frame);
-        let (rewrite, heard) = (Box::new(rewrite), Vec::new());
+        let rewrite = Box::new(rewrite);
+        let heard = Vec::new();
         (self.lies, self.liar) = (true, Some(Liar { node, rewrite, heard }));
         (0..self.members.len()).filter(|other| *other != node).collect()
     }
@@ -96,7 +97,8 @@ impl Cluster {
 
     /// Sends a certificate with the header of its block.
     pub(crate) fn show_certificate(&mut self, nodes: &[usize], block: &ChainBlock, certificate: &Certificate) {
-        let (certificate, header) = (Box::new(certificate.clone()), SignedHeader::of(block.block()).map(Box::new));
+        let certificate = Box::new(certificate.clone());
+        let header = SignedHeader::of(block.block()).map(Box::new);
         self.lie(nodes, &encode_frame(&PeerFrame::Certified { certificate, header }));
     }
 
@@ -107,7 +109,8 @@ impl Cluster {
     }
 
     pub(super) fn forge_body(&mut self, parent: &ChainTip, body: Body, edit: impl FnOnce(&mut Header)) -> ChainBlock {
-        let (liar, below) = (self.liar().node, parent.header());
+        let liar = self.liar().node;
+        let below = parent.header();
         let mut header = parent.next(below.term, below.time, self.slot(liar), below.executed, &body);
         edit(&mut header);
         let block = rules::seal(header, body, self.key(liar)).unwrap();
@@ -117,7 +120,8 @@ impl Cluster {
 
     /// Asks `voters` to elect the liar, and returns its opening block if a quorum does.
     pub(crate) fn elect_liar(&mut self, voters: &[usize], term: Term, parent: &ChainTip) -> Option<ChainBlock> {
-        let (last, slot) = (parent.id(), self.slot(self.liar.as_ref()?.node));
+        let last = parent.id();
+        let slot = self.slot(self.liar.as_ref()?.node);
         let request = VoteRequest { term, round: 0, last, membership: parent.membership_height(), transfer: true };
         self.lie(voters, &encode_frame(&PeerFrame::Engine(Message::RequestVote(request))));
         let statement = VoteStatement { last, ..vote_statement(parent, term, slot, slot) };

@@ -250,7 +250,8 @@ impl Cluster {
         let executor = Executor::open(&store).unwrap();
         let keys = Keyring::new(self.members[node].key.clone(), None);
         let start = load::LoadOptions { node: &member, keys: &keys, settings: self.engines.settings, watermark: None };
-        let (kind, now) = (self.engines.kind, Tick(self.now));
+        let kind = self.engines.kind;
+        let now = Tick(self.now);
         let restart =
             load::read_with_engine(kind, &store, executor.executed(), &start, now, &mut self.entropy).unwrap();
         let inspector = MessageValidator::new(
@@ -320,7 +321,8 @@ impl Cluster {
     /// Whether `to` acknowledges an append from `from`.
     pub(crate) fn accepts(&mut self, from: usize, to: usize, append: Append<ChainBlock>) -> bool {
         let session = self.sessions[&(from.min(to), from.max(to))];
-        let (from, message) = (self.slot(from), Message::Append(append));
+        let from = self.slot(from);
+        let message = Message::Append(append);
         self.handle(to, Event::Engine { from, session, message });
         self.wires.iter().any(|(sender, _, _, bytes)| {
             let frame = codec::decode::<PeerFrame>(bytes, MAX_PEER_FRAME_BYTES);
@@ -434,7 +436,8 @@ impl Cluster {
         self.tickets += 1;
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&self.tickets.to_le_bytes());
-        let (network, expires_at) = (self.genesis.network_id(), TimeMs(BEGIN_MS + self.now + lifetime_ms));
+        let network = self.genesis.network_id();
+        let expires_at = TimeMs(BEGIN_MS + self.now + lifetime_ms);
         let body = TransactionBody { nonce, ..fixture::body_of(&self.client, network, expires_at, vec![operation]) };
         SignedTransaction::sign(body, &self.client).unwrap()
     }
@@ -493,7 +496,8 @@ impl Cluster {
 
     /// Gives a node one input, and then the events that follow from it.
     fn step(&mut self, node: usize, input: impl FnOnce(&mut Replica, &mut StepContext<'_>, &mut Vec<Action>)) {
-        let (mut input, mut events) = (Some(input), VecDeque::new());
+        let mut input = Some(input);
+        let mut events = VecDeque::new();
         let ahead = self.clocks_ahead.get(&node).copied().unwrap_or(0);
         let wall = TimeMs(self.time().get().saturating_add_signed(ahead));
         while let Some(running) = self.members[node].running.as_mut() {
@@ -623,7 +627,8 @@ impl Cluster {
     /// never signed a different block of that term and height (P8, H-5).
     fn send(&mut self, node: usize, to: Slot, session: SessionId, frame: bytes::Bytes) {
         if let Some(liar) = self.liar.as_mut().filter(|liar| liar.node == node) {
-            let (frame, to) = ((liar.rewrite)(frame), self.index(to));
+            let frame = (liar.rewrite)(frame);
+            let to = self.index(to);
             return self.wires.extend(frame.map(|frame| (node, to, session, frame)));
         }
         if ExtendedPeerFrame::decode(&frame).is_some() {
@@ -652,7 +657,8 @@ impl Cluster {
 
     /// Validates a frame from `from` at `to`, without passing it to the replica.
     pub(crate) fn shown(&mut self, from: usize, to: usize, frame: PeerFrame) -> FrameRoute {
-        let (slot, session) = (self.slot(from), self.sessions[&(from.min(to), from.max(to))]);
+        let slot = self.slot(from);
+        let session = self.sessions[&(from.min(to), from.max(to))];
         let running = self.members[to].running.as_mut().unwrap();
         let passed = peer_inbound::validate_frame(&mut running.inspector, &running.stored, slot, session, frame);
         self.hear_of_lies(to);
@@ -706,7 +712,8 @@ impl Cluster {
         if let Some(liar) = self.liar.as_mut().filter(|liar| liar.node == to) {
             liar.heard.extend(liar::decode(&bytes).map(|frame| (from, frame)));
         }
-        let (sender, from) = (from, self.slot(from));
+        let sender = from;
+        let from = self.slot(from);
         let Some(running) = self.members[to].running.as_mut() else {
             return true;
         };

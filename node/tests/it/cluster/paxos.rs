@@ -53,14 +53,16 @@ impl Cluster {
 
     /// Tells `node` that its link to `peer` is still transmitting a backlog.
     pub(crate) fn report_busy_link(&mut self, node: usize, peer: usize) {
-        let (now, peer) = (Tick(self.now), self.slot(peer));
+        let now = Tick(self.now);
+        let peer = self.slot(peer);
         self.members[node].running.as_mut().unwrap().replica.link_is_busy(now, peer);
     }
 
     /// Stops a node, and verifies its copy with the genesis alone.
     pub(crate) fn stop_and_verify(&mut self, node: usize) {
         self.kill(node);
-        let (dir, options) = (self.members[node].dir.path().join("data"), verify::VerifyOptions::default());
+        let dir = self.members[node].dir.path().join("data");
+        let options = verify::VerifyOptions::default();
         let report = verify::run(&dir, &self.genesis.block(), options, &mut |_| ()).unwrap();
         assert!(report.ok(), "{:?}", report.findings);
     }
@@ -93,7 +95,8 @@ impl Cluster {
 impl Running {
     /// Runs the node's fetcher thread for one request.
     pub(super) fn fetch(&self, request: FetchRequest) -> Event {
-        let ((requests, queue), (events, loaded)) = (std::sync::mpsc::channel(), crossbeam_channel::unbounded());
+        let (requests, queue) = std::sync::mpsc::channel();
+        let (events, loaded) = crossbeam_channel::unbounded();
         requests.send(request).unwrap();
         drop(requests);
         executor::run_fetcher(&self.store, &self.stored, &queue, &events);

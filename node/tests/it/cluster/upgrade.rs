@@ -9,7 +9,8 @@ use crate::change_request;
 
 impl Cluster {
     pub(super) fn report_level(&mut self, from: usize, to: usize, session: SessionId) {
-        let (slot, level) = (self.slot(from), self.levels.get(&from).copied().unwrap_or(Level::HIGHEST));
+        let slot = self.slot(from);
+        let level = self.levels.get(&from).copied().unwrap_or(Level::HIGHEST);
         let running = self.members[to].running.as_mut().unwrap();
         running.replica.set_peer_level(slot, session, level);
     }

@@ -38,7 +38,8 @@ fn start(founding: Founding, engine: EngineKind) -> (Cluster, usize) {
 /// A cluster whose leader turns dishonest, the other nodes, and the end of their chain.
 fn lying_leader(founding: Founding, engine: EngineKind) -> (Cluster, Vec<usize>, ChainTip) {
     let (mut cluster, liar) = start(founding, engine);
-    let (honest, tip) = (cluster.take_over(liar), cluster.chain_tip(liar));
+    let honest = cluster.take_over(liar);
+    let tip = cluster.chain_tip(liar);
     (cluster, honest, tip)
 }
 

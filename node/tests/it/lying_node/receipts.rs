@@ -49,7 +49,8 @@ fn receipt_on(cluster: &mut Cluster, nodes: &[usize], parent: &ChainBlock) -> Op
 fn obtains_conflicting_receipts(voters: u8, engine: EngineKind, restarts: bool) -> bool {
     let (mut cluster, honest, tip) = lying_leader(Founding::new(voters), engine);
     let needed = usize::from(voters / 2);
-    let (first, second) = (&honest[..needed], &honest[honest.len() - needed..]);
+    let first = &honest[..needed];
+    let second = &honest[honest.len() - needed..];
     let (early, late, _) = two_openings(&mut cluster, &honest, &tip);
     let filler = extend(&mut cluster, first, late.tip().unwrap(), EMPTY);
     let one = receipt_on(&mut cluster, first, &filler).unwrap();
@@ -92,7 +93,8 @@ fn a_request_to_replace_one_of_four_voters_allows_conflicting_receipts() {
         let joint = cluster.forge(late.tip().unwrap(), Items::Membership(Box::new(tip.begin_change(request))), |_| ());
         cluster.lie_append(&[a, b, joining], late.id().term, tip.id(), &[&late, &joint], tip.id());
         let record = joint.tip().unwrap().end_change(&cluster.liars_certificate(&joint).unwrap());
-        let (new, old) = ([a, joining], [b, leaving]);
+        let new = [a, joining];
+        let old = [b, leaving];
         let changed = extend(&mut cluster, &new, joint.tip().unwrap(), Items::Membership(Box::new(record.unwrap())));
         let one = receipt_on(&mut cluster, &new, &changed).unwrap();
 
@@ -107,7 +109,8 @@ fn state_proofs_at_an_empty_block_can_conflict_with_four_voters() {
     for engine in ENGINES {
         let (mut cluster, honest, tip) = lying_leader(Founding::new(4), engine);
         let (signers, misled) = honest.split_at(2);
-        let (term, executed) = (tip.id().term.next(), cluster.executed(misled[0]));
+        let term = tip.id().term.next();
+        let executed = cluster.executed(misled[0]);
         let votes = cluster.elect_liar(signers, term, &tip).unwrap().block().body().items.clone();
         let empty = cluster.forge(&tip, votes, |header| (header.term, header.executed) = (term, executed));
         cluster.lie_append(signers, term, tip.id(), &[&empty], tip.id());

@@ -29,7 +29,8 @@ fn requests_for_blocks_are_served_at_a_limited_rate() {
     cluster.run(1_000);
     assert_eq!(pieces(&cluster), 65, "the last request is delayed, and not dropped");
 
-    let (height, hash) = (target.height, target.hash);
+    let height = target.height;
+    let hash = target.hash;
     let want = encode_frame(&PeerFrame::Engine(Message::Want(RepairRequest { height, hash })));
     (0..200).for_each(|_| cluster.lie(&[leader], &want));
     let heard = cluster.liar().heard.iter();

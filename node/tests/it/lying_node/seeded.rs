@@ -90,7 +90,8 @@ impl Run {
         let Self { cluster, random, .. } = self;
         let node = pick(random, &self.honest);
         let some = Vec::from_iter(self.honest.iter().copied().filter(|other| *other == node || random.chance(600)));
-        let (tip, term) = (cluster.chain_tip(node), cluster.replica(node).status().term);
+        let tip = cluster.chain_tip(node);
+        let term = cluster.replica(node).status().term;
         let commit = pick(random, &[committed(cluster, node), BlockId { height: Height::MAX, ..tip.id() }]);
         let recent = &self.forged[self.forged.len().saturating_sub(4)..];
         match random.between(0, if self.may_lead { 15 } else { 6 }) {
@@ -133,7 +134,8 @@ impl Run {
         if (tip.header().proposer, tip.id().term) != (cluster.slot(liar), term) || random.chance(150) {
             return cluster.elect_liar(&self.honest, term.next(), tip);
         }
-        let (mut executed, now) = (cluster.executed(node), cluster.time());
+        let mut executed = cluster.executed(node);
+        let now = cluster.time();
         if random.chance(100) {
             executed.state_digest = Hash::ZERO;
         }
@@ -157,7 +159,9 @@ impl Run {
     /// Checks every block for which the liar could make a certificate, even if it has not. Returns those blocks, and the
     /// ones whose results they name.
     fn check_certifiable_blocks(&self) -> (Vec<BlockId>, Vec<BlockId>) {
-        let (history, mut certified, mut executed) = (&self.cluster.history, Vec::new(), Vec::new());
+        let history = &self.cluster.history;
+        let mut certified = Vec::new();
+        let mut executed = Vec::new();
         for (hash, block) in &history.blocks {
             let signers = history.signers.get(hash).into_iter().flatten();
             if signers.filter(|node| self.honest.contains(node)).count() < self.honest.len().div_ceil(2) {
@@ -174,9 +178,12 @@ impl Run {
 
     fn describe(&self) -> String {
         let lines = self.honest.iter().map(|node| {
-            let (status, executed) = (self.cluster.replica(*node).status(), self.cluster.executed(*node).height);
+            let status = self.cluster.replica(*node).status();
+            let executed = self.cluster.executed(*node).height;
             let chain = Vec::from_iter(self.branch(status.tip.hash).map(|id| format!("{:.9}", id.to_string())));
-            let (role, term, commit) = (status.role, status.term, status.commit.height);
+            let role = status.role;
+            let term = status.term;
+            let commit = status.commit.height;
             format!("{node}: {role:?} in term {term}, committed {commit}, executed {executed}, {}", chain.join(" "))
         });
         Vec::from_iter(lines).join("\n")
@@ -207,7 +214,8 @@ impl Run {
 /// Runs a seed, checks the properties of `docs/security.md`, and returns what the liar has achieved.
 fn run_seed(seed: u64) -> Vec<&'static str> {
     let mut random = SimRng::new(seed);
-    let (voters, may_lead) = (pick(&mut random, &[3, 4, 4, 5]), random.chance(700));
+    let voters = pick(&mut random, &[3, 4, 4, 5]);
+    let may_lead = random.chance(700);
     let is_learner = !may_lead && random.chance(400);
     let founding = if is_learner { Founding::with_learner(voters) } else { Founding::new(voters) };
     let (mut cluster, leader) = start(founding, pick(&mut random, &ENGINES));
@@ -228,7 +236,8 @@ fn run_seed(seed: u64) -> Vec<&'static str> {
     let has_quorum = compatible.len() > usize::from(voters / 2);
     let quorum_goes_on = goes_on || has_quorum && run.cluster.goes_on_without_liar(&compatible);
     let (certified, executed) = run.check_certifiable_blocks();
-    let (cluster, is_misled) = (&run.cluster, run.is_a_node_misled());
+    let cluster = &run.cluster;
+    let is_misled = run.is_a_node_misled();
     let halts = |node: &usize| {
         cluster.contradicted.iter().any(|(by, _)| by == node) || cluster.diverged.iter().any(|(by, _)| by == node)
     };
@@ -253,7 +262,8 @@ fn seeds_with_a_lying_node_keep_what_the_security_page_claims() {
 
 /// Runs `count` seeds, and prints in how many each fact held.
 pub(super) fn run_seeds(count: u64, run_seed: fn(u64) -> Vec<&'static str>) {
-    let (mut totals, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
+    let mut totals = BTreeMap::<_, u64>::new();
+    let mut failed = Vec::new();
     for seed in (first_seed()..).take(number("QUIPU_SEEDS", count) as usize) {
         match std::panic::catch_unwind(|| run_seed(seed)) {
             Ok(facts) => facts.into_iter().for_each(|fact| *totals.entry(fact).or_default() += 1),

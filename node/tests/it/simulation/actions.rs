@@ -106,7 +106,8 @@ impl Host {
     /// Checks a block that enters the log. If it advances the execution commitment, this node must have executed that
     /// height, and so must a majority while the genesis membership is in force.
     fn name(&mut self, header: &Header) -> InvariantResult {
-        let (slot, names) = (self.node.slot, header.executed.height);
+        let slot = self.node.slot;
+        let names = header.executed.height;
         let parent = self.named.get(&self.tip).copied().unwrap_or_default();
         self.tip = header.height;
         self.named.insert(header.height, names);

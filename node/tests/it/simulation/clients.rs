@@ -237,11 +237,14 @@ impl Clients {
         let patience_ms = PATIENCE_MS + u64::from(self.record.has_slow_sole_voter()) * JUMP_HOLD_MS;
         for (number, call) in &self.calls {
             if lives(&call.slot) && call.since + patience_ms < self.now {
-                let (slot, since, what) = (call.slot, call.since, call.request);
+                let slot = call.slot;
+                let since = call.since;
+                let what = call.request;
                 return violation("answer", format!("call {number} ({what:?}) waits at {slot} since {since}"));
             }
         }
-        let (named, transactions) = (self.record.named, self.record.transactions);
+        let named = self.record.named;
+        let transactions = self.record.transactions;
         if named.plus(NAMED_WITHIN) < transactions {
             return violation("named", format!("{transactions} has transactions, only {named} is named as executed"));
         }
@@ -290,7 +293,8 @@ impl Clients {
     }
 
     fn settle(&mut self, request: u64) {
-        let (late, wait) = (self.random.chance(150), self.random.between(100, 4_000));
+        let late = self.random.chance(150);
+        let wait = self.random.between(100, 4_000);
         let found = self.requests.get_mut(&request).unwrap();
         if found.settled {
             return;

@@ -67,7 +67,8 @@ impl Derived {
 
     /// Executes the next block.
     pub(crate) fn execute(&mut self, block: &Block, membership: &Membership) -> Vec<TransactionResult> {
-        let (id, header) = (block.id(), block.header());
+        let id = block.id();
+        let header = block.header();
         assert_eq!(header.previous, self.last.hash, "blocks are executed in order");
         let Ok(effects) = execute::execute(self, block, membership);
         let Ok(entries) = journal::entries_for_block(&mut self.places, id.height, &effects.changes);

@@ -115,14 +115,18 @@ impl fmt::Debug for Frame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.frame {
             AnyFrame::V1(PeerFrame::Engine(Message::Append(append))) => {
-                let (from, commit, count) = (append.previous.height, append.commit.height, append.blocks.len());
+                let from = append.previous.height;
+                let commit = append.commit.height;
+                let count = append.blocks.len();
                 write!(f, "Append term {} after {from} {count} blocks commit {commit}", append.term)
             }
             AnyFrame::V1(PeerFrame::Forward(transactions)) => write!(f, "Forward {}", transactions.len()),
             AnyFrame::V1(PeerFrame::Engine(message)) => message.fmt(f),
             AnyFrame::V1(other) => other.fmt(f),
             AnyFrame::V3(PeerFrameV3::Paxos(PaxosMessage::Suffix(piece))) => {
-                let (from, commit, count) = (piece.previous.height, piece.commit.height, piece.blocks.len());
+                let from = piece.previous.height;
+                let commit = piece.commit.height;
+                let count = piece.blocks.len();
                 write!(f, "Suffix of {} after {from} {count} blocks commit {commit}", piece.target)
             }
             AnyFrame::V3(other) => other.fmt(f),
@@ -372,7 +376,8 @@ impl Host {
                 self.tell(entropy, Event::Space { enough: !full });
             }
             WorldEvent::Change(next) => {
-                let (ticket, request) = (Ticket(u64::MAX), Box::new(self.request(disk, &next)));
+                let ticket = Ticket(u64::MAX);
+                let request = Box::new(self.request(disk, &next));
                 self.tell(entropy, Event::Change { ticket, request });
             }
             // A replica sees to its certificates itself.
@@ -427,7 +432,8 @@ impl Host {
         match self.overdue.intersection(&before).next() {
             Some(call) => {
                 let since = self.reads[call].1;
-                let (slot, now) = (self.node.slot, self.now);
+                let slot = self.node.slot;
+                let now = self.now;
                 violation("answer", format!("read {call} waits at {slot} since {since}, it is {now}"))
             }
             None => Ok(()),

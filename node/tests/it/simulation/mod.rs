@@ -50,7 +50,8 @@ fn simulate(engines: EngineChoice, seed: u64, trace: bool) -> Outcome {
 /// Runs `count` seeds, and fails with the trace of the first that breaks an invariant. `name` is the value of
 /// `--engine`.
 fn check_seeds(name: &str, engines: EngineChoice, count: u64) -> Totals {
-    let (refusals, compared) = (AtomicU64::new(0), AtomicU64::new(0));
+    let refusals = AtomicU64::new(0);
+    let compared = AtomicU64::new(0);
     let run = |seed| {
         let outcome = simulate(engines, seed, false);
         refusals.fetch_add(outcome.refusals, Ordering::Relaxed);
@@ -58,7 +59,8 @@ fn check_seeds(name: &str, engines: EngineChoice, count: u64) -> Totals {
         outcome.report
     };
     let totals = run_seeds(first_seed(), number("QUIPU_SEEDS", count), &run, |_| true);
-    let (refusals, compared) = (refusals.into_inner(), compared.into_inner());
+    let refusals = refusals.into_inner();
+    let compared = compared.into_inner();
     println!("{totals}\n{refusals} refusals, {compared} executions compared");
     if let Some((seed, _)) = totals.violations.first() {
         let trace = simulate(engines, *seed, true).report.run.trace;
@@ -85,7 +87,8 @@ fn no_seed_breaks_an_invariant() {
 #[test]
 fn no_seed_breaks_an_invariant_with_paxos() {
     let totals = check_seeds("paxos", PAXOS, by_tier(2, PAXOS_SEEDS));
-    let (paxos, checked) = (totals.paxos, [totals.checked_l6, totals.checked_l7]);
+    let paxos = totals.paxos;
+    let checked = [totals.checked_l6, totals.checked_l7];
     let counts = [paxos.adoptions, paxos.catch_ups, paxos.takeovers];
     let has_met_all = !counts.contains(&0) && !checked.contains(&0);
     assert!(totals.seeds < PAXOS_SEEDS || has_met_all, "{paxos:?}, L6 and L7: {checked:?}");

@@ -75,7 +75,9 @@ impl Record {
         derived: &Derived,
         now: u64,
     ) -> InvariantResult {
-        let (id, executed, fingerprint) = (derived.last, derived.executed(), derived.fingerprint());
+        let id = derived.last;
+        let executed = derived.executed();
+        let fingerprint = derived.fingerprint();
         if !self.heights.contains_key(&id.height) {
             self.check_time(block, BEGIN_MS + now)?;
         }
@@ -91,7 +93,8 @@ impl Record {
         }
         if let Some(found) = self.heights.get(&id.height) {
             self.compared += 1;
-            let (state, same) = (found.executed == executed, found.fingerprint == fingerprint);
+            let state = found.executed == executed;
+            let same = found.fingerprint == fingerprint;
             if found.id != id || !state || !same || found.results != results {
                 let detail = format!("{slot} executed {id}: {executed:?}, another {}: {:?}", found.id, found.executed);
                 return violation("I19", detail);

@@ -137,7 +137,8 @@ impl Host {
             now: self.wall.now().max(self.derived.time),
         };
         let mut outcome = Vec::new();
-        let (mut origins, mut transactions): (Vec<Origin>, Vec<SignedTransaction>) = (Vec::new(), Vec::new());
+        let mut origins: Vec<Origin> = Vec::new();
+        let mut transactions: Vec<SignedTransaction> = Vec::new();
         for Admission { bytes, origin } in batch {
             let check = |transaction| rules.check(transaction, |id| Ok(self.derived.find(id)));
             match rules.read(bytes).and_then(check) {

@@ -32,7 +32,8 @@ impl WallClock {
         if !is_corrected && clients.slots.len() > 2 && clients.slots.first() == Some(&slot) {
             now = now.saturating_add_signed(setup.dose.wrong_ms);
         }
-        let (turn, elapsed) = (clients.now / JUMP_PERIOD_MS, clients.now % JUMP_PERIOD_MS);
+        let turn = clients.now / JUMP_PERIOD_MS;
+        let elapsed = clients.now % JUMP_PERIOD_MS;
         let has_turn = clients.slots[turn as usize % clients.slots.len()] == slot;
         let is_jumping = setup.dose.clock_jumps && !clients.healed && has_turn && elapsed >= JUMP_PERIOD_MS - JUMP_MS;
         self.jumped_at = is_jumping.then(|| self.jumped_at.unwrap_or(tick));

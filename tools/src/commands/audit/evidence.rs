@@ -113,7 +113,8 @@ fn halt_json(halt: &VerifiedHaltProof) -> Value {
             "results": executed.results_chain.to_string(),
         })
     };
-    let (certified_block, signed) = (&halt.certified.naming, &halt.certified.executed);
+    let certified_block = &halt.certified.naming;
+    let signed = &halt.certified.executed;
     let (differs, signed_json, held) = match &halt.held {
         VerifiedLocalClaim::Block(hash, certified) => {
             let held = json!({"height": certified_block.height.to_string(), "hash": hash.to_string()});

@@ -285,7 +285,8 @@ fn state_text(proven: &VerifiedState) -> String {
     let mut text = format!("proven        {proven}");
     if matches!(proven.question, StateQuery::Prefix { .. }) {
         for entry in &proven.entries {
-            let (key, value) = (escape_inline(&entry.key), escape_inline(&entry.value));
+            let key = escape_inline(&entry.key);
+            let value = escape_inline(&entry.value);
             text.push_str(&format!("\nentry         {key}\t{value}"));
         }
     }

@@ -48,7 +48,8 @@ pub(crate) fn each_archive_hint(_: &[PathBuf]) -> String {
 /// The hint of `verify`.
 pub(super) fn linked_hint(dirs: &[PathBuf]) -> String {
     let sources = dirs.iter().enumerate().map(|(index, dir)| {
-        let (copy, genesis) = (dir.join("node1"), dir.join(GENESIS_FILE));
+        let copy = dir.join("node1");
+        let genesis = dir.join(GENESIS_FILE);
         match index {
             0 => format!("{} --genesis {}", copy.display(), genesis.display()),
             _ => format!(" --linked {} {}", copy.display(), genesis.display()),

@@ -149,7 +149,8 @@ impl ChainSource {
         let mut expected: (Height, Option<Hash>) = (from, None);
         Ok(blocks.map(move |block| {
             let block = block?;
-            let ((height, previous), header) = (expected, block.recorded.block().header());
+            let (height, previous) = expected;
+            let header = block.recorded.block().header();
             if header.height != height || previous.is_some_and(|previous| previous != header.previous) {
                 let text = format!("block {height} of {self} does not follow the previous one");
                 return Err(damaged(text));

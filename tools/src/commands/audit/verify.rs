@@ -248,7 +248,8 @@ impl Verify {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<ChainAudit, CliError> {
-        let (remote_access, level) = (|| self.remote_access(check, global), check.level.into());
+        let remote_access = || self.remote_access(check, global);
+        let level = check.level.into();
         let mut collect = activity.map(|activity| move |block: ObservedBlock<'_>| activity.add(block));
         let observer = collect.as_mut().map(|collect| -> BlockObserver<'_> { collect });
         check.verify(output, |genesis, options, progress| match location {
@@ -278,7 +279,8 @@ impl Verify {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<ChainAudit, CliError> {
-        let (mut check, block) = (self.check.clone(), witnessed.block());
+        let mut check = self.check.clone();
+        let block = witnessed.block();
         let expected = check.against.expect.replace(block).filter(|expected| *expected != block);
         if expected.is_some() && matches!(location, ChainLocation::Export(file) if !file.is_file()) {
             let text = "a pipe can be read only once, but --expect with --witnesses reads it twice";

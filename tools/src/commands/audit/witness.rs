@@ -226,9 +226,12 @@ impl Witnessed {
 
 impl fmt::Display for Witnessed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (height, listed, needed) = (&self.height, self.listed, &self.threshold);
+        let height = &self.height;
+        let listed = self.listed;
+        let needed = &self.threshold;
         let names = Vec::from_iter(self.witnesses.iter().map(|witness| witness.name.as_str()));
-        let (count, names) = (names.len(), names.join(", "));
+        let count = names.len();
+        let names = names.join(", ");
         write!(f, "witnessed     block {height} by {count} of {listed} witnesses ({needed} needed): {names}")
     }
 }

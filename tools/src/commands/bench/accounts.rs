@@ -94,9 +94,11 @@ pub(super) fn transfer(plan: &BenchPlan, from: Account, to: Account) -> Vec<Oper
 
 /// Scans all accounts, and checks that their number and the sum of their balances are unchanged.
 pub(super) async fn check_total_balance(client: &Client, plan: &BenchPlan, timeout: Duration) -> Result<(), CliError> {
-    let (prefix, options) = (plan.space.prefix(), ReadOptions::default());
+    let prefix = plan.space.prefix();
+    let options = ReadOptions::default();
     let accounts = client.scan(&plan.namespace, prefix.as_bytes(), &options, timeout).await?;
-    let (mut sum, found) = (0_u64, accounts.items.len() as u64);
+    let mut sum = 0_u64;
+    let found = accounts.items.len() as u64;
     for entry in &accounts.items {
         sum = sum.saturating_add(balance(&entry.value)?);
     }

@@ -194,7 +194,8 @@ fn render_latencies(report: &Value) -> String {
         let points = report.pointer(pointer).and_then(Value::as_array).into_iter().flatten();
         points
             .filter_map(|point| {
-                let (quantile, micros) = (number(point, "/0")?, number(point, "/1")?);
+                let quantile = number(point, "/0")?;
+                let micros = number(point, "/1")?;
                 Some((-(1.0 - quantile).max(1e-5).log10(), micros.max(1.0).log10()))
             })
             .collect()
@@ -241,7 +242,8 @@ fn render_processes(report: &Value) -> String {
     if let Some(leader_process) = leader(all) {
         let stages = array(leader_process, "/stages").unwrap_or_default();
         let bars_of = stages.iter().filter_map(|stage| {
-            let (queue, service) = (number(stage, "/queue_us/mean"), number(stage, "/service_us/mean"));
+            let queue = number(stage, "/queue_us/mean");
+            let service = number(stage, "/service_us/mean");
             queue.or(service)?;
             let parts = [queue, service].map(|mean| mean.unwrap_or(0.0));
             let name = stage.get("name")?.as_str()?.to_owned();

@@ -95,7 +95,8 @@ impl KeySpace {
 
     /// Samples two different ranks. If the same one is drawn twice, the second becomes the next rank.
     pub(super) fn sample_pair(&self, rng: &mut BenchRng) -> (u64, u64) {
-        let (first, second) = (self.sample_rank(rng), self.sample_rank(rng));
+        let first = self.sample_rank(rng);
+        let second = self.sample_rank(rng);
         let next = first.saturating_add(1).checked_rem(self.count).unwrap_or_default();
         (first, if second == first { next } else { second })
     }

@@ -89,7 +89,9 @@ struct RunState {
 impl LoadGenerator {
     /// Sends the whole load, and waits for the last response.
     pub(super) async fn run(self, output: Output) -> Result<RunResult, CliError> {
-        let (rate, clients, duration) = (self.rate, self.clients, self.duration);
+        let rate = self.rate;
+        let clients = self.clients;
+        let duration = self.duration;
         let schedule = rate.map(|rate| Schedule::new(rate, self.plan.count));
         let stats = Mutex::new(BenchStats::new()?);
         for client in &self.connections {
@@ -97,7 +99,8 @@ impl LoadGenerator {
             client.reader(READ_TIMEOUT).status().await?;
             client.reader(READ_TIMEOUT).status().await?;
         }
-        let (started_ms, stolen_before) = (clock::wall().get(), process::steal_time());
+        let started_ms = clock::wall().get();
+        let stolen_before = process::steal_time();
         let shared = Arc::new(RunState {
             load: self,
             steps: AtomicUsize::new(0),
@@ -158,7 +161,8 @@ impl RunState {
     async fn run_open_loop(self: Arc<Self>, schedule: Schedule, max_in_flight: u32) {
         let permits = Arc::new(Semaphore::new(usize::try_from(max_in_flight).unwrap_or(usize::MAX)));
         let (due_sender, mut due_counts) = mpsc::unbounded_channel();
-        let (started, throttled) = (self.started, Arc::clone(&self.throttled));
+        let started = self.started;
+        let throttled = Arc::clone(&self.throttled);
         thread::spawn(move || run_scheduler(schedule, started, &throttled, &due_sender));
         let mut number = 0_u64;
         'all: while let Some(due_count) = due_counts.recv().await {
@@ -188,7 +192,8 @@ impl RunState {
         let permit = Arc::clone(permits).acquire_owned().await.ok()?;
         let step = self.next_step().await?;
         self.record_lag(latency(self));
-        let (shared, client) = (Arc::clone(self), client.clone());
+        let shared = Arc::clone(self);
+        let client = client.clone();
         let mut sending = Box::pin(async move {
             let outcome = shared.perform(&client, step, false).await;
             shared.record(outcome, latency(&shared));
@@ -270,7 +275,8 @@ impl RunState {
     }
 
     async fn read(&self, client: &Client, key: Vec<u8>) -> Result<Option<Entry>, CliError> {
-        let (reader, namespace) = (client.reader(self.load.timeout), &self.load.plan.namespace);
+        let reader = client.reader(self.load.timeout);
+        let namespace = &self.load.plan.namespace;
         Ok(reader.get_at(namespace, &key, None, self.load.consistency).await?.0)
     }
 
@@ -320,7 +326,8 @@ impl RunState {
         let Outcome::Failed(reason) = receipt.outcome else {
             return StepOutcome::Applied;
         };
-        let (mut code, mut cause) = (reason.code(), reason.to_string());
+        let mut code = reason.code();
+        let mut cause = reason.to_string();
         if self.load.plan.workload == Workload::Payments
             && let Ok(Some(detail)) = Box::pin(client.detail(receipt, self.load.timeout)).await
         {
@@ -353,7 +360,8 @@ fn run_scheduler(
     throttled: &AtomicBool,
     due_sender: &mpsc::UnboundedSender<u64>,
 ) {
-    let (mut announced, mut overload_end) = (0_u64, Duration::ZERO);
+    let mut announced = 0_u64;
+    let mut overload_end = Duration::ZERO;
     while announced < schedule.total() {
         let elapsed = started.elapsed();
         let due_count = schedule.due_by(elapsed);

@@ -156,7 +156,8 @@ impl BenchAsset {
 
     /// Defines the asset, has each sender open its accounts, and funds them.
     pub(super) async fn create(&self, client: &Client, plan: &BenchPlan, timeout: Duration) -> Result<(), CliError> {
-        let (issuer, id) = (&self.definition.issuer.owner, format!("{}define", self.space.prefix()));
+        let issuer = &self.definition.issuer.owner;
+        let id = format!("{}define", self.space.prefix());
         let define = self.instruction(issuer, id.into_bytes(), AssetAction::Define(self.definition.clone()))?;
         apply_batches(client, [(&plan.signer, Ok(self.guarded(vec![define])))], timeout).await?;
         let mut ranks = self.space.ranks_in_key_order();
@@ -189,7 +190,8 @@ impl BenchAsset {
     }
 
     fn fund(&self, rank: u64) -> Result<Operation, CliError> {
-        let (issuer, id) = (&self.definition.issuer, [self.space.key(rank).as_slice(), b"/issue"].concat());
+        let issuer = &self.definition.issuer;
+        let id = [self.space.key(rank).as_slice(), b"/issue"].concat();
         self.instruction(&issuer.owner, id, transfer(issuer.clone(), self.account(rank)?, FUNDS)?)
     }
 
@@ -225,7 +227,8 @@ impl BenchAsset {
         paid: Option<&NetAmounts>,
         timeout: Duration,
     ) -> Result<(), CliError> {
-        let (mut options, mut balances) = (ReadOptions::default(), HashMap::new());
+        let mut options = ReadOptions::default();
+        let mut balances = HashMap::new();
         for owner in &self.owners {
             let listing = client.scan(&self.balances, &self.record_prefix(owner)?, &options, timeout).await?;
             options.at = Some(listing.height);
@@ -253,7 +256,8 @@ impl BenchAsset {
     }
 
     fn compare(&self, balances: &HashMap<Vec<u8>, Balance>, paid: Option<&NetAmounts>) -> Result<(), CliError> {
-        let (name, decimals) = (&self.name, self.definition.decimals);
+        let name = &self.name;
+        let decimals = self.definition.decimals;
         let wrong = |text: String| CliError::verification("not_conserved", text);
         let parts = balances.values().flat_map(|balance| [balance.available, balance.held]);
         let sum = parts.fold(0, i128::saturating_add);
@@ -309,7 +313,8 @@ mod tests {
     #[test]
     fn the_hot_account_pays_and_is_paid_in_its_share_of_the_payments() {
         for (percent, each_way) in [(0, 0..=0), (50, 2_300..=2_700), (100, 4_800..=5_200)] {
-            let (asset, mut rng) = (asset(2, percent), BenchRng::seed_from_u64(1));
+            let asset = asset(2, percent);
+            let mut rng = BenchRng::seed_from_u64(1);
             let payments: Vec<_> = (0..10_000).map(|_| asset.sample(&mut rng)).collect();
             assert!(payments.iter().all(|payment| payment.from != payment.to));
             let pays = payments.iter().filter(|payment| payment.from == 2).count();
@@ -330,7 +335,8 @@ mod tests {
 
     #[test]
     fn created_money_and_lost_or_repeated_payments_are_found() {
-        let (asset, funds) = (asset(2, 0), i128::from(FUNDS));
+        let asset = asset(2, 0);
+        let funds = i128::from(FUNDS);
         let mut paid = NetAmounts::default();
         paid.record(RankedPayment { from: 2, to: 0, units: 5 });
         let check = |changes: [i128; 3], paid| {

@@ -51,7 +51,8 @@ impl Axis {
     /// Creates an axis that covers `low` to `high`, with a tick at each power of ten. Values on it are base-10
     /// logarithms.
     pub(super) fn logarithmic(low: f64, high: f64, text: impl Fn(f64) -> String) -> Self {
-        let (low, high) = (low.max(1.0).log10().floor(), high.max(10.0).log10().ceil());
+        let low = low.max(1.0).log10().floor();
+        let high = high.max(10.0).log10().ceil();
         let decades = (0..12_u32).map(|index| low + f64::from(index)).filter(|at| *at <= high);
         Self { low, high, ticks: decades.map(|at| (at, text(10_f64.powf(at)))).collect() }
     }
@@ -71,7 +72,9 @@ pub(super) fn line_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>])
         escape_html(title)
     );
     for (value, label) in &y.ticks {
-        let (at, end, text) = (to_y(*value), WIDTH - RIGHT, escape_html(label));
+        let at = to_y(*value);
+        let end = WIDTH - RIGHT;
+        let text = escape_html(label);
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{end}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
@@ -81,7 +84,9 @@ pub(super) fn line_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>])
         );
     }
     for (value, label) in &x.ticks {
-        let (at, low, text) = (to_x(*value), HEIGHT - BOTTOM, escape_html(label));
+        let at = to_x(*value);
+        let low = HEIGHT - BOTTOM;
+        let text = escape_html(label);
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{low}\"/>\

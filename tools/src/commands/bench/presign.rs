@@ -151,7 +151,8 @@ impl BenchPlan {
             if self.workload == Workload::Mixed && rng.random_range(0..100) < self.reads {
                 return UnsignedStep::Ready(BenchStep::Read(key));
             }
-            let (namespace, value) = (self.namespace.clone(), self.random_value(rng));
+            let namespace = self.namespace.clone();
+            let value = self.random_value(rng);
             puts.push(Operation::Put { namespace, key, value });
         }
         UnsignedStep::Puts { number, puts }

@@ -136,7 +136,8 @@ pub(super) fn describe_workload(report: &Value, field: impl Fn(&str) -> String) 
     let [workload, kind, nodes, clients, choice] =
         ["/workload", "/loop", "/nodes", "/clients", "/keys/choice"].map(&field);
     let data = if report.get("payments").is_some() {
-        let (accounts, hot) = (field("/keys/count"), field("/payments/hot_percent"));
+        let accounts = field("/keys/count");
+        let hot = field("/payments/hot_percent");
         format!("{accounts} {choice} accounts, and one hot account in {hot} % of the payments")
     } else {
         format!("values of {} bytes, {choice} keys", field("/value_bytes"))

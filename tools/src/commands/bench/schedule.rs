@@ -72,7 +72,8 @@ mod tests {
     /// Simulates a server that takes 1 ms for each request, and stalls from `stall.0` to `stall.1` ms. At most `most`
     /// requests are in flight. Returns the latencies in ms.
     fn served(schedule: Schedule, most: usize, stall: (u64, u64)) -> Vec<u64> {
-        let (mut sent, mut now) = (0, 0_u64);
+        let mut sent = 0;
+        let mut now = 0_u64;
         let mut due = VecDeque::new();
         let mut server: VecDeque<u64> = VecDeque::new();
         let mut latencies = Vec::new();

@@ -37,7 +37,8 @@ impl Senders<'_> {
     /// Returns the keys and names of `count` distinct members, after adding those that a development network lacks.
     pub(super) fn ensure(&self, count: u32, output: Output) -> Result<(Vec<SharedKey>, Vec<String>), CliError> {
         let first = sender(self.session, self.membership)?;
-        let (mut keys, mut new_members) = (vec![self.session.key.clone()], Vec::new());
+        let mut keys = vec![self.session.key.clone()];
+        let mut new_members = Vec::new();
         let mut names = vec![first.name.clone()];
         for number in 2..=count {
             let file = self.folder().join(format!("{number}.key"));
@@ -81,7 +82,8 @@ impl Senders<'_> {
             return passphrase::load_secret_key(file);
         }
         self.require_development(file, "there is no such key file")?;
-        let (folder, key) = (self.folder(), SecretKey::generate()?);
+        let folder = self.folder();
+        let key = SecretKey::generate()?;
         std::fs::create_dir_all(&folder).map_err(|error| CliError::file(&folder, "create", &error))?;
         key_file::write(file, &key, None)?;
         Ok(key)

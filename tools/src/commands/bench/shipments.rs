@@ -25,7 +25,8 @@ impl Shipments {
         let padded = plan.value_bytes.saturating_sub(END.len()).max(value.len());
         value.resize_with(padded, || rng.sample(Alphanumeric));
         value.extend(END);
-        let (namespace, key) = (plan.namespace.clone(), plan.space.choose(number, rng));
+        let namespace = plan.namespace.clone();
+        let key = plan.space.choose(number, rng);
         let mut operations = vec![Operation::Put { namespace, key, value }];
         if self == Self::Declared {
             operations.extend(Namespace::new("orders").map(|namespace| Operation::Require {

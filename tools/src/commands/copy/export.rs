@@ -130,7 +130,8 @@ impl Export {
         };
         let progress = Progress::new(output, "blocks", 0);
         let mut export = ExportFileWriter::new(self.format, sink).map_err(write_error)?;
-        let (mut transactions, mut is_shard) = (0_u64, false);
+        let mut transactions = 0_u64;
+        let mut is_shard = false;
         for exported in blocks {
             let (block, outcomes, certificate) = exported?;
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
@@ -162,7 +163,8 @@ impl Export {
             return Ok(());
         };
         let length = fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;
-        let (file, length) = (path.display(), length.len());
+        let file = path.display();
+        let length = length.len();
         let json = json!({
             "file": path,
             "bytes": length.to_string(),

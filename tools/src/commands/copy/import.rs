@@ -58,7 +58,8 @@ impl Import {
             _ => None,
         };
         let audit = self.against.verify(output, |genesis, progress| {
-            let (dir, options) = (staging.path(), self.against.options());
+            let dir = staging.path();
+            let options = self.against.options();
             match place {
                 Some(place) => archive::audit(&archives.connect(place)?, genesis, Level::Replay, |blocks| {
                     transfer::import_blocks(blocks, genesis, dir, options, progress)

@@ -55,7 +55,8 @@ struct Found {
 
 impl Get {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
+        let namespace = &self.reading.namespace;
+        let consistency = self.reading.consistency.into();
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
         let found = run_with_ledgers(&session, global, session.read_timeout(), async |ledgers| {
@@ -113,7 +114,8 @@ impl Get {
 
     /// Reads the key and its lock on the given ledger.
     async fn find(&self, session: &Session, key: &[u8]) -> Result<Found, CliError> {
-        let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
+        let namespace = &self.reading.namespace;
+        let consistency = self.reading.consistency.into();
         let state_key = StateKey::new(namespace, key);
         let value = async {
             if !self.proving.proof {
@@ -121,12 +123,14 @@ impl Get {
                 let (entry, height) = read.map_err(|error| read_error(error, self.at))?;
                 return Ok::<_, CliError>((entry, height, None));
             }
-            let (context, query) = ((session, &self.reading), StateQuery::Key(state_key.clone()));
+            let context = (session, &self.reading);
+            let query = StateQuery::Key(state_key.clone());
             let proven = self.proving.fetch_proof(context, &query, self.at, 1).await?;
             let entry = proven.state.entries.first().cloned().map(Entry::from);
             Ok((entry, proven.state.height, Some(proven)))
         };
-        let (moment, timeout) = ((self.at, consistency), session.read_timeout());
+        let moment = (self.at, consistency);
+        let timeout = session.read_timeout();
         let holder = async { Ok(LockHolder::read(&session.client, &state_key, moment, timeout).await) };
         let ((entry, height, proven), holder) = tokio::try_join!(value, holder)?;
         Ok(Found { entry, height, proven, holder, shard: None })
@@ -134,11 +138,13 @@ impl Get {
 
     /// Reads the key and its lock on the shard that serves it.
     async fn find_on_shard(&self, shards: &Shards, global: &GlobalArgs, key: &[u8]) -> Result<Found, CliError> {
-        let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
+        let namespace = &self.reading.namespace;
+        let consistency = self.reading.consistency.into();
         let (mut entry, mut ledger, mut height) = read_on_shard(shards, key, self.at, consistency).await?;
         let mut proven = None;
         if self.proving.proof {
-            let (context, query) = ((shards, global, consistency), StateQuery::Key(StateKey::new(namespace, key)));
+            let context = (shards, global, consistency);
+            let query = StateQuery::Key(StateKey::new(namespace, key));
             let read = proven.insert(self.proving.fetch_shard_proof(context, &query, self.at, 1).await?);
             (entry, height) = (read.state.entries.first().cloned().map(Entry::from), read.state.height);
             ledger = read.shard.clone().unwrap_or(ledger);

@@ -60,7 +60,8 @@ struct Page {
 
 impl History {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
+        let namespace = &self.reading.namespace;
+        let consistency = self.reading.consistency.into();
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
         let page = run_with_ledgers(&session, global, session.read_timeout(), async |ledgers| {
@@ -84,7 +85,8 @@ impl History {
                 Row::Line(line) => output.line(line)?,
             }
         }
-        let (next, height) = (page.next.map(|it| it.to_string()), page.height.map(|it| it.to_string()));
+        let next = page.next.map(|it| it.to_string());
+        let height = page.height.map(|it| it.to_string());
         if output.is_json() {
             let json = with_fields(json!({"next": next, "height": height}), [("entries", entries.into())]);
             return output.data(&with_missing(json, &page.missing), "");
@@ -99,7 +101,8 @@ impl History {
     /// Reads a page of the versions that one ledger has under the key `stored`.
     async fn list(&self, session: &Session, stored: &[u8]) -> Result<Listing<VersionEntry, Version>, CliError> {
         let options = read_options(&self.reading, self.after, self.at, self.limit);
-        let (namespace, timeout) = (&self.reading.namespace, session.read_timeout());
+        let namespace = &self.reading.namespace;
+        let timeout = session.read_timeout();
         Ok(session.client.history(namespace, stored, &options, timeout).await?)
     }
 
@@ -112,7 +115,8 @@ impl History {
         listing: Listing<VersionEntry, Version>,
         shard: Option<&str>,
     ) -> Result<Page, CliError> {
-        let (namespace, timeout) = (&self.reading.namespace, session.read_timeout());
+        let namespace = &self.reading.namespace;
+        let timeout = session.read_timeout();
         let holds_owners = match describe::owned_base(namespace) {
             Some(base) if !output.is_json() && !listing.items.is_empty() => {
                 session.client.policy(&base, timeout).await? == Some(Policy::Owned)

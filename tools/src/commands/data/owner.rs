@@ -84,8 +84,10 @@ impl OwnerCommand {
 impl OwnedKey {
     /// Reads the key's owner and the current membership. Fails if the namespace is not an owned one.
     async fn read(&self, session: &Session, at: Option<Height>) -> Result<(Option<Owner>, Membership), CliError> {
-        let (client, namespace) = (&session.client, &self.namespace);
-        let (key, timeout) = (read_bytes(&self.key, self.hex)?, session.read_timeout());
+        let client = &session.client;
+        let namespace = &self.namespace;
+        let key = read_bytes(&self.key, self.hex)?;
+        let timeout = session.read_timeout();
         if client.policy(namespace, timeout).await? != Some(Policy::Owned) {
             let text = format!("namespace '{namespace}' does not have the policy `owned`, so its keys have no owners");
             return Err(
@@ -116,7 +118,8 @@ impl Show {
             let Ok(owners) = owners_of(&self.target.namespace) else {
                 return Ok(LockHolder::default());
             };
-            let (record, timeout) = (StateKey::new(&owners, &key), session.read_timeout());
+            let record = StateKey::new(&owners, &key);
+            let timeout = session.read_timeout();
             Ok(LockHolder::read(&session.client, &record, (self.at, Consistency::Linearizable), timeout).await)
         };
         let ((owner, membership), holder) =
@@ -127,7 +130,8 @@ impl Show {
             let text = self.target.no_owner_text() + &at;
             return Err(CliError::not_found(text).hint(NO_OWNER_HINT));
         };
-        let (text, is_listed) = (owner.to_text(&membership), owner.is_listed_in(&membership));
+        let text = owner.to_text(&membership);
+        let is_listed = owner.is_listed_in(&membership);
         let kind = match owner {
             Owner::Member(_) => "member",
             Owner::Organisation(_) => "organisation",
@@ -151,7 +155,8 @@ impl Transfer {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = self.sending.open(global)?;
         let hand_over = |membership: &Membership| {
-            let (owners, key) = (owners_of(&self.target.namespace)?, read_bytes(&self.target.key, self.target.hex)?);
+            let owners = owners_of(&self.target.namespace)?;
+            let key = read_bytes(&self.target.key, self.target.hex)?;
             Ok::<_, CliError>(parse_owner("--to", &self.to, membership)?.hand_over(&owners, &key))
         };
         if let Some(path) = self.sending.offline_file() {

@@ -92,7 +92,8 @@ impl Scan {
         self.check_provable()?;
         let namespace = self.reading.namespace.as_str();
         let session = Session::open(global, &self.reading.identity)?;
-        let ((range, after), timeout) = (self.range()?, session.read_timeout());
+        let (range, after) = self.range()?;
+        let timeout = session.read_timeout();
         let page = run_with_ledgers(&session, global, timeout, async |ledgers| {
             let ordinary = self.fetch_page(&session, &range, after.clone());
             let page =
@@ -195,7 +196,8 @@ impl Scan {
         if !self.proving.proof {
             return self.read(session, range, after, self.at).await;
         }
-        let (context, query) = ((session, &self.reading), self.query(range, after));
+        let context = (session, &self.reading);
+        let query = self.query(range, after);
         let proven = self.proving.fetch_proof(context, &query, self.at, self.limit).await?;
         Ok(ScanPage::proven(range, proven))
     }

@@ -112,13 +112,15 @@ pub(super) fn outcome_text(
     let Some(reason) = failure_reason(status) else {
         return status_text(status);
     };
-    let (version, reason) = (status.version, refusal::reason_text(reason, detail, rule, operations));
+    let version = status.version;
+    let reason = refusal::reason_text(reason, detail, rule, operations);
     format!("{}  height {}  position {}  failed: {reason}", status.id, version.height, version.position)
 }
 
 /// The outcome as a sentence, for the error message if standard output cannot be written.
 fn status_sentence(status: &TransactionStatus) -> String {
-    let (id, height) = (status.id, status.version.height);
+    let id = status.id;
+    let height = status.version.height;
     match failure_reason(status) {
         None => format!("transaction {id} was applied at height {height}"),
         Some(reason) => format!("transaction {id} was executed at height {height} without effect ({reason})"),

@@ -69,7 +69,8 @@ impl Watch {
         let mut fetcher = OriginFetcher::new(session, retry_timeout);
         // A node that is cut off from the majority would report a wrong end of the chain.
         let check_timeout = CHECK_TIMEOUT.min(retry_timeout);
-        let (mut is_current, mut has_warned) = (session.client.find_current_node(check_timeout).await, false);
+        let mut is_current = session.client.find_current_node(check_timeout).await;
+        let mut has_warned = false;
         let mut next = match self.from {
             Some(height) => height,
             None => last_height().await?.next(),

@@ -28,7 +28,8 @@ pub(super) struct Companion {
 impl Companion {
     /// `None` if the network's directory has no companion of this name.
     pub(super) fn open(network: &Path, name: &str) -> Option<Self> {
-        let (name, dir) = (name.to_owned(), network.join(name));
+        let dir = network.join(name);
+        let name = name.to_owned();
         let address = fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.trim().to_owned();
         let mut companion = Self { name, address, pid: None, dir };
         companion.pid = companion.files().process().ok().flatten().map(|process| process.pid());
@@ -37,9 +38,11 @@ impl Companion {
 
     /// Creates a companion's directory with a free address, which stays reserved until the result is dropped.
     pub(super) fn create(network: &Path, name: &str) -> Result<ReservedPort, CliError> {
-        let (dir, port) = (network.join(name), ReservedPort::reserve()?);
+        let dir = network.join(name);
+        let port = ReservedPort::reserve()?;
         fs::create_dir_all(&dir).map_err(|error| CliError::file(&dir, "create", &error))?;
-        let (file, line) = (dir.join(ADDRESS_FILE), format!("{}\n", port.address()));
+        let file = dir.join(ADDRESS_FILE);
+        let line = format!("{}\n", port.address());
         atomic_file::write(&file, line.as_bytes(), WriteOptions::default())
             .map_err(|error| CliError::file(&file, "write", &error))?;
         Ok(port)

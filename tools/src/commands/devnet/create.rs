@@ -42,7 +42,8 @@ pub(super) fn create(
     let mut ports = Vec::new();
     let mut files = Vec::new();
     for number in 1..=nodes {
-        let (port, operations) = (ReservedPort::reserve()?, ReservedPort::reserve()?);
+        let port = ReservedPort::reserve()?;
+        let operations = ReservedPort::reserve()?;
         files.push(init_node(staging.path(), number, (&port, &operations), program)?);
         ports.extend([port, operations]);
     }
@@ -50,7 +51,8 @@ pub(super) fn create(
         Some(root) => passphrase::load_secret_key(&root.join(file)),
         None => Ok(SecretKey::generate()?),
     };
-    let (administrator, client) = (key(ADMINISTRATOR_KEY_FILE)?, key(CLIENT_KEY_FILE)?);
+    let administrator = key(ADMINISTRATOR_KEY_FILE)?;
+    let client = key(CLIENT_KEY_FILE)?;
     let name = root.and(dir.file_name()).and_then(OsStr::to_str).unwrap_or(DEVELOPMENT_NAME);
     key_file::write(&staging.path().join(ADMINISTRATOR_KEY_FILE), &administrator, None)?;
     key_file::write(&staging.path().join(CLIENT_KEY_FILE), &client, None)?;
@@ -86,7 +88,8 @@ fn init_node(
 ) -> Result<NodeFile, CliError> {
     let name = node_name(number);
     let (port, operations) = ports;
-    let (node_dir, address) = (dir.join(&name), port.address().to_string());
+    let node_dir = dir.join(&name);
+    let address = port.address().to_string();
     let mut init = Command::new(program);
     init.args(["init", "--name", &name, "--dir"]).arg(&node_dir);
     init.args(["--address", &address, "--listen", &address]);

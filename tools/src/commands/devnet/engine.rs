@@ -33,7 +33,8 @@ impl From<EngineArg> for OrderingEngine {
 pub(super) fn configure(devnet: &Devnet, engine: OrderingEngine) -> Result<(), CliError> {
     let is_bft = devnet.genesis.is_bft();
     if is_bft != (engine == OrderingEngine::Bft) {
-        let (dir, with) = (devnet.dir.display(), if is_bft { "with" } else { "without" });
+        let dir = devnet.dir.display();
+        let with = if is_bft { "with" } else { "without" };
         let text = format!("the network in {dir} was founded {with} the BFT engine, so it cannot run {engine}");
         return Err(CliError::usage(text).hint("omit --engine, or choose another directory"));
     }

@@ -117,7 +117,8 @@ pub(super) fn wait_for_ring(
         global,
         output,
     };
-    let (ring, started) = (access.connect(running.clone(), |_| {})?, Instant::now());
+    let ring = access.connect(running.clone(), |_| {})?;
+    let started = Instant::now();
     loop {
         children.iter_mut().find_map(SpawnedNode::exit_error).map_or(Ok(()), Err)?;
         let on_ring = ring.peers().unwrap_or_default();

@@ -87,7 +87,8 @@ pub(super) fn without_input(command: &mut Command) -> &mut Command {
 
 impl SpawnedNode {
     pub(super) fn spawn(command: &mut Command, files: &DaemonFiles) -> Result<Self, CliError> {
-        let (log, pid_file) = (&files.log, &files.pid);
+        let log = &files.log;
+        let pid_file = &files.pid;
         let open = || {
             let out = OpenOptions::new().create(true).append(true).open(log)?;
             Ok((out.try_clone()?, out))

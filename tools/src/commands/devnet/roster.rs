@@ -31,7 +31,8 @@ pub(super) fn find_nodes(
     genesis: &Genesis,
     current: &FetchedMembership,
 ) -> (Vec<DevnetNode>, Vec<DevnetNode>) {
-    let (mut found, mut nodes) = (node_dirs(dir), Vec::<DevnetNode>::new());
+    let mut found = node_dirs(dir);
+    let mut nodes = Vec::<DevnetNode>::new();
     let founders = &genesis.membership().nodes;
     let founder = |incarnation: Incarnation| founders.iter().find(|it| it.incarnation == incarnation);
     for node in current.membership.nodes.iter().chain(&current.membership.outgoing) {
@@ -73,12 +74,14 @@ pub(super) async fn fetch_changed(
         return None;
     }
     let later = FetchedMembership::from_block(reader.block(height).await.ok()?.block().clone()).ok()?;
-    let (old, new) = (&devnet.current.membership, &later.membership);
+    let old = &devnet.current.membership;
+    let new = &later.membership;
     (old.nodes != new.nodes || old.outgoing != new.outgoing).then_some(later)
 }
 
 pub(super) fn record(devnet: &Devnet, membership: &FetchedMembership) -> Result<(), CliError> {
-    let (_lock, path) = (devnet.lock()?, devnet.dir.join(MEMBERSHIP_FILE));
+    let _lock = devnet.lock()?;
+    let path = devnet.dir.join(MEMBERSHIP_FILE);
     atomic_file::write(&path, &membership.block.encode(), WriteOptions::default())
         .map_err(|error| CliError::file(&path, "write", &error))
 }
@@ -122,7 +125,8 @@ fn adopt(devnet: &Devnet, file: &Path, replaced: Option<&DevnetNode>, output: Ou
         let copied = fs::read(devnet.dir.join(GENESIS_FILE)).and_then(|bytes| atomic_file::replace(&genesis, &bytes));
         copied.map_err(|error| CliError::file(&genesis, "write", &error))?;
     }
-    let (listen, operations) = (config.listen, config.operations.listen);
+    let listen = config.listen;
+    let operations = config.operations.listen;
     let Some(old) = replaced.filter(|_| is_default((config, extra))) else {
         return Ok(());
     };

@@ -53,17 +53,20 @@ pub(super) fn create_keys(root: &Path) -> Result<(), CliError> {
 
 /// Links the running shards, shards their `default` namespace, and completes `root`.
 pub(super) fn found(root: &Path, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-    let (dirs, first) = (shard_dirs(root), shard_dir(root, 1));
+    let dirs = shard_dirs(root);
+    let first = shard_dir(root, 1);
     let key = Some(root.join(CLIENT_KEY_FILE));
     let global = &global.for_ledger(&first);
     let opened = LedgerArgs::from(IdentityArgs { key }).with_ledgers(&dirs);
     opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
         let ring = Ring::new(ledgers.known().iter().map(Ledger::network).collect());
-        let (namespace, urls) = (Namespace::new("default")?, http_urls(&dirs));
+        let namespace = Namespace::new("default")?;
+        let urls = http_urls(&dirs);
         let plan = plan_ring((ledgers, &ring.ledgers), (&namespace, &ring), urls, global, output).await?;
         ActionArgs::development().request(plan, &[root.to_owned()], global, output).await
     })?;
-    let (genesis, copy) = (first.join(GENESIS_FILE), root.join(GENESIS_FILE));
+    let genesis = first.join(GENESIS_FILE);
+    let copy = root.join(GENESIS_FILE);
     let text = fs::read_to_string(&genesis).map_err(|error| CliError::file(&genesis, "read", &error))?;
     Ok(quipu_genesis::file::create(&copy, &text)?)
 }

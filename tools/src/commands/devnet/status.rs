@@ -101,10 +101,12 @@ pub(super) fn show(devnet: &Devnet, output: Output) -> Result<(), CliError> {
 
 /// Prints the status of each shard of a development network.
 pub(super) fn show_shards(dirs: &[std::path::PathBuf], output: Output) -> Result<(), CliError> {
-    let (mut shards, mut texts) = (Vec::new(), Vec::new());
+    let mut shards = Vec::new();
+    let mut texts = Vec::new();
     for dir in dirs {
         let devnet = Devnet::open(dir)?;
-        let (name, mut overview) = (devnet.genesis.name(), NetworkOverview::from_devnet(&devnet)?);
+        let name = devnet.genesis.name();
+        let mut overview = NetworkOverview::from_devnet(&devnet)?;
         if overview.nodes.iter().any(|node| node.pid.is_some()) {
             overview = overview.query_membership(&devnet.session()?, output)?;
         }
@@ -258,7 +260,8 @@ impl NetworkOverview {
         let text = |level: Option<Level>| level.map_or_else(|| "unknown".to_owned(), |level| level.to_string());
         let nodes = self.nodes.iter();
         let nodes = nodes.map(|node| format!("{} {}", node.name, text(node.levels.map(|levels| levels.highest))));
-        let (chain, nodes) = (text(self.level()), Vec::from_iter(nodes).join(", "));
+        let chain = text(self.level());
+        let nodes = Vec::from_iter(nodes).join(", ");
         let links = self.connectivity().text();
         let explorer = self.explorer().map(|url| format!("\nexplorer {url}")).unwrap_or_default();
         let details = format!("{explorer}{links}\nprotocol level {chain}; highest level of each node: {nodes}");

@@ -80,7 +80,8 @@ impl Up {
             let text = format!("the BFT engine needs at least {MIN_BFT_VOTERS} nodes, not {}", self.node_count());
             return Err(CliError::usage(text).hint("raise or omit --nodes"));
         }
-        let (mut devnets, mut children) = (Vec::new(), Vec::new());
+        let mut devnets = Vec::new();
+        let mut children = Vec::new();
         let mut keep = |(devnet, started): (Devnet, Vec<SpawnedNode>)| {
             devnets.push(devnet);
             children.extend(started);
@@ -122,7 +123,8 @@ impl Up {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<(), CliError> {
-        let (existing, is_new) = (shards::shard_dirs(root).len(), !root.join(GENESIS_FILE).exists());
+        let existing = shards::shard_dirs(root).len();
+        let is_new = !root.join(GENESIS_FILE).exists();
         let count = self.shards.map_or(existing, usize::from);
         if count < existing || !is_new && count != existing {
             let text = match existing {
@@ -161,7 +163,8 @@ impl Up {
         let program = process::find_node_program()?;
         let timeout = global.timeout.unwrap_or(START_WAIT);
         let mut attempts = 0_usize;
-        let (mut children, mut outdated) = (Vec::new(), Vec::new());
+        let mut children = Vec::new();
+        let mut outdated = Vec::new();
         let devnet = loop {
             attempts = attempts.saturating_add(1);
             let is_new = !dir.join(GENESIS_FILE).exists();
@@ -244,7 +247,8 @@ impl Up {
             create::create(dir, root, self.node_count(), format, program)?
         };
         let mut devnet = Devnet::open(dir)?;
-        let (existing, founders) = (devnet.nodes.len(), devnet.genesis.membership().nodes.len());
+        let existing = devnet.nodes.len();
+        let founders = devnet.genesis.membership().nodes.len();
         if let Some(requested) = self.nodes.filter(|requested| ![existing, founders].contains(&(*requested as usize))) {
             let text = format!("the network in {} has {existing} nodes, not {requested}", dir.display());
             return Err(CliError::usage(text).hint("omit --nodes, or choose another directory"));
@@ -256,7 +260,8 @@ impl Up {
         let configured = self.archive_peers.map(|count| peers::configure(&mut devnet, count));
         let configured = configured.transpose()?.unwrap_or_default();
         drop(ports);
-        let (mut children, mut outdated) = (Vec::new(), Vec::new());
+        let mut children = Vec::new();
+        let mut outdated = Vec::new();
         for node in devnet.nodes.iter().filter(|node| !node.is_run_by_hand()) {
             if node.process()?.is_none() {
                 children.push(node.start(program)?);
@@ -311,7 +316,8 @@ fn start_peers(
     wait: (&GlobalArgs, Duration),
     output: Output,
 ) -> Result<Vec<SpawnedNode>, CliError> {
-    let (lock, mut children) = (devnet.lock()?, Vec::new());
+    let lock = devnet.lock()?;
+    let mut children = Vec::new();
     for peer in &devnet.peers {
         if peer.files().process()?.is_none() {
             children.push(peers::start(devnet, peer, program)?);
@@ -324,7 +330,8 @@ fn start_peers(
 
 /// The nodes that do not run `engine`.
 fn with_other_engine(devnet: &Devnet, engine: OrderingEngine) -> Result<Vec<Restart>, CliError> {
-    let (session, mut overview) = (devnet.session()?, NetworkOverview::from_devnet(devnet)?);
+    let session = devnet.session()?;
+    let mut overview = NetworkOverview::from_devnet(devnet)?;
     session.run(overview.query_nodes(&session.client, None))?;
     let running = overview.connectivity();
     let slots = devnet.nodes.iter().map(|node| node.slot);
@@ -407,7 +414,8 @@ pub(super) fn poll(
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, and reports nodes that exit in the meantime.
 async fn wait_for_signal(mut children: Vec<SpawnedNode>, output: Output) -> Result<(), CliError> {
-    let (shutdown, mut hangup) = (Shutdown::listen()?, signal(SignalKind::hangup())?);
+    let shutdown = Shutdown::listen()?;
+    let mut hangup = signal(SignalKind::hangup())?;
     let report_exits = async {
         while tokio::time::timeout(EXIT_CHECK_INTERVAL, hangup.recv()).await.is_err() {
             let report = |error: &CliError| output.warn(&error.message);

@@ -31,7 +31,9 @@ pub(super) struct DevnetWitnesses {
 impl Companion {
     /// Starts a witness or the feeder unless it is running, and waits until it listens. It outlives this program.
     pub(super) fn start_witness(&self, devnet: &Devnet, timeout: Duration) -> Result<Option<SpawnedNode>, CliError> {
-        let (_lock, files, started) = (devnet.lock()?, self.files(), Instant::now());
+        let _lock = devnet.lock()?;
+        let files = self.files();
+        let started = Instant::now();
         if files.process()?.is_some() {
             return Ok(None);
         }
@@ -48,7 +50,8 @@ impl Companion {
     }
 
     fn witness_command(&self, network: &Path) -> Result<Command, CliError> {
-        let (key, address) = (network.join(CLIENT_KEY_FILE), self.address.as_str());
+        let key = network.join(CLIENT_KEY_FILE);
+        let address = self.address.as_str();
         if self.name == FEEDER {
             let mut command = Command::new(std::env::current_exe()?);
             command.args(["witness", "feed", "--output", "text", "--metrics", address]);
@@ -82,7 +85,8 @@ impl DevnetWitnesses {
         let Some(feeder) = &self.feeder else {
             return String::new();
         };
-        let (policy, count) = (feeder.dir.with_file_name(POLICY_FILE), self.witnesses.len());
+        let policy = feeder.dir.with_file_name(POLICY_FILE);
+        let count = self.witnesses.len();
         let running = self.witnesses.iter().filter(|witness| witness.pid.is_some()).count();
         let feeder = if feeder.pid.is_some() { "running" } else { "stopped" };
         format!("\nwitnesses {}; {running} of {count} running; feeder {feeder}", policy.display())
@@ -91,7 +95,8 @@ impl DevnetWitnesses {
 
 /// Fails if the network cannot have `count` witnesses. An existing policy is never changed.
 pub(super) fn check_count(devnet: &Devnet, count: u8) -> Result<(), CliError> {
-    let (policy_file, count) = (devnet.dir.join(POLICY_FILE), usize::from(count));
+    let policy_file = devnet.dir.join(POLICY_FILE);
+    let count = usize::from(count);
     let existing = DevnetWitnesses::open(&devnet.dir).witnesses.len();
     if existing > count || (policy_file.exists() && existing < count) {
         let text = format!("the network in {} has {existing} witnesses, not {count}", devnet.dir.display());
@@ -106,11 +111,14 @@ pub(super) fn check_count(devnet: &Devnet, count: u8) -> Result<(), CliError> {
 
 /// Creates `count` witnesses, their feeder and their policy, unless the network has them.
 pub(super) fn configure(devnet: &Devnet, count: u8) -> Result<(), CliError> {
-    let (_lock, policy_file, count) = (devnet.lock()?, devnet.dir.join(POLICY_FILE), usize::from(count));
+    let _lock = devnet.lock()?;
+    let policy_file = devnet.dir.join(POLICY_FILE);
+    let count = usize::from(count);
     if policy_file.exists() || count == 0 {
         return Ok(());
     }
-    let (mut ports, mut witnesses) = (Vec::new(), Vec::new());
+    let mut ports = Vec::new();
+    let mut witnesses = Vec::new();
     let mut address_of = |name: &str| -> Result<String, CliError> {
         if let Some(daemon) = Companion::open(&devnet.dir, name) {
             return Ok(daemon.address);
@@ -121,7 +129,8 @@ pub(super) fn configure(devnet: &Devnet, count: u8) -> Result<(), CliError> {
         Ok(address)
     };
     for name in (1..=count).map(|number| format!("witness{number}")) {
-        let (address, data) = (Some(address_of(&name)?), devnet.dir.join(&name).join("data"));
+        let address = Some(address_of(&name)?);
+        let data = devnet.dir.join(&name).join("data");
         let key = match key_file::read(&data.join(witness::KEY_FILE), None) {
             Ok(key) => key.public(),
             Err(_) => witness::init(&data, &devnet.genesis.block(), None)

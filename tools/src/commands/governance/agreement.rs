@@ -142,7 +142,9 @@ pub(crate) async fn refuse_revoked(shards: &ShardSet, shard: &Shard, timeout: Du
         let members = shard.current.membership.members.iter();
         for member in members.filter(|member| other.current.membership.member(&member.key).is_none()) {
             if other.current.ever(&other.session.client, timeout, &|old| old.member(&member.key).is_some()).await? {
-                let (member, there, here) = (printable(&member.name), &other.name, &shard.name);
+                let member = printable(&member.name);
+                let there = &other.name;
+                let here = &shard.name;
                 let text = format!("the key of member {member} is revoked on shard {there}, but not on shard {here}");
                 return Err(CliError::general("partial_change", text)
                     .hint("repeat `quipu member revoke` or `quipu member rotate` first; no bucket was moved"));

@@ -117,12 +117,14 @@ impl Check {
         let list: Vec<Value> = findings.iter().map(finding_json).collect();
         let json = json!({"ok": findings.is_empty(), "network": network, "findings": list});
         let Some(first) = findings.first() else {
-            let (network, name) = (network.unwrap_or_default(), &document.name);
+            let network = network.unwrap_or_default();
+            let name = &document.name;
             return output.data(&json, format!("complete: network {network} \"{name}\""));
         };
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
         output.data(&json, lines.join("\n"))?;
-        let (file, count) = (self.file.display(), findings.len());
+        let file = self.file.display();
+        let count = findings.len();
         let text = format!("{file}: {count} problem(s) found; the first: {first}");
         Err(CliError::verification("incomplete", text))
     }

@@ -106,7 +106,8 @@ struct AgentKeyView {
 }
 
 fn list_agent_keys(global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-    let (mut rows, mut keys) = (table(&["key", "type", "comment"]), Vec::new());
+    let mut rows = table(&["key", "type", "comment"]);
+    let mut keys = Vec::new();
     for identity in keys::agent(global)?.identities()? {
         let public = identity.key.map(|key| key.to_string());
         let row = [public.as_deref().unwrap_or("unusable"), &identity.key_type, &identity.comment];

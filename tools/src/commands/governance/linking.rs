@@ -38,7 +38,8 @@ pub(crate) async fn describe(
     global: &GlobalArgs,
     output: Output,
 ) -> Result<(Link, Contact), CliError> {
-    let (session, name) = (Session::of_ledger(ledger, global), &ledger.name);
+    let session = Session::of_ledger(ledger, global);
+    let name = &ledger.name;
     let provable = session.require_state_proofs();
     provable.map_err(|error| error.context(format_args!("ledger '{name}' cannot be linked")))?;
     let block = certified_membership(&session, ledger, output).await?;
@@ -104,7 +105,8 @@ pub(crate) fn require_free_name(
 /// Fails if `ledger` could verify no proof over a link to `other`. A request includes the upgrade that a link to a BFT
 /// ledger needs, but only if `contact` has the genesis that shows the engine.
 pub(crate) async fn require_verifiable(ledger: &Ledger, other: &Ledger, contact: &Contact) -> Result<(), CliError> {
-    let (level, name) = (Level::BFT_LINKS, &ledger.name);
+    let level = Level::BFT_LINKS;
+    let name = &ledger.name;
     if other.genesis.is_bft() && contact.genesis.is_empty() && ledger.governance().await?.level < level {
         let text = format!("ledger '{name}' needs protocol level {level} to link the BFT ledger '{}'", other.name);
         return Err(CliError::new(ExitKind::Rejected, "needs_upgrade", text)
@@ -122,7 +124,8 @@ pub(crate) async fn plan_ring(
     global: &GlobalArgs,
     output: Output,
 ) -> Result<ActionPlan, CliError> {
-    let (mut states, mut policies) = (Vec::new(), Vec::new());
+    let mut states = Vec::new();
+    let mut policies = Vec::new();
     for network in members {
         let ledger = ledgers.get(*network).await?;
         let (contacts, current) = tokio::try_join!(ledger.contacts(), ledger.ring(namespace))?;
@@ -141,7 +144,8 @@ pub(crate) async fn plan_ring(
     }
     let joining = states.iter().map(|(ledger, _, current)| (ledger, current.is_none()));
     let mut rules = plan_rules(&Vec::from_iter(joining), namespace).await?;
-    let (mut described, mut plan) = (BTreeMap::new(), ActionPlan::new());
+    let mut described = BTreeMap::new();
+    let mut plan = ActionPlan::new();
     for (ledger, contacts, current) in &states {
         let mut actions = Vec::new();
         for (other, ..) in &states {
@@ -159,7 +163,8 @@ pub(crate) async fn plan_ring(
             actions.push(GovernanceAction::Link(link.0, Box::new(link.1)));
         }
         actions.extend(rules.remove(&ledger.network()));
-        let (namespace, next) = (namespace.clone(), ring.clone());
+        let namespace = namespace.clone();
+        let next = ring.clone();
         match current {
             Some(current) if current == ring => {}
             Some(_) => actions.push(GovernanceAction::SetRing(namespace, next)),
@@ -180,7 +185,8 @@ async fn plan_rules(
     ledgers: &[(&Ledger, bool)],
     namespace: &Namespace,
 ) -> Result<BTreeMap<NetworkId, GovernanceAction>, CliError> {
-    let (mut lacking, mut lists) = (Vec::new(), Vec::new());
+    let mut lacking = Vec::new();
+    let mut lists = Vec::new();
     for (ledger, is_joining) in ledgers {
         match ledger.client.rules(namespace, None, ledger.timeout).await? {
             list if *is_joining && list.0.is_empty() => lacking.push(ledger.network()),

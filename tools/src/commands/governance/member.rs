@@ -238,7 +238,8 @@ impl SetRoles {
 pub(super) fn members_table(membership: &Membership) -> Table {
     let mut rows = table(&["member", "organisation", "roles", "key"]);
     for member in &membership.members {
-        let (roles, key) = (member.roles.join(","), member.key.to_string());
+        let roles = member.roles.join(",");
+        let key = member.key.to_string();
         rows.add_row([&member.name, &member.organisation, &roles, &key].map(|cell| printable(cell)));
     }
     rows

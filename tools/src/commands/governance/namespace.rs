@@ -130,7 +130,8 @@ impl NamespaceCommand {
             Self::Add(add) => add.run(global, output),
             Self::SetPolicy(set) => set.run(global, output),
             Self::AllowControls(NamespaceChange { name, asking }) => {
-                let (goal, timeout) = (Goal::Controls(name.clone()), global.read_timeout());
+                let goal = Goal::Controls(name.clone());
+                let timeout = global.read_timeout();
                 asking.request(global, output, Some(&goal), async |membership, context| {
                     if context.client.policy(name, timeout).await? == Some(Policy::Assets) {
                         return Ok(Vec::new());
@@ -221,7 +222,8 @@ impl Add {
 
 impl SetPolicy {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (name, timeout) = (&self.name, global.read_timeout());
+        let name = &self.name;
+        let timeout = global.read_timeout();
         require_policy_name(name)?;
         let writers = self.writers.as_ref().map(|it| read_writers(&it.join(","))).transpose()?;
         let goal = Goal::Policy(name.clone(), self.policy);
@@ -324,7 +326,8 @@ pub(crate) fn require_grantees(membership: &mut Membership, writers: &[Grant]) -
 
 /// Prints all namespaces, or the one called `only`.
 fn list(global: &GlobalArgs, identity: &ReaderArgs, only: Option<&Name>, output: Output) -> Result<(), CliError> {
-    let (session, timeout) = (Session::open_reader(global, identity)?, global.read_timeout());
+    let session = Session::open_reader(global, identity)?;
+    let timeout = global.read_timeout();
     let (current, governance, controlled) = session.run(async {
         let current = FetchedMembership::read(&session.client, timeout).await?;
         let governance = read_governance(&session.client, &current, timeout).await?;

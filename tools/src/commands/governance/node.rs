@@ -130,7 +130,8 @@ impl NodeCommand {
                 Ok(())
             }),
             Self::Rotate(node_args) => node_args.asking.request_change(global, output, |membership, _| {
-                let (node, file) = (find(membership, &node_args.name)?, NodeFile::read(&node_args.file)?);
+                let node = find(membership, &node_args.name)?;
+                let file = NodeFile::read(&node_args.file)?;
                 if node.incarnation != file.incarnation {
                     let text = format!(
                         "{} belongs to a different data directory than {}",
@@ -204,7 +205,8 @@ fn list(global: &GlobalArgs, identity: &ReaderArgs, output: Output) -> Result<()
     let height = block.header().height;
     let mut rows: Table = table(&["node", "slot", "role", "organisation", "address", "key"]);
     for node in &membership.nodes {
-        let (slot, key) = (node.slot.to_string(), node.key.to_string());
+        let slot = node.slot.to_string();
+        let key = node.key.to_string();
         let role = write_node_role(node.role);
         rows.add_row([&node.name, &slot, role, &node.organisation, &node.address, &key]);
     }
@@ -252,7 +254,8 @@ async fn start_transfer(client: &Client, to: Option<Slot>, timeout: Duration) ->
 /// Asks each leader of a BFT chain in turn to end its term, until `target` leads. It learns the leader from `target`, so
 /// no term is ended for a node that is down.
 async fn rotate_to(client: &Client, target: Slot, timeout: Duration) -> Result<(), CliError> {
-    let (mut backoff, mut asked) = (Backoff::new(timeout), BTreeMap::new());
+    let mut backoff = Backoff::new(timeout);
+    let mut asked = BTreeMap::new();
     while backoff.wait().await {
         let status = client.reader(timeout).node(target).status().await;
         let status =

@@ -222,7 +222,8 @@ fn list(global: &GlobalArgs, identity: &ReaderArgs, output: Output) -> Result<()
         rows.add_row([printable(name), members.len().to_string(), nodes.len().to_string(), key.to_string()]);
         organisations.push(json!({"name": name, "key": key.to_string(), "members": members, "nodes": nodes}));
     }
-    let (height, approvals) = (block.header().height, membership.parameters.approvals);
+    let height = block.header().height;
+    let approvals = membership.parameters.approvals;
     let text = format!(
         "membership block {height}; {approvals} of {} must approve a change\n{}",
         organisations.len(),

@@ -97,7 +97,8 @@ fn assign(parameters: &mut Parameters, name: ParameterName, value: &str) -> Resu
 
 fn list(global: &GlobalArgs, identity: &ReaderArgs, output: Output) -> Result<(), CliError> {
     let FetchedMembership { block, membership } = FetchedMembership::fetch(global, identity)?;
-    let (height, parameters) = (block.header().height, membership.parameters);
+    let height = block.header().height;
+    let parameters = membership.parameters;
     let (shortest, longest) = MAX_LIFETIME_RANGE_MS.into_inner();
     let approvals = format!("1 to {}", membership.organisations.len());
     let lifetimes = format!("{} to {}", write_lifetime(shortest), write_lifetime(longest));

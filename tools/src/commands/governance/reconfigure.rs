@@ -151,7 +151,9 @@ impl ChangeArgs {
                 chain_time::expiry(chain_time::if_ahead(session, output).await, lifetime.unwrap_or(REQUEST_LIFETIME))
             }
         };
-        let (mut first, mut bundle, network) = (None, RequestBundle::default(), before.block.header().network);
+        let mut first = None;
+        let mut bundle = RequestBundle::default();
+        let network = before.block.header().network;
         if let Some(goal) = goal {
             let governance = read_governance(&session.client, before, timeout).await?;
             bundle = goal.requests(&governance, network, expires_at);
@@ -208,7 +210,8 @@ impl ChangeArgs {
         if approvers.0.is_empty() && self.sign.is_none() {
             return Err(CliError::general("not_an_administrator", "none of its administrators' keys was given"));
         }
-        let (before, timeout) = (&draft.before, session.timeout.unwrap_or(SUBMIT_TIMEOUT));
+        let before = &draft.before;
+        let timeout = session.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let organisations = approvers.organisations(&before.membership)?;
         let other = approvers.better_session(session, &before.membership, last)?;
         let private = PrivateImpact::read(&session.client, last, &before.membership, timeout).await?;
@@ -226,7 +229,8 @@ impl ChangeArgs {
                 bundle.approve_with(organisation, key)?;
             }
         }
-        let (mut reports, mut requests) = (Vec::new(), bundles.into_iter().zip(summaries).peekable());
+        let mut reports = Vec::new();
+        let mut requests = bundles.into_iter().zip(summaries).peekable();
         while let Some((bundle, summary)) = requests.next() {
             reports.push(if let Some(mut file) = self.sign.clone() {
                 if requests.peek().is_some() {

@@ -148,7 +148,8 @@ impl Sign {
         let _lock = atomic_file::lock(&self.file, output);
         let mut request = RequestFile::<SignedRecovery>::read(&self.file)?;
         let approvers = Approvers(self.approving.keys(global)?);
-        let (before, hash) = (request.membership().clone(), request.signed.id());
+        let before = request.membership().clone();
+        let hash = request.signed.id();
         output.warn_all(request.signed.warnings(&before, QuorumRule::of(request.before().header().version)));
         for (organisation, key) in approvers.organisations(&before)? {
             request.signed.announce(&before, key, output);
@@ -175,7 +176,8 @@ impl Send {
         let session = Session::open_reader(global, &self.identity)?;
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let report = session.run(async {
-            let (network, read_timeout) = (before.block.header().network, timeout.min(READ_TIMEOUT));
+            let network = before.block.header().network;
+            let read_timeout = timeout.min(READ_TIMEOUT);
             let session = session_for(&session, network, read_timeout).await?;
             if let Some(change) = &bundle.change {
                 let after = &change.request.membership;
@@ -235,7 +237,8 @@ fn print_request<T: DescribeRequest>(
     status: Option<&RequestStatus>,
     output: Output,
 ) -> Result<(), CliError> {
-    let (before, signed) = (request.before(), &request.signed);
+    let before = request.before();
+    let signed = &request.signed;
     let approved = signed.approving_organisations();
     let needed = request.membership().parameters.approvals;
     let mut json = json!({

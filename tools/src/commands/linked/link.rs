@@ -111,7 +111,8 @@ impl Add {
         let dirs = opened.paths(global);
         let development_urls = http_urls(&dirs);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
-            let (own, mut other) = (ledgers.first(), ledgers.get(network).await?);
+            let own = ledgers.first();
+            let mut other = ledgers.get(network).await?;
             if network == own.network() {
                 return Err(CliError::usage("a ledger cannot be linked to itself")
                     .hint("an intent on one ledger needs no link"));
@@ -122,7 +123,8 @@ impl Add {
                 let (contacts, link) = tokio::try_join!(from.contacts(), from.link(to.network()))?;
                 let current = contacts.iter().find(|(linked, _)| *linked == to.network());
                 // The options describe the other ledger, so they do not apply to the link back.
-                let (mut to, has_options) = (to.clone(), to.network() == network);
+                let has_options = to.network() == network;
+                let mut to = to.clone();
                 if let Some((_, current)) = current.filter(|_| !has_options || self.name.is_none()) {
                     to.name = current.name.to_string();
                 }
@@ -151,7 +153,8 @@ impl Add {
 
 impl Remove {
     async fn run(&self, ledgers: &Ledgers, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (own, name) = (ledgers.first(), escape_inline(self.name.as_bytes()));
+        let own = ledgers.first();
+        let name = escape_inline(self.name.as_bytes());
         let contacts = own.contacts().await?;
         let found = contacts
             .iter()
@@ -184,7 +187,8 @@ pub(super) fn report(requested: &Requested, unchanged: &str, output: Output) -> 
 async fn is_needed_by_shards(own: &Ledger, other: NetworkId) -> Result<bool, CliError> {
     for entry in system_records(&own.client, RING_PREFIX, own.timeout).await? {
         let namespace = Ring::namespace_of(&entry.key).ok_or(DecodeError::Malformed)?;
-        let (ring, record) = (Ring::decode(&entry.value)?, own.shard_record(&namespace).await?);
+        let ring = Ring::decode(&entry.value)?;
+        let record = own.shard_record(&namespace).await?;
         let is_settled =
             record.is_none_or(|record| record.outgoing.is_none() && record.serving == ring.buckets_of(own.network()));
         let are_shards = ring.ledgers.contains(&other) && ring.ledgers.contains(&own.network());
@@ -201,11 +205,13 @@ async fn count_in_doubt(ledger: &Ledger, home: NetworkId) -> Result<usize, CliEr
 }
 
 async fn list(own: &Ledger, output: Output) -> Result<(), CliError> {
-    let (mut rows, mut links) = (table(&["name", "network", "membership", "voters", "in doubt"]), Vec::new());
+    let mut rows = table(&["name", "network", "membership", "voters", "in doubt"]);
+    let mut links = Vec::new();
     for (network, contact) in own.contacts().await? {
         let Some(link) = own.link(network).await? else { continue };
         let voters = Vec::from_iter(link.voters.voters.iter().map(|voter| voter.name.as_str()));
-        let (height, in_doubt) = (link.membership.height.to_string(), count_in_doubt(own, network).await?.to_string());
+        let height = link.membership.height.to_string();
+        let in_doubt = count_in_doubt(own, network).await?.to_string();
         links.push(json!({
             "name": contact.name.as_str(),
             "network": network.to_string(),

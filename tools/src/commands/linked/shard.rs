@@ -167,7 +167,8 @@ impl RingArgs {
         }
         let mut dirs = self.target.ledgers.clone().with_ledgers(given).paths(global);
         dirs.extend(global.network.iter().flat_map(|root| shard_dirs(root)));
-        let (mut urls, mut named) = (http_urls(&dirs), Urls::new());
+        let mut urls = http_urls(&dirs);
+        let mut named = Urls::new();
         for (name, url) in &self.urls {
             let network = find_ledger(ledgers, name).await?.network();
             urls.entry(network).or_default().push(url.clone());
@@ -210,7 +211,8 @@ async fn compare_shards(routed: &Shards, global: &GlobalArgs, output: Output) ->
     let Some(shards) = read_shard_set(routed.ledgers(), global).await? else {
         return Ok(Vec::new());
     };
-    let (namespace, ring) = (routed.namespace(), routed.ring());
+    let namespace = routed.namespace();
+    let ring = routed.ring();
     for shard in shards.responding() {
         let record = shard.parts.get(namespace).map(|(_, record)| record);
         let has_no_buckets = record.is_some_and(|record| record.serving.is_empty() && record.received.is_empty());
@@ -238,9 +240,11 @@ pub(super) async fn read_shard_set(ledgers: &Ledgers, global: &GlobalArgs) -> Re
 
 async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
     let warnings = compare_shards(shards, global, output).await?;
-    let (bar, mut noted) = (Progress::new(output, "buckets", 0), 0);
+    let bar = Progress::new(output, "buckets", 0);
+    let mut noted = 0;
     let show = |progress: quipu_client::linked::MoveProgress| {
-        let (done, total) = (progress.buckets, progress.buckets.saturating_add(progress.remaining));
+        let done = progress.buckets;
+        let total = progress.buckets.saturating_add(progress.remaining);
         bar.set(done.try_into().unwrap_or(u64::MAX), total.try_into().unwrap_or(u64::MAX));
         // Without a terminal there is no bar, so report each quarter.
         let quarter = done.saturating_mul(4).checked_div(total).unwrap_or_default();
@@ -261,7 +265,8 @@ async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> R
         }
     })?;
     drop(bar);
-    let (buckets, keys) = (moved.buckets, moved.keys);
+    let buckets = moved.buckets;
+    let keys = moved.keys;
     let (json, table, _) = shard_list::describe(shards, output).await?;
     let moved = json!({"buckets": buckets.to_string(), "keys": keys.to_string()});
     let json = crate::output::format::with_fields(json, [("moved", moved), ("warnings", warnings.into())]);
@@ -306,11 +311,13 @@ impl Add {
             Some(path) => path.clone(),
             None => self.start_development_shard(global, output)?,
         };
-        let (network, given) = (genesis_of(&global.for_ledger(&path))?.network_id(), [path]);
+        let network = genesis_of(&global.for_ledger(&path))?.network_id();
+        let given = [path];
         let opened = self.ring.target.ledgers.clone().with_ledgers(&given);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let (progress, mut args) = (RingProgress::read(&shards).await?, self.ring.clone());
+            let progress = RingProgress::read(&shards).await?;
+            let mut args = self.ring.clone();
             let mut ring = progress.ring.clone();
             if !ring.ledgers.contains(&network) {
                 progress.require_settled()?;
@@ -357,8 +364,11 @@ impl Remove {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         self.ring.target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let (ledger, progress) = (find_ledger(ledgers, &self.name).await?, RingProgress::read(&shards).await?);
-            let (network, name, mut ring) = (ledger.network(), &ledger.name, progress.ring.clone());
+            let ledger = find_ledger(ledgers, &self.name).await?;
+            let progress = RingProgress::read(&shards).await?;
+            let network = ledger.network();
+            let name = &ledger.name;
+            let mut ring = progress.ring.clone();
             let refusal =
                 |problem| CliError::usage(format!("'{name}' {problem}")).hint("`quipu shard list` shows the shards");
             if ring.ledgers == [network] {

@@ -41,7 +41,8 @@ impl GiveUp {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         self.target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.target.open(ledgers).await?;
-            let (shard, mut requested) = (find_ledger(ledgers, &self.name).await?, Requested::default());
+            let shard = find_ledger(ledgers, &self.name).await?;
+            let mut requested = Requested::default();
             if shard.buckets_to_discard(shards.namespace()).await?.is_empty() {
                 requested = self.request(&shards, &shard, global, output).await?;
                 if self.approval.is_offline() {

@@ -19,11 +19,14 @@ pub(super) async fn print(shards: &Shards, output: Output) -> Result<(), CliErro
 /// The JSON and the text for the ledgers of the ring, and for former ones that still have buckets. Also
 /// returns the error of a shard that does not respond, and warns of one that was restored.
 pub(super) async fn describe(shards: &Shards, output: Output) -> Result<(Value, String, Option<CliError>), CliError> {
-    let (surveyed, ring) = (shards.survey().await, shards.ring());
+    let surveyed = shards.survey().await;
+    let ring = shards.ring();
     if let Err(error) = shards.refuse_rolled_back(&surveyed).await.map_err(CliError::from) {
         output.warn(format_args!("{}; {}", error.message, error.hint));
     }
-    let (mut states, mut missing, mut failure) = (Vec::new(), Vec::new(), None);
+    let mut states = Vec::new();
+    let mut missing = Vec::new();
+    let mut failure = None;
     for (network, state) in surveyed {
         match state {
             Ok(state) if ring.ledgers.contains(&network) || state.holds_buckets() => states.push(state),
@@ -37,15 +40,19 @@ pub(super) async fn describe(shards: &Shards, output: Output) -> Result<(Value, 
     // Shorter names first, so that shard10 follows shard9.
     states.sort_by_key(|state| (state.ledger.name.len(), state.ledger.name.clone()));
     let keys = try_join_all(states.iter().map(|state| shards.count_keys(&state.ledger))).await?;
-    let (mut rows, mut listed) = (table(&["name", "buckets", "keys", "frozen", "to move", "network"]), Vec::new());
+    let mut rows = table(&["name", "buckets", "keys", "frozen", "to move", "network"]);
+    let mut listed = Vec::new();
     for (ShardState { ledger, part, .. }, keys) in states.into_iter().zip(keys) {
-        let (network, record) = (ledger.network(), part.map(|(_, record)| record));
+        let network = ledger.network();
+        let record = part.map(|(_, record)| record);
         let frozen =
             record.as_ref().and_then(|record| record.outgoing.as_ref()).map_or(0, |outgoing| outgoing.buckets.len());
-        let (serving, planned) = (record.map(|record| record.serving).unwrap_or_default(), ring.buckets_of(network));
+        let serving = record.map(|record| record.serving).unwrap_or_default();
+        let planned = ring.buckets_of(network);
         let leaving = serving.iter().filter(|bucket| !planned.contains(*bucket)).count();
         let [buckets, frozen, leaving] = [serving.len(), frozen, leaving].map(|count| count.to_string());
-        let (keys, network) = (keys.to_string(), network.to_string());
+        let keys = keys.to_string();
+        let network = network.to_string();
         listed.push(json!({
             "name": ledger.name,
             "network": network,

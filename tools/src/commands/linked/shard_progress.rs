@@ -22,7 +22,8 @@ impl RingProgress {
     pub(super) async fn read(shards: &Shards) -> Result<Self, CliError> {
         let states = shards.survey().await;
         shards.refuse_rolled_back(&states).await?;
-        let (mut parts, mut failures) = (BTreeMap::new(), BTreeMap::new());
+        let mut parts = BTreeMap::new();
+        let mut failures = BTreeMap::new();
         for (network, state) in states {
             match state {
                 Ok(state) => parts.extend(state.part.map(|part| (network, part))),

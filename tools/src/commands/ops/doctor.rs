@@ -73,7 +73,8 @@ impl Diagnosis {
     }
 
     fn new(check: &'static str, status: DiagnosisStatus, detail: impl Into<String>, advice: impl Into<String>) -> Self {
-        let (detail, advice): (String, String) = (detail.into(), advice.into());
+        let detail: String = detail.into();
+        let advice: String = advice.into();
         Self {
             check,
             status,
@@ -137,7 +138,8 @@ impl Doctor {
         let prepared = start::prepare(&self.dir, passphrase);
         let mut diagnoses = vec![match &prepared {
             Ok(prepared) => {
-                let (network, listen) = (prepared.genesis.name(), prepared.config.listen);
+                let network = prepared.genesis.name();
+                let listen = prepared.config.listen;
                 Diagnosis::passed("configuration", format!("a node of network '{network}', listens on {listen}"))
             }
             Err(error) => {

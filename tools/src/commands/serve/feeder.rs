@@ -89,7 +89,8 @@ impl Feed {
             return Err(CliError::usage("no witness in the policy has an address")
                 .hint("add `address = \"HOST:PORT\"` to each"));
         }
-        let (gauges, timeout) = (Arc::new(gauges), global.read_timeout());
+        let gauges = Arc::new(gauges);
+        let timeout = global.read_timeout();
         let feed_all = async {
             let scraped = Arc::clone(&gauges);
             let _server = serve_metrics(self.metrics, move || metrics::render(&scraped))?;
@@ -183,7 +184,8 @@ impl Feed {
         gauges: &Mutex<WitnessGauges>,
         output: Output,
     ) -> Result<Option<CliError>, CliError> {
-        let (witness, mut printed) = (&gauges.lock().name.clone(), String::new());
+        let witness = &gauges.lock().name.clone();
+        let mut printed = String::new();
         let mut ticks = tokio::time::interval(ROUND_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {

@@ -193,7 +193,8 @@ impl Gateway {
 /// Opens keys as `--key` does.
 fn connector(global: &GlobalArgs, genesis: Genesis) -> Result<Connect, CliError> {
     outlive_refusals();
-    let (connection_key, global) = (connect_key(global)?, global.clone());
+    let connection_key = connect_key(global)?;
+    let global = global.clone();
     let open = move |key: &str| -> Result<Box<dyn Planner>, CliError> {
         let key = load_signer(&global, key.as_ref())?;
         let connection_key = Arc::clone(connection_key.as_ref().unwrap_or(&key));

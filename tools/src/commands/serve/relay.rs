@@ -68,7 +68,8 @@ impl Relay {
         let stats = Arc::new(Mutex::new(RelayStats::default()));
         let scraped = Arc::clone(&stats);
         let _server = serve_metrics(self.metrics, move || render(METRICS, &scraped.lock()))?;
-        let (mut relayer, mut warned) = (Relayer::new(ledgers, self.after), BTreeSet::new());
+        let mut relayer = Relayer::new(ledgers, self.after);
+        let mut warned = BTreeSet::new();
         loop {
             let pass = relayer.pass(|event| {
                 stats.lock().record_event(event);
@@ -83,7 +84,8 @@ impl Relay {
 }
 
 async fn relay_once(ledgers: &Ledgers, output: Output) -> Result<(), CliError> {
-    let (given, mut relayer) = (ledgers.known(), Relayer::new(ledgers, Duration::ZERO));
+    let given = ledgers.known();
+    let mut relayer = Relayer::new(ledgers, Duration::ZERO);
     let pass = relayer.pass(|event| print(event, output)).await?;
     warn(&pass, &BTreeSet::new(), output);
     let unreachable = given.iter().filter_map(|given| pass.unreachable.get(&given.network()));

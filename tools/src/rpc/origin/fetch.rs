@@ -82,8 +82,11 @@ impl<'a> OriginFetcher<'a> {
         render: impl Fn(&VersionEntry, Option<&TransactionOrigin>) -> T,
     ) -> Result<Vec<T>, CliError> {
         let mut groups = versions.chunk_by(|left, right| left.version.height == right.version.height);
-        let (mut requests, mut rendered) = (VecDeque::new(), Vec::with_capacity(versions.len()));
-        let (mut window, mut largest, mut available_from) = (1, 0, Height::ZERO);
+        let mut requests = VecDeque::new();
+        let mut rendered = Vec::with_capacity(versions.len());
+        let mut window = 1;
+        let mut largest = 0;
+        let mut available_from = Height::ZERO;
         loop {
             while requests.len() < window
                 && let Some(group @ [first, ..]) = groups.next()
@@ -147,7 +150,8 @@ impl<'a> OriginFetcher<'a> {
 
 /// Fetches a block that some node has executed. After a failover, the responding node may have to catch up first.
 async fn fetch(client: Client, height: Height, timeout: Duration) -> Result<FetchedBlock, CliError> {
-    let (reader, mut backoff) = (client.reader(timeout), Backoff::new(timeout));
+    let reader = client.reader(timeout);
+    let mut backoff = Backoff::new(timeout);
     loop {
         match reader.block(height).await {
             Err(ReadError::Unavailable(Unavailable::NotKnownHere { from })) => return Ok(FetchedBlock::Missing(from)),

@@ -79,7 +79,8 @@ pub(super) fn pay_and_verify(network: &Network) {
     instruct("bob", AssetAction::Open(account("client/bob")));
     instruct("issue", AssetAction::Transfer(payment("client", "client/alice", 10_000)));
     let paid = instruct("invoice-17", AssetAction::Transfer(payment("client/alice", "client/bob", 1250)));
-    let (id, height) = (text(&paid["id"]), text(&paid["height"]));
+    let id = text(&paid["id"]);
+    let height = text(&paid["height"]);
     use_released_cli(network, &id, &height);
 
     let url = text(&status_of(network, "node1")["http"]);

@@ -81,7 +81,8 @@ impl Load {
                 return;
             }
             let receipt = result.json();
-            let (id, height) = (text(&receipt["id"]), number(&receipt["height"]));
+            let id = text(&receipt["id"]);
+            let height = number(&receipt["height"]);
             self.acknowledged.lock().unwrap()[writer].push(Write { key, id, height });
         }
     }

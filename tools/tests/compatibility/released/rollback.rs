@@ -157,7 +157,8 @@ fn stop_and_verify(network: &Network, name: &str, node: &Process, version: Versi
 /// Every record in a node's store, and the bytes of its other files. The released program opens RocksDB before it reads
 /// the format, and RocksDB then renews its own manifest and logs, so the database's files cannot be compared.
 fn contents(node: &Path) -> BTreeMap<String, Vec<u8>> {
-    let (data, scratch) = (node.join("data"), tempfile::tempdir().unwrap());
+    let data = node.join("data");
+    let scratch = tempfile::tempdir().unwrap();
     let paths = fs::read_dir(node).unwrap().map(|entry| entry.unwrap().path());
     let files = paths.filter(|path| *path != data).chain([data.join("incarnation.toml")]);
     let mut contents =

@@ -60,7 +60,9 @@ impl<'a> Requests<'a> {
         let Operation::Put { namespace, key, value } = put else {
             panic!("a request is a put");
         };
-        let (key, value, contact) = (hex::encode(key), hex::encode(value), contact(self.network, node));
+        let key = hex::encode(key);
+        let value = hex::encode(value);
+        let contact = contact(self.network, node);
         released(self.network, &format!("tx put --namespace {namespace} --hex {key} {value} {contact}"))
     }
 }
@@ -125,7 +127,8 @@ fn send_system_puts(format: u8, is_listed: bool) {
         let verify = format!("verify {name} --genesis genesis.toml");
         [verify_with_release(&network, name), network.ok(&verify)]
     });
-    let (reports, first) = (reports.as_flattened(), &reports[0][0]);
+    let first = &reports[0][0];
+    let reports = reports.as_flattened();
     assert!(reports.iter().all(|report| tip(report) == tip(first)), "{reports:?}");
     if !is_listed {
         assert!(number(&first["transactions"]) > 2, "no system put was executed");

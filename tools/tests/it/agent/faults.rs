@@ -78,7 +78,8 @@ fn a_mock_agent_answers_badly(net: &AgentNetwork) {
     }
     assert_eq!(files(), before);
 
-    let (huge, silent) = (mock(net, "huge", |frame| frame[0] = 0xff), mock(net, "silent", Vec::clear));
+    let huge = mock(net, "huge", |frame| frame[0] = 0xff);
+    let silent = mock(net, "silent", Vec::clear);
     check(&mut through(net, &huge, PUT), "agent_protocol", "agent");
     thread::scope(|scope| {
         for line in [PUT, CONNECTED_PUT] {
@@ -156,12 +157,14 @@ fn through(net: &AgentNetwork, socket: &Path, line: &str) -> Command {
 
 /// Starts a proxy of the test's agent that applies `change` to each frame with a signature. Returns its socket.
 fn mock(net: &AgentNetwork, name: &str, change: impl Fn(&mut Vec<u8>) + Clone + Send + 'static) -> PathBuf {
-    let (socket, real) = (net.network.path(name), net.agent.socket());
+    let socket = net.network.path(name);
+    let real = net.agent.socket();
     let _earlier = fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket).unwrap();
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let (mut agent, change) = (UnixStream::connect(&real).unwrap(), change.clone());
+            let mut agent = UnixStream::connect(&real).unwrap();
+            let change = change.clone();
             thread::spawn(move || -> io::Result<()> {
                 loop {
                     agent.write_all(&read_frame(&mut client)?)?;

@@ -33,7 +33,8 @@ fn check_statements(bank: &Bank) {
         bank.write("pay", &json!({"id": id, "to": "bob", "amount": 1, "note": note}).to_string());
         bank.ok(import);
     }
-    let (csv, plain) = (bank.text("asset statement bob EUR! --csv"), bank.text("asset statement bob EUR!"));
+    let csv = bank.text("asset statement bob EUR! --csv");
+    let plain = bank.text("asset statement bob EUR!");
     for part in [",transaction,memo,original\n", ",\"Rent, May\",\n", ",'=rent\\u{1b},\n"] {
         assert!(csv.contains(part), "{csv}");
     }
@@ -62,7 +63,8 @@ fn check_statements(bank: &Bank) {
 
 /// Bob has received 1 EUR three times.
 fn check_period_balances(bank: &Bank) {
-    let (all, gateway) = (bank.ok("asset statement bob EUR!"), bank.gateway());
+    let all = bank.ok("asset statement bob EUR!");
+    let gateway = bank.gateway();
     let [first, second, third] = [0, 1, 2].map(|index| number(&all["postings"][index]["time"]));
     let time = |ms| quipu_genesis::text::write_time(TimeMs(ms));
     let totals = |statement: &Value| ["opening_balance", "closing_balance"].map(|it| text(&statement[it]));

@@ -136,7 +136,8 @@ fn check_closing(bank: &Bank) {
 
 /// The asset passes from mint to its organisation, for which mint acts too.
 fn check_new_issuers(bank: &Bank) {
-    let (accept, issue) = ("asset accept-issuer EUR!", "asset issue 1 --to bob --id once EUR! --key mint.key");
+    let accept = "asset accept-issuer EUR!";
+    let issue = "asset issue 1 --to bob --id once EUR! --key mint.key";
     bank.ok(issue);
     bank.ok("asset open development EUR!");
     bank.ok("asset set-issuer development EUR! --key mint.key");

@@ -52,7 +52,8 @@ impl Style {
             (_, 0) => format!("März {id}"),
             _ => format!("Ma\u{308}rz\u{a0}{id}"),
         };
-        let (whole, rest) = (cents / 100, cents % 100);
+        let whole = cents / 100;
+        let rest = cents % 100;
         let amount = match self.spelling {
             0 => format!("{whole}.{rest:02}0000"),
             1 => format!("{cents}E-2"),
@@ -98,7 +99,8 @@ impl Bank {
 
 #[test]
 fn any_payments_written_in_two_ways_move_the_money_once() {
-    let (bank, case) = (Bank::open(), Cell::new(0));
+    let bank = Bank::open();
+    let case = Cell::new(0);
     let payment = (prop::sample::select(vec!["alice", "bob"]), prop_oneof![Just(100), 1..1_000_000_u64]);
     let cases = (prop::collection::vec(payment, 1..8), 1..12_usize, styles(), styles(), any::<bool>());
     let mut runner = TestRunner::new(ProptestConfig {
@@ -108,7 +110,8 @@ fn any_payments_written_in_two_ways_move_the_money_once() {
         ..ProptestConfig::default()
     });
     let result = runner.run(&cases, |(payments, interrupted_at, first, second, is_batch)| {
-        let (first_id, before) = (case.replace(case.get() + 10), bank.issued_cents());
+        let first_id = case.replace(case.get() + 10);
+        let before = bank.issued_cents();
         let import = |style: &Style, payments: &[Payment]| {
             let (column, batch) =
                 if is_batch { ("note", format!(" --batch b{first_id}")) } else { ("id", String::new()) };

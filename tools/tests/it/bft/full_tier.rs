@@ -32,8 +32,11 @@ fn found(names: &[&str]) -> Site {
 fn write_to_each_honest_node(site: &Site) -> (String, usize) {
     quipu_client::transport::runtime().unwrap().block_on(async {
         let (client, _) = load::connect(&site.path("genesis.toml"), &site.path("client.key"));
-        let (key, network) = (site.secret_key("client.key"), site.genesis("").network_id());
-        let (honest, mut last, mut followers) = ([2, 3, 4].map(Slot), String::new(), 0);
+        let key = site.secret_key("client.key");
+        let network = site.genesis("").network_id();
+        let honest = [2, 3, 4].map(Slot);
+        let mut last = String::new();
+        let mut followers = 0;
         for node in honest {
             let put = fixture::signed_by(&key, network, clock::wall().plus(60_000), vec![load::put("default", "key")]);
             let transaction = put.bytes().to_vec();
@@ -110,7 +113,8 @@ fn assert_all_verifiers_accept(site: &Site, node: &str) {
     if node_js_is_there("clients/typescript") {
         compile_client();
         let genesis = site.genesis("");
-        let (zero, receipt) = (hex::encode(genesis.block().encode()), hex::encode(site.read("receipt")));
+        let zero = hex::encode(genesis.block().encode());
+        let receipt = hex::encode(site.read("receipt"));
         let zero = format!("q.readGenesis('{}', 'site', q.fromHex('{zero}'))", genesis.network_id());
         let script = format!("import('quipu-client').then((q) => q.verifyReceipt(q.fromHex('{receipt}'), {zero}))");
         web::run("clients/typescript", &["node", "-e", &script], &[]);

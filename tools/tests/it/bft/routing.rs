@@ -36,7 +36,9 @@ fn voters(
 ) -> [quipu_node::network::Network; 4] {
     found(network);
     ORGANISATIONS.map(|name| {
-        let (dir, respond, block) = (format!("{name}1"), respond.clone(), network.genesis("").block().encode());
+        let dir = format!("{name}1");
+        let respond = respond.clone();
+        let block = network.genesis("").block().encode();
         network.copy("genesis.toml", &dir);
         let handler = Respond(move |request| {
             let response = match request {
@@ -60,7 +62,8 @@ fn voters(
 
 /// A client with the key in `file` that is connected to all voters, and a transaction.
 async fn connect(network: &Network, file: &str) -> (Client, SignedTransaction) {
-    let (genesis, key) = (network.genesis(""), network.secret_key(file));
+    let genesis = network.genesis("");
+    let key = network.secret_key(file);
     // These timeouts never expire, as with a node that keeps answering other requests.
     let settings = ClientSettings { request_timeout: TIMEOUT, silence_timeout: TIMEOUT, ..ClientSettings::default() };
     let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, settings).unwrap();
@@ -95,7 +98,8 @@ async fn a_client_without_a_node_of_its_own_passes_a_silent_and_a_busy_voter() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_delay_at_its_own_node_does_not_make_a_client_believe_another() {
-    let (network, wants_receipt) = (Network::none(), Arc::new(AtomicBool::new(false)));
+    let network = Network::none();
+    let wants_receipt = Arc::new(AtomicBool::new(false));
     let _voters = voters(&network, move |name, request| {
         Some(match (name, request) {
             ("c", Request::Submit(transaction)) if wants_receipt.load(Ordering::Relaxed) => executed(&transaction, 1),
@@ -121,7 +125,8 @@ async fn a_delay_at_its_own_node_does_not_make_a_client_believe_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_change_goes_to_every_voter_until_two_of_four_refuse_it() {
-    let (network, asked) = (Network::none(), Arc::new(Mutex::new(Vec::new())));
+    let network = Network::none();
+    let asked = Arc::new(Mutex::new(Vec::new()));
     let all_have_it_twice =
         |asked: &[&str]| ORGANISATIONS.iter().all(|name| asked.iter().filter(|it| *it == name).count() >= 2);
     let log = Arc::clone(&asked);

@@ -53,7 +53,8 @@ fn tokens_are_added_limited_and_revoked_while_the_gateway_runs() {
     assert_eq!(list.json()["tokens"], json!([entry("shop", "write", None), entry("reader", "read", Some(1))]));
 
     let path = network.path("gw/gateway.toml");
-    let (config, mistake) = (fs::read_to_string(&path).unwrap(), run(&format!("revoke {renewed}")).expect(4));
+    let config = fs::read_to_string(&path).unwrap();
+    let mistake = run(&format!("revoke {renewed}")).expect(4);
     fs::write(&path, format!("tokens = ['{renewed}']")).unwrap();
     put(&gateway, &renewed, "default").expect(200);
     let written = [gateway.log(), config, mistake.err].concat();
@@ -117,7 +118,8 @@ mod full_tier {
         if !package.join("node_modules").is_dir() || ["node", "openssl", "curl"].map(find_program).contains(&None) {
             return quipu_testkit::skip("no Node.js, openssl or curl, or no npm packages in tools/tests/oidc");
         }
-        let (network, address) = (Network::up(1), reserve_address());
+        let network = Network::up(1);
+        let address = reserve_address();
         let tool = |program, line: &str| network.tool(program, line).expect(0).out;
         tool(
             "openssl",

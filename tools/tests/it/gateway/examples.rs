@@ -33,7 +33,8 @@ struct Connection {
 impl Connection {
     /// Reads the gateway's response up to and including `end`.
     fn receive(&mut self, end: &str) -> String {
-        let (mut bytes, mut byte) = (Vec::new(), [0]);
+        let mut bytes = Vec::new();
+        let mut byte = [0];
         while !bytes.ends_with(end.as_bytes()) {
             let read = self.gateway.read_exact(&mut byte);
             read.unwrap_or_else(|error| panic!("{error} before {end:?}, after {}", bytes.escape_ascii()));
@@ -86,9 +87,11 @@ impl Example<'_> {
             accepted = self.relay.accept().ok();
             accepted.is_some()
         });
-        let (client, gateway) = (accepted.unwrap().0, TcpStream::connect(self.gateway.address).unwrap());
+        let client = accepted.unwrap().0;
+        let gateway = TcpStream::connect(self.gateway.address).unwrap();
         gateway.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-        let (mut from, mut to) = (client.try_clone().unwrap(), gateway.try_clone().unwrap());
+        let mut from = client.try_clone().unwrap();
+        let mut to = gateway.try_clone().unwrap();
         thread::spawn(move || io::copy(&mut from, &mut to));
         Connection { client, gateway }
     }
@@ -109,7 +112,8 @@ impl Example<'_> {
     }
 
     fn puts_once(&self) {
-        let (key, value) = ("a b/c+d?%é", "@\"quoted\" \\ é\n\tline");
+        let key = "a b/c+d?%é";
+        let value = "@\"quoted\" \\ é\n\tline";
         self.write_despite_lost_answers(&["put", "default", key, value]);
         let history = self.network.quipu(&["history", key]).expect(0).json();
         let versions = history["entries"].as_array().unwrap();

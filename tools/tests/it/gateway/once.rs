@@ -101,7 +101,8 @@ fn savings(network: &Network) -> String {
 #[test]
 fn repeats_get_the_first_outcome_also_concurrently_and_after_a_kill() {
     let network = Network::up(1);
-    let ((mut gateway, caller), put) = (start(&network, "gateway", &[]), puts(&["a"]));
+    let (mut gateway, caller) = start(&network, "gateway", &[]);
+    let put = puts(&["a"]);
     let responses = thread::scope(|scope| {
         let threads = [(); 16].map(|()| scope.spawn(|| caller.send("k", &put)));
         threads.map(|thread| thread.join().unwrap())
@@ -214,7 +215,8 @@ fn payments_and_puts_happen_once_while_the_gateway_and_the_leader_are_killed() {
 fn write_during_kills(network: &Network, count: usize) {
     const CALLERS: usize = 8;
     let (mut gateway, caller) = start(network, "gateway", &[]);
-    let (next, kills) = (AtomicUsize::new(1), AtomicUsize::new(0));
+    let next = AtomicUsize::new(1);
+    let kills = AtomicUsize::new(0);
     // The ledger pays an id once whatever the gateway does, so only the puts test the store.
     let send = |number| {
         [("pay", payment(number)), ("put", puts(&["a"]))]
@@ -284,7 +286,8 @@ mod full_tier {
             node.kill();
             caller.try_once("k", &puts(&["a"])).unwrap().expect(503);
             gateway.kill();
-            let (log, expiry) = (gateway.log(), wall().plus(wait_ms));
+            let log = gateway.log();
+            let expiry = wall().plus(wait_ms);
             assert!(signatures(&gateway) >= 2, "{log}");
             wait_until("the transaction has expired", || wall() >= expiry);
             node.restart();

@@ -131,7 +131,8 @@ fn only_the_private_scope_reaches_values_and_their_records() {
             let operation = json!({"op": "put", "namespace": namespace, "key": key, "value": value});
             let operations = json!({"operations": [{"op": "delete", "key": "other"}, operation]});
             gateway.post("/v1/apply", &operations).expect(status);
-            let (path, body) = (format!("/v1/state/{namespace}/{key}"), json!({"value": value}).to_string());
+            let path = format!("/v1/state/{namespace}/{key}");
+            let body = json!({"value": value}).to_string();
             gateway.send("PUT", &path, &[], body.as_bytes()).expect(status);
         }
     };
@@ -163,7 +164,8 @@ fn values_are_exchanged_with_another_organisation_whose_members_cannot_use_the_i
         &format!("private init --rotate {OURS}"),
         &format!("private put theirs --value-file bank.toml {BANK}"),
     ]);
-    let (theirs, offer) = ("/v1/private/deals/theirs", "/v1/private/deals/offer");
+    let theirs = "/v1/private/deals/theirs";
+    let offer = "/v1/private/deals/offer";
     assert_refused(&gateway.get(theirs), 403, "not_a_reader");
     assert_refused(&gateway.send("DELETE", theirs, &[], b""), 403, "not_owner");
     let send = |path: &str, body: &str| gateway.send("PUT", path, &[("Idempotency-Key", "k")], body.as_bytes());

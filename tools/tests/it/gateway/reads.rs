@@ -154,7 +154,8 @@ fn fill(route: &str, namespace: &str, outcome: &Value) -> String {
 #[test]
 fn every_read_has_the_nodes_answer() {
     let (network, gateway, paid) = populated();
-    let (api, node) = (Api::of(&gateway), Api::node(&network.status()[0]));
+    let api = Api::of(&gateway);
+    let node = Api::node(&network.status()[0]);
     let mut described = routes(&api);
     assert_eq!(described, routes(&node));
     described.remove("/v1/events");
@@ -178,7 +179,9 @@ fn every_read_has_the_nodes_answer() {
                 format!("{} {headers:?} {}", response.status, response.body.escape_ascii())
             };
             // The node may add an empty block in between.
-            let (before, forwarded, after) = (read(&node), read(&api), read(&node));
+            let before = read(&node);
+            let forwarded = read(&api);
+            let after = read(&node);
             assert!(forwarded == before || forwarded == after, "{path}:\n{forwarded}\n{after}");
         }
     }

@@ -51,7 +51,8 @@ fn it_starts_before_the_network_and_answers_its_requests_before_it_stops() {
         gateway.token
     );
     let callers = Vec::from_iter((0..256).map(|_| {
-        let (mut stream, mut interim) = (TcpStream::connect(gateway.address).unwrap(), [0; 25]);
+        let mut stream = TcpStream::connect(gateway.address).unwrap();
+        let mut interim = [0; 25];
         stream.write_all(head.as_bytes()).unwrap();
         stream.read_exact(&mut interim).unwrap();
         assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
@@ -109,7 +110,9 @@ fn a_request_id_leads_to_the_transaction_and_to_the_log_of_the_node() {
         let headers = [("X-Request-Id", id), ("Idempotency-Key", "k"), ("Authorization", &bearer)];
         let response = gateway.send(method, "/v1/state/default/a", &headers, br#"{"value": "1"}"#);
         assert_eq!(response.header("x-request-id"), Some(id));
-        let (answer, log, field) = (response.expect(status), gateway.log(), format!("request_id=\"{id}\""));
+        let answer = response.expect(status);
+        let log = gateway.log();
+        let field = format!("request_id=\"{id}\"");
         let line = log.lines().find(|line| line.contains(message) && line.contains(&field)).expect(&log);
         if (method, status) == ("PUT", 200) {
             assert!(line.contains(&format!(" id={}", text(&answer["id"]))), "{line}");
@@ -122,7 +125,8 @@ fn a_request_id_leads_to_the_transaction_and_to_the_log_of_the_node() {
 
 #[test]
 fn it_counts_requests_and_logs_failed_authentications() {
-    let (network, scraped) = (Network::created(1), reserve_address());
+    let network = Network::created(1);
+    let scraped = reserve_address();
     let options = ["--metrics", &scraped.to_string()];
     let gateway = Gateway::start(network.dir(), &network.path("gateway"), &options);
     let headers = [("Authorization", "Bearer hunter2"), ("X-Forwarded-For", "hunter2, a\u{2028}b")];
@@ -203,7 +207,8 @@ mod full_tier {
         if find_program("openssl").and(find_program("curl")).is_none() {
             return skip("openssl or curl is not installed");
         }
-        let (network, scraped) = (Network::created(1), reserve_address());
+        let network = Network::created(1);
+        let scraped = reserve_address();
         for name in ["old", "new"] {
             let issue = format!(
                 "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
@@ -238,7 +243,8 @@ mod full_tier {
     fn an_idle_connection_is_kept_for_the_given_time() {
         let network = Network::created(1);
         let gateway = Gateway::start(network.dir(), &network.path("gateway"), &["--idle-timeout", "17s"]);
-        let (mut connection, started) = (Connection::open(gateway.address).unwrap(), Instant::now());
+        let mut connection = Connection::open(gateway.address).unwrap();
+        let started = Instant::now();
         assert_eq!(connection.request("GET /livez", &[], b"").unwrap().status, 200);
         assert!(connection.is_ended());
         assert!(started.elapsed() >= Duration::from_secs(17));

@@ -179,8 +179,8 @@ fn keys_go_to_their_shards_and_span_them_atomically() {
         keys.find(|key| apply(&gateway, "default", &[put(key)]).expect(200)["shard"] == shard).unwrap()
     });
     assert_eq!(certified(&[put(&two)])["shard"], "shard2");
-    let (delete, require) =
-        (json!({"op": "delete", "key": two}), |value| json!({"op": "require", "key": one, "value": value}));
+    let delete = json!({"op": "delete", "key": two});
+    let require = |value| json!({"op": "require", "key": one, "value": value});
     apply(&gateway, "default", &[delete.clone(), require("2")]).refused(422, "requirement_failed");
     gateway.post("/v1/apply", &json!({"operations": [delete, require("1")], "memo": "why"})).expect(400);
     assert_eq!(network.ok(&format!("get {two}"))["value"], "1");
@@ -203,7 +203,8 @@ fn invalid_requests_are_explained_without_a_node() {
     let gateway = start(&network);
     let long_memo = json!({"operations": [put("a")], "memo": "x".repeat(1025)}).to_string();
     let too_many = json!({"operations": vec![put("a"); 1025]}).to_string();
-    let (deep, huge) = (format!(r#"{{"value": {}"#, "[".repeat(100_000)), " ".repeat((1 << 20) + 1));
+    let deep = format!(r#"{{"value": {}"#, "[".repeat(100_000));
+    let huge = " ".repeat((1 << 20) + 1);
     for (request, body, status, detail) in [
         ("POST /v1/apply", "", 400, "JSON object"),
         ("POST /v1/apply", "[[], null, null, null]", 400, "JSON object"),

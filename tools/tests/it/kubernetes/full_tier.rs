@@ -31,7 +31,8 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
     for values in ["values.yaml", "ci/all-values.yaml --set=relay.enabled=true", "ci/exposed-values.yaml"] {
         helm(&format!("lint --strict . -f {values}")).expect(0);
     }
-    let (metadata, version) = (helm("show chart .").out, env!("CARGO_PKG_VERSION"));
+    let metadata = helm("show chart .").out;
+    let version = env!("CARGO_PKG_VERSION");
     for field in ["version", "appVersion"] {
         assert!(metadata.contains(&format!("\n{field}: {version}\n")), "{metadata}");
     }
@@ -167,7 +168,8 @@ impl Release {
             quipu_testkit::skip("creating namespaces needs root");
             return None;
         }
-        let (api, database) = (ApiServer::start()?, PostgresServer::start()?);
+        let api = ApiServer::start()?;
+        let database = PostgresServer::start()?;
         stdout(tool(api.dir(), "install").args(["-m", "0644", "/dev/null", "hosts"]));
         let manifest = json!({"metadata": {"name": "shell"}, "spec": {
             "enableServiceLinks": false,
@@ -186,7 +188,8 @@ impl Release {
         shell.recreate(&[]);
         let mut release = Self { pods: Vec::new(), shell, database, api };
         let feeder = release.create_secrets();
-        let (user, port) = (PostgresServer::PASSWORD_USER, release.database.port());
+        let user = PostgresServer::PASSWORD_USER;
+        let port = release.database.port();
         release.api.helm(&format!(
             "install quipu -f ci/all-values.yaml --set=witness.feeders={{{feeder}}} \
              --set=mirror.database=postgres://{user}@127.0.0.1:{port}/quipu"
@@ -244,7 +247,8 @@ impl Release {
     fn publish_services(&self, are_ready: bool) {
         let mut hosts = String::new();
         for service in self.api.list("services") {
-            let (name, spec) = (text(&service["metadata"]["name"]), &service["spec"]);
+            let name = text(&service["metadata"]["name"]);
+            let spec = &service["spec"];
             for pod in self.pods.iter().filter(|pod| selects(&spec["selector"], &pod.manifest)) {
                 for port in items(&spec["ports"]) {
                     assert_eq!(pod.port(&port["targetPort"])["protocol"], port["protocol"], "{name}");
@@ -301,7 +305,8 @@ impl Release {
             .exec("cd /var/lib/quipu/witness; grep -q ENCRYPTED witness.key && cat witness.pub")
             .expect(0)
             .out;
-        let (key, network) = (key.trim(), self.sh("quipu genesis show genesis.toml | sed -n 's/^network  *//p'"));
+        let key = key.trim();
+        let network = self.sh("quipu genesis show genesis.toml | sed -n 's/^network  *//p'");
         let witness = format!("{{ name = 'own', key = '{key}', address = 'quipu-witness:7800' }}");
         self.write("witnesses.toml", &format!("network = '{network}'\nthreshold = 1\nwitness = [{witness}]"));
         self.pod(NODES[0]).exec("test ! -e /etc/quipu/keys").expect(0);
@@ -366,7 +371,8 @@ impl Release {
         self.sh(&format!("{CURL} --retry 20 https://quipu-api:7443/v1/state/default/order"));
 
         let monitor = &self.api.list("servicemonitors")[0]["spec"];
-        let (endpoint, mut jobs) = (&monitor["endpoints"][0], Vec::new());
+        let endpoint = &monitor["endpoints"][0];
+        let mut jobs = Vec::new();
         for service in self.api.list("services") {
             let port = items(&service["spec"]["ports"]).find(|port| port["name"] == endpoint["port"]);
             if let Some(port) = port.filter(|_| selects(&monitor["selector"]["matchLabels"], &service)) {

@@ -177,7 +177,8 @@ impl Pod {
     /// Runs a script in the container's `/tmp`, like `kubectl exec`.
     pub(super) fn exec(&self, script: &str) -> CommandOutput {
         self.process().assert_running();
-        let ([user, group, _], id) = (self.ids(), self.process().id().to_string());
+        let [user, group, _] = self.ids();
+        let id = self.process().id().to_string();
         let mut command = self.command("nsenter", self.container());
         command.args(["--target", &id, "--mount", "--net", "--root", "--wd", "-S", &user, "-G", &group]);
         said(command.args(["sh", "-ec", &format!("cd /tmp\n{script}")]))
@@ -190,9 +191,11 @@ impl Pod {
 
     /// Sends a probe as the kubelet does: without a token or a check of the certificate, and with an IP as its host.
     pub(super) fn passes(&self, probe: &str) -> bool {
-        let (get, timeout) = (&self.container()[probe]["httpGet"], &self.container()[probe]["timeoutSeconds"]);
-        let (scheme, port, path) =
-            (text(&get["scheme"]), &self.port(&get["port"])["containerPort"], text(&get["path"]));
+        let get = &self.container()[probe]["httpGet"];
+        let timeout = &self.container()[probe]["timeoutSeconds"];
+        let scheme = text(&get["scheme"]);
+        let port = &self.port(&get["port"])["containerPort"];
+        let path = text(&get["path"]);
         let url = format!("{scheme}://{}:{port}{path}", self.ip.replace(WILDCARD, "127.0.0.1"));
         self.exec(&format!("curl -fsk -m {timeout} -H 'Host: 192.0.2.7:{port}' {url}")).code == Some(0)
     }

@@ -11,14 +11,17 @@ use crate::run::network::Network;
 fn link_below_level_7(network: &Network) {
     network.ok("--network raft link add bft --sign link.request");
     let bundle = RequestFile::read_bundle(&network.path("link.request")).unwrap().signed;
-    let (mut upgrade, link) = (bundle.upgrade.unwrap(), bundle.policy.unwrap());
+    let mut upgrade = bundle.upgrade.unwrap();
+    let link = bundle.policy.unwrap();
     assert_eq!(upgrade.request.level, Level::BFT_LINKS);
     upgrade.request.level = Level::LINKS;
     upgrade.approvals[0].1 = network.secret_key("raft/administrator.key").sign(&upgrade.request.hash());
-    let (id, sender) = (upgrade.request.network, network.secret_key("raft/client.key"));
+    let id = upgrade.request.network;
+    let sender = network.secret_key("raft/client.key");
     for operations in [vec![upgrade.to_put()], link.operations()] {
         let signed = signed_by(&sender, id, quipu_node::clock::wall().plus(120_000), operations);
-        let (length, bytes) = (signed.bytes().len(), hex::encode(signed.bytes()));
+        let length = signed.bytes().len();
+        let bytes = hex::encode(signed.bytes());
         network.write("signed", format!("quipu-transactions 1 {id}\n{length} {bytes}\n"));
         network.ok("--network raft tx submit signed");
     }

@@ -18,7 +18,8 @@ impl Market {
             ["alice", "bob"].map(|name| (name, text(&market.0.ok(&format!("key generate {name}.key"))["public"])));
         std::thread::scope(|scope| {
             for (ledger, owner, amount) in [("bonds", "alice", 10), ("cash", "bob", 100)] {
-                let (market, keys) = (&market, &keys);
+                let market = &market;
+                let keys = &keys;
                 scope.spawn(move || {
                     network::create(&market.0.path(ledger), nodes);
                     market.ok(ledger, "network up --detach");

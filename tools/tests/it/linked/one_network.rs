@@ -95,7 +95,8 @@ fn a_write_during_the_init_waits_and_does_not_block_it() {
     start(&net, "shard2");
     let written = net.ok("shard init shard2 --network shard1 --sign requests");
     let (early, late) = written["requests"].rows().split_at(2);
-    let (first, second) = (text(&early[0]["ledger"]), text(&late[0]["ledger"]));
+    let first = text(&early[0]["ledger"]);
+    let second = text(&late[0]["ledger"]);
     let put = format!("tx put {} 1 --network {first}", key(&net, &second, &second));
     for request in early {
         send(&net, request);
@@ -117,7 +118,8 @@ fn approve_south(net: &Network, dir: &str) {
 
 /// Takes the first step of a move from the first shard to `target`, for the bucket of `key`.
 async fn freeze(shards: Shards, target: NetworkId, key: &str) {
-    let (source, namespace) = (shards.ledgers().first(), shards.namespace().clone());
+    let source = shards.ledgers().first();
+    let namespace = shards.namespace().clone();
     let peer = shards.ledger(target).await.unwrap();
     let query = quipu_ledger::proof::StateQuery::Key(quipu_ledger::system::system_key(&Ring::key(&namespace)));
     let proof = peer.prove(&query, (peer.governance().await.unwrap().height, None), 1).await.unwrap();
@@ -157,7 +159,8 @@ mod full_tier {
     #[ignore = "full tier: waits for a shard that is down"]
     fn with_the_first_shard_down_the_other_serves_and_a_revocation_is_resumed() {
         let net = two_shards("");
-        let (near, far) = (key(&net, "shard1", "shard1"), key(&net, "shard2", "shard2"));
+        let near = key(&net, "shard1", "shard1");
+        let far = key(&net, "shard2", "shard2");
         net.ok("key generate clerk.key");
         net.ok("member add clerk clerk.key --role writer");
         net.ok("namespace add notes --writers everyone");

@@ -191,7 +191,8 @@ mod full_tier {
         let mut backups = Vec::new();
         for (change, ledger) in [("add south", "north"), ("remove east", "south")] {
             let length = || fs::metadata(net.path("journal")).map_or(0, |file| file.len());
-            let (before, mut import) = (length(), net.command(&words(IMPORT)).spawn().unwrap());
+            let before = length();
+            let mut import = net.command(&words(IMPORT)).spawn().unwrap();
             wait_until("the import is under way", || {
                 length() > before + 300_000 || import.try_wait().unwrap().is_some()
             });

@@ -49,7 +49,8 @@ async fn read_all(shards: &Shards) -> BTreeMap<String, (NetworkId, Vec<u8>)> {
 async fn write_until(shards: &Shards, writer: usize, stop: &AtomicBool) -> BTreeMap<String, Option<Vec<u8>>> {
     let mut acknowledged = BTreeMap::new();
     for round in (0..).take_while(|round| *round < 20 || !stop.load(Ordering::Relaxed)) {
-        let (key, value) = (|offset| format!("live/{writer}/{}", (round + offset) % 37), round.to_string());
+        let key = |offset| format!("live/{writer}/{}", (round + offset) % 37);
+        let value = round.to_string();
         let operations = match round % 5 {
             0 => vec![put(&key(0), value.clone()), put(&key(11), value)],
             1 => vec![delete("default", &key(3))],
@@ -87,7 +88,8 @@ fn interrupt(network: &Network, line: &str) {
 fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
     // The tolerance is seven standard deviations of the number of keys that move.
     let (keys, tolerance) = by_tier((2_500, 150), (10_000, 300));
-    let (network, nodes) = (Network::none(), by_tier(1, 3));
+    let network = Network::none();
+    let nodes = by_tier(1, 3);
     crate::run::network::prepare_shards(network.dir(), 3, nodes);
     network.ok(&format!("network up --shards 3 --nodes {nodes} --detach"));
     let runtime = quipu_client::transport::runtime().unwrap();
@@ -137,8 +139,8 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
     assert!(moved.iter().all(|key| after[*key].0.to_string() == added["shards"][3]["network"]));
     // The ring follows from the network ids, which are random. Its share has a standard deviation of 1.4 %, so the
     // ledger's tests check the range of 20 to 30 % on fixed ids.
-    let (moved, share) =
-        (moved.iter().filter(|key| key.starts_with("key/")).count(), column(&added, "buckets")[3] * keys / 4096);
+    let moved = moved.iter().filter(|key| key.starts_with("key/")).count();
+    let share = column(&added, "buckets")[3] * keys / 4096;
     assert!(
         moved.abs_diff(share) < tolerance && (17..33).contains(&(100 * moved / keys)),
         "{moved} keys moved, {share} were expected"

@@ -86,13 +86,15 @@ struct Gateway {
 pub(crate) fn start(dir: &Path, script: &Arc<Mutex<Script>>) -> (Process, Network) {
     let genesis = ceremony::read_complete(&dir.join("genesis.toml")).unwrap();
     let key = key_file::read(&dir.join("node.key"), None).unwrap();
-    let (listed, address) = (genesis.membership().node_by_key(&key.public()).unwrap(), free_address());
+    let listed = genesis.membership().node_by_key(&key.public()).unwrap();
+    let address = free_address();
     let config = fs::read_to_string(dir.join("node.toml")).unwrap();
     fs::write(dir.join("node.toml"), config.replacen(&listed.address, &address, 1)).unwrap();
     let process = Process::node(node_command(dir, &[]), dir);
     let endpoint = Endpoint { address, ..listed.into() };
     let node = Client::new(vec![endpoint], &key, ClientSettings::default()).unwrap();
-    let (network, script) = (genesis.network_id(), Arc::clone(script));
+    let network = genesis.network_id();
+    let script = Arc::clone(script);
     let gateway = Gateway { node, network, script };
     let respond = Respond(move |request| gateway.clone().respond(request));
     (process, false_node::start(dir, None, &[], respond))

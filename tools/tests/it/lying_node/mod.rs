@@ -154,7 +154,8 @@ async fn overtaken_import(network: Network, nodes: &[&str]) -> Deceived {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_resumed_import_does_not_sign_an_applied_record_again_for_a_false_wrong_shard() {
     let test = overtaken_import(two_shards(), &SHARD_NODES).await;
-    let (signed, path) = (test.submitted(), test.network.path("row.saved"));
+    let signed = test.submitted();
+    let path = test.network.path("row.saved");
     // As if the import had been killed before it got the outcome.
     let journal = fs::read_to_string(&path).unwrap();
     fs::write(path, journal.strip_suffix("0 applied\n").unwrap()).unwrap();
@@ -179,7 +180,8 @@ async fn a_resumed_import_signs_no_second_successor_for_a_false_lock() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_rust_client_signs_once_unless_it_lacks_the_genesis() {
     let test = Deceived::start(Network::created(1), &["node1"]);
-    let (Ledger { client, genesis, key, .. }, write) = (&test.ledger, [put("default", "key")]);
+    let Ledger { client, genesis, key, .. } = &test.ledger;
+    let write = [put("default", "key")];
     let other = test.ledger.writer().apply(&write).await.unwrap().id.unwrap();
     test.lie(Answer::True, Proof::True);
     let id = test.ledger.writer().apply(&write).await.unwrap().id.unwrap();

@@ -90,7 +90,8 @@ async fn an_earlier_payment_in_a_block_that_a_node_withholds_is_not_certified() 
 async fn only_a_majority_shows_that_a_transaction_is_absent() {
     let test = Deceived::start(Network::created(3), &["node1"]);
     let honest = ["node2", "node3"].map(|name| daemon::start(test.network.dir(), name));
-    let (client, unsent) = (&test.ledger.client, test.sign(wall()));
+    let client = &test.ledger.client;
+    let unsent = test.sign(wall());
     assert_eq!(client.settle(&unsent, TIMEOUT).await, FailureCheck::Failed);
     let network = KnownNetwork::new(test.ledger.genesis.block()).only("node2");
     let knows_one = Client::for_network(network, &test.ledger.key, ClientSettings::default()).unwrap();
@@ -116,7 +117,8 @@ async fn only_a_majority_shows_that_a_transaction_is_absent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_voter_without_old_blocks_answers_only_for_what_it_knows() {
     let test = Deceived::start(Network::created(1), &["node1"]);
-    let (client, applied) = (&test.ledger.client, test.sign(wall().plus(120_000)));
+    let client = &test.ledger.client;
+    let applied = test.sign(wall().plus(120_000));
     let outcome = client.settle(&applied, TIMEOUT).await;
     assert!(matches!(outcome, FailureCheck::Applied(_)));
     let no_receipt = |request: &RequestBody| {
@@ -161,13 +163,16 @@ mod full_tier {
         let options = ["--idempotency-namespace", "markers"];
         let [(_first, one), (_second, two)] = ["gateway", "second"].map(|name| start(&test.network, name, &options));
         let first = one.send("k", &puts(&["a"])).expect(200);
-        let (height, position) = (first["height"].as_str().unwrap().parse().unwrap(), 0);
+        let height = first["height"].as_str().unwrap().parse().unwrap();
+        let position = 0;
         let marker = test.network.ok("scan --namespace markers")["entries"][0]["value"].clone();
         let refusal = r#"{"answered":{"status":422,"body":"{}"}}"#;
         let forged = marker.as_str().unwrap().replace(r#"{"applied":{}}"#, refusal);
         test.answer_reads(move |request| match request {
             RequestBody::Get { key, .. } if key.starts_with(b".idempotency/") => {
-                let (key, value, version) = (key.clone(), forged.clone().into(), Version { height, position });
+                let key = key.clone();
+                let value = forged.clone().into();
+                let version = Version { height, position };
                 let entry = Some(Entry { key, value, version });
                 Some(ResponseBody::Value { entry, height })
             }

@@ -24,7 +24,8 @@ pub(super) fn check(network: &Network, databases: &[Database]) {
     let Some(server) = databases.iter().find_map(Database::postgres) else {
         return;
     };
-    let (user, place) = (PostgresServer::PASSWORD_USER, format!("localhost:{}/quipu", server.port()));
+    let user = PostgresServer::PASSWORD_USER;
+    let place = format!("localhost:{}/quipu", server.port());
     let [url, untrusted] = [server.root_certificate(), server.wrong_root_certificate()]
         .map(|root| format!("postgres://{user}@{place}?sslrootcert={}", root.display()));
     let mirror = |url: &str| {

@@ -31,15 +31,18 @@ fn operations(writer: u32, round: u32) -> [Operation; 3] {
     let id = |round: u32| format!("{writer}-{round}");
     let mut payment = payment("client", "client", u128::from(100 - round % 6));
     payment.to.label = Some(name("till"));
-    let (from, to) = (payment.from.clone(), payment.to.clone());
-    let (hold, deadline) = (name(&id(round.saturating_sub(2))), TimeMs(4_000_000_000_000));
+    let from = payment.from.clone();
+    let to = payment.to.clone();
+    let hold = name(&id(round.saturating_sub(2)));
+    let deadline = TimeMs(4_000_000_000_000);
     let action = match round % 6 {
         0 => AssetAction::Transfer(payment),
         3 => AssetAction::Post { hold, payment },
         4 => AssetAction::Void { hold, from, to },
         _ => AssetAction::Hold { payment, deadline },
     };
-    let (namespace, key) = (namespace("default"), id(round % 7 * 3).into());
+    let namespace = namespace("default");
+    let key = id(round % 7 * 3).into();
     [
         Operation::Delete { namespace, key },
         put_bytes("default", id(round % 50).as_bytes(), round.to_string().as_bytes()),

@@ -123,8 +123,10 @@ mod full_tier {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     #[ignore = "full tier"]
     async fn a_node_that_claims_the_most_blocks_and_sends_them_slowly_is_left() {
-        let (cluster, highest) = (Cluster::start(60), Arc::new(AtomicU64::new(0)));
-        let (asked, first_request) = (Arc::clone(&highest), std::sync::OnceLock::new());
+        let cluster = Cluster::start(60);
+        let highest = Arc::new(AtomicU64::new(0));
+        let asked = Arc::clone(&highest);
+        let first_request = std::sync::OnceLock::new();
         // One block a second is never a timeout.
         cluster.set(0, Duration::ZERO, Some(u64::MAX), move |height| {
             asked.fetch_max(height, Ordering::Relaxed);

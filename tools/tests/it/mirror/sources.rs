@@ -36,7 +36,8 @@ fn marked(response: &mut ResponseBody) -> Option<(&mut u8, &mut Outcome)> {
 
 #[test]
 fn a_block_with_a_false_outcome_or_a_changed_value_is_not_written() {
-    let (network, script) = (Network::created(1), Arc::default());
+    let network = Network::created(1);
+    let script = Arc::default();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _entered = runtime.enter();
     let _node = gateway::start(&network.path("node1"), &script);
@@ -225,7 +226,8 @@ mod full_tier {
     #[test]
     #[ignore = "full tier"]
     fn a_mirror_stops_before_an_unknown_level_and_shows_progress_while_a_block_is_withheld() {
-        let (network, script) = (Network::up(1), Arc::default());
+        let network = Network::up(1);
+        let script = Arc::default();
         put(&network, "before");
         let databases = Database::both(&network, "quipu");
         let height = number(&network.ok(&format!("tx put price {MARK}"))["height"]);
@@ -308,7 +310,8 @@ mod full_tier {
     fn a_network_without_certificates_is_mirrored_with_a_warning() {
         let founded = organisations::Network::found_with(&["acme"], &["--without-certificates"]);
         founded.ok("tx put only value");
-        let (elsewhere, dir) = (Network::none(), founded.dir().display());
+        let elsewhere = Network::none();
+        let dir = founded.dir().display();
         let options = format!("--network {dir}/genesis.toml --key {dir}/clerk-acme.key");
         for database in Database::both(&elsewhere, "quipu") {
             assert_eq!(database.catch_up(&elsewhere, &options)[0]["certified"], false);

@@ -38,7 +38,8 @@ pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
 fn check(db: &mut DuckDb, dir: &Path, chain: &ExportedChain) {
     fs::remove_dir_all(dir).unwrap();
     write_tables(dir, &chain.recorded()).unwrap();
-    let (mut balances, mut written) = (Vec::new(), Vec::new());
+    let mut balances = Vec::new();
+    let mut written = Vec::new();
     for (key, stored) in &chain.maps.state {
         let base = key.namespace().strip_suffix(".balance");
         if let (Some(base), Ok(RecordKey::Account(account, asset))) = (base, asset::decode(key.key())) {
@@ -50,7 +51,8 @@ fn check(db: &mut DuckDb, dir: &Path, chain: &ExportedChain) {
         }
         let is_policy = key.namespace() == SYSTEM_NAMESPACE && key.key().starts_with(b"policy/");
         if base.is_none() && !is_policy {
-            let (height, position) = (stored.version.height.to_string(), stored.version.position.to_string());
+            let height = stored.version.height.to_string();
+            let position = stored.version.position.to_string();
             let row = json!([bytes_json(key.key()), bytes_json(&stored.value), height, position]);
             written.push((key.namespace().to_owned(), row));
         }
@@ -110,7 +112,8 @@ fn extreme_amounts_lookalike_instructions_and_renamed_accounts_leave_the_balance
 
     // Before its policy, the namespace holds ordinary data.
     let (_, lookalike) = instruction(ALICE, "early", transfer("alice", "bob", 5));
-    let (namespace, key) = (lookalike.namespace().clone(), lookalike.key().to_vec());
+    let namespace = lookalike.namespace().clone();
+    let key = lookalike.key().to_vec();
     let delete = Operation::Delete { namespace, key };
     let mut outcomes = chain.send([(ALICE, lookalike), (ALICE, delete)]);
     chain.change_membership(|membership| grant(membership, "cash", &[]));
@@ -118,7 +121,9 @@ fn extreme_amounts_lookalike_instructions_and_renamed_accounts_leave_the_balance
     chain.add_policies();
 
     let max = Amount::MAX.units().unsigned_abs();
-    let (issuer, decimals, cap) = (account("alice"), Decimals::try_from(18).unwrap(), Some(Amount::MAX));
+    let issuer = account("alice");
+    let decimals = Decimals::try_from(18).unwrap();
+    let cap = Some(Amount::MAX);
     outcomes.extend(chain.send([
         instruction(ALICE, "define", AssetAction::Define(AssetDefinition { issuer, decimals, cap })),
         instruction(BOB, "open", AssetAction::Open(account("bob"))),
@@ -130,8 +135,10 @@ fn extreme_amounts_lookalike_instructions_and_renamed_accounts_leave_the_balance
             instruction(BOB, &format!("back-{round}"), transfer("bob", "alice", max)),
         ]));
     }
-    let (held, deadline) = (payment("bob", "alice", max - 1), TimeMs(u64::MAX));
-    let (owner, label) = (Owner::Organisation(name("org-1")), Some(name("a/b")));
+    let held = payment("bob", "alice", max - 1);
+    let deadline = TimeMs(u64::MAX);
+    let owner = Owner::Organisation(name("org-1"));
+    let label = Some(name("a/b"));
     let till = Account { owner, label };
     let mut to_till = payment("bob", "alice", 1);
     to_till.to = till.clone();
@@ -173,7 +180,8 @@ fn the_name_of_the_directory_is_no_pattern() {
 
 #[test]
 fn large_values_are_written_in_row_groups_of_bounded_size() {
-    let (dir, mut chain) = (tempfile::tempdir().unwrap(), ExportedChain::new(2, |_| ()));
+    let dir = tempfile::tempdir().unwrap();
+    let mut chain = ExportedChain::new(2, |_| ());
     for number in 0..80_u8 {
         chain.send([(ALICE, put_bytes("default", &[number], &vec![number; 250_000]))]);
     }

@@ -24,7 +24,8 @@ const STATE: &str = "_quipu_state";
 /// A chain with traffic at the start of each of `ranges` ranges, the last of which is short. Chains with different
 /// values of `fork` differ from block 100 on.
 fn chain(ranges: usize, fork: &str) -> ExportedChain {
-    let (mut chain, mut traffic) = (ExportedChain::with_policies(2), Traffic::new(7));
+    let mut chain = ExportedChain::with_policies(2);
+    let mut traffic = Traffic::new(7);
     traffic.is_upgraded = true;
     for range in 0..ranges {
         while chain.height() < range * 1024 {
@@ -69,8 +70,10 @@ fn export(dir: &Path, source: &str, out: &str) -> CommandOutput {
 
 #[test]
 fn exports_in_steps_give_the_files_of_one_export_and_restore_missing_ones() {
-    let (dir, blocks) = (tempfile::tempdir().unwrap(), chain(3, "a").recorded());
-    let (dir, whole) = (dir.path(), one_shot(&blocks));
+    let dir = tempfile::tempdir().unwrap();
+    let blocks = chain(3, "a").recorded();
+    let dir = dir.path();
+    let whole = one_shot(&blocks);
     assert_eq!(whole.len(), 3 * Table::ALL.len() + 1);
     let mut before = 0;
     for count in [1, 10, 10, 1023, 1024, 1024, 1025, 2050, blocks.len()] {
@@ -97,7 +100,8 @@ fn exports_in_steps_give_the_files_of_one_export_and_restore_missing_ones() {
 #[test]
 fn a_directory_with_other_contents_or_another_writer_is_refused_and_left_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let (dir, tables) = (dir.path(), dir.path().join("tables"));
+    let tables = dir.path().join("tables");
+    let dir = dir.path();
     let blocks = archive(&dir.join("sound"), chain(2, "a"));
     archive(&dir.join("fork"), chain(2, "b"));
     archive(&dir.join("short"), chain(1, "a"));
@@ -142,9 +146,11 @@ fn a_kill_at_any_rename_or_fsync_shows_only_whole_files_and_the_next_export_comp
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (dir, tables) = (dir.path(), dir.path().join("tables"));
+    let tables = dir.path().join("tables");
+    let dir = dir.path();
     let blocks = archive(&dir.join("archive"), chain(2, "a"));
-    let (earlier, whole) = (one_shot(&blocks[..10]), one_shot(&blocks));
+    let earlier = one_shot(&blocks[..10]);
+    let whole = one_shot(&blocks);
     for (calls, count) in [("/^rename", 22), ("fsync", 44)] {
         for call in quipu_testkit::sample(1..=count, 3) {
             // Every other export is the first one in its directory.
@@ -174,11 +180,13 @@ fn a_kill_at_any_rename_or_fsync_shows_only_whole_files_and_the_next_export_comp
 
 #[test]
 fn a_changed_state_file_is_refused() {
-    let (dir, blocks) = (tempfile::tempdir().unwrap(), chain(2, "a").recorded());
+    let dir = tempfile::tempdir().unwrap();
+    let blocks = chain(2, "a").recorded();
     write_tables(dir.path(), &blocks).unwrap();
     let sound = fs::read(dir.path().join(STATE)).unwrap();
     proptest!(|(at: Index, flip in 1..=255_u8, is_cut: bool)| {
-        let (at, mut changed) = (at.index(sound.len()), sound.clone());
+        let at = at.index(sound.len());
+        let mut changed = sound.clone();
         changed[at] ^= flip;
         changed.truncate(if is_cut { at } else { sound.len() });
         fs::write(dir.path().join(STATE), changed).unwrap();

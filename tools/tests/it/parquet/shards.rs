@@ -145,7 +145,8 @@ mod full_tier {
         drop(store);
 
         let first_range = || net.read("tables/writes/000000000000-000000001023.parquet");
-        let (before, continued) = (first_range(), export("node1"));
+        let before = first_range();
+        let continued = export("node1");
         assert_ne!(continued["added_transactions"], "0");
         assert_eq!(continued["has_ledger_columns"], false);
         assert!(first_range() == before);

@@ -41,11 +41,13 @@ impl Consortium {
 
     /// Starts a network that has no private namespace yet. `options` are those of `genesis new`.
     pub(super) fn found(nodes: u8, options: &str, engine: &str) -> Self {
-        let (network, mut nodes) = (Network::none(), Vec::from_iter((1..=nodes).map(|n| format!("node{n}"))));
+        let network = Network::none();
+        let mut nodes = Vec::from_iter((1..=nodes).map(|n| format!("node{n}")));
         nodes.iter().for_each(|node| daemon::init(network.dir(), node));
         let mut founding = Founding::new(network.dir());
         for name in ORGANISATIONS {
-            let (administrator, member) = (format!("{name}.administrator"), format!("{name}-clerk={name}.key"));
+            let administrator = format!("{name}.administrator");
+            let member = format!("{name}-clerk={name}.key");
             founding.organisation(name, &administrator, &member, &std::mem::take(&mut nodes));
         }
         founding.sign(&format!("--name trade {options}"));
@@ -131,7 +133,9 @@ impl Consortium {
             let read = |file: fs::DirEntry| (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap());
             return entries.map(read).collect();
         };
-        let (id, secret, token) = (S3Server::KEY_ID.into(), S3Server::SECRET.into(), None);
+        let id = S3Server::KEY_ID.into();
+        let secret = S3Server::SECRET.into();
+        let token = None;
         let mut settings = S3Settings::new(S3Credentials::Key { id, secret, token });
         settings.endpoint = Some(server.endpoint());
         let location = Location::parse(&self.place(vault)).unwrap();

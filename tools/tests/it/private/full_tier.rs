@@ -192,7 +192,8 @@ fn a_restored_vault_loses_only_erased_keys_and_rotation_keeps_old_files_readable
 #[test]
 #[ignore = "full tier: it writes values of 64 MiB"]
 fn the_longest_key_takes_an_empty_value_and_the_largest_one() {
-    let (mut test, key) = (Consortium::up(), "é".repeat(MAX_KEY_BYTES / 2));
+    let mut test = Consortium::up();
+    let key = "é".repeat(MAX_KEY_BYTES / 2);
     for server in [None, S3Server::start()] {
         test.s3 = server;
         for size in [0, MAX_VALUE_BYTES] {

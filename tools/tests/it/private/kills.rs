@@ -12,7 +12,8 @@ const ERASE: &str = "erase";
 /// compiles `kill.c`.
 #[track_caller]
 pub(super) fn is_killed(test: &Consortium, line: &str, call: &str, number: usize) -> bool {
-    let (library, mut command) = (test.path("kill.so"), test.private_command("acme", line));
+    let library = test.path("kill.so");
+    let mut command = test.private_command("acme", line);
     command.env("LD_PRELOAD", library).env("TEST_KILL_CALL", call);
     let output = said(command.env("TEST_KILL_NUMBER", number.to_string()));
     assert!(matches!(output.code, None | Some(0)), "{line}: {}", output.err);
@@ -25,7 +26,8 @@ fn check_every_kill(test: &Consortium, calls: [&str; 3], stride: usize) {
     compile_library(test.dir(), "kill");
     test.shell("mkdir shared");
     for number in (1..).step_by(stride) {
-        let (key, mut kills) = (format!("key{number}"), 0);
+        let key = format!("key{number}");
+        let mut kills = 0;
         for (command, call) in [PUT, SHARE, ERASE].into_iter().zip(calls) {
             let line = format!("{command} {key}");
             kills += usize::from(is_killed(test, &line, call, number));

@@ -73,7 +73,8 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     wait_until("no surplus copy is left", || copies(&network, &[1, 2, 3, 4, 5]) == vec![3; segments]);
     network.ok("network stop peer1");
     let leave = |peer: usize| {
-        let (index, own) = (peer - 1, address(peer));
+        let index = peer - 1;
+        let own = address(peer);
         let line = format!(
             "archive-peer --dir peer{peer} --genesis genesis.toml --key client.key --index {index} --address {own} \
              --listen {own} --max-size 1GiB --interval-ms 200 --leave"

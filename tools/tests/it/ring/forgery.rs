@@ -11,17 +11,20 @@ use quipu_ledger::recorded::RecordedBlock;
 
 /// The segment `name` of the archive in `dir`, in which the last block has the signature of the one before.
 pub(super) fn with_wrong_signature(dir: &Path, name: SegmentName) -> Vec<u8> {
-    let (sound, scratch) = (Archive::open(directory_backend(dir)).unwrap(), tempfile::tempdir().unwrap());
+    let sound = Archive::open(directory_backend(dir)).unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let forged =
         Archive::open_or_create(directory_backend(scratch.path()), sound.network(), Some(sound.segment_length()));
     let mut writer = ArchiveWriter::open(forged.unwrap(), scratch.path()).unwrap();
-    let (mut reader, mut previous) = (ArchiveReader::new(&sound, Height::ZERO).unwrap(), None);
+    let mut reader = ArchiveReader::new(&sound, Height::ZERO).unwrap();
+    let mut previous = None;
     // The blocks that follow need not carry the certificate that seals the segment.
     let mut sealed = SegmentReader::new(sound.segment(name.last).unwrap()).unwrap();
     while sealed.next_block().unwrap().is_some() {}
     while writer.stored() < Some(name.last) {
         let recorded = reader.next_block().unwrap().unwrap();
-        let (block, own) = (recorded.block(), recorded.block().signature().copied());
+        let block = recorded.block();
+        let own = recorded.block().signature().copied();
         let signature = if recorded.height() == name.last { previous } else { own };
         let block = Block::from_parts(block.header_bytes().to_vec(), signature, block.body_bytes().to_vec());
         let recorded = RecordedBlock::new(block.unwrap(), recorded.outcomes().to_vec());
@@ -42,7 +45,8 @@ pub(super) fn with_wrong_context(dir: &Path, name: SegmentName) -> Vec<u8> {
     // The flag is followed by an empty list of policies and a hash.
     assert_eq!(bytes[context_end - 34..context_end - 32], [1, 0]);
     bytes[context_end - 34] = 0;
-    let (index, end) = (bytes.len() - segment.tail().len(), bytes.len());
+    let index = bytes.len() - segment.tail().len();
+    let end = bytes.len();
     let checksum = Hash::of(Context::ArchiveChecksum, &[&bytes[index..end - 36]]);
     bytes[end - 32..].copy_from_slice(checksum.as_bytes());
     bytes

@@ -15,7 +15,8 @@ const ORGANISATIONS: [&str; 4] = ["acme", "bank", "cusco", "delta"];
 /// Restarts every node so that it archives to `place` and prunes all that it may. Returns their operations addresses.
 fn archive_and_prune(consortium: &mut Consortium, place: &str) -> [String; 4] {
     ORGANISATIONS.map(|node| {
-        let (file, operations) = (format!("{node}/node.toml"), free_address());
+        let file = format!("{node}/node.toml");
+        let operations = free_address();
         let config = consortium.read_text(&file);
         let listen = config.lines().find(|line| line.starts_with("listen")).unwrap();
         // A read must outlast the time-outs on killed peers. One that gives up earlier counts as failed, and the
@@ -82,7 +83,8 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
         damage_frame(&consortium.segments_dir(&corrupt).join(file));
     }
     for (index, status) in old.iter().enumerate() {
-        let (id, file) = (text(&status["id"]), format!("{index}.receipt"));
+        let id = text(&status["id"]);
+        let file = format!("{index}.receipt");
         consortium.ok(&format!("receipt get {id} --out {file} --timeout 60s"));
         consortium.ok(&format!("receipt verify {file} --genesis genesis.toml"));
     }

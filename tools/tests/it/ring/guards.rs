@@ -72,7 +72,8 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     let mut consortium = with_archived_chain();
     let archive = consortium.path("archive");
     let sound = |name: &str| fs::read(archive.join(name)).unwrap();
-    let (first, second) = ("000000000000-000000000003.qseg", SECOND.to_string());
+    let first = "000000000000-000000000003.qseg";
+    let second = SECOND.to_string();
     let limit = sound(first).len() + sound(&second).len();
     consortium.start("acme-0", &limit.to_string());
     consortium.wait_for_status("acme-0", |_| true);
@@ -159,9 +160,11 @@ impl Ledger for ShortChain {
 #[test]
 fn one_organisations_claim_counts_only_if_it_is_readable_and_committed() {
     let mut consortium = with_archived_chain();
-    let (first, second) = ("000000000000-000000000003.qseg", SECOND.to_string());
+    let first = "000000000000-000000000003.qseg";
+    let second = SECOND.to_string();
     for (peer, file) in [("acme-0", first), ("bank-0", first), ("bank-0", &second)] {
-        let (dir, archive) = (consortium.segments_dir(peer), consortium.path("archive"));
+        let dir = consortium.segments_dir(peer);
+        let archive = consortium.path("archive");
         fs::create_dir_all(&dir).unwrap();
         fs::copy(archive.join(file), dir.join(file)).unwrap();
     }

@@ -24,7 +24,8 @@ fn the_tools_use_the_level_that_the_ledger_uses() {
     assert_has(&network.ok("rules check --namespace cash")["warnings"].to_string(), whole);
 
     // Only the budget of level 6 can read this value.
-    let (large, check) = (json!("a".repeat(10_000)), "op == 'create' || old != null");
+    let large = json!("a".repeat(10_000));
+    let check = "op == 'create' || old != null";
     let test = format!("[[test]]\nname = 't'\nkey = 'k'\nold = '{large}'\nexpect = 'pass'");
     assert_has(&set(&network, "default", check, &test).expect(1).err, "they ran at protocol level 5");
     let warnings = || network.ok("rules test rules.toml")["warnings"].to_string();

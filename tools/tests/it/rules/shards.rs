@@ -62,7 +62,8 @@ fn rules_reach_every_shard_and_read_only_their_own() {
     assert_eq!(import_families(&network, "--save journal --resume")["already"], "120");
 
     let found = refusals(&network, 2);
-    let ((one, _), (two, id)) = (&found["shard1"], &found["shard2"]);
+    let (one, _) = &found["shard1"];
+    let (two, id) = &found["shard2"];
     let explained = network.ok(&format!("rules explain {id}"));
     assert_eq!([&explained["shard"], &explained["reads"][0]["key"]], ["shard2", &format!("{{{two}}}none")]);
     let put = |tag, parent: String| json!({"op": "put", "key": format!("{{{tag}}}a"), "value": json!({"parent": parent}).to_string()});

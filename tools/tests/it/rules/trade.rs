@@ -96,7 +96,8 @@ fn invoices(network: &Network) {
 fn offline_signing(network: &Network) {
     let booking = json!({"op": "put", "key": "shipment/2", "value": r#"{"status":"booked","order":"o1"}"#});
     network.write("book.json", json!([booking]).to_string());
-    let (attempt, before) = ("rules try book.json --namespace trade", height(network));
+    let attempt = "rules try book.json --namespace trade";
+    let before = height(network);
     let tried = network.ok(&format!("{attempt} --key ann.key"));
     assert_eq!(tried["reads"], json!([{"namespace": "orders", "key": "o1", "present": true}]));
     refused_by(network.run(attempt), "booked-first");
@@ -150,7 +151,8 @@ fn imports(network: &Network) {
     let child = |id: &str, parent| json!({"id": id, "parent": parent});
     let first = [child("early", "root"), child("orphan", "early"), json!({"id": "root"}), json!({"id": "root"})];
     write_records(network, first.into_iter().chain((0..children).map(|id| child(&id.to_string(), "root"))));
-    let (import, before) = ("tx import records.ndjson --key id", height(network));
+    let import = "tx import records.ndjson --key id";
+    let before = height(network);
     let forecast = refused_by(network.run(&format!("{import} --dry-run")), "parent");
     assert_eq!(forecast.json()["failed"], "3");
     assert_has(&forecast.err, "(error: new.parent");
@@ -218,7 +220,8 @@ mod full_tier {
         network.ok("namespace add trade --writers everyone");
         network.write("trade.toml", "[rule.r]\ncheck = 'raw(\"default\", string(time)) == null'\nmessage = 'm'");
         network.ok(SET);
-        let (variables, before) = (surroundings(network.dir()), height(network));
+        let variables = surroundings(network.dir());
+        let before = height(network);
         replace_file(&network.path("clock"), "100");
         let output = said(network.command(&["tx", "put", "k", "1", "--namespace", "trade"]).envs(variables));
         assert_eq!(output.expect(6).json()["detail"], "undeclared_read");

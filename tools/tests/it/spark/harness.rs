@@ -51,7 +51,8 @@ impl Spark {
 
     /// The logs of the master, the workers and all executors.
     pub(super) fn logs(&self) -> String {
-        let (mut logs, mut pending) = (String::new(), vec![self.dir.path().join("cluster")]);
+        let mut logs = String::new();
+        let mut pending = vec![self.dir.path().join("cluster")];
         while let Some(path) = pending.pop() {
             if let Ok(entries) = fs::read_dir(&path) {
                 pending.extend(entries.flatten().map(|entry| entry.path()));

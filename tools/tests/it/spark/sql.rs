@@ -37,7 +37,8 @@ pub(super) fn answers_as_the_state_does(session: &mut Session, dir: &Path) {
         earlier = Some((jiff::Timestamp::from_millisecond(time).unwrap(), state(chain, "later")));
         chain.send([(BOB, put("later", "b", "changed")), (BOB, delete("later", "c"))]);
     });
-    let (blocks, balances) = (chain.blocks.len(), balances(&chain));
+    let blocks = chain.blocks.len();
+    let balances = balances(&chain);
     let states = ["later", "deeds"].map(|namespace| (namespace, state(&chain, namespace)));
     let outcomes = Vec::from_iter(chain.results.iter().flat_map(|(_, outcomes)| outcomes.clone()));
     write_archive(chain, &dir.join("for-sql"));
@@ -107,7 +108,8 @@ fn pay_the_maximum_back_and_forth(chain: &mut ExportedChain) {
 fn state(chain: &ExportedChain, namespace: &str) -> Vec<Value> {
     let entries = chain.maps.state.iter().filter(|(key, _)| key.namespace() == namespace);
     let rows = Vec::from_iter(entries.map(|(key, stored)| {
-        let (height, position) = (stored.version.height.get(), stored.version.position);
+        let height = stored.version.height.get();
+        let position = stored.version.position;
         json!([hex::encode(key.key()), hex::encode(&stored.value), height, position])
     }));
     assert!(!rows.is_empty(), "{namespace}");

@@ -45,7 +45,8 @@ async fn serve(incoming: quinn::Incoming, lie: Arc<Mutex<Lie>>) -> Option<()> {
 
 #[test]
 fn one_lying_or_silent_witness_hinders_no_other() {
-    let (net, runtime) = (&Network::created(1), quipu_client::transport::runtime().unwrap());
+    let net = &Network::created(1);
+    let runtime = quipu_client::transport::runtime().unwrap();
     let _context = runtime.enter();
     net.ok(&format!("network up --detach --engine {}", quipu_testkit::engine("paxos")));
     start_witnesses(net, 4);
@@ -114,7 +115,8 @@ fn one_lying_or_silent_witness_hinders_no_other() {
 
 #[test]
 fn the_feeder_sends_only_what_its_node_has_executed() {
-    let (net, runtime) = (&Network::created(1), quipu_client::transport::runtime().unwrap());
+    let net = &Network::created(1);
+    let runtime = quipu_client::transport::runtime().unwrap();
     let _context = runtime.enter();
     start_witnesses(net, 1);
     net.ok("network stop feeder");
@@ -122,7 +124,8 @@ fn the_feeder_sends_only_what_its_node_has_executed() {
     let script = Arc::default();
     let _node = gateway::start(&net.path("node1"), &script);
     let held = || net.ok(&format!("witness get {POLICY} --out highest"))["height"].clone();
-    let (before, id) = (held(), put(net));
+    let before = held();
+    let id = put(net);
     script.lock().unwrap().edit = Some(Box::new(|response| {
         if let ResponseBody::Status(status) = response {
             status.executed.height = status.certified.previous().unwrap();

@@ -113,7 +113,8 @@ fn the_heads_show_which_witnesses_will_follow_a_forced_recovery() {
     assert_has(&net.run_text(&get).expect(0).err, "witness1 is ahead");
     net.ok(&format!("verify node2 {TRUST} --cosignatures highest"));
     let exits = Vec::from_iter(net.ok(&get)["heads"].rows().iter().map(|head| {
-        let (height, hash) = (text(&head["height"]), text(&head["hash"]));
+        let height = text(&head["height"]);
+        let hash = text(&head["hash"]);
         net.run(&format!("verify node2 --genesis genesis.toml --expect {height}:{hash}")).code.unwrap()
     }));
     assert_eq!(exits, [3, 0, 0, 0]);

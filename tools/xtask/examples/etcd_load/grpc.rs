@@ -129,7 +129,8 @@ fn put_bytes(message: &mut Vec<u8>, number: u8, bytes: &[u8]) {
 /// Returns the field `number` as an integer and as bytes. Protobuf omits a field that is zero or empty.
 fn field(mut message: Bytes, number: u64) -> anyhow::Result<(u64, Bytes)> {
     while message.has_remaining() {
-        let (tag, integer) = (varint(&mut message)?, varint(&mut message)?);
+        let tag = varint(&mut message)?;
+        let integer = varint(&mut message)?;
         let length = match u8::try_from(tag & 7)? {
             VARINT => 0,
             DELIMITED => usize::try_from(integer)?,

@@ -101,9 +101,11 @@ async fn measure(
     while let Some(result) = tasks.join_next().await {
         latencies.extend(result??);
     }
-    let (seconds, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds()? - cpu_before);
+    let seconds = started.elapsed().as_secs_f64();
+    let cpu = cpu_seconds()? - cpu_before;
 
-    let (puts, keys) = (read_keys.map_or(Ok(latencies.len()), usize::try_from)?, leader.count_keys().await?);
+    let puts = read_keys.map_or(Ok(latencies.len()), usize::try_from)?;
+    let keys = leader.count_keys().await?;
     ensure!(usize::try_from(keys) == Ok(puts), "etcd acknowledged {puts} puts of new keys, but has {keys} keys");
     ensure!(leader.is_leader().await?, "etcd changed its leader during the run");
     latencies.sort_unstable();
@@ -130,10 +132,12 @@ async fn run_client(
     read_keys: Option<u32>,
 ) -> anyhow::Result<Vec<Duration>> {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(RandomState::new().hash_one(()));
-    let (mut latencies, mut value) = (Vec::new(), [0; VALUE_BYTES]);
+    let mut latencies = Vec::new();
+    let mut value = [0; VALUE_BYTES];
     while started.elapsed() < duration {
         if let Some(keys) = read_keys {
-            let (key, sent) = (numbered_key(rng.random_range(0..keys)), Instant::now());
+            let key = numbered_key(rng.random_range(0..keys));
+            let sent = Instant::now();
             client.read(key.as_bytes()).await?;
             latencies.push(sent.elapsed());
             continue;

@@ -9,7 +9,9 @@ use super::usage::{self, size_of_tree};
 const PUTS: u64 = 1_000_000;
 
 pub(super) fn measure(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
-    let (network, puts, mut figures) = (&testbed.network, testbed.sized(PUTS), Vec::new());
+    let network = &testbed.network;
+    let puts = testbed.sized(PUTS);
+    let mut figures = Vec::new();
     network.bench(&format!("--transactions {puts} --clients 1024"))?;
     network.stop()?;
     for (name, line) in [

@@ -72,7 +72,8 @@ impl Etcd {
     fn start(&self, folder: &Path, name: &str, (client, peer): (SocketAddr, SocketAddr)) -> Process {
         let cluster = MEMBERS.iter().zip(self.addresses);
         let cluster = Vec::from_iter(cluster.map(|(name, (_, peer))| format!("{name}=http://{peer}")));
-        let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
+        let client = format!("http://{client}");
+        let peer = format!("http://{peer}");
         // With util-linux's `setpriv`, the member also ends if this process is killed.
         let mut etcd = Command::new("setpriv");
         etcd.args(["--pdeathsig", "KILL"]).arg(&self.server);

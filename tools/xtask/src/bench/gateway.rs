@@ -33,7 +33,8 @@ pub(super) fn measure_markers(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
 
 /// `options` are those of the gateway.
 pub(super) fn measure(testbed: &Testbed<'_>, callers: u64, options: &[&str]) -> anyhow::Result<Value> {
-    let (address, dir) = (reserve_address().to_string(), testbed.network.dir.with_file_name("gateway"));
+    let address = reserve_address().to_string();
+    let dir = testbed.network.dir.with_file_name("gateway");
     // The log has its default format, text.
     let mut command = testbed.network.command(&["gateway", "--output", "text", "--listen", &address]);
     command.arg("--dir").arg(&dir).args(options);
@@ -44,7 +45,8 @@ pub(super) fn measure(testbed: &Testbed<'_>, callers: u64, options: &[&str]) -> 
     let send_put = |connection: &mut Connection| {
         let (key, value) = random.draw();
         let body = format!(r#"{{"operations":[{{"op":"put","key":"bench/gateway/{key}","value":"{value}"}}]}}"#);
-        let (key, json) = (format!("\"{key}\""), "application/json");
+        let key = format!("\"{key}\"");
+        let json = "application/json";
         let headers = [("Authorization", &*bearer), ("Idempotency-Key", &key), ("Content-Type", json)];
         let sent = Instant::now();
         connection.send("POST /v1/apply", &headers, body.as_bytes());
@@ -55,7 +57,8 @@ pub(super) fn measure(testbed: &Testbed<'_>, callers: u64, options: &[&str]) -> 
     let cpu = || anyhow::Ok((cpu_seconds_of(gateway.id())?, cpu_seconds_of(std::process::id())?));
     let (gateway_before, callers_before) = cpu()?;
     let (latencies, seconds) = run_callers(&address, callers, testbed.seconds, send_put)?;
-    let ((gateway_after, callers_after), puts) = (cpu()?, latencies.len() as f64);
+    let (gateway_after, callers_after) = cpu()?;
+    let puts = latencies.len() as f64;
     Ok(json!({
         "puts_per_s": puts / seconds,
         "latency_us": {"p50": median(latencies)},
@@ -76,7 +79,8 @@ fn run_callers(
     seconds: u32,
     send_put: impl Fn(&mut Connection) -> Instant,
 ) -> anyhow::Result<(Vec<f64>, f64)> {
-    let (poller, mut connections) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, BTreeMap::new());
+    let poller = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+    let mut connections = BTreeMap::new();
     for caller in 0..callers {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
@@ -88,7 +92,8 @@ fn run_callers(
     for (sent, connection) in connections.values_mut() {
         *sent = send_put(connection);
     }
-    let (mut latencies, mut events) = (Vec::new(), Vec::with_capacity(connections.len()));
+    let mut latencies = Vec::new();
+    let mut events = Vec::with_capacity(connections.len());
     while !connections.is_empty() {
         epoll::wait(&poller, spare_capacity(&mut events), Some(&Timespec::try_from(RESPONSE_TIMEOUT)?))?;
         ensure!(!events.is_empty(), "the gateway has stopped responding");
@@ -110,7 +115,8 @@ fn run_callers(
 
 /// The median time to append about as much as one signed put to a file in `folder`, and to sync it.
 fn fsync_us(folder: &Path) -> anyhow::Result<Option<f64>> {
-    let (mut file, mut times) = (tempfile::tempfile_in(folder)?, Vec::new());
+    let mut file = tempfile::tempfile_in(folder)?;
+    let mut times = Vec::new();
     for _ in 0..200 {
         let started = Instant::now();
         file.write_all(&[1; 512])?;

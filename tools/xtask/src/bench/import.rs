@@ -12,8 +12,9 @@ use super::usage;
 const RECORDS_PER_SECOND: u32 = 10_000;
 
 pub(super) fn measure(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
-    let (records, puts, mut text) =
-        (testbed.seconds.saturating_mul(RECORDS_PER_SECOND), RandomPuts::new(), String::new());
+    let records = testbed.seconds.saturating_mul(RECORDS_PER_SECOND);
+    let puts = RandomPuts::new();
+    let mut text = String::new();
     for (key, value) in (0..records).map(|_| puts.draw()) {
         writeln!(text, r#"{{"id":"bench/import/{key}","value":"{value}"}}"#)?;
     }

@@ -40,7 +40,8 @@ pub(crate) struct LatencyOptions {
 }
 
 pub(super) fn run(root: &Path, LatencyOptions { programs, against }: &LatencyOptions) -> anyhow::Result<()> {
-    let (other, ours) = (against.join("quipu"), programs.quipu(root)?);
+    let other = against.join("quipu");
+    let ours = programs.quipu(root)?;
     CleanupGuard::scope("latency", &ours, |folder| compare(&other, &ours, programs.engine.as_deref(), folder))
 }
 
@@ -54,7 +55,8 @@ fn compare(other: &Path, ours: &Path, engine: Option<&str>, folder: &Path) -> an
     for network in &networks {
         network.start(nodes)?;
     }
-    let (mut clients, report) = (Vec::new(), |network: &Network| network.dir.with_extension("json"));
+    let mut clients = Vec::new();
+    let report = |network: &Network| network.dir.with_extension("json");
     for network in &networks {
         let file = File::create(report(network))?;
         clients.push(Process::adopt(network.command(&LOAD).stdout(file).spawn()?));

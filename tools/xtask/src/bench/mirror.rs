@@ -37,7 +37,9 @@ pub(super) fn measure_postgres(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
 
 /// `mirror` returns the command that mirrors into the database of the given name.
 fn measure(testbed: &Testbed<'_>, mirror: impl Fn(&str) -> Command) -> anyhow::Result<Value> {
-    let (mut peak, mut written, mut figures) = (0.0_f64, 0, Vec::new());
+    let mut peak = 0.0_f64;
+    let mut written = 0;
+    let mut figures = Vec::new();
     for (chain, puts) in CHAINS.map(|(chain, puts)| (chain, testbed.sized(puts))) {
         peak = peak.max(testbed.load(&format!("--transactions {}", puts.saturating_sub(written)))?);
         written = puts;
@@ -65,7 +67,9 @@ fn follow(testbed: &Testbed<'_>, mut mirror: Command, rate: f64) -> anyhow::Resu
     mirror.args(["--follow", "--metrics", &metrics]);
     let mirror = Process::spawn(mirror, &testbed.network.dir.join("mirror.log"));
     mirror.wait_until("the mirror has read its position", || mirrored_height(&metrics).is_ok_and(|height| height > 0));
-    let (mut newest, mut pending, mut lags) = (testbed.nodes.greatest_height()?, VecDeque::new(), Vec::new());
+    let mut newest = testbed.nodes.greatest_height()?;
+    let mut pending = VecDeque::new();
+    let mut lags = Vec::new();
     let mut poll = |pending: &mut VecDeque<(u64, Instant)>| {
         thread::sleep(POLL_INTERVAL);
         let mirrored = mirrored_height(&metrics).with_context(|| mirror.log())?;

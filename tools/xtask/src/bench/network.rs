@@ -38,7 +38,8 @@ impl Network {
 
     /// Creates and starts the network, and returns the output of `quipu network up`.
     pub(super) fn start(&self, nodes: &str) -> anyhow::Result<Value> {
-        let (dir, timeout) = (self.dir.to_string_lossy(), patient_timeout());
+        let dir = self.dir.to_string_lossy();
+        let timeout = patient_timeout();
         let mut arguments = vec!["network", "up", "--nodes", nodes, "--detach", "--dir", &dir, &timeout];
         arguments.extend(self.engine.iter().flat_map(|engine| ["--engine", engine]));
         self.run(&arguments)
@@ -65,7 +66,8 @@ impl Network {
     pub(super) fn run(&self, arguments: &[&str]) -> anyhow::Result<Value> {
         let mut command = self.command(arguments);
         // Use files, because a node that the command starts would keep a pipe open.
-        let (output, errors) = (tempfile::NamedTempFile::new()?, tempfile::NamedTempFile::new()?);
+        let output = tempfile::NamedTempFile::new()?;
+        let errors = tempfile::NamedTempFile::new()?;
         command.stdout(output.reopen()?).stderr(errors.reopen()?);
         let command_line = command::display(&command);
         if !command::succeeds(&mut command)? {

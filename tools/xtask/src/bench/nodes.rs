@@ -53,7 +53,8 @@ impl Nodes {
 
     /// Waits until all nodes have executed the same blocks, and none writes, flushes or compacts.
     pub(super) fn wait_until_idle(&self) -> anyhow::Result<Vec<Usage>> {
-        let (mut latest, mut idle_checks) = (Vec::<Usage>::new(), 0_u32);
+        let mut latest = Vec::<Usage>::new();
+        let mut idle_checks = 0_u32;
         wait_until("the nodes are idle", PATIENCE, IDLE_INTERVAL, || {
             let previous = std::mem::replace(&mut latest, self.usage()?);
             let written = |usage: &Usage| usage.written;

@@ -34,7 +34,9 @@ pub(super) fn field(report: &Value, pointer: &str) -> String {
 /// Formats the median and the range of `values`, with this many decimal places. `None` if there are no values.
 pub(super) fn median_and_range(values: &[f64], decimals: usize) -> Option<String> {
     let values = || values.iter().copied();
-    let (median, lowest, highest) = (median(values())?, values().reduce(f64::min)?, values().reduce(f64::max)?);
+    let median = median(values())?;
+    let lowest = values().reduce(f64::min)?;
+    let highest = values().reduce(f64::max)?;
     Some(format!("{median:.decimals$} ({lowest:.decimals$} to {highest:.decimals$})"))
 }
 

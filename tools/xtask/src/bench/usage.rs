@@ -46,7 +46,8 @@ pub(super) fn peak_kib_of(pid: u32) -> Option<u64> {
 pub(super) fn measure(command: &mut Command) -> anyhow::Result<Usage> {
     let started = Instant::now();
     let mut child = command.stdout(Stdio::null()).spawn()?;
-    let (process, mut peak_kib) = (Process::new(child.id().try_into()?)?, 0);
+    let process = Process::new(child.id().try_into()?)?;
+    let mut peak_kib = 0;
     // A process that has exited keeps its CPU time until it is waited for, but not its peak memory.
     while process.stat()?.state != 'Z' {
         peak_kib = peak_kib_of(child.id()).unwrap_or(peak_kib);

@@ -40,8 +40,10 @@ pub(super) fn measure(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
 
 /// Feeds a witness under the headline workload, and compares its CPU time with the nodes' in the same period.
 fn follow(testbed: &Testbed<'_>) -> anyhow::Result<[(&'static str, f64); 4]> {
-    let (network, nodes) = (&testbed.network, &testbed.nodes);
-    let (witness, metrics) = (Witness::start(network, "following")?, reserve_address().to_string());
+    let network = &testbed.network;
+    let nodes = &testbed.nodes;
+    let witness = Witness::start(network, "following")?;
+    let metrics = reserve_address().to_string();
     let feeder = witness.feed(network, ["--metrics", &metrics]);
     let feeder = Process::spawn(feeder, &network.dir.join("feeder.log"));
     let cpu_when_current = || {
@@ -106,8 +108,10 @@ impl Witness {
             let value = text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
             value.with_context(|| format!("cannot create a witness: {}", String::from_utf8_lossy(&created.stderr)))
         };
-        let (id, key) = (printed("network ")?, printed("key ")?);
-        let (listen, operations) = (reserve_address().to_string(), reserve_address().to_string());
+        let id = printed("network ")?;
+        let key = printed("key ")?;
+        let listen = reserve_address().to_string();
+        let operations = reserve_address().to_string();
         let policy = format!("{}.toml", dir.display());
         let entry = format!("name = 'bench'\nkey = '{key}'\naddress = '{listen}'");
         std::fs::write(&policy, format!("network = '{id}'\nthreshold = 1\n[[witness]]\n{entry}\n"))?;

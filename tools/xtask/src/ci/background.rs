@@ -63,7 +63,8 @@ impl Suite<'_> {
         println!("\nWaiting for the build of the tests and for the Rust lints.");
         for job in jobs.join().ok().context("the thread of the background jobs panicked")? {
             self.check(job.name, |suite| {
-                let (output, command_line) = (job.output?, job.command_line);
+                let output = job.output?;
+                let command_line = job.command_line;
                 let text = [output.stderr, output.stdout].concat();
                 let text = String::from_utf8_lossy(&text);
                 println!("$ {command_line}\n{text}");

@@ -27,7 +27,8 @@ const SKIPPED_OF_NODE: &[(&str, &str)] = &[
 
 impl Suite<'_> {
     pub(super) fn bft(&mut self) -> anyhow::Result<()> {
-        let (root, programs) = (self.root, self.output_folder().join("release"));
+        let root = self.root;
+        let programs = self.output_folder().join("release");
         for page in PAGES.iter().map(|name| format!("docs/{name}.md")) {
             self.check(&format!("{page} on BFT"), |_| manual_test::check_on(root, &page, &programs, true));
         }

@@ -84,7 +84,8 @@ fn changed_files(root: &Path, commit: &str) -> anyhow::Result<Vec<String>> {
 
 impl<'w> Changes<'w> {
     fn of(files: Vec<String>, root: &Path, packages: &'w [Package]) -> Self {
-        let (mut crates, mut subjects) = (Vec::new(), BTreeSet::new());
+        let mut crates = Vec::new();
+        let mut subjects = BTreeSet::new();
         for file in &files {
             let path = root.join(file);
             let within =

@@ -23,7 +23,8 @@ pub(super) fn seed_variables(seed: u64) -> [(String, String); 2] {
 impl Suite<'_> {
     /// Runs rounds until one fails or `minutes` have passed. It runs at least one, and finishes the last.
     pub(super) fn soak(&mut self, minutes: u64) -> anyhow::Result<()> {
-        let (started, limit) = (Instant::now(), Duration::from_secs(minutes.saturating_mul(60)));
+        let started = Instant::now();
+        let limit = Duration::from_secs(minutes.saturating_mul(60));
         let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
         let mut seed = quipu_testkit::number(FIRST_SEED, now.saturating_mul(SEEDS_IN_A_ROUND));
         loop {

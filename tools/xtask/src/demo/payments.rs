@@ -23,11 +23,13 @@ pub(crate) fn run(runner: &Runner) -> anyhow::Result<()> {
 fn admit_organisations(runner: &Runner) -> anyhow::Result<()> {
     runner.heading("Two organisations join, and the network gains a namespace for assets");
     for (organisation, member) in PARTIES {
-        let (administrator, key) = (key_file(runner, organisation), key_file(runner, member));
+        let administrator = key_file(runner, organisation);
+        let key = key_file(runner, member);
         for file in [&administrator, &key] {
             runner.json(&["key", "generate", file])?;
         }
-        let (member, file) = (format!("{member}={key}"), runner.in_network(&format!("{organisation}.toml")));
+        let member = format!("{member}={key}");
+        let file = runner.in_network(&format!("{organisation}.toml"));
         let keys = ["--administrator", &administrator, "--member", &member];
         runner.json(&[&["genesis", "organisation", organisation, "--out", &file], &keys[..]].concat())?;
         runner.show(&["organisation", "add", &file])?;
@@ -60,7 +62,8 @@ fn pay(runner: &Runner) -> anyhow::Result<()> {
     runner.heading("A receipt proves the payment to anyone who has the genesis file");
     let statement = runner.json(&words(&format!("asset statement mill {ASSET}")))?;
     let transaction = text(&statement, "/postings/0/transaction")?;
-    let (receipt, genesis) = (runner.in_network("invoice-17.receipt"), runner.in_network("genesis.toml"));
+    let receipt = runner.in_network("invoice-17.receipt");
+    let genesis = runner.in_network("genesis.toml");
     runner.json(&["receipt", "get", &transaction, "--out", &receipt])?;
     runner.show(&["receipt", "verify", &receipt, "--genesis", &genesis])
 }

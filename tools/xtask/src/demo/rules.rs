@@ -19,7 +19,8 @@ pub(super) fn run(runner: &Runner) -> anyhow::Result<()> {
         ("bob", json!({"amount": 40, "maker": "bob", "checker": "bob"}), REFUSED),
         ("alice", json!({"amount": 40, "maker": "bob", "checker": "alice"}), 0),
     ] {
-        let (value, key) = (invoice.to_string(), key_file(runner, member));
+        let value = invoice.to_string();
+        let key = key_file(runner, member);
         let put = ["tx", "put", "invoice/18", &value, "--namespace", "trade", "--key", &key];
         runner.show_failing(&put, code)?;
     }

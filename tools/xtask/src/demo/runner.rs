@@ -147,11 +147,13 @@ impl Runner {
     pub(super) fn json_failing(&self, arguments: &[&str], code: i32) -> anyhow::Result<Value> {
         let mut quipu = self.quipu(arguments);
         quipu.args(["--output", "json"]);
-        let (mut output, mut errors) = (tempfile::tempfile()?, tempfile::tempfile()?);
+        let mut output = tempfile::tempfile()?;
+        let mut errors = tempfile::tempfile()?;
         quipu.stdout(output.try_clone()?).stderr(errors.try_clone()?);
         let command_line = command::display(&quipu);
         let exit = wait(&self.start(&mut quipu)?, &command_line)?;
-        let (output, errors) = (read_all(&mut output)?, read_all(&mut errors)?);
+        let output = read_all(&mut output)?;
+        let errors = read_all(&mut errors)?;
         expect_exit(&command_line, exit, code).with_context(|| errors.clone())?;
         serde_json::from_str(&output).with_context(|| format!("`{command_line}` printed no JSON: {output}{errors}"))
     }
@@ -230,7 +232,8 @@ fn expect_exit(command_line: &str, exit: Option<i32>, code: i32) -> anyhow::Resu
 
 /// Waits for a command's exit code, for at most [`COMMAND_TIMEOUT`].
 fn wait(process: &Process, command_line: &str) -> anyhow::Result<Option<i32>> {
-    let (what, has_ended) = (format!("`{command_line}` ends"), || Ok(process.exit_status().is_some()));
+    let what = format!("`{command_line}` ends");
+    let has_ended = || Ok(process.exit_status().is_some());
     command::wait_until(&what, COMMAND_TIMEOUT, Duration::from_millis(5), has_ended)?;
     Ok(process.wait_for_exit().code())
 }

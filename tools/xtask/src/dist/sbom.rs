@@ -75,7 +75,8 @@ pub(super) fn document(inventory: &Inventory, timestamp: &str) -> anyhow::Result
         let package = &linked.package;
         // Our crates are not on crates.io, where `pkg:cargo` would point.
         let kind = if package.source.is_some() { "cargo" } else { "generic" };
-        let (version, checksum) = (package.version.to_string(), linked.checksum.as_deref());
+        let version = package.version.to_string();
+        let checksum = linked.checksum.as_deref();
         components.push(library(kind, &package.name, &version, &linked.license()?, checksum));
         let mut depends_on = linked.dependencies.clone();
         if package.name.ends_with("-sys") && package.links.is_some() {
@@ -153,7 +154,8 @@ mod tests {
         for name in ["proptest", "bindgen", "serde_derive", "windows-sys", "quipu-testkit"] {
             assert_eq!(component(name), None);
         }
-        let (sqlite, host) = (component("sqlite").unwrap(), component("libsqlite3-sys").unwrap());
+        let sqlite = component("sqlite").unwrap();
+        let host = component("libsqlite3-sys").unwrap();
         assert_eq!(sqlite["version"], rusqlite::version());
         assert_eq!(host["hashes"][0]["content"].as_str().unwrap().len(), 64);
         let edges = find("dependencies", "ref", host["bom-ref"].clone()).unwrap();

@@ -86,7 +86,8 @@ fn match_line(expected: &[Token<'_>], actual: &str, bound: &Bindings) -> Option<
 /// Splits a pattern line into tokens.
 fn tokenize(line: &str) -> Vec<Token<'_>> {
     let mut found = Vec::new();
-    let (mut start, mut at) = (0, 0);
+    let mut start = 0;
+    let mut at = 0;
     while let Some(rest) = line.get(at..).filter(|rest| !rest.is_empty()) {
         let token = if rest.starts_with("...") { Some((Token::Anything, 3)) } else { name(rest) };
         let Some((token, length)) = token else {

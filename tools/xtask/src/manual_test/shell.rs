@@ -87,7 +87,8 @@ impl Shell {
         );
         (&self.input).write_all(line.as_bytes()).context("the shell exited")?;
         command::wait_until(&format!("`{command}` ends"), COMMAND_TIMEOUT, Duration::from_millis(5), || {
-            let (is_running, has_ended) = (self.process.exit_status().is_none(), exit.exists());
+            let is_running = self.process.exit_status().is_none();
+            let has_ended = exit.exists();
             ensure!(is_running || has_ended, "the shell exited");
             Ok(has_ended)
         })?;
@@ -101,7 +102,8 @@ impl Shell {
 fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
     let look = root.join("tools/tests/explorer/look.js");
     let browser = quipu_testkit::chromium().unwrap_or_else(|| "chromium".into());
-    let (look, browser) = (look.display(), browser.display());
+    let look = look.display();
+    let browser = browser.display();
     let script = format!("#!/bin/sh\nexec node '{look}' '{browser}' \"$1\"\n");
     setup::write_script(&folder.join("xdg-open"), &script)
 }

@@ -25,7 +25,8 @@ mod tests {
     #[test]
     fn the_next_compiler_does_not_see_the_wrapper() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, next) = (install(dir.path()).unwrap(), dir.path().to_owned());
+        let folder = install(dir.path()).unwrap();
+        let next = dir.path().to_owned();
         std::os::unix::fs::symlink("/usr/bin/printenv", next.join("c++")).unwrap();
         let (_, path) = super::super::path_with(&[folder.clone(), next.clone()]);
         let output = Command::new("sh").args(["-c", "c++ PATH"]).env("PATH", path).output().unwrap();

@@ -44,7 +44,8 @@ fn built(root: &Path, (packages, edges): (&str, &str)) -> anyhow::Result<String>
 
 /// Returns the packages whose features differ between two builds, with the features that the second build adds.
 fn built_twice(programs: &str, with_tests: &str) -> BTreeMap<String, String> {
-    let (programs, with_tests) = (packages(programs), packages(with_tests));
+    let programs = packages(programs);
+    let with_tests = packages(with_tests);
     let mut again = BTreeMap::new();
     for (package, features) in programs.difference(&with_tests) {
         let others = with_tests.difference(&programs).filter(|(name, _)| name == package);

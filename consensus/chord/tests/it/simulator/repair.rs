@@ -50,7 +50,8 @@ impl RepairTask {
 
     /// Takes one step, and returns whether there are more.
     pub(crate) fn step(&mut self, world: &mut World) -> Result<bool, String> {
-        let (host, segment) = (self.host, self.segment);
+        let host = self.host;
+        let segment = self.segment;
         if !world.hosts[host].segments.contains(&segment) {
             return Ok(false);
         }
@@ -86,7 +87,8 @@ impl RepairTask {
     }
 
     fn decide(&mut self, world: &mut World) -> bool {
-        let (host, segment) = (self.host, self.segment);
+        let host = self.host;
+        let segment = self.segment;
         match next_repair(&self.candidates, self.peers.iter().position(|peer| peer.host == host)) {
             Repair::Keep => return false,
             Repair::HandOver => self.stage = Stage::ReadingBack(holders(&self.candidates)),
@@ -104,7 +106,8 @@ impl RepairTask {
     }
 
     fn delete(&self, world: &mut World) -> Result<(), String> {
-        let (host, segment) = (self.host, self.segment);
+        let host = self.host;
+        let segment = self.segment;
         world.hosts[host].segments.remove(&segment);
         world.hand_overs += 1;
         world.note(|_| format!("{host} hands segment {segment} over"));
@@ -213,7 +216,8 @@ impl World {
 
     /// Checks that each of `segments` is on exactly the right hosts. This uses neither a lookup nor [`holders`].
     pub(crate) fn check_placement(&self, segments: &[usize]) -> Result<(), String> {
-        let (live, copies) = (self.live(), self.copies());
+        let live = self.live();
+        let copies = self.copies();
         for &segment in segments {
             let first = live.partition_point(|host| self.hosts[*host].peer.position < self.segments[segment].key);
             let clockwise = live[first..].iter().chain(&live[..first]).copied();

@@ -148,7 +148,8 @@ fn cost_of_joins(world: &mut World, joins: usize) -> Result<(f64, f64), String> 
     let size = world.hosts.len();
     let batch = size.div_ceil(64);
     let before = first_holders(world)?;
-    let (mut changed, mut moved) = (0, 0);
+    let mut changed = 0;
+    let mut moved = 0;
     for _ in 0..joins / batch {
         let mut trial = world.clone();
         trial.rng.0 = world.rng.bits();

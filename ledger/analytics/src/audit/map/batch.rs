@@ -63,7 +63,8 @@ impl Batch<LinkedBlock> {
 
 impl LinkedBlock {
     fn map(mut self, whole_values: bool) -> MappedBlock {
-        let (before, digest) = (self.before.as_ref(), self.after.digest());
+        let before = self.before.as_ref();
+        let digest = self.after.digest();
         MappedBlock {
             probes: emit::block(&mut self.events, before, &self.recorded, (&self.after, digest), whole_values),
             block: self.recorded.block().clone(),
@@ -136,8 +137,10 @@ impl Iterator for Batches<'_> {
             return None;
         }
         let max_bytes = self.job.sort_bytes.div_euclid(BATCHES_PER_SORT_BUFFER);
-        let (mut blocks, mut events) = (Vec::new(), Events::default());
-        let (mut bytes, mut count) = (0_usize, 0_usize);
+        let mut blocks = Vec::new();
+        let mut events = Events::default();
+        let mut bytes = 0_usize;
+        let mut count = 0_usize;
         loop {
             let linked = match self.next_block(&mut events) {
                 Ok(Some(linked)) => linked,

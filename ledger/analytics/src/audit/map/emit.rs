@@ -23,7 +23,8 @@ pub(super) fn block(
     (after, digest): (&ChainContext, Hash),
     whole_values: bool,
 ) -> Vec<ByteBuf> {
-    let (height, header) = (recorded.height(), recorded.block().header());
+    let height = recorded.height();
+    let header = recorded.block().header();
     let governance = before.unwrap_or(after).governance();
     let membership = after.tip().membership();
     let accesses = BlockAccesses::of(recorded, membership, governance);

@@ -33,7 +33,8 @@ fn a_step_or_a_write_that_is_falsely_recorded_as_applied_is_found() {
     for code in ["locked", "intent_known", "not_prepared", "link_in_use", "not_empty"] {
         let mut ledgers = Ledger::linked();
         let [first, next] = [0, 1].map(|index: usize| ledgers[index].network());
-        let (first, next) = (Ring::new(vec![first]), Ring::new(vec![first, next]));
+        let next = Ring::new(vec![first, next]);
+        let first = Ring::new(vec![first]);
         shard(&mut ledgers, SPREAD, &first, &next);
         let [ledger, other] = &mut ledgers;
         let planned = next.buckets_of(other.network());
@@ -74,9 +75,12 @@ fn a_give_up_has_no_findings_unless_a_discard_is_falsely_recorded_as_applied() {
         let mut ledgers = [Ledger::at_level(0, Level::APPLICATIONS)];
         let ring = Ring::new(vec![ledgers[0].network()]);
         shard(&mut ledgers, SPREAD, &ring, &ring);
-        let ([ledger], put, buckets) = (&mut ledgers, stored(SPREAD, "key", ""), [Bucket::of(b"key")]);
+        let [ledger] = &mut ledgers;
+        let put = stored(SPREAD, "key", "");
+        let buckets = [Bucket::of(b"key")];
         let request = ledger.request(0, GovernanceAction::GiveUp(Box::new(giving_up(ledger, SPREAD, &buckets))));
-        let (namespace, key) = (put.namespace().clone(), put.key().to_vec());
+        let namespace = put.namespace().clone();
+        let key = put.key().to_vec();
         let delete = [discard(ledger, SPREAD, &[], &buckets), vec![Operation::Delete { namespace, key }]].concat();
         let done = discard(ledger, SPREAD, &buckets, &[]);
         assert_eq!(ledger.send(ALICE, [put]), Ok(()));

@@ -23,7 +23,8 @@ use crate::generated::traffic::Traffic;
 
 /// A chain with all three policies and `blocks` blocks of random transactions.
 fn random_chain(format: u8, seed: u64, blocks: usize) -> (ExportedChain, Traffic) {
-    let (mut chain, mut traffic) = (ExportedChain::with_policies(format), Traffic::new(seed));
+    let mut chain = ExportedChain::with_policies(format);
+    let mut traffic = Traffic::new(seed);
     traffic.is_upgraded = true;
     traffic.fill(&mut chain, blocks);
     (chain, traffic)
@@ -96,7 +97,8 @@ impl Stored {
     /// differ only in what they left unchecked.
     #[track_caller]
     fn verdict(&self) -> VerifyReport {
-        let (mut audit, verified) = (self.audit().unwrap(), self.verify());
+        let mut audit = self.audit().unwrap();
+        let verified = self.verify();
         let first = |audit: &ChainAudit| audit.report.findings.first().map(|first| (first.kind, first.place.clone()));
         assert_eq!(first(&audit), first(&verified), "{audit:?}\n{verified:?}");
         assert_eq!((audit.report.height, audit.report.tip), (verified.report.height, verified.report.tip));

@@ -35,12 +35,14 @@ fn run(job: &Job, mut on_input: impl FnMut(Stage, &mut Packets)) -> Result<Chain
         })
     };
     let coordinator = |routed: &mut Routed| Routed::from_iter(routed.remove_entry(&COORDINATOR));
-    let (mut tasks, mut plan) = (Routed::new(), Routed::new());
+    let mut tasks = Routed::new();
+    let mut plan = Routed::new();
     task(job, Stage::List, Vec::new(), &mut tasks)?;
     let mut by_key = coordinator(&mut tasks);
     step(Stage::Map, &Vec::new(), tasks, &mut by_key)?;
     step(Stage::Plan, &Vec::new(), coordinator(&mut by_key), &mut plan)?;
-    let (plan, mut by_height) = (&plan[&COORDINATOR], Routed::new());
+    let plan = &plan[&COORDINATOR];
+    let mut by_height = Routed::new();
     step(Stage::Reduce, plan, by_key, &mut by_height)?;
     let mut partials = coordinator(&mut by_height);
     step(Stage::Replay, plan, by_height, &mut partials)?;
@@ -106,7 +108,8 @@ fn the_packets_of_a_segment_do_not_grow_with_its_repeated_requests() {
         chain.send(requests.clone());
     }
     let stored = Stored::new(&mut chain);
-    let (job, mut sizes) = (job_of(&stored, 1), Vec::new());
+    let job = job_of(&stored, 1);
+    let mut sizes = Vec::new();
     let audit = run(&job, |stage, input| {
         if stage == Stage::Plan {
             sizes.extend(input.iter().map(Vec::len));
@@ -158,7 +161,8 @@ fn a_read_error_beyond_the_last_finding_does_not_replace_the_findings() {
     for max_findings in [1, 100] {
         let mut stored = Stored::new(&mut chain_with(&[(2, Fault::FalseOutcome)]));
         stored.options.max_findings = max_findings;
-        let (job, expected) = (job_of(&stored, 1), stored.audit().unwrap());
+        let job = job_of(&stored, 1);
+        let expected = stored.audit().unwrap();
         let segment = Archive::open(stored.backend()).unwrap().segment(Height(8)).unwrap();
         let path = stored.dir.path().join(segment.name().to_string());
         let damage = |stage, _: &mut Packets| {

@@ -31,7 +31,8 @@ fn pad(chain: &mut ExportedChain, blocks: usize) {
 }
 
 fn tip_of(chain: &ExportedChain) -> ChainTip {
-    let (genesis, later) = (ChainTip::genesis(&chain.blocks[0]).unwrap(), &chain.blocks[1..]);
+    let genesis = ChainTip::genesis(&chain.blocks[0]).unwrap();
+    let later = &chain.blocks[1..];
     later.iter().fold(genesis, |tip, block| tip.check(block).unwrap())
 }
 

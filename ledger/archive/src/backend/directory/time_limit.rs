@@ -22,7 +22,8 @@ pub(super) fn run<T: Send + 'static>(
     let hung_calls = || HUNG_CALLS.lock().unwrap_or_else(PoisonError::into_inner);
     hung_calls().retain(|(_, thread)| !thread.is_finished());
     if hung_calls().iter().filter(|(hung, _)| hung == dir).count() < MAX_HUNG_CALLS {
-        let ((sender, receiver), path) = (mpsc::channel(), dir.to_owned());
+        let (sender, receiver) = mpsc::channel();
+        let path = dir.to_owned();
         let thread = thread::Builder::new().name("archive-io".to_owned());
         let thread = thread.spawn(move || drop(sender.send(call(&path))))?;
         match receiver.recv_timeout(limit) {

@@ -79,7 +79,8 @@ impl Failure {
 
     /// Of the server's text, only the error code and the bucket's region are quoted.
     pub(super) fn of_status(server: &str, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
-        let (number, code) = (status.as_u16(), error_code(body));
+        let number = status.as_u16();
+        let code = error_code(body);
         let is_transient = matches!(number, 307 | 408 | 429 | 500 | 502..=599)
             || code.is_some_and(|code| code.contains("Throttl") || TRANSIENT_CODES.contains(&code));
         let kind = match (number, code) {

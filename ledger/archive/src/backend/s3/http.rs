@@ -78,7 +78,8 @@ impl Service {
         let (mut head, body) = self.0.execute(request).await.map_err(of_transport)?.into_parts();
         let is_success = head.status.is_success();
         let limit = if is_get && is_success { MAX_DOWNLOAD_BYTES } else { MAX_ANSWER_BYTES };
-        let (mut chunks, mut bytes) = (body.bytes_stream(), Vec::new());
+        let mut chunks = body.bytes_stream();
+        let mut bytes = Vec::new();
         while bytes.len() <= limit
             && let Some(chunk) = chunks.try_next().await.map_err(of_transport)?
         {
@@ -108,7 +109,8 @@ impl Service {
                 Ok(HttpResponse::from_parts(head, EMPTY_LISTING.to_vec().into()))
             }
             Some(Expected::Replaced(_)) => {
-                let (headers, body) = (head.headers.clone(), bytes);
+                let headers = head.headers.clone();
+                let body = bytes;
                 head.extensions.insert(Answer { headers, body });
                 Ok(HttpResponse::from_parts(head, EMPTY_LISTING.to_vec().into()))
             }

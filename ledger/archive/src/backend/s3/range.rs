@@ -23,7 +23,8 @@ pub(super) fn extract(
     if body.is_empty() {
         return Ok(None);
     }
-    let (stated, length) = (headers.get(CONTENT_RANGE), to_u64(body.len()));
+    let stated = headers.get(CONTENT_RANGE);
+    let length = to_u64(body.len());
     let extent = stated.map_or(Some((0, length)), |value| parse(value, length));
     let (offset, size) = extent.ok_or("its body does not match its Content-Range")?;
     let Ok(range) = wanted.as_range(size) else {

@@ -288,7 +288,8 @@ mod tests {
             settings.addressing = addressing;
             settings.address(bucket).ok().map(|(url, _)| url)
         };
-        let (path, hosted) = (Some(S3Addressing::Path), Some(S3Addressing::Virtual));
+        let path = Some(S3Addressing::Path);
+        let hosted = Some(S3Addressing::Virtual);
         for (region, style, bucket, url) in [
             ("eu-west-1", hosted, "old", "https://old.s3.eu-west-1.amazonaws.com"),
             ("cn-north-1", hosted, "old", "https://old.s3.cn-north-1.amazonaws.com.cn"),

@@ -26,7 +26,8 @@ impl S3 {
             return Ok(());
         };
         let mut send = || {
-            let (mut part, mut size) = (next_part()?, PART_BYTES);
+            let mut part = next_part()?;
+            let mut size = PART_BYTES;
             while !part.is_empty() {
                 size = size.saturating_add(to_u64(part.len()));
                 self.wait(action, upload.put_part(part.into()))?;
@@ -61,7 +62,8 @@ impl S3 {
     }
 
     fn start_with(&self, store: &AmazonS3, name: &str, part: PutPayload) -> io::Result<Started> {
-        let (path, action) = (self.path(name)?, &format!("write {name}"));
+        let path = self.path(name)?;
+        let action = &format!("write {name}");
         if to_u64(part.content_length()) < PART_BYTES {
             return self.wait(action, store.put(&path, part)).map(|_| None);
         }

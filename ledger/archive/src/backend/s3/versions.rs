@@ -99,8 +99,9 @@ impl S3 {
     }
 
     fn list_versions(&self, prefix: &str) -> io::Result<Vec<Version>> {
-        let (prefix, mut versions, mut after) =
-            (format!("{}{prefix}", self.folder), Vec::new(), <[String; 2]>::default());
+        let prefix = format!("{}{prefix}", self.folder);
+        let mut versions = Vec::new();
+        let mut after = <[String; 2]>::default();
         let failed = |kind, cause| io::Error::new(kind, format!("cannot list the versions: {cause}"));
         for number in 0_usize.. {
             // There is no delimiter, because with one SeaweedFS omits versions.

@@ -62,7 +62,8 @@ impl Compiler<'_> {
 
     /// Emits branches, in which groups may nest `depth` deep. Also returns whether there are several.
     fn alternatives(&mut self, depth: u8) -> Compiled<(u16, bool)> {
-        let (mut states, mut several) = (0, false);
+        let mut states = 0;
+        let mut several = false;
         loop {
             let sign = match self.rest.bytes().next() {
                 None | Some(b')') => return Ok((states, several)),
@@ -97,7 +98,8 @@ impl Compiler<'_> {
             Some('?') => (0, Some(1)),
             _ => self.counts().ok_or(BAD_COUNT)?,
         };
-        let (size, times) = (self.pattern.size - before.2, max.unwrap_or(min).max(1));
+        let size = self.pattern.size - before.2;
+        let times = max.unwrap_or(min).max(1);
         let added = |atom: usize, repeat: usize| (atom + repeat) * usize::from(times) - atom;
         self.grow(added(size, repeat_size), added(self.pattern.level_5_size - level_5_before, 1))?;
         if max == Some(0) {
@@ -140,7 +142,8 @@ impl Compiler<'_> {
                 return Err("only plain groups and `(?:` are allowed, without flags or names");
             }
         }
-        let (open, copies) = (self.pattern.states.len(), self.pattern.copies.len());
+        let open = self.pattern.states.len();
+        let copies = self.pattern.copies.len();
         self.emit(Kind::Sign(Sign::Open));
         let (states, several) = self.alternatives(depth.checked_sub(1).ok_or("groups nest more than 32 deep")?)?;
         if !self.eat(')') {

@@ -94,7 +94,8 @@ fn check_acceptable(
     context: RuleContext<'_>,
     state: &mut dyn TrialState,
 ) -> Result<(), Detail> {
-    let (here, time) = (context.header.network, context.header.time);
+    let here = context.header.network;
+    let time = context.header.time;
     ensure(time < intent.deadline, Detail::IntentExpired)?;
     let remaining_ms = intent.deadline.get().saturating_sub(time.get());
     ensure(remaining_ms <= MAX_INTENT_LIFETIME_MS, Detail::DeadlineTooFar)?;
@@ -115,10 +116,13 @@ fn check_decision(
     context: RuleContext<'_>,
     state: &mut dyn TrialState,
 ) -> Result<(), Detail> {
-    let (here, id, mut others) = (context.header.network, intent.id(), intent.ledgers());
+    let here = context.header.network;
+    let id = intent.id();
+    let mut others = intent.ledgers();
     ensure(intent.home == here, Detail::WrongNetwork)?;
     ensure(!state.exists(&decision_key(id)), Detail::AlreadyDecided)?;
-    let (has_leg, own) = (others.remove(&here), own_status(id, state));
+    let has_leg = others.remove(&here);
+    let own = own_status(id, state);
     let is_expired = context.header.time >= intent.deadline;
     let mut status_on = |(network, proof): &(NetworkId, ByteBuf)| {
         let record = state.proven(context, *network, proof, &StatusRecord::key(id))?;
@@ -150,7 +154,8 @@ fn learn_decision(
     context: RuleContext<'_>,
     state: &mut dyn TrialState,
 ) -> Result<Option<Decision>, Detail> {
-    let (here, id) = (context.header.network, intent.id());
+    let here = context.header.network;
+    let id = intent.id();
     let record = match (authority, here == intent.home) {
         (Authority::Home, true) => state.record(&decision_key(id)),
         (Authority::Proof(proof), false) => {

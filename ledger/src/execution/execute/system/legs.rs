@@ -25,7 +25,8 @@ pub(super) struct LegsRule {
 
 impl LegsRule {
     pub(super) fn new(intent: &Intent, context: RuleContext<'_>) -> Self {
-        let (here, governance) = (context.header.network, context.governance);
+        let here = context.header.network;
+        let governance = context.governance;
         let operations = intent.operations_on(here).map(|operation| {
             let key = StateKey::new(operation.namespace(), operation.key());
             (key, Rule::of_leg(operation, governance))
@@ -57,7 +58,8 @@ impl LegsRule {
         context: RuleContext<'_>,
         state: &mut dyn TrialState,
     ) -> Result<(), Detail> {
-        let (membership, governance) = (context.membership, context.governance);
+        let membership = context.membership;
+        let governance = context.governance;
         let mut operations = Vec::new();
         for leg in intent.legs_on(context.header.network) {
             let signer = membership.member(&leg.signer).ok_or(Detail::UnknownSigner)?;
@@ -112,7 +114,8 @@ impl LegsRule {
 
 /// The namespace and the decoded `key`, if that is the key of an asset's record and the chain has level 4.
 fn level_4_record(key: &StateKey, context: RuleContext<'_>) -> Option<(Namespace, RecordKey)> {
-    let (namespace, governance) = (Namespace::new(key.namespace()).ok()?, context.governance);
+    let namespace = Namespace::new(key.namespace()).ok()?;
+    let governance = context.governance;
     let is_record = matches!(governance.kind(&namespace)?, NamespaceKind::Balances { .. });
     (is_record && governance.level() >= Level::PAYMENTS).then_some((namespace, asset::decode(key.key()).ok()?))
 }

@@ -43,8 +43,10 @@ impl MoveRule {
     }
 
     pub(super) fn check(&self, context: RuleContext<'_>, state: &mut dyn TrialState) -> Result<(), Detail> {
-        let (here, MoveStep { namespace, peer, .. }) = (context.header.network, &self.step);
-        let (own_key, ring_key) = (ShardRecord::key(namespace), Ring::key(namespace));
+        let here = context.header.network;
+        let MoveStep { namespace, peer, .. } = &self.step;
+        let own_key = ShardRecord::key(namespace);
+        let ring_key = Ring::key(namespace);
         let own = state.record(&system_key(&own_key)).ok_or(Detail::NotSharded)?;
         ensure(!state.exists(&system_key(&DiscardStep::key(namespace))), Detail::OutOfTurn)?;
         let own = ShardRecord::decode(&own).map_err(|_| Detail::Malformed)?;

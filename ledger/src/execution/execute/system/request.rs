@@ -46,7 +46,8 @@ impl RequestRule {
     }
 
     fn of<V: GovernedView>(request: &GovernanceRequest, context: RuleContext<'_>, view: &V) -> Result<Self, V::Error> {
-        let (mut required, parameters) = (Vec::new(), &context.membership.parameters);
+        let mut required = Vec::new();
+        let parameters = &context.membership.parameters;
         let verdict = match &request.action {
             GovernanceAction::Link(link, _) => ensure(link.network != request.network, Detail::Malformed)
                 .and(ensure(parameters.certificates && parameters.state_proofs, Detail::NoProofs)),

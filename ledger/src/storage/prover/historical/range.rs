@@ -52,7 +52,8 @@ impl HistoricalReader<'_> {
         max_bytes: usize,
     ) -> Result<HistoricalPage, StoreError> {
         let (start, mut end) = range.remaining(after).in_namespace(&range.namespace);
-        let (mut items, mut bytes) = (Vec::<StateEntry>::new(), 0_usize);
+        let mut items = Vec::<StateEntry>::new();
+        let mut bytes = 0_usize;
         while let Some(below) = self.find(&just_below(&end), false)? {
             let Some(key) = below.entry.key.filter(|key| key.as_bytes() >= start.as_slice()) else {
                 return Ok(HistoricalPage::Page(Page { items, next: None }));

@@ -51,7 +51,8 @@ pub(super) struct Churn {
 impl Churn {
     /// Accounts for the changes of a block, which must have been written.
     pub(super) fn add(&self, changes: &[KeyChange<'_>]) {
-        let (mut replaced, mut largest) = (0_u64, 0);
+        let mut replaced = 0_u64;
+        let mut largest = 0;
         for change in changes {
             replaced = replaced.saturating_add(change.before.is_some().into());
             let value = change.after.as_ref().map_or(&[][..], |stored| stored.value);
@@ -162,10 +163,12 @@ impl Count {
     fn advance(&mut self, database: &Database, churn: &Churn) -> Result<bool, StoreError> {
         let started = Instant::now();
         let source = database.scan_source(Family::State)?;
-        let (mut records, mut memtable) = (source.scan(usize::MAX, bulk_read()), source.memtable());
+        let mut records = source.scan(usize::MAX, bulk_read());
+        let mut memtable = source.memtable();
         records.seek(&self.next);
         memtable.seek(&self.next);
-        let (mut live, mut largest) = (self.live, 0);
+        let mut live = self.live;
+        let mut largest = 0;
         while let Some((key, value)) = records.item() {
             while memtable.key().is_some_and(|unflushed| unflushed < key) {
                 memtable.next();
@@ -232,7 +235,11 @@ fn blob_files(database: &Database) -> Result<Vec<BlobFile>, StoreError> {
 /// The aim is the prefix that gains most, if freeing a byte is worth copying `GARBAGE_ONE_IN - 1`. A step may free
 /// nothing if the budget is small, but its copies become the newest files, so the next step gets further.
 fn files_to_empty(files: &[BlobFile], budget: u64) -> usize {
-    let (mut live, mut garbage, mut best_gain, mut best, mut affordable) = (0_u64, 0_u64, 0, 0, 0);
+    let mut live = 0_u64;
+    let mut garbage = 0_u64;
+    let mut best_gain = 0;
+    let mut best = 0;
+    let mut affordable = 0;
     for (file, count) in files.iter().zip(1..) {
         (live, garbage) = (live.saturating_add(file.live), garbage.saturating_add(file.garbage));
         let gain = garbage.saturating_mul(GARBAGE_ONE_IN - 1).saturating_sub(live);
@@ -252,7 +259,8 @@ fn copy(database: &Database, room: impl Fn() -> Result<u64, StoreError>) -> Resu
     if !sizes.is_worth_freeing(database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?) {
         return Ok(());
     }
-    let (files, room) = (blob_files(database)?, room()?);
+    let files = blob_files(database)?;
+    let room = room()?;
     let oldest = files.first().map_or(0, |file| file.live);
     check_room(sizes.tables.saturating_add(oldest), room)?;
     let budget = room.saturating_sub(sizes.tables).min(MAX_COPY.max(sizes.tables));

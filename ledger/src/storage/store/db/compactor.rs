@@ -251,7 +251,8 @@ impl CompactionWorker {
         family: Family,
         choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>,
     ) -> Result<(), StoreError> {
-        let (mut previous, mut has_run) = (None, false);
+        let mut previous = None;
+        let mut has_run = false;
         while !self.is_stopped() {
             let blob_bytes = self.database.int_property(family, "rocksdb.live-blob-file-size")?;
             let layout = TableLayout::new(self.database.tables(family)?, blob_bytes, &self.corrupt_tables);
@@ -328,7 +329,8 @@ impl CompactionWorker {
         let (Some(first), Some(last)) = (step.groups.first(), step.groups.last()) else {
             return Ok(false);
         };
-        let (first, last) = (first.first.as_slice(), last.last.as_slice());
+        let first = first.first.as_slice();
+        let last = last.last.as_slice();
         if self.has_unflushed(family, (first, last))?
             || (step.action != CompactionAction::Move && self.has_new_tables(family, &step.groups, (first, last))?)
         {

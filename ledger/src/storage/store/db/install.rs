@@ -52,7 +52,8 @@ fn link_store(incoming: &Path, data: &Path) -> io::Result<()> {
         fs::remove_file(data.join(name))?;
     }
     for name in store_files(incoming)? {
-        let (from, to) = (incoming.join(&name), data.join(&name));
+        let from = incoming.join(&name);
+        let to = data.join(&name);
         // Some file systems have no hard links.
         if fs::hard_link(&from, &to).is_err() {
             let mut copy = File::create_new(&to)?;

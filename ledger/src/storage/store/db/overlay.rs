@@ -159,7 +159,9 @@ impl SharedOverlay {
         }
         *self.current.write() =
             OverlayView { active: drained.map(Layer::emptied).unwrap_or_default(), frozen: Some(full.clone()) };
-        let (db, current, tasks) = (Arc::clone(db), Arc::clone(&self.current), self.tasks.clone());
+        let db = Arc::clone(db);
+        let current = Arc::clone(&self.current);
+        let tasks = self.tasks.clone();
         let spawned = thread::Builder::new().name("drain".to_owned()).spawn(move || {
             full.write(&db).inspect_err(|error| _ = tasks.failed("drain", error))?;
             current.write().frozen = None;

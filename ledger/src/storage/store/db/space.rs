@@ -83,7 +83,8 @@ impl Database {
 
     /// The error for a compaction that has had no effect. RocksDB's C API does not return the cause.
     pub(super) fn compaction_error(&self, family: Family) -> StoreError {
-        let (name, log) = (family.name(), self.dir().join("LOG"));
+        let name = family.name();
+        let log = self.dir().join("LOG");
         StoreError::System {
             what: "compacting the store",
             error: format!("RocksDB did not compact {name}; check the disk, and see {}", log.display()),
@@ -101,7 +102,8 @@ pub(super) fn check_room(what: &'static str, needed: u64, room: u64) -> Result<(
     if needed <= room {
         return Ok(());
     }
-    let (needed, room) = (needed.div_ceil(1024 * 1024), room / (1024 * 1024));
+    let needed = needed.div_ceil(1024 * 1024);
+    let room = room / (1024 * 1024);
     let error = format!(
         "this needs {needed} MiB of disk for a moment, but only {room} MiB can be spared; free some space, or move backups to another disk"
     );

@@ -78,7 +78,8 @@ impl Cache {
     /// Reads the last `bytes` of the file into the page cache, in the background. After a reboot, each write would
     /// otherwise wait for a small read from the disk, and those take far longer to load the same pages.
     pub(super) fn prefetch(&self, bytes: u64) {
-        let (file, offsets) = (Arc::downgrade(&self.file), self.written.saturating_sub(bytes)..self.written);
+        let file = Arc::downgrade(&self.file);
+        let offsets = self.written.saturating_sub(bytes)..self.written;
         let _lookups_work_without = thread::Builder::new().name("prefetch".to_owned()).spawn(move || {
             let mut buffer = vec![0; PREFETCH_STEP_BYTES];
             offsets
@@ -131,7 +132,8 @@ impl Cache {
             let (index, body) = parse(self.tail.get(usize::try_from(in_tail).ok()?..)?)?;
             return decode(index, body);
         }
-        let (mut short, mut long) = ([0; FIRST_READ_BYTES], Vec::new());
+        let mut short = [0; FIRST_READ_BYTES];
+        let mut long = Vec::new();
         let count = self.file.read_at(&mut short, offset).ok()?;
         let mut bytes = short.get(..count)?;
         let length = unpadded_length(bytes)?;

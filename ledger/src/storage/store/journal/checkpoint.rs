@@ -99,7 +99,8 @@ impl Checkpointer {
             return;
         }
         self.saved = index.trees.size();
-        let (database, cache) = (Arc::clone(&self.database), Arc::clone(index.cache.file()));
+        let database = Arc::clone(&self.database);
+        let cache = Arc::clone(index.cache.file());
         let started = write(self.database.dir(), index).and_then(|file| {
             thread::Builder::new().name(TASK.to_owned()).spawn(move || {
                 let installed = database.tasks.attempt(TASK, || install(&database, &cache, &file));
@@ -190,7 +191,8 @@ fn open(dir: &Path) -> Option<(Header, impl FnMut() -> Option<Vec<u8>>)> {
     let mut file = BufReader::with_capacity(BUFFER_BYTES, File::open(dir.join(CHECKPOINT_FILE)).ok()?);
     let mut checksum = crc32fast::Hasher::new();
     let mut frame = move || {
-        let (mut length, mut stored) = ([0; 2], [0; 4]);
+        let mut length = [0; 2];
+        let mut stored = [0; 4];
         file.read_exact(&mut length).ok()?;
         let mut bytes = vec![0; u16::from_le_bytes(length).into()];
         file.read_exact(&mut bytes).and_then(|()| file.read_exact(&mut stored)).ok()?;

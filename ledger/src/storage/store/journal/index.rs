@@ -82,7 +82,8 @@ impl JournalIndex {
         dir: &Path,
         memory_limit: usize,
     ) -> Result<Self, StoreError> {
-        let (mut index, mut entries) = (Self::temporary(dir, memory_limit)?, entries.peekable());
+        let mut index = Self::temporary(dir, memory_limit)?;
+        let mut entries = entries.peekable();
         while index.append_some(&mut entries)? {}
         Ok(index)
     }
@@ -110,7 +111,8 @@ impl JournalIndex {
             Unbounded => usize::MAX,
         };
         // A binary search that starts at the guess, and nearly always ends there.
-        let (mut candidates, mut at) = (0..slots.len(), guess.min(slots.len().saturating_sub(1)));
+        let mut candidates = 0..slots.len();
+        let mut at = guess.min(slots.len().saturating_sub(1));
         while let Some(slot) = slots.get(at).filter(|_| candidates.contains(&at)) {
             let found = self.cache.read(leaf::offset(slot), &self.trees, |index, bytes| {
                 let entry = EntryRef::parse(bytes)?.to_entry();
@@ -142,7 +144,8 @@ impl JournalIndex {
     }
 
     fn update_keys(&mut self, from: u64, entries: &[EntryRef<'_>]) -> Result<(), IndexError> {
-        let (mut indexes, mut slots) = (from.., Vec::new());
+        let mut indexes = from..;
+        let mut slots = Vec::new();
         for group in entries.chunk_by(|_, entry| !entry.starts_group()) {
             slots.clear();
             for (entry, index) in group.iter().zip(&mut indexes).filter(|(entry, _)| entry.starts_active()) {
@@ -161,14 +164,17 @@ impl JournalIndex {
         &mut self,
         records: &mut Peekable<impl Iterator<Item = Result<RawRecord, StoreError>>>,
     ) -> Result<bool, StoreError> {
-        let (from, mut batch, mut bytes) = (self.trees.size(), Vec::new(), 0_usize);
+        let from = self.trees.size();
+        let mut batch = Vec::new();
+        let mut bytes = 0_usize;
         let damaged = |index, error| corrupt_record(Family::Journal, &schema::index_key(index), error);
         let continues_group = |record: &Result<RawRecord, StoreError>| {
             let entry = record.as_ref().ok().and_then(|(_, entry)| EntryRef::parse(entry));
             !entry.is_some_and(|entry| entry.starts_group())
         };
         while let Some(record) = records.next_if(|record| bytes < BATCH_BYTES || continues_group(record)) {
-            let ((key, entry), index) = (record?, from.saturating_add(widen(batch.len())));
+            let (key, entry) = record?;
+            let index = from.saturating_add(widen(batch.len()));
             bytes = bytes.saturating_add(entry.len()).saturating_add(key.len());
             if *key != schema::index_key(index) {
                 return Err(damaged(index, RecordCorruption::Missing));

@@ -106,7 +106,8 @@ impl KeyTree {
             Some(leaf::guess(first_key, slots, key)).filter(|at| *at < slots.len()).ok_or(Damaged)
         };
         // Most groups only add a key to a leaf that has room, or change a value.
-        let (added, others) = (active.len().saturating_sub(1), self.memory.saturating_sub(leaf.memory(first_key)));
+        let added = active.len().saturating_sub(1);
+        let others = self.memory.saturating_sub(leaf.memory(first_key));
         if let Leaf::Resident(slots) = leaf
             && active.len() == group.len()
             && slots.len().saturating_add(added) <= MAX_SLOTS

@@ -21,7 +21,8 @@ pub(super) fn slot(entry: &EntryRef<'_>, offset: u64) -> Option<Slot> {
     // No key is above this one, because the first byte is the length of a namespace.
     let next = entry.next.unwrap_or(&[u8::MAX]);
     let shared = common_prefix(entry.key.unwrap_or_default(), next);
-    let ([f, g], [h, i, j, _]) = (u16::try_from(shared).ok()?.to_le_bytes(), window(next, shared).to_be_bytes());
+    let [f, g] = u16::try_from(shared).ok()?.to_le_bytes();
+    let [h, i, j, _] = window(next, shared).to_be_bytes();
     Some([a, b, c, d, e, f, g, h, i, j])
 }
 
@@ -36,13 +37,16 @@ pub(super) fn offset(&[a, b, c, d, e, ..]: &Slot) -> u64 {
 /// that no slot has.
 pub(super) fn guess(first_key: &[u8], slots: &[Slot], key: &[u8]) -> usize {
     // The result of the last comparison holds for the following keys as long as they share more than `depth` bytes.
-    let (mut found, mut is_passed, mut depth) = (0, true, common_prefix(first_key, key));
+    let mut found = 0;
+    let mut is_passed = true;
+    let mut depth = common_prefix(first_key, key);
     // `key` is known to share this many bytes with the key at hand.
     let mut matched = depth;
     for (&[.., f, g, h, i, j], next) in slots.iter().zip(1..) {
         let shared = usize::from(u16::from_le_bytes([f, g]));
         if shared <= depth {
-            let (ours, theirs) = (window(key, shared), u32::from_be_bytes([h, i, j, 0]));
+            let ours = window(key, shared);
+            let theirs = u32::from_be_bytes([h, i, j, 0]);
             let equal_bytes = usize::try_from((ours ^ theirs).leading_zeros() / 8).unwrap_or(0);
             if shared <= matched {
                 if ours < theirs {

@@ -78,7 +78,9 @@ pub(crate) fn put<'b>(
 ) -> Vec<EntryRef<'b>> {
     buffer.clear();
     buffer.reserve(entries.len().saturating_mul(160));
-    let (mut first, mut start, end) = (from, 0, from.saturating_add(widen(entries.len())));
+    let mut first = from;
+    let mut start = 0;
+    let end = from.saturating_add(widen(entries.len()));
     let mut lengths = Vec::with_capacity(entries.len());
     for (entry, next) in entries.iter().zip(from.saturating_add(1)..) {
         let before = buffer.len();
@@ -153,7 +155,8 @@ impl ReadView<'_> {
     pub(crate) fn entries(&self, from: u64, to: u64) -> Result<Vec<Vec<u8>>, StoreError> {
         let mut runs = self.iterate(Family::Journal, ReadOptions::default())?;
         runs.seek(run_before(from));
-        let (mut entries, mut next) = (Vec::new(), from);
+        let mut entries = Vec::new();
+        let mut next = from;
         while next < to {
             let run = runs.item().and_then(|(key, run)| Some((schema::decode_index(key).ok()?, run)));
             let Some((first, run)) = run.filter(|(first, _)| *first <= next) else {

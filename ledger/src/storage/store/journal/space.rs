@@ -67,7 +67,8 @@ fn measure(view: &ReadView<'_>, from: u64) -> Result<FileSizes, StoreError> {
     let end = view.journal_size()?;
     let count = end.saturating_sub(from);
     let step = usize::try_from(count.div_ceil(SAMPLES)).unwrap_or(usize::MAX);
-    let (mut sampled, mut sizes) = (0_u64, FileSizes::default());
+    let mut sampled = 0_u64;
+    let mut sizes = FileSizes::default();
     for start in (from..end).step_by(step.max(SAMPLE_ENTRIES)) {
         for record in view.journal_entries(start)?.take(SAMPLE_ENTRIES) {
             let (_, bytes) = record?;

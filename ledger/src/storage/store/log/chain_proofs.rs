@@ -47,7 +47,8 @@ impl Store {
         let (mut subtree_roots, mut rest) = self.subtrees_below(executed)?;
         rest.extend(self.chain_leaves(executed.get(), fork.since(executed))?);
         rest.extend(fork_hashes.iter().map(rules::chain_leaf));
-        let (subtree, offset) = (height.get().div_euclid(SUBTREE_BLOCKS), height.get().rem_euclid(SUBTREE_BLOCKS));
+        let subtree = height.get().div_euclid(SUBTREE_BLOCKS);
+        let offset = height.get().rem_euclid(SUBTREE_BLOCKS);
         let length = usize::try_from(SUBTREE_BLOCKS).unwrap_or(usize::MAX);
         let leaves = match usize::try_from(subtree).unwrap_or(usize::MAX).checked_sub(subtree_roots.len()) {
             None => self.chain_leaves(subtree.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?,

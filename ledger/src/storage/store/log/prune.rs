@@ -44,7 +44,8 @@ pub(crate) fn deletion(database: &Database, heights: Range<Height>) -> Result<Wr
         record.ok_or(StoreError::DamagedBlock { height, damage })
     };
     let header = |height| log::check_header(height, &read(Family::Headers, height, BlockCorruption::NoHeader)?);
-    let (bodies, mut batch) = (database.family(Family::Bodies)?, WriteBatch::default());
+    let bodies = database.family(Family::Bodies)?;
+    let mut batch = WriteBatch::default();
     batch.delete_range_cf(bodies, height_key(heights.start), height_key(heights.end));
     let mut at = heights.end.previous();
     while let Some(above) = at.filter(|height| heights.contains(height)) {
@@ -150,7 +151,8 @@ impl Store {
     /// # Errors
     /// If a header is corrupt.
     pub fn first_since(&self, time: TimeMs) -> Result<Height, StoreError> {
-        let (mut older, mut since) = (Height::ZERO, self.tip().height);
+        let mut older = Height::ZERO;
+        let mut since = self.tip().height;
         while since.since(older) > 1 {
             let middle = older.plus(since.since(older).div_euclid(2));
             if self.time_at(middle)? < time {

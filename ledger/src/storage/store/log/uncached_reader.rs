@@ -127,10 +127,13 @@ mod tests {
 
     #[test]
     fn the_reader_lets_go_of_the_files_of_pruned_bodies() {
-        let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let scratch = tempfile::tempdir().unwrap();
         let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
-        let (bodies, key) = (database.family(Family::Bodies).unwrap(), height_key(Height(1)));
-        let (mut put, mut delete) = (WriteBatch::default(), WriteBatch::default());
+        let bodies = database.family(Family::Bodies).unwrap();
+        let key = height_key(Height(1));
+        let mut put = WriteBatch::default();
+        let mut delete = WriteBatch::default();
         put.put_cf(bodies, key, [7; 5000]);
         delete.delete_cf(bodies, key);
         database.write_apart(put).unwrap();

@@ -246,7 +246,8 @@ impl Executor {
     /// upgrades the chain beyond [`Level::HIGHEST`] changes nothing, and gives [`StoreError::is_upgrade_needed`].
     pub fn execute(&mut self, block: &Block) -> Result<ExecutedBlock, StoreError> {
         self.store.check_writable()?;
-        let (id, tip) = (block.id(), self.store.tip());
+        let id = block.id();
+        let tip = self.store.tip();
         let follows = id.height == self.last.height.next() && block.header().previous == self.last.hash;
         if !follows || id.height > tip.height {
             let executed = self.last;
@@ -394,7 +395,8 @@ fn put_progress(
     chain_frontier: &Frontier,
     results: &[TransactionResult],
 ) {
-    let (block, executed) = (&mut derived.block, progress.executed);
+    let block = &mut derived.block;
+    let executed = progress.executed;
     let outcomes = results.iter().map(|result| result.outcome).collect();
     let record = codec::encode(&ResultsRecord { executed, outcomes });
     block.put(Family::Results, &height_key(executed.height), Some(&record));
@@ -415,14 +417,16 @@ impl Drop for Executor {
 impl Store {
     /// Tells readers whether to look for locks and shard records. It must precede the write of the first one.
     fn note_links(&self, governance: &Governance) {
-        let (has_shards, order) = (!governance.links.sharded.is_empty(), std::sync::atomic::Ordering::Release);
+        let has_shards = !governance.links.sharded.is_empty();
+        let order = std::sync::atomic::Ordering::Release;
         self.0.may_have_shards.store(has_shards, order);
         self.0.may_have_locks.store(governance.is_linked(), order);
     }
 }
 
 fn membership_of(block: &Block) -> Result<Arc<Membership>, StoreError> {
-    let (height, damage) = (block.header().height, BlockCorruption::NoMembership);
+    let height = block.header().height;
+    let damage = BlockCorruption::NoMembership;
     let membership = block.membership().ok_or(StoreError::DamagedBlock { height, damage })?;
     Ok(Arc::new(membership.clone()))
 }

@@ -72,15 +72,16 @@ impl<'d> PreState<'d> {
 
     fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<PriorValue>>, StoreError> {
         self.store.read_index(|index| {
-            let (mut values, mut entries) =
-                (Vec::with_capacity(keys.len()), Vec::<IndexedEntry>::with_capacity(keys.len()));
+            let mut values = Vec::with_capacity(keys.len());
+            let mut entries = Vec::<IndexedEntry>::with_capacity(keys.len());
             for key in keys.iter().map(StateKey::as_bytes) {
                 if !entries.last().is_some_and(|last| last.is_last_within(Included(key))) {
                     entries.push(index.last_within(Included(key))?);
                 }
                 let link = entries.last().filter(|last| last.key() == key).map(|own| &own.entry.link);
                 values.push(link.and_then(|link| {
-                    let (version, stand_in) = (link.version, link.value?.as_bytes().to_vec());
+                    let version = link.version;
+                    let stand_in = link.value?.as_bytes().to_vec();
                     Some(PriorValue { version, stand_in })
                 }));
             }

@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn slow_reads_wait_side_by_side() {
-        let (missing, came) = (Mutex::new(THREADS), Condvar::new());
+        let missing = Mutex::new(THREADS);
+        let came = Condvar::new();
         let keys: Vec<u32> = (0..40).collect();
         let answers = ReadPool::default().read(&keys, |run| {
             if !run.contains(&0) {

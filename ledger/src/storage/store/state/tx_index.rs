@@ -49,7 +49,8 @@ pub(crate) fn put(
         let transaction = usize::try_from(position).ok().and_then(|at| block.transactions().get(at));
         transaction.map(|transaction| (ReplayKey::of(transaction), Version { height, position }))
     };
-    let (previous_boundary, boundary) = (replay_boundary(previous_time), replay_boundary(block.header().time));
+    let previous_boundary = replay_boundary(previous_time);
+    let boundary = replay_boundary(block.header().time);
     if boundary > previous_boundary {
         let (from, to) = schema::eviction_range(previous_boundary, boundary);
         derived.block.delete_range(Family::Recent, &from, &to);

@@ -220,7 +220,8 @@ impl ReadView<'_> {
     /// # Errors
     /// If the read fails.
     pub fn transactions_with_prefix(&self, prefix: &IdPrefix, limit: usize) -> Result<Vec<TransactionId>, StoreError> {
-        let (mut ids, (first, last)) = (Vec::new(), prefix.range().into_inner());
+        let mut ids = Vec::new();
+        let (first, last) = prefix.range().into_inner();
         let mut records = self.iterate(Family::Transactions, ReadOptions::default())?;
         records.seek(first.0.as_bytes());
         while ids.len() < limit

@@ -48,7 +48,8 @@ pub fn send_at_budget(ledger: &mut Ledger, space: &str, checks: &[(u8, &str)], o
     for (space, rules) in lists(spare / 32) {
         assert_eq!(ledger.approve(set_rules(space, rules)), Ok(()));
     }
-    let (key, expires_at) = (member_key(ALICE), ledger.chain.next_time().plus(30_000));
+    let key = member_key(ALICE);
+    let expires_at = ledger.chain.next_time().plus(30_000);
     let transactions = [1, 0].map(|excess| {
         let mut body = body_of(&key, ledger.network(), expires_at, operations.clone());
         body.memo = vec![b'a'; spare % 32 + excess];
@@ -59,7 +60,8 @@ pub fn send_at_budget(ledger: &mut Ledger, space: &str, checks: &[(u8, &str)], o
 }
 
 fn send_writes(ledger: &mut Ledger) {
-    let (long, value) = ("a/key-of-more-than-16-bytes", r#"{"n": 1, "note": "more than 32 bytes, with [marks]"}"#);
+    let long = "a/key-of-more-than-16-bytes";
+    let value = r#"{"n": 1, "note": "more than 32 bytes, with [marks]"}"#;
     let before = [long, "a/gone", "a/read", "b"].map(|key| put("default", key, value));
     assert_eq!(ledger.send(ALICE, before), Ok(()));
     let writes = [
@@ -99,7 +101,8 @@ fn send_claims(ledger: &mut Ledger) {
 }
 
 fn send_payments(ledger: &mut Ledger) {
-    let (limit, deadline) = (Amount::MAX, ledger.chain.next_time().plus(u64::MAX / 2));
+    let limit = Amount::MAX;
+    let deadline = ledger.chain.next_time().plus(u64::MAX / 2);
     let held = hold_action(payment("bob", "alice", 5), deadline);
     assert_eq!(ledger.send(BOB, [instruct(member("bob"), "order", "EUR", held)]), Ok(()));
     let firm = Owner::Organisation(name("org-0"));

@@ -65,7 +65,8 @@ fn lists() -> Vec<Value> {
 
 /// An allowance on Alice's account. A limit of 0 gives a revocation.
 fn allow(spender: Owner, limit: u128, deadline: TimeMs) -> AssetAction {
-    let (account, grant) = (account("alice"), Amount::new(limit).ok().map(|limit| Grant { limit, deadline }));
+    let account = account("alice");
+    let grant = Amount::new(limit).ok().map(|limit| Grant { limit, deadline });
     AssetAction::Allow { account, spender, grant }
 }
 
@@ -93,11 +94,13 @@ fn discard(done: &[Bucket], rest: &[Bucket]) -> Step {
 
 fn asset_encodings() -> Vec<Value> {
     let [alice, carol] = ["alice", "carol"].map(|owner| json!({ "label": null, "owner": { "member": owner } }));
-    let (bob, terms) = (json!({ "member": "bob" }), json!({ "deadline": "1800000000000", "limit": "10000" }));
+    let bob = json!({ "member": "bob" });
+    let terms = json!({ "deadline": "1800000000000", "limit": "10000" });
     let allowing =
         |spender: &Value, grant: &Value| json!({ "allow": { "account": alice, "grant": grant, "spender": spender } });
     let instruction = |action, fields: Value| {
-        let (asset, fields) = (name("EUR"), json!({ "action": fields, "asset": "EUR" }));
+        let asset = name("EUR");
+        let fields = json!({ "action": fields, "asset": "EUR" });
         example("Instruction", &Instruction { asset, action }, &fields)
     };
     let record = |left: u128| {
@@ -246,8 +249,10 @@ fn use_allowances(ledger: &mut Ledger) {
 }
 
 fn give_up_a_bucket(ledger: &mut Ledger) {
-    let (bucket, write) = ([Bucket::of(b"stale")], vec![stored(SPREAD, "stale", "1")]);
-    let (namespace, key) = (namespace(SPREAD), stored_key(b"stale"));
+    let bucket = [Bucket::of(b"stale")];
+    let write = vec![stored(SPREAD, "stale", "1")];
+    let namespace = namespace(SPREAD);
+    let key = stored_key(b"stale");
     let deleting = [ledger.operations(&discard(&[], &bucket)), vec![Operation::Delete { namespace, key }]].concat();
     let last = ledger.operations(&discard(&bucket, &[]));
     let cases = [

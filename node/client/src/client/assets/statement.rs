@@ -90,7 +90,9 @@ impl Assets {
         reverse: bool,
         request: impl Fn(Option<Version>, Option<Height>, u32) -> ExtendedRequestBody,
     ) -> Result<Option<Listing<StatementLine, Version>>, ReadError> {
-        let (mut items, mut after, mut pinned) = (Vec::new(), options.after, options.at);
+        let mut items = Vec::new();
+        let mut after = options.after;
+        let mut pinned = options.at;
         loop {
             let request = request(after, pinned, options.page_size(items.len()));
             let page = match self.client.read_extended(request, None, self.timeout).await? {
@@ -105,7 +107,8 @@ impl Assets {
                 // Even a closed account keeps its record, so only a node that lags can lack it on a later page.
                 return if after == options.after { Ok(None) } else { Err(Unavailable::NoLeader.into()) };
             };
-            let (height, executed) = (*pinned.get_or_insert(page.height), page.height);
+            let height = *pinned.get_or_insert(page.height);
+            let executed = page.height;
             if executed < height {
                 return Err(ReadError::NotExecuted { wanted: height, executed });
             }

@@ -104,7 +104,8 @@ impl Client {
         if !operations.iter().any(may_read) || is_step(operations) {
             return Ok(Vec::new());
         }
-        let (legs, limit) = ([(sender, operations)], timeout.checked_div(4).unwrap_or_default());
+        let legs = [(sender, operations)];
+        let limit = timeout.checked_div(4).unwrap_or_default();
         let namespaces = checked_namespaces(&legs);
         let Ok(known) = self.known_rules(&namespaces, limit).await else {
             return Ok(Vec::new());
@@ -181,7 +182,8 @@ impl Client {
     ) -> Result<DryRun, RulesError> {
         let legs = [(sender, operations)];
         let known = self.known_rules(&checked_namespaces(&legs), timeout).await?;
-        let (mut rules, mut level) = (known.all.clone(), Level::RULES);
+        let mut rules = known.all.clone();
+        let mut level = Level::RULES;
         if let Some((namespace, list)) = replaced {
             let invalid = |error| ReadError::from(ClientError::Setup(format!("the rules do not compile: {error}")));
             let compiled = list.clone().compile().map_err(invalid)?;
@@ -228,7 +230,8 @@ impl Client {
             declare_reads: true,
             trace,
         };
-        let (layout, before) = (&*known.layout, None);
+        let layout = &*known.layout;
+        let before = None;
         let run = self
             .evaluate(&input, needed.max(*level), memo, &StateSource { overrides, layout, before }, timeout)
             .await?;
@@ -280,7 +283,9 @@ impl Client {
         source: &StateSource<'_>,
         timeout: Duration,
     ) -> Result<DryRun, RulesError> {
-        let (mut values, mut keys, mut bytes) = (Values::new(), 0_usize, 0_usize);
+        let mut values = Values::new();
+        let mut keys = 0_usize;
+        let mut bytes = 0_usize;
         loop {
             let known = |key: &StateKey| {
                 let found = source.overrides.get(key).or_else(|| values.get(key)).cloned();

@@ -69,7 +69,8 @@ impl Client {
             }
             Some(step) => {
                 if let Some(intent) = step.intent().filter(|_| follows_intent) {
-                    let (system, key) = (system_namespace(), StatusRecord::key(intent.id()));
+                    let system = system_namespace();
+                    let key = StatusRecord::key(intent.id());
                     if let Some(first) =
                         self.history(&system, &key, &ReadOptions::default(), timeout).await?.items.first()
                     {
@@ -86,7 +87,8 @@ impl Client {
 
     /// The level at which rules ran in the block at `height`. The records of upgrades never change, so it needs no history.
     async fn rules_level_in(&self, height: Height, timeout: Duration) -> Result<Level, ReadError> {
-        let (system, all) = (system_namespace(), ReadOptions::default());
+        let system = system_namespace();
+        let all = ReadOptions::default();
         let records = self.scan(&system, b"level/", &all, timeout).await?.items;
         let earlier = records.iter().filter(|record| record.version.height < height);
         let upgrades = earlier.flat_map(|record| Approved::<Upgrade>::decode(&record.value));

@@ -60,7 +60,9 @@ impl Client {
 
     /// The read is local, because a write can wait for a leader.
     async fn is_private(&self, namespace: &Namespace, timeout: Duration) -> Result<bool, ReadError> {
-        let (reader, system, key) = (self.reader(timeout), system_namespace(), RuleList::key(namespace));
+        let reader = self.reader(timeout);
+        let system = system_namespace();
+        let key = RuleList::key(namespace);
         let (record, _) = reader.get_at(&system, &key, None, Consistency::Local).await?;
         let list = record.and_then(|record| RuleList::decode(&record.value).ok());
         Ok(self.0.rules.note_privacy(namespace, &list.unwrap_or_default()))
@@ -75,7 +77,9 @@ mod tests {
 
     /// Checks a put and a compare-and-swap.
     fn is_plain(key: &str, value: &[u8]) -> bool {
-        let (namespace, key, value) = (Namespace::new("a").unwrap(), key.as_bytes().to_vec(), value.to_vec());
+        let namespace = Namespace::new("a").unwrap();
+        let key = key.as_bytes().to_vec();
+        let value = value.to_vec();
         let require = has_plain_value(&Operation::Require {
             namespace: namespace.clone(),
             key: key.clone(),

@@ -182,7 +182,8 @@ mod tests {
                 _ => None,
             })
         };
-        let (declare, invert) = (Some(DeclareAgain), Some(InvertRead));
+        let declare = Some(DeclareAgain);
+        let invert = Some(InvertRead);
         assert_eq!(steps(ALL, None, Part::Read), [declare, declare, declare, declare, None]);
         assert_eq!(steps(REPLAYABLE, None, Part::Read), [invert, invert, invert, invert, None]);
         assert_eq!(steps(ALL, None, Part::Claim), [Some(ClaimAgain), None, None, None, None]);

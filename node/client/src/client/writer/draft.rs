@@ -100,7 +100,8 @@ impl Writer {
     /// # Errors
     /// [`SendError::Claims`].
     pub async fn draft(&self, operations: &[Operation]) -> Result<Draft, SendError> {
-        let (started, sender) = (Instant::now(), self.key.public());
+        let started = Instant::now();
+        let sender = self.key.public();
         let ((), claimed, mut reads) = tokio::join!(
             self.refresh_expiry(),
             self.claim(operations),

@@ -247,7 +247,8 @@ impl Writer {
         if !std::mem::replace(&mut progress.has_waited, true) {
             self.note(Note::WaitingForLock);
         }
-        let (client, backoff) = (&self.client, &mut progress.backoff);
+        let client = &self.client;
+        let backoff = &mut progress.backoff;
         let operations = failed.failed_operation().map(std::slice::from_ref).unwrap_or_default();
         let keys = client.reader(backoff.remaining()).lockable_keys(operations).await;
         while backoff.wait().await {
@@ -261,7 +262,8 @@ impl Writer {
     /// The only replacement of a replayable transaction. Its nonce comes from the id of the failed one. No receipt proves
     /// a cause, so it inverts a failed read even if a node claims that the cause was a lock.
     async fn successor(&self, failed: &Delivery) -> Result<Draft, SendError> {
-        let (mut body, id) = (failed.transaction.body().clone(), failed.transaction.id());
+        let mut body = failed.transaction.body().clone();
+        let id = failed.transaction.id();
         body.operations = failed.inverted();
         body.nonce = *id.0.as_bytes().first_chunk().expect("a hash is longer than a nonce");
         let signed = self.sign_body(body).await?;

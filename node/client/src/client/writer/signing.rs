@@ -106,7 +106,9 @@ impl Writer {
             Err(RulesError::Read(error)) => Err(error),
             screened => Ok(screened?),
         };
-        let (mut start, mut expires_at, mut corrections) = (None, None, 0..EXPIRY_CORRECTIONS);
+        let mut start = None;
+        let mut expires_at = None;
+        let mut corrections = 0..EXPIRY_CORRECTIONS;
         loop {
             let signed = self.sign_in_turn(|| self.body(operations, expires_at)).await?;
             record_in(self.journal.as_ref(), SignedWrite::Transaction(signed.clone())).await?;

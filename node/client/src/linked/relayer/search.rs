@@ -36,7 +36,8 @@ impl Search {
         self.probes.retain(|_, probe| !probe.is_finished());
         self.down.retain(|network, _| self.probes.contains_key(network));
         self.failures.clone_from(&self.down);
-        let (mut searched, mut open) = (BTreeSet::from_iter(self.down.keys().copied()), BTreeMap::new());
+        let mut searched = BTreeSet::from_iter(self.down.keys().copied());
+        let mut open = BTreeMap::new();
         loop {
             let mut next = ledgers.known();
             let follows_links = next.len() < MAX_LEDGERS;

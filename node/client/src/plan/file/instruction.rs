@@ -64,8 +64,10 @@ impl NamedFields<'_> {
         let op = self.op;
         let action = match op {
             "define" => {
-                let (asset, decimals) = (self.asset()?, read_decimals(&self.required("decimals")?)?);
-                let (issuer, cap) = (self.optional("issuer"), self.optional("cap"));
+                let asset = self.asset()?;
+                let decimals = read_decimals(&self.required("decimals")?)?;
+                let issuer = self.optional("issuer");
+                let cap = self.optional("cap");
                 DraftAction::Define(asset, DraftDefinition::new(issuer, decimals, cap))
             }
             "open" => DraftAction::Open(self.asset()?, self.optional("account")),
@@ -120,7 +122,8 @@ impl NamedFields<'_> {
     }
 
     fn allowance(&mut self) -> Result<DraftAllowance, String> {
-        let (asset, spender) = (self.asset()?, self.required("spender")?);
+        let asset = self.asset()?;
+        let spender = self.required("spender")?;
         let grant = match self.op {
             "allow" => Some((self.required("amount")?, read_deadline(&self.required("deadline")?)?)),
             _ => None,

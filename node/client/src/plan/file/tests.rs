@@ -74,7 +74,8 @@ proptest! {
     fn a_request_has_the_same_operations_as_a_file(list in prop::collection::vec(operation(), 1..5), memo: String) {
         let (operations, objects): (Vec<_>, Vec<_>) = list.into_iter().unzip();
         let steps = Ok(Vec::from_iter(operations.into_iter().map(Step::Operation)));
-        let (body, namespace) = (json!({"memo": memo, "operations": objects}), Namespace::new("other").unwrap());
+        let body = json!({"memo": memo, "operations": objects});
+        let namespace = Namespace::new("other").unwrap();
         prop_assert_eq!(&file::parse_field(body.to_string().as_bytes(), &namespace), &steps);
         let singly = objects.into_iter().map(|object| file::parse_operation(object, &namespace));
         prop_assert_eq!(singly.collect::<Result<Vec<_>, _>>(), steps);

@@ -18,7 +18,8 @@ fn generate() -> (String, String) {
 
 #[test]
 fn rotation_keeps_keys_of_other_kinds() {
-    let (file, (line, old)) = (tempfile::NamedTempFile::new().unwrap(), generate());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let (line, old) = generate();
     let text = [b"# M\xfchle\r\n", line.as_bytes(), b"\r\n", OTHER_LINES.join("\r\n").trim().as_bytes()].concat();
     fs::write(&file, &text).unwrap();
     assert_eq!(Identity::load(file.path()).unwrap().recipient(), old);
@@ -44,7 +45,8 @@ fn a_file_that_could_hide_the_current_key_is_refused() {
 
 #[test]
 fn a_pipe_is_loaded_repeatedly_but_never_rotated() {
-    let ((reader, mut writer), (line, recipient)) = (io::pipe().unwrap(), generate());
+    let (reader, mut writer) = io::pipe().unwrap();
+    let (line, recipient) = generate();
     writer.write_all(line.as_bytes()).unwrap();
     drop(writer);
     let path = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
@@ -60,7 +62,8 @@ proptest! {
         others in prop::collection::vec(prop::sample::select(&OTHER_LINES[..]), 0..5),
         end in "\r?\n",
     ) {
-        let ((old, _), (new, _)) = (generate(), generate());
+        let (old, _) = generate();
+        let (new, _) = generate();
         let keys = parse_keys(&[&old, &new, &old].map(|key| format!("{key}{end}{}{end}", others.join(&end))).concat());
         let lines = keys.unwrap().into_iter().map(|key| key.to_string().expose_secret().to_owned());
         prop_assert_eq!(Vec::from_iter(lines), [old, new]);

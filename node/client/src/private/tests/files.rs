@@ -73,15 +73,19 @@ fn _futures_are_send(values: PrivateNamespace, vault: Vault, identity: Identity)
 
 #[tokio::test]
 async fn format_1_is_read_and_written_unchanged() {
-    let (key, value, stored) = (key("order/17"), b"412.50\n", fs::read(fixture("opening")).unwrap());
+    let key = key("order/17");
+    let value = b"412.50\n";
+    let stored = fs::read(fixture("opening")).unwrap();
     assert_eq!(**Opening::new(&key, [1; 32], value).bytes, stored);
     assert_eq!(load(&vault(&fixture("vault")), &key, &sha256(stored)).await, Ok(value.to_vec()));
 }
 
 #[tokio::test]
 async fn values_are_read_up_to_the_limit() {
-    let (dir, key) = (tempdir().unwrap(), key(&"k".repeat(MAX_KEY_BYTES)));
-    let (vault, limited) = (vault(dir.path()), vault(dir.path()).with_value_limit(100));
+    let dir = tempdir().unwrap();
+    let key = key(&"k".repeat(MAX_KEY_BYTES));
+    let limited = vault(dir.path()).with_value_limit(100);
+    let vault = vault(dir.path());
     for size in [0, 100, 101, MAX_VALUE_BYTES] {
         let value = vec![0xff; size];
         let hash = store(&vault, &key, &value).await;
@@ -92,9 +96,12 @@ async fn values_are_read_up_to_the_limit() {
 
 #[tokio::test]
 async fn a_file_counts_only_for_its_own_key_and_version() {
-    let (dir, key, other) = (tempdir().unwrap(), key("k"), key("other"));
+    let dir = tempdir().unwrap();
+    let other = key("other");
+    let key = key("k");
     let vault = vault(dir.path());
-    let (first, second) = (store(&vault, &key, b"1").await, store(&vault, &key, b"2").await);
+    let first = store(&vault, &key, b"1").await;
+    let second = store(&vault, &key, b"2").await;
     let path = |key: &QualifiedKey, hash: &str| dir.path().join(key.file_name(hash, READER));
     assert_eq!(load(&vault, &other, &first).await, Err("not_in_vault"));
     fs::copy(path(&key, &first), path(&key, &second)).unwrap();
@@ -115,8 +122,11 @@ async fn a_purge_deletes_all_versions_and_temporary_files_of_one_key() {
             Err(io::ErrorKind::BrokenPipe.into())
         }
     }
-    let (dir, key, other) = (tempdir().unwrap(), key("k"), key("k2"));
-    let (vault, mut upload) = (vault(dir.path()), Interrupted(dir.path(), PathBuf::new()));
+    let dir = tempdir().unwrap();
+    let other = key("k2");
+    let key = key("k");
+    let vault = vault(dir.path());
+    let mut upload = Interrupted(dir.path(), PathBuf::new());
     let backend = quipu_archive::directory_backend(dir.path());
     backend.write(&key.file_name(&sha256(""), READER), &mut upload).unwrap_err();
     fs::write(upload.1, "left by a kill").unwrap();
@@ -186,7 +196,8 @@ fn rotation_keeps_the_old_keys_of_an_edited_file() {
 
 #[test]
 fn secrets_are_not_shown() {
-    let (dir, text) = (tempdir().unwrap(), fs::read_to_string(fixture("identity")).unwrap());
+    let dir = tempdir().unwrap();
+    let text = fs::read_to_string(fixture("identity")).unwrap();
     let secret = text.lines().last().unwrap();
     let errors = [
         Identity::load(secret.as_ref()).unwrap_err(),
@@ -228,7 +239,8 @@ proptest! {
     fn any_value_is_read_back_and_any_damage_is_noticed(
         name in "[^.](?s:.{0,20})", value: Vec<u8>, salt: [u8; 32], place: prop::sample::Index, flip in 1_u8..,
     ) {
-        let (key, identity) = (key(&name), identity());
+        let key = key(&name);
+        let identity = identity();
         let opening = Opening::new(&key, salt, &value);
         let hash = sha256(&*opening.bytes);
         let open = |file: &[u8]| Some(Opening::verify(identity.decrypt(file)?, &key, &hash)?.value().to_vec());

@@ -35,7 +35,8 @@ fn apply(state: &mut State, organisation: &str, writes: &[Write<'_>]) -> Result<
         roles: Vec::new(),
     };
     let operations = Vec::from_iter(writes.iter().cloned().map(|(key, value)| {
-        let (namespace, key) = (namespace.clone(), key.into());
+        let namespace = namespace.clone();
+        let key = key.into();
         match value.map(String::into_bytes) {
             Some(value) => Operation::Put { namespace, key, value },
             None => Operation::Delete { namespace, key },
@@ -113,8 +114,11 @@ fn the_rules_bind_the_owner_too() {
 fn the_largest_records_stay_within_the_budget() {
     for (name_bytes, key_bytes) in [(2, 1), (16, 1), (64, 1), (120, 1), (2, MAX_KEY_BYTES), (120, MAX_KEY_BYTES)] {
         let names = Vec::from_iter((0..MAX_READERS).map(|number| format!("{number:0name_bytes$}")));
-        let (names, key) = (Vec::from_iter(names.iter().map(String::as_str)), "k".repeat(key_bytes));
-        let (owner, record, mut state) = (names[0], format!(".access/{key}"), State::new());
+        let names = Vec::from_iter(names.iter().map(String::as_str));
+        let key = "k".repeat(key_bytes);
+        let owner = names[0];
+        let record = format!(".access/{key}");
+        let mut state = State::new();
         for (readers, value) in [(MAX_READERS - 1, hash("0")), (MAX_READERS, hash("1")), (MAX_READERS, None)] {
             let writes = [(&*record, access(owner, &names[..readers], value.is_none())), (&*key, value)];
             assert_eq!(apply(&mut state.clone(), owner, &writes[..1]), Ok(()), "{name_bytes}");

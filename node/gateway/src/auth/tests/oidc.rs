@@ -134,7 +134,8 @@ async fn only_the_matching_entry_gives_the_private_scope() {
 #[tokio::test]
 async fn claims_are_validated_and_select_the_first_matching_caller() {
     let Some(issuer) = Issuer::start() else { return };
-    let (now, url) = (get_current_timestamp(), &issuer.server.endpoint);
+    let now = get_current_timestamp();
+    let url = &issuer.server.endpoint;
     let [subject, role, scope, team] = ["app with /subject", "b with /role", "b with /scope", "b\\n\\u{e9} with /team"]
         .map(|caller| format!("200 oidc:{url}#{caller}"));
     let nested = |access: Value, level: Value| json!({"sub": "b", "access": access, "level": level, "tenant": 42, "active": true});
@@ -206,8 +207,8 @@ async fn the_examples_of_the_manual_admit_the_access_tokens_of_their_providers()
     let duende = |typ, claims| ("Duende", token(typ, DUENDE, Some("quipu-gateway"), claims));
     let ad_fs = |iss| ("AD FS", token("JWT", iss, Some("urn:quipu-gateway"), json!({"sub": null, "appid": "app"})));
     let entra = |iss, aud| ("Microsoft Entra ID", token("JWT", iss, Some(aud), json!({})));
-    let (admitted, refused) =
-        (|id: &str, rest: &str| format!("200 oidc:{id}{rest} with"), |why: &str| format!("401 the token {why}"));
+    let admitted = |id: &str, rest: &str| format!("200 oidc:{id}{rest} with");
+    let refused = |why: &str| format!("401 the token {why}");
     let cases = [
         (cognito(None, Some("CLIENT_ID")), admitted(COGNITO, "#app")),
         (cognito(None, Some("other")), refused("does not have the audience")),
@@ -287,7 +288,8 @@ async fn cached_keys_outlive_a_change_of_the_refresh_interval_but_not_of_their_a
     check_online(&auth, &tokens[0], "200").await;
     issuer.serve("/keys", &json!("down"));
     issuer.serve("/other", &json!("down"));
-    let (path, other) = (auth.0.file.path(), format!("60\njwks_uri = '{}/other'", issuer.server.endpoint));
+    let path = auth.0.file.path();
+    let other = format!("60\njwks_uri = '{}/other'", issuer.server.endpoint);
     let text = fs::read_to_string(path).unwrap();
     for (setting, expected) in [("600", "200"), (&other, "503")] {
         fs::write(path, text.replace("= 60", &format!("= {setting}"))).unwrap();
@@ -333,7 +335,8 @@ async fn oversized_redirected_and_foreign_documents_are_not_used() {
     let case = async |fault| {
         let Some(issuer) = Issuer::start() else { return };
         let (keys, tokens) = issuer.sign(&json!([{}]));
-        let (good, url) = (json!({"keys": keys}), format!("{}/good", issuer.server.endpoint));
+        let good = json!({"keys": keys});
+        let url = format!("{}/good", issuer.server.endpoint);
         issuer.serve("/good", &good);
         let redirect = ScriptedServer::answer(302, "Location: /good\r\n", &good.to_string());
         match fault {
@@ -353,10 +356,11 @@ async fn no_changed_token_is_accepted() {
     let Some(issuer) = Issuer::start() else { return };
     let (keys, tokens) = issuer.sign(&json!([{}]));
     issuer.serve("/keys", &json!({"keys": keys}));
-    let (auth, token) = (issuer.gateway(""), &tokens[0]);
+    let auth = issuer.gateway("");
+    let token = &tokens[0];
     check_online(&auth, token, "200").await;
-    let (damage, mut runner) =
-        ((0..token.len(), "[-_.a-zA-Z0-9]|[!-~é]{0,4}"), prop::test_runner::TestRunner::default());
+    let damage = (0..token.len(), "[-_.a-zA-Z0-9]|[!-~é]{0,4}");
+    let mut runner = prop::test_runner::TestRunner::default();
     let changed = (0..256).map(|_| {
         let (at, text) = prop::strategy::ValueTree::current(&damage.new_tree(&mut runner).unwrap());
         [&token[..at], &text, &token[at + 1..]].concat()

@@ -68,7 +68,8 @@ impl Markers {
                 (Some((signed.id(), signed.body().sender)), members.block().clone())
             }
         };
-        let (membership, own) = (members.membership().ok_or(ReadError::Mismatch)?, self.own.lock());
+        let membership = members.membership().ok_or(ReadError::Mismatch)?;
+        let own = self.own.lock();
         let is_suspect = |member: &&Member| match signed {
             Some((_, sender)) => member.key == sender,
             None => membership.may_write(member, &self.namespace),

@@ -49,7 +49,8 @@ pub(crate) async fn start(gateway: &Gateway, namespace: Namespace) -> Result<(),
         None => tracing::warn!("no node answers, so writes with an idempotency key get 503 until one does"),
     }
     let is_first = gateway.deliveries.markers.set(markers).is_ok();
-    let (gateway, mut stopping) = (gateway.clone(), gateway.stopping.clone());
+    let mut stopping = gateway.stopping.clone();
+    let gateway = gateway.clone();
     if !is_first {
         return Err("the gateway has an idempotency namespace already".to_owned());
     }
@@ -109,7 +110,8 @@ fn public_key(member: &Member) -> PublicKey {
 }
 
 async fn inspect(member: &Member, markers: &Markers, own: &[PublicKey]) -> Result<Result<(), String>, Failure> {
-    let (client, namespace) = (&member.ledgers.first().client, &markers.namespace);
+    let client = &member.ledgers.first().client;
+    let namespace = &markers.namespace;
     let membership = client.membership(CHECK_TIMEOUT).await?;
     let is_plain = client.policy(namespace, CHECK_TIMEOUT).await?.is_none()
         && client.rules(namespace, None, CHECK_TIMEOUT).await?.0.is_empty()
@@ -166,7 +168,8 @@ async fn keep_sweeping(gateway: &Gateway, markers: &Markers) {
 
 /// Deletes the expired markers. Returns false if `member` may not.
 async fn sweep(member: &Member, markers: &Markers) -> Result<bool, Failure> {
-    let (ledger, namespace) = (member.ledgers.first(), &markers.namespace);
+    let ledger = member.ledgers.first();
+    let namespace = &markers.namespace;
     let membership = ledger.client.membership(ledger.timeout).await?;
     let signer = membership.member(&public_key(member));
     if !signer.is_some_and(|signer| membership.may_write(signer, namespace)) {
@@ -195,7 +198,8 @@ async fn sweep(member: &Member, markers: &Markers) -> Result<bool, Failure> {
 /// Each deletion requires the version that was read: another gateway may have deleted the marker, and a new request
 /// with the same key may have put another.
 async fn delete(ledger: &Ledger, namespace: &Namespace, entries: Vec<Entry>) -> Result<(), WriteError> {
-    let (markers, mut operations) = (entries.len(), Vec::new());
+    let markers = entries.len();
+    let mut operations = Vec::new();
     for Entry { key, version, .. } in entries {
         operations.push(Operation::Require {
             namespace: namespace.clone(),

@@ -52,7 +52,8 @@ fn assert_equals_ledger(tables: &Tables<'_>, name: &str, ledger: &Ledger) {
     let query = format!("SELECT asset, account_id, status FROM account_statuses WHERE ledger = '{name}'");
     assert_eq!(tables.rows(&query), Vec::from_iter(BTreeSet::from_iter(statuses)));
 
-    let (spaces, mut state) = (["default", "cash", "deeds", "notary", SPREAD], BTreeSet::new());
+    let spaces = ["default", "cash", "deeds", "notary", SPREAD];
+    let mut state = BTreeSet::new();
     for space in spaces {
         let is_sharded = space == SPREAD && ledger.chain.governance.is_shard();
         for (key, value) in ledger.scan(space, b"") {
@@ -76,8 +77,10 @@ fn assert_equals_ledger(tables: &Tables<'_>, name: &str, ledger: &Ledger) {
 fn random_payments_give_the_ledgers_balances(new: NewTables<'_>) {
     let mut kinds = BTreeSet::new();
     for seed in 0..by_tier(2, 20) {
-        let (tables, ledger) = (new(&format!("payments{seed}")), Ledger::with_random_payments(seed, 16));
-        let (mut database, chain) = (tables.open(), ledger.chain.recorded());
+        let tables = new(&format!("payments{seed}"));
+        let ledger = Ledger::with_random_payments(seed, 16);
+        let mut database = tables.open();
+        let chain = ledger.chain.recorded();
         for end in (1..chain.len()).step_by(3 + 10 * seed as usize).chain([chain.len()]) {
             mirror(&mut database, &chain[..end]).unwrap();
         }
@@ -97,7 +100,8 @@ fn random_payments_give_the_ledgers_balances(new: NewTables<'_>) {
 fn shards_share_the_tables(tables: &Tables<'_>) {
     let options = Options { has_shards: true, ..Options::default() };
     let ledgers = Simulation::new(1, options).run().unwrap().ledgers;
-    let (mut database, shards) = (tables.open(), Vec::from_iter(ledgers.iter().map(Ledger::network)));
+    let mut database = tables.open();
+    let shards = Vec::from_iter(ledgers.iter().map(Ledger::network));
     for (index, ledger) in ledgers.iter().enumerate() {
         let chain = ledger.chain.recorded();
         for end in [chain.len() / 2, chain.len()] {
@@ -113,7 +117,8 @@ fn shards_share_the_tables(tables: &Tables<'_>) {
 
 fn the_largest_amounts_and_odd_names_are_exact(tables: &Tables<'_>) {
     const MOST: u128 = 10_u128.pow(38) - 1;
-    let (mut ledger, mut database) = (Ledger::new(0), tables.open());
+    let mut ledger = Ledger::new(0);
+    let mut database = tables.open();
     ledger.chain.change_membership(|membership| membership.members[0].roles = vec!["a\0".into(), "b\\\"".into()]);
     let definition = AssetDefinition { issuer: account("carol"), decimals: 0.try_into().unwrap(), cap: None };
     let hold = hold_action(payment("alice", "carol", MOST), TimeMs(u64::MAX));
@@ -139,7 +144,8 @@ fn the_largest_amounts_and_odd_names_are_exact(tables: &Tables<'_>) {
 
 /// The ledger's name and one key are as long as they can be, and the key cannot be compressed.
 fn bytes_are_exact(tables: &Tables<'_>) {
-    let (mut ledger, mut database) = (Ledger::founded(0), tables.open());
+    let mut ledger = Ledger::founded(0);
+    let mut database = tables.open();
     let hashes = (0..32).map(|number| Hash::of(Context::Network, &[&[number]]).to_string());
     let longest = hex::decode(String::from_iter(hashes)).unwrap();
     ledger.chain.send([&b"\0"[..], b"\xff", b"\\');--", &longest[..]].map(|key| (BOB, put_bytes(SPREAD, key, key))));
@@ -168,7 +174,8 @@ fn only_json_within_the_limits_is_json(tables: &Tables<'_>) {
     let invalid = cases(invalid, [nested(101), nested(100_000), number(1001, "")]);
     // Whether or not these are JSON, the database must take them.
     let nearly_json = r#"\[("(\\u(0000|d83d|de00|00e9)|\\[\\"nx]|[é\x00\t\x7f\[]){0,4}"|-?[019]{1,3}(\.[01]?)?([eE][+-]?[019]{0,7})?)[ \n\x0c]?\]"#;
-    let (nearly_json, mut runner) = (proptest::string::string_regex(nearly_json).unwrap(), TestRunner::default());
+    let nearly_json = proptest::string::string_regex(nearly_json).unwrap();
+    let mut runner = TestRunner::default();
     let random = Vec::from_iter((0..by_tier(500, 1000)).map(|_| nearly_json.new_tree(&mut runner).unwrap().current()));
 
     let mut ledger = Ledger::founded(0);
@@ -194,7 +201,8 @@ fn json_is_normalised(tables: &Tables<'_>) {
     let name = r#""(a|\\u0061|é|\\u00e9|/|\\/)" ?: ?"#;
     let object = |value: &str| format!(r"\{{ ?({name}({value}), ?){{0,4}}{name}({value})\}}");
     let pattern = object(&format!(r#"[0-9]|\[{},"a"\]"#, object(r#"[0-9]|"[},]"|\{\}"#)));
-    let (values, mut runner) = (proptest::string::string_regex(&pattern).unwrap(), TestRunner::default());
+    let values = proptest::string::string_regex(&pattern).unwrap();
+    let mut runner = TestRunner::default();
     let puts = (0..300).map(|key: u32| put(SPREAD, &key.to_string(), &values.new_tree(&mut runner).unwrap().current()));
     let mut ledger = Ledger::founded(0);
     assert_eq!(ledger.send(BOB, Vec::from_iter(puts)), Ok(()));

@@ -30,7 +30,8 @@ pub fn chain() -> Vec<RecordedBlock> {
 }
 
 fn a_batch_applies_only_at_its_start(new: NewTables<'_>, chain: &[RecordedBlock]) {
-    let (mut database, mut restored) = (new("once").open(), new("restored").open());
+    let mut database = new("once").open();
+    let mut restored = new("restored").open();
     let other = Ledger::founded(1).chain.recorded();
     let foreign = batch(position(&mut database, &other).unwrap(), &other);
     let first = batch(position(&mut database, chain).unwrap(), &chain[..3]);
@@ -45,7 +46,8 @@ fn a_batch_applies_only_at_its_start(new: NewTables<'_>, chain: &[RecordedBlock]
 
 fn racing_mirrors_write_each_block_once(tables: &Tables<'_>, chain: &[RecordedBlock]) {
     let run = || {
-        let (mut database, mut written) = (tables.open(), 0);
+        let mut database = tables.open();
+        let mut written = 0;
         loop {
             let result = position(&mut database, chain).and_then(|start| {
                 let blocks = chain.get(..=start.next_height().get() as usize);
@@ -123,7 +125,8 @@ fn foreign_tables_are_left_alone(new: NewTables<'_>, chain: &[RecordedBlock]) {
         let file = || {
             if let Tables::Sqlite(path) = &tables { fs::read(path).ok() } else { None }
         };
-        let (before, result) = (file(), mirror(&mut tables.open(), chain));
+        let before = file();
+        let result = mirror(&mut tables.open(), chain);
         if name == "unrelated" {
             result.unwrap();
         } else {
@@ -165,7 +168,8 @@ fn changed_tables_are_reported(new: NewTables<'_>, chain: &[RecordedBlock]) {
 #[test]
 fn sqlite_runs_mathematical_functions_and_a_triggers_own_conflict_policy() {
     let dir = tempfile::tempdir().unwrap();
-    let (tables, chain) = (Tables::Sqlite(dir.path().join("db")), chain());
+    let tables = Tables::Sqlite(dir.path().join("db"));
+    let chain = chain();
     mirror(&mut tables.open(), &chain[..chain.len() - 1]).unwrap();
     tables.execute("CREATE TABLE tens (id TEXT PRIMARY KEY, n INT); INSERT INTO tens VALUES ('member:bob', 0)");
     let copy = "INSERT OR REPLACE INTO tens VALUES (NEW.account_id, floor(NEW.available / 10.0))";

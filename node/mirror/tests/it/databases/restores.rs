@@ -11,7 +11,8 @@ use super::{Tables, assert_fails, batch, mirror, position};
 
 /// Restores a dump in steps, and lets the mirror try after each.
 pub fn check_all(server: &PostgresServer) {
-    let (tables, chain) = (Tables::Postgres(server, "dumped".to_owned()), chain());
+    let tables = Tables::Postgres(server, "dumped".to_owned());
+    let chain = chain();
     let [mut database, mut idle] = [tables.open(), tables.open()];
     mirror(&mut database, &chain[..chain.len() - 1]).unwrap();
     let last = batch(position(&mut idle, &chain).unwrap(), &chain);
@@ -47,7 +48,8 @@ pub fn check_all(server: &PostgresServer) {
 
 #[test]
 fn a_deleted_file_is_awaited_and_its_log_does_not_reach_the_backup() {
-    let (dir, chain) = (tempfile::tempdir().unwrap(), chain());
+    let dir = tempfile::tempdir().unwrap();
+    let chain = chain();
     let [file, backup] = ["db", "backup"].map(|name| dir.path().join(name));
     let tables = Tables::Sqlite(file.clone());
     let mut database = tables.open();

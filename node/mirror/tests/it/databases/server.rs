@@ -26,7 +26,8 @@ pub fn check_all(server: &mut PostgresServer) {
 }
 
 fn a_role_needs_only_its_schema(server: &PostgresServer, chain: &[RecordedBlock]) {
-    let (schema, quoted) = (r#"A"; b'$1\.é"#, r#""A""; b'$1\.é""#);
+    let schema = r#"A"; b'$1\.é"#;
+    let quoted = r#""A""; b'$1\.é""#;
     let role = format!(
         "CREATE USER poor; REVOKE TEMP ON DATABASE quipu FROM PUBLIC; CREATE SCHEMA {quoted} AUTHORIZATION poor"
     );
@@ -135,7 +136,8 @@ fn a_lost_connection_is_transient(server: &mut PostgresServer, chain: &[Recorded
 }
 
 fn tls_is_verified_and_never_given_up(server: &mut PostgresServer) {
-    let (url, data) = (server.url(), server.socket_dir().join("data"));
+    let url = server.url();
+    let data = server.socket_dir().join("data");
     let connect =
         |host, roots: &Path| open(&format!("{url}?host={host}&sslrootcert={}", roots.display()), "tls").positions();
     let wrong = server.wrong_root_certificate();
@@ -192,7 +194,8 @@ mod full_tier {
     #[ignore = "a statement takes 65 seconds"]
     fn a_slow_trigger_is_awaited_but_not_a_server_that_has_stopped_answering() {
         let Some(server) = PostgresServer::start() else { return };
-        let (tables, chain) = (Tables::Postgres(&server, "quipu".to_owned()), chain());
+        let tables = Tables::Postgres(&server, "quipu".to_owned());
+        let chain = chain();
         tables.open().positions().unwrap();
         create_trigger(&tables, "AFTER INSERT ON quipu_mirror", "PERFORM pg_sleep(65)");
         let mut stalled = open(&format!("{}?application_name=stalled", server.url()), "quipu");
@@ -213,7 +216,8 @@ mod full_tier {
         let Some(server) = has_pooler.then(PostgresServer::start).flatten() else {
             return;
         };
-        let (dir, address) = (server.socket_dir(), reserve_address());
+        let dir = server.socket_dir();
+        let address = reserve_address();
         let is_root = Command::new("id").arg("-u").output().unwrap().stdout == b"0\n";
         let settings = format!(
             "[databases]\nquipu = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\n\
@@ -243,7 +247,8 @@ mod full_tier {
     #[ignore = "waits for two lock timeouts"]
     fn a_locked_schema_times_out_and_does_not_block_another() {
         let Some(server) = PostgresServer::start() else { return };
-        let (mut database, chain) = (open(&server.url(), "quipu"), chain());
+        let mut database = open(&server.url(), "quipu");
+        let chain = chain();
         mirror(&mut database, &chain[..1]).unwrap();
         mirror(&mut open(&server.url(), "other"), &chain[..1]).unwrap();
         let key = i64::from_be_bytes(*b"quipusql");
@@ -262,7 +267,8 @@ mod full_tier {
     #[ignore = "waits for the timeout of a hung mirror"]
     fn a_mirror_that_hangs_in_copy_is_disconnected() {
         let Some(server) = PostgresServer::start() else { return };
-        let (mut database, chain) = (open(&server.url(), "quipu"), chain());
+        let mut database = open(&server.url(), "quipu");
+        let chain = chain();
         mirror(&mut database, &chain[..1]).unwrap();
         let mut hung = hang_after(&server, "UPDATE quipu_mirror SET height = 1");
         assert_fails(mirror(&mut database, &chain), "Unavailable", "lock timeout");

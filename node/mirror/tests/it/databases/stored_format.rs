@@ -59,7 +59,8 @@ fn the_migration_fills_in_the_past_and_keeps_what_users_have_added(tables: &Tabl
     let puts = (0..600).map(|index| put(SPREAD, &index.to_string(), values[index % 3]));
     assert_eq!(ledger.send(ALICE, Vec::from_iter(puts)), Ok(()));
     assert_eq!(ledger.send(ALICE, [put(SPREAD, "0", "[]")]), Ok(()));
-    let (chain, names) = (ledger.chain.recorded(), format!("{ADDED} state quipu_mirror"));
+    let chain = ledger.chain.recorded();
+    let names = format!("{ADDED} state quipu_mirror");
     mirror(&mut tables.open(), &chain).unwrap();
     let expected = contents(tables, &names);
 

@@ -81,8 +81,10 @@ pub(in crate::api::http) struct HoldPage {
     ),
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
-    let (owner, query) = (params.take_bytes("owner")?, ListQuery::from_params(&api, &mut params)?);
+    let namespace = params.dotted_namespace(2)?;
+    let asset = params.name(3, "asset")?;
+    let owner = params.take_bytes("owner")?;
+    let query = ListQuery::from_params(&api, &mut params)?;
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
     let owner = owner.map(|owner| names::owner(&owner, &namespace.membership)).transpose()?;
@@ -98,7 +100,8 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
             accounts.push(namespace.account_view(&records, account, &asset, definition.decimals, balance)?);
         }
     }
-    let (next, height) = (page.next, page.height.into());
+    let next = page.next;
+    let height = page.height.into();
     memory.json(&AccountPage { accounts, next, height })
 }
 
@@ -119,8 +122,10 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
-    let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
+    let namespace = params.dotted_namespace(2)?;
+    let asset = params.name(3, "asset")?;
+    let at = params.take_parsed("at")?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, at, consistency).await?;
     let account = names::account(&params.dotted_segment(5, "account")?, &namespace.membership)?;
@@ -156,8 +161,10 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     ),
 )]
 pub(in crate::api::http) async fn holds(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
-    let (owner, account) = (params.take_bytes("owner")?, params.take_bytes("account")?);
+    let namespace = params.dotted_namespace(2)?;
+    let asset = params.name(3, "asset")?;
+    let owner = params.take_bytes("owner")?;
+    let account = params.take_bytes("account")?;
     let query = ListQuery::from_params(&api, &mut params)?;
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
@@ -189,6 +196,7 @@ pub(in crate::api::http) async fn holds(api: Api, memory: MemoryReservation, mut
             });
         }
     }
-    let (next, height) = (page.next, page.height.into());
+    let next = page.next;
+    let height = page.height.into();
     memory.json(&HoldPage { holds, next, height })
 }

@@ -71,7 +71,8 @@ struct ActivityItem {
     ),
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (filter, member) = (EventFilter::of_namespace_and_status(&mut params)?, params.take_parsed("member")?);
+    let filter = EventFilter::of_namespace_and_status(&mut params)?;
+    let member = params.take_parsed("member")?;
     let page = DescendingPage::open(&api, params).await?;
     let mut scan = Scan { api: &api, filter, member: None, page, found: Vec::new(), bytes_read: 0 };
     scan.resolve_names(member).await?;
@@ -131,7 +132,8 @@ impl Scan<'_> {
 
     /// Moves the cursor down from the block at `first`, and reads at most one block's body.
     async fn advance(&mut self, first: Height) -> Result<(), Problem> {
-        let (api, store) = (self.api, &self.api.service.store);
+        let api = self.api;
+        let store = &self.api.service.store;
         let Some(height) = api.service.read_store(|| self.skip_blocks(store, first))? else {
             return Ok(());
         };

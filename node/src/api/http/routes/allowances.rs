@@ -77,7 +77,8 @@ impl AllowanceView {
     ),
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
+    let namespace = params.dotted_namespace(2)?;
+    let asset = params.name(3, "asset")?;
     let account = params.take_bytes("account")?;
     let query = ListQuery::from_params(&api, &mut params)?;
     params.reject_unknown()?;
@@ -98,6 +99,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
             });
         }
     }
-    let (next, height) = (page.next, page.height.into());
+    let next = page.next;
+    let height = page.height.into();
     memory.json(&AllowancePage { allowances, next, height })
 }

@@ -57,17 +57,20 @@ pub(in crate::api::http) struct NameMatches {
     ),
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, query) = (params.dotted_namespace(2)?, ListQuery::from_params(&api, &mut params)?);
+    let namespace = params.dotted_namespace(2)?;
+    let query = ListQuery::from_params(&api, &mut params)?;
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
     let page = namespace.list(&api, RecordKey::ASSETS.to_vec(), &query, &|_, _| true).await?;
-    let (records, mut assets) = (api.records(Some(page.height))?, Vec::new());
+    let records = api.records(Some(page.height))?;
+    let mut assets = Vec::new();
     for (key, entry) in &page.records {
         if let RecordKey::Asset(asset) = key {
             assets.push(namespace.asset_view(&records, asset, (decode_record(&entry.value)?, entry.version))?);
         }
     }
-    let (next, height) = (page.next, page.height.into());
+    let next = page.next;
+    let height = page.height.into();
     memory.json(&AssetPage { assets, next, height })
 }
 
@@ -84,8 +87,10 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
-    let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
+    let namespace = params.dotted_namespace(2)?;
+    let asset = params.name(3, "asset")?;
+    let at = params.take_parsed("at")?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, at, consistency).await?;
     let records = api.records(at)?;
@@ -111,11 +116,14 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     responses((status = 200, description = "The matches, which may be none", body = NameMatches)),
 )]
 pub(in crate::api::http) async fn find(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (name, limit, consistency) = (params.take_bytes("name")?, params.take_limit()?, params.take_consistency()?);
+    let name = params.take_bytes("name")?;
+    let limit = params.take_limit()?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let name = name.ok_or_else(|| Problem::invalid("'name' is missing: give the name of an asset or an account"))?;
     let governance = api.governance(consistency).await?;
-    let (records, membership) = (api.records(None)?, api.service.members.now());
+    let records = api.records(None)?;
+    let membership = api.service.members.now();
     let search = NameSearch {
         records: &records,
         asset: names::name(&name, "name").ok(),

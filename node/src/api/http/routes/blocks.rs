@@ -68,7 +68,8 @@ pub(in crate::api::http) struct BlockView {
     ),
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (before, limit) = (params.take_parsed::<Height>("before")?, params.take_limit()?);
+    let before = params.take_parsed::<Height>("before")?;
+    let limit = params.take_limit()?;
     params.reject_unknown()?;
     let mut newest = api.executed_height();
     if before > Some(newest.next()) {
@@ -80,8 +81,11 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
         Some(before) => before.previous().map(|below| below.min(newest)),
         None => Some(newest),
     };
-    let (mut blocks, mut bytes, mut next) = (Vec::new(), 0_usize, first);
-    let (store, limit) = (&api.service.store, usize::try_from(limit).unwrap_or(usize::MAX));
+    let mut blocks = Vec::new();
+    let mut bytes = 0_usize;
+    let mut next = first;
+    let store = &api.service.store;
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let deadline = store.page_deadline();
     while let Some(height) = next {
         let is_late = !blocks.is_empty() && height < store.pruned() && deadline.has_passed();

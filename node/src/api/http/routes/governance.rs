@@ -62,7 +62,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
         .policies
         .iter()
         .map(|(namespace, policy)| PolicyView { namespace: namespace.to_string(), policy: policy.name() });
-    let (store, mut shards) = (&api.service.store, Vec::new());
+    let store = &api.service.store;
+    let mut shards = Vec::new();
     if governance.level >= Level::SHARDS {
         shards = api.service.read_store(|| LinkRecords::new(store, &store.view()?).shards())?;
     }

@@ -49,7 +49,9 @@ pub(in crate::api::http) struct GovernancePage {
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     let mut page = DescendingPage::open(&api, params).await?;
-    let (mut entries, mut bytes, started) = (Vec::new(), 0_usize, Instant::now());
+    let mut entries = Vec::new();
+    let mut bytes = 0_usize;
+    let started = Instant::now();
     while let Some(first) = page.first_height() {
         let membership = api.blocks.memberships.height_before(first.next())?.unwrap_or_default();
         let record = api.service.read_store(|| record_before(&api.service.store, page.before))?;
@@ -71,7 +73,8 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, para
 
 /// The last upgrade or request that was applied before `before`.
 fn record_before(store: &Store, before: Version) -> Result<Option<StateEntry>, StoreError> {
-    let (view, system) = (store.view()?, system_namespace());
+    let view = store.view()?;
+    let system = system_namespace();
     // At level 0, members may have written anything to the system namespace.
     if store.level_at(view.height()) == Level::INITIAL {
         return Ok(None);
@@ -87,7 +90,8 @@ fn record_before(store: &Store, before: Version) -> Result<Option<StateEntry>, S
 }
 
 fn describe_record(api: &Api, record: &StateEntry) -> Result<Option<Change>, Problem> {
-    let (store, height) = (&api.service.store, record.version.height);
+    let store = &api.service.store;
+    let height = record.version.height;
     let header = api.service.read_store(|| store.header(height))?.ok_or_else(|| missing(height))?;
     let in_force = api.blocks.memberships.get(header.membership)?;
     let id = api.service.read_store(|| transaction_at(store, record.version))?;

@@ -91,9 +91,11 @@ pub(in crate::api::http) struct HistoryPage {
     ),
 )]
 pub(in crate::api::http) async fn history(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, key) = (params.namespace(2)?, params.segment(3, "key")?.to_vec());
+    let namespace = params.namespace(2)?;
+    let key = params.segment(3, "key")?.to_vec();
     let cursor = PageCursor::from_params(&mut params, parse_version)?;
-    let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    let limit = params.take_limit()?;
+    let consistency = params.take_consistency()?;
     let reverse = params.take_parsed("reverse")?.unwrap_or(false);
     params.reject_unknown()?;
     let consistency = cursor.consistency(&api, consistency);
@@ -162,7 +164,8 @@ impl HistoryPageBuilder<'_> {
         after: Option<Version>,
         consistency: Consistency,
     ) -> Result<(Vec<VersionEntry>, Option<Version>, Height), Problem> {
-        let (service, key) = (&self.api.service, (&self.namespace, self.key.as_slice()));
+        let service = &self.api.service;
+        let key = (&self.namespace, self.key.as_slice());
         let limit = self.remaining.min(BATCH_VERSIONS);
         match available(service.serve_history(key, (after, self.reverse), limit, consistency).await)? {
             ResponseBody::Versions { versions, next, height } => Ok((versions, next, height)),
@@ -188,9 +191,11 @@ impl HistoryPageBuilder<'_> {
     }
 
     fn origin(&self, version: Version) -> Option<OriginView> {
-        let (cached, position) = (self.block.as_ref()?, usize::try_from(version.position).ok()?);
+        let cached = self.block.as_ref()?;
+        let position = usize::try_from(version.position).ok()?;
         let body = cached.block.transactions().get(position)?.body();
-        let (time, member) = (cached.block.header().time, cached.members.member(&body.sender));
+        let time = cached.block.header().time;
+        let member = cached.members.member(&body.sender);
         Some(OriginView::new(time, body.sender, member, &body.operations))
     }
 

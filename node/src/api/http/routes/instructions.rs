@@ -62,12 +62,14 @@ pub(in crate::api::http) struct StoredInstruction {
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, id) = (params.dotted_namespace(2)?, params.name(4, "id")?);
+    let namespace = params.dotted_namespace(2)?;
+    let id = params.name(4, "id")?;
     let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, None, consistency).await?;
     let owner = names::owner(&params.dotted_segment(3, "owner")?, &namespace.membership)?;
-    let (id, records) = (InstructionId { owner, id }, api.records(None)?);
+    let id = InstructionId { owner, id };
+    let records = api.records(None)?;
     let (instruction, version): (Instruction, _) =
         records.get(&namespace.name, &codec::encode(&id))?.ok_or_else(|| {
             let detail = format!("'{}' has not used the id '{}' in '{}'", id.owner, id.id, namespace.name);

@@ -148,7 +148,8 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (id, consistency): (IntentId, _) = (params.parse_segment(2, "id")?, params.take_consistency()?);
+    let id: IntentId = params.parse_segment(2, "id")?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let state = api.latest_records(consistency).await?;
     let (record, version) = state.system_record(&StatusRecord::key(id), StatusRecord::decode)?.unzip();
@@ -161,7 +162,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let open = state.system_record(format!("{OPEN_PREFIX}{home}/{id}").as_bytes(), SignedIntent::decode)?;
     let open = open.map(|(signed, version)| IntentDescriber::new(&api, &state)?.describe(&signed.intent, version));
     let status = record.map(|record| record.status);
-    let (messages, step) = (&mut RuleMessages::default(), (Outcome::Applied, &[][..]));
+    let messages = &mut RuleMessages::default();
+    let step = (Outcome::Applied, &[][..]);
     let cause = version.map(|version| state.read(|view| explanation::read_cause(view, messages, version, step)));
     memory.json(&IntentView {
         id: id.into(),

@@ -63,7 +63,8 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     let (contacts, next) = state.list_system(CONTACT_PREFIX, &query, Contact::decode)?;
     let mut links = Vec::new();
     for listed in contacts {
-        let (key, contact) = (format!("{LINK_PREFIX}{}", listed.name), listed.value);
+        let key = format!("{LINK_PREFIX}{}", listed.name);
+        let contact = listed.value;
         let link = state.system_value(key.as_bytes(), Link::decode)?;
         let link = link.ok_or_else(|| Problem::new(INTERNAL, format!("the system record '{key}' is missing")))?;
         let nodes = contact.nodes.into_iter().map(|(key, address)| LinkedNode { key: key.into(), address });

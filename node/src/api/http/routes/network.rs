@@ -251,7 +251,8 @@ pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, p
 )]
 pub(in crate::api::http) async fn status(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     params.reject_unknown()?;
-    let (status, members) = (api.service.status.get(), api.service.members.now());
+    let status = api.service.status.get();
+    let members = api.service.members.now();
     let view = StatusView::new(&status, Some(&members));
     memory.json(&view.with_links(status.slot, &api.service.status.links(), &members))
 }
@@ -266,7 +267,8 @@ pub(in crate::api::http) async fn status(api: Api, memory: MemoryReservation, pa
 )]
 pub(in crate::api::http) async fn nodes(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     params.reject_unknown()?;
-    let (own, members) = (api.service.status.get(), api.service.members.now());
+    let own = api.service.status.get();
+    let members = api.service.members.now();
     let others = api.peer_statuses.get_or_fetch(&api.service.members, own.slot.get()).await;
     let links = api.service.status.links();
     let status = |node: &Node| {

@@ -43,8 +43,10 @@ pub(in crate::api::http) struct OwnerView {
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, key) = (params.dotted_namespace(2)?, params.dotted_key()?);
-    let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
+    let namespace = params.dotted_namespace(2)?;
+    let key = params.dotted_key()?;
+    let at = params.take_parsed("at")?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let owners = api.require_policy(&namespace, Policy::Owned, at, consistency).await?;
     let records = api.records(at)?;

@@ -142,7 +142,8 @@ pub(in crate::api::http) async fn post(
     let permit = tokio::time::timeout(QUEUE_TIMEOUT, api.trial_permits.acquire()).await;
     let _permit = permit.map_err(|_| Unavailable::Busy)?;
     tokio::task::block_in_place(|| {
-        let ((legs, memo), records) = (parse(&bytes)?, api.records(None)?);
+        let (legs, memo) = parse(&bytes)?;
+        let records = api.records(None)?;
         let run = evaluate(&api, &records, &legs, &memo)?;
         memory.json(&TrialView::new(&run, legs.len(), records.height.into()))
     })
@@ -194,7 +195,8 @@ impl TrialOperation {
             *room = room.checked_sub(bytes.len()).ok_or_else(|| Problem::new(TOO_LARGE, too_large()))?;
             Ok::<_, Problem>(bytes)
         };
-        let (namespace, key) = (params::namespace(self.namespace.as_bytes())?, bytes(self.key)?);
+        let namespace = params::namespace(self.namespace.as_bytes())?;
+        let key = bytes(self.key)?;
         if !(1..=MAX_KEY_BYTES).contains(&key.len()) {
             return Err(Problem::invalid(format!("a key has 1 to {MAX_KEY_BYTES} bytes")));
         }
@@ -209,7 +211,9 @@ impl TrialOperation {
 }
 
 fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg], memo: &[u8]) -> Result<DryRun, Problem> {
-    let (membership, mut senders, mut written) = (api.service.members.now(), Vec::new(), BTreeSet::new());
+    let membership = api.service.members.now();
+    let mut senders = Vec::new();
+    let mut written = BTreeSet::new();
     for (sender, operations) in legs {
         senders.push((membership.member(sender).ok_or(Rejection::UnknownMember)?, operations.as_slice()));
         for operation in operations {
@@ -241,7 +245,8 @@ fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg], memo: &[u8]) -> Resu
 }
 
 fn run_on_store(records: &Records<'_>, input: &DryRunInput<'_>, level: Level, memo: &[u8]) -> Result<DryRun, Problem> {
-    let (mut room, mut failure) = (MAX_LOADED_BYTES, None);
+    let mut room = MAX_LOADED_BYTES;
+    let mut failure = None;
     let run = dry_run_with(input, level, memo, &mut |key| {
         if failure.is_none() {
             match records.read(|view| value_before(view, key, None)) {
@@ -302,7 +307,8 @@ mod tests {
         fn operations_are_read_as_a_transaction_shows_them(
             key in prop::collection::vec(any::<u8>(), 1..4), value: String, index: prop::sample::Index, byte: u8,
         ) {
-            let (sender, namespace) = (SecretKey::from_seed([1; 32]).public(), Namespace::new("n").unwrap());
+            let sender = SecretKey::from_seed([1; 32]).public();
+            let namespace = Namespace::new("n").unwrap();
             let operations = vec![
                 Operation::Put { namespace: namespace.clone(), key: key.clone(), value: value.into() },
                 Operation::Delete { namespace: namespace.clone(), key: key.clone() },

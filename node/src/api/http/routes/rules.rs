@@ -39,7 +39,8 @@ pub(in crate::api::http) struct RulesView {
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, at) = (params.dotted_namespace(2)?, params.take_parsed("at")?);
+    let namespace = params.dotted_namespace(2)?;
+    let at = params.take_parsed("at")?;
     let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     api.service.prepare_read(consistency).await?;

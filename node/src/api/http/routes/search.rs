@@ -34,7 +34,8 @@ pub(in crate::api::http) struct IdPage {
     responses((status = 200, description = "The matching ids, which may be none", body = IdPage)),
 )]
 pub(in crate::api::http) async fn by_id_prefix(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (prefix, limit) = (params.take_parsed::<IdPrefix>("prefix")?, params.take_limit()?);
+    let prefix = params.take_parsed::<IdPrefix>("prefix")?;
+    let limit = params.take_limit()?;
     params.reject_unknown()?;
     let prefix =
         prefix.ok_or_else(|| Problem::invalid("'prefix' is missing: give the beginning of a transaction id"))?;

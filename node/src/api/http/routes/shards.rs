@@ -104,7 +104,8 @@ pub(in crate::api::http) struct ShardEntryPage {
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, consistency) = (params.dotted_namespace(2)?, params.take_consistency()?);
+    let namespace = params.dotted_namespace(2)?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let state = api.latest_records(consistency).await?;
     let record = shard_record(&state, &namespace)?;
@@ -168,7 +169,8 @@ pub(in crate::api::http) async fn keys(api: Api, memory: MemoryReservation, mut 
     let after = after.map_err(|_| Problem::invalid("'after' must be a key in hex, such as the `next` of a page"))?;
     let wanted = params.take_bytes("buckets")?;
     let wanted = wanted.as_deref().map(parse_buckets).transpose()?;
-    let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    let limit = params.take_limit()?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let state = api.latest_records(consistency).await?;
     let serving = shard_record(&state, &namespace)?.serving;

@@ -82,7 +82,8 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     let namespace = params.namespace(2)?;
     let cursor = PageCursor::from_params(&mut params, |key| hex::decode(key).ok())?;
     let range = params.take_range(&namespace)?;
-    let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    let limit = params.take_limit()?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let request = ExtendedRequestBody::ScanRange {
         range,
@@ -125,8 +126,10 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, key) = (params.namespace(2)?, params.segment(3, "key")?.to_vec());
-    let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
+    let namespace = params.namespace(2)?;
+    let key = params.segment(3, "key")?.to_vec();
+    let at = params.take_parsed("at")?;
+    let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let (response, holder) = if at.is_some() {
         let request = RequestBody::Get { namespace: namespace.clone(), key, at, consistency };
@@ -205,7 +208,8 @@ pub(in crate::api::http) async fn proof(api: Api, memory: MemoryReservation, mut
 }
 
 fn namespace_exists(api: &Api, namespace: &Namespace) -> Result<bool, Problem> {
-    let (membership, store) = (api.service.members.now(), &api.service.store);
+    let membership = api.service.members.now();
+    let store = &api.service.store;
     let is_listed = |name: &Namespace| membership.namespaces.iter().any(|rights| rights.name == *name);
     if is_listed(namespace) || (namespace.as_str() == SYSTEM_NAMESPACE && is_upgraded(store)) {
         return Ok(true);

@@ -90,9 +90,11 @@ pub(in crate::api::http) struct PostingPage {
     ),
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
-    let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
+    let namespace = params.dotted_namespace(2)?;
+    let asset = params.name(3, "asset")?;
     let cursor = PageCursor::from_params(&mut params, parse_version)?;
-    let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    let limit = params.take_limit()?;
+    let consistency = params.take_consistency()?;
     let filter = StatementFilter {
         since: params.take_parsed("since")?.map(TimeMs),
         until: params.take_parsed("until")?.map(TimeMs),
@@ -102,7 +104,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let namespace = AssetNamespace::open(&api, namespace, cursor.at, cursor.consistency(&api, consistency)).await?;
     let account = names::account(&params.dotted_segment(5, "account")?, &namespace.membership)?;
     let records = api.records(cursor.at)?;
-    let ((definition, _), height) = (namespace.definition(&records, &asset)?, records.height);
+    let (definition, _) = namespace.definition(&records, &asset)?;
+    let height = records.height;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let page = records
         .read(|view| view.statement_lines(&namespace.name, (&account, &asset), filter, (cursor.after, height), limit))?
@@ -134,7 +137,8 @@ fn total_before(
     at: Height,
 ) -> Result<Option<i128>, StoreError> {
     let filter = StatementFilter { since: time, ..StatementFilter::default() };
-    let (mut after, mut has_more) = (None, time.is_some());
+    let mut after = None;
+    let mut has_more = time.is_some();
     while has_more
         && let Some(page) = view.statement_lines(&namespace.name, (account, asset), filter, (after, at), 1)?
     {

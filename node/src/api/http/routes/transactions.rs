@@ -148,7 +148,8 @@ pub(in crate::api::http) async fn submit(
         Some(ResponseBody::Refused(refusal)) => Err(Problem::new(NODES_NOT_READY, refusal.to_string())),
         Some(ResponseBody::Unavailable(unavailable)) => Err(unavailable.into()),
         _ => {
-            let (id, status) = (id.into(), PendingStatus::Pending);
+            let id = id.into();
+            let status = PendingStatus::Pending;
             let response = memory.json(&Pending { id, status })?;
             Ok((StatusCode::ACCEPTED, response).into_response())
         }
@@ -181,7 +182,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let (wait, deadline) = take_wait(&mut params, WaitLevel::Nothing)?;
     params.reject_unknown()?;
     let receipt = api.find_transaction(id, (wait != WaitLevel::Nothing).then_some(deadline)).await?;
-    let (height, position) = (receipt.version.height, receipt.version.position);
+    let height = receipt.version.height;
+    let position = receipt.version.position;
     if wait == WaitLevel::Certified {
         api.await_certified(height, deadline).await;
     }
@@ -265,7 +267,8 @@ impl Api {
         id: TransactionId,
         deadline: Option<Instant>,
     ) -> Result<TransactionStatus, Problem> {
-        let (mut executed, mut poll_interval) = (self.service.status.watch_executed(), INITIAL_POLL_INTERVAL);
+        let mut executed = self.service.status.watch_executed();
+        let mut poll_interval = INITIAL_POLL_INTERVAL;
         while let Some(deadline) = deadline {
             executed.mark_unchanged();
             if let Some(receipt) =
@@ -303,7 +306,8 @@ impl Api {
             [] => None,
             _ => self.blocks.memberships.in_force_at(receipt.version.height)?,
         };
-        let (certified, members) = (self.blocks.is_certified(receipt.version.height)?, members.as_deref());
+        let certified = self.blocks.is_certified(receipt.version.height)?;
+        let members = members.as_deref();
         Ok(TransactionResult::explained(receipt, certified, explanation, members))
     }
 

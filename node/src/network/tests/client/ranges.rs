@@ -32,7 +32,8 @@ impl RequestHandler for Growing {
         let height = at.unwrap_or(Height(self.0.fetch_add(1, Ordering::Relaxed)));
         let key = vec![after.map_or(3, |after| after[0] - 1)];
         let next = (key != [1]).then(|| key.clone().into());
-        let (value, version) = (height.to_string().into_bytes(), Version::default());
+        let value = height.to_string().into_bytes();
+        let version = Version::default();
         let entries = vec![Entry { key, value, version }];
         Box::pin(ready(ResponseBody::Entries { entries, next, height }))
     }
@@ -79,7 +80,8 @@ async fn a_reverse_scan_skips_an_old_node_and_stays_at_one_height() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_nodes_alone_give_an_error_and_keep_their_connection() {
     let client = client_of(vec![start_old_node(1)]);
-    let (range, options) = (reversed(), ReadOptions::default());
+    let range = reversed();
+    let options = ReadOptions::default();
     let error = client.scan_range(&range, &options, LONG).await.unwrap_err();
     assert!(matches!(error, ReadError::Client(ClientError::Protocol { .. })), "{error}");
     assert!(error.to_string().contains("older release"), "{error}");

@@ -21,7 +21,8 @@ fn response(block: Option<&Block>) -> ResponseBody {
 
 #[tokio::test]
 async fn blocks_arrive_in_order_although_the_node_answers_out_of_order_and_is_busy() {
-    let (blocks, refused) = (Chain::new().blocks, parking_lot::Mutex::new(BTreeSet::new()));
+    let blocks = Chain::new().blocks;
+    let refused = parking_lot::Mutex::new(BTreeSet::new());
     let expected = Vec::from_iter(blocks[1..].iter().map(Block::hash));
     let answer = move |request| match requested(&request) {
         height if height % 3 == 0 && refused.lock().insert(height) => {
@@ -33,7 +34,8 @@ async fn blocks_arrive_in_order_although_the_node_answers_out_of_order_and_is_bu
     let node = node(1, Arc::new(Answering(answer)));
     let reader = client(&[&node]).reader(LONG).node(Slot(1));
 
-    let (mut stream, mut hashes) = (reader.blocks(Height(1)..=LAST), Vec::new());
+    let mut stream = reader.blocks(Height(1)..=LAST);
+    let mut hashes = Vec::new();
     while let Some(recorded) = stream.next().await {
         hashes.push(recorded.unwrap().block().hash());
     }

@@ -43,7 +43,8 @@ impl Chain {
         let mut blocks = vec![genesis];
         while tip.id().height < LAST {
             let height = tip.id().height.next();
-            let (term, time) = (Term(1), tip.header().time.plus(step));
+            let term = Term(1);
+            let time = tip.header().time.plus(step);
             let (items, executed) = match height {
                 Height(1) => (Items::Votes(votes(&tip)), tip.header().executed),
                 // An idle leader names what came of the last transactions.
@@ -88,7 +89,8 @@ fn genesis() -> Block {
         incarnation: Incarnation([u8::try_from(number).unwrap(); 16]),
         address: format!("127.0.0.1:{}", 7000 + number),
     });
-    let (time, administrator) = (TimeMs(1_700_000_000_000), SecretKey::from_seed([200; 32]));
+    let time = TimeMs(1_700_000_000_000);
+    let administrator = SecretKey::from_seed([200; 32]);
     let document = development::genesis("test", time, &nodes, &administrator, key(WRITER).public()).unwrap();
     ceremony::require_complete(&document).unwrap().block()
 }

@@ -69,13 +69,15 @@ fn encode(message: BftMessage<BlockBytes>) -> Bytes {
 }
 
 fn propose(block: Vec<u8>) -> Bytes {
-    let (blocks, certificates) = (vec![block.into()], Vec::new());
+    let blocks = vec![block.into()];
+    let certificates = Vec::new();
     encode(BftMessage::Propose(Branch { blocks, certificates }))
 }
 
 impl Script {
     fn new(network: &Processes, tip: &ChainTip, last: &Block) -> Self {
-        let (key, id) = (network.node_key(0), tip.id());
+        let key = network.node_key(0);
+        let id = tip.id();
         let rivals = ["one", "other"].map(|value| {
             let mut body = fixture::transactions_of(vec![network.put("rival", value)]);
             body.certificate.clone_from(&last.body().certificate);
@@ -123,7 +125,9 @@ impl Script {
 
     /// Equivocates in the first session with each peer, and ends it with a malformed frame. Floods all later ones.
     async fn play(self, (network, mut events): (Network, mpsc::Receiver<PeerEvent>)) {
-        let (peers, mut deceived, mut flooded) = (network.peers(), BTreeSet::new(), BTreeMap::new());
+        let peers = network.peers();
+        let mut deceived = BTreeSet::new();
+        let mut flooded = BTreeMap::new();
         let mut refill = tokio::time::interval(Duration::from_millis(10));
         loop {
             refill.tick().await;
@@ -132,7 +136,8 @@ impl Script {
                     continue;
                 };
                 if deceived.insert(slot) {
-                    let (rival, malformed) = (&self.rivals[deceived.len() % 2], Bytes::from_static(&[0xff; 9]));
+                    let rival = &self.rivals[deceived.len() % 2];
+                    let malformed = Bytes::from_static(&[0xff; 9]);
                     for frame in [&self.heartbeat, rival, &self.rewritten, &malformed] {
                         assert!(peers.send(slot, session, StreamClass::Log, frame.clone()));
                     }
@@ -161,10 +166,13 @@ async fn a_leader_that_equivocates_and_floods_is_named_and_delays_no_write() {
     let liar = tokio::spawn(script.play(impersonate(&network, 0, reserve_address())));
 
     // The liar asks for a new term all the time. Write until its own turn has come and gone.
-    let (started, mut slowest, mut term) = (Instant::now(), Duration::ZERO, Term(0));
+    let started = Instant::now();
+    let mut slowest = Duration::ZERO;
+    let mut term = Term(0);
     while term <= tip.id().term.plus(4) {
         for node in 1..4 {
-            let (transaction, since) = (network.put("key", "value").bytes().to_vec(), Instant::now());
+            let transaction = network.put("key", "value").bytes().to_vec();
+            let since = Instant::now();
             let result = client.call_node(slot(node), RequestBody::Submit { transaction }, WRITE_BOUND).await;
             assert!(matches!(result, Ok(ResponseBody::Executed(_))), "node {node}: {result:?}");
             slowest = slowest.max(since.elapsed());

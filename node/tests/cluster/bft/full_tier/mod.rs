@@ -37,7 +37,8 @@ async fn start() -> (Processes, Client) {
 
 /// Leaves node 3 recovering from an old copy of its store, and node 2 down.
 async fn lose_writes(network: &mut Processes, client: &Client) {
-    let (old, data) = (tempfile::tempdir().unwrap(), network.dir(3).join("data"));
+    let old = tempfile::tempdir().unwrap();
+    let data = network.dir(3).join("data");
     network.stop(3);
     copy_dir(&data, old.path());
     network.launch(3);

@@ -18,7 +18,8 @@ use crate::http::bank::{Bank, row, rows, text};
 pub(super) async fn a_chain_at_level_0_has_no_rules(bank: &Bank) {
     assert_eq!(bank.read("/v1/rules/try")["rules"], json!([]));
     assert_eq!(bank.read("/v1/governance").get("ruled"), None);
-    let (client, default) = (&bank.governor.client, namespace("default"));
+    let client = &bank.governor.client;
+    let default = namespace("default");
     assert_eq!(client.rules(&default, None, WAIT).await, Ok(RuleList::default()));
     let future = client.rules(&default, Some(Height(9999)), WAIT).await;
     assert!(matches!(future, Err(ReadError::NotExecuted { .. })), "{future:?}");
@@ -42,7 +43,8 @@ pub(super) fn a_trial_lists_the_missing_reads(bank: &Bank) {
 }
 
 pub(super) async fn a_trial_checks_a_claim_with_its_memo(bank: &Bank) {
-    let (governor, mut permit) = (&bank.governor, rule("permit", "raw('orders', memo) != null"));
+    let governor = &bank.governor;
+    let mut permit = rule("permit", "raw('orders', memo) != null");
     permit.on = Trigger::Claim.bit();
     governor.apply(vec![governor.upgrade(Level::APPLICATIONS)]).await;
     governor.add_namespace("land", Policy::Owned).await;
@@ -91,11 +93,13 @@ pub(super) async fn a_trial_has_the_limits_of_a_transaction(bank: &Bank) {
 }
 
 pub(super) async fn a_refusal_keeps_the_message_of_its_block(bank: &Bank) {
-    let (governor, mut closed) = (&bank.governor, rule("closed", "false"));
+    let governor = &bank.governor;
+    let mut closed = rule("closed", "false");
     closed.message = "Closed\x1b[2J".to_owned();
     governor.set_rules("default", vec![closed.clone()]).await;
     let write = vec![put("orders", "k", "1"), put("default", "k", "1")];
-    let (submitted, status) = (bank.send(write.clone()), governor.send(write.clone()).await);
+    let submitted = bank.send(write.clone());
+    let status = governor.send(write.clone()).await;
     governor.set_rules("default", vec![rule("closed", "false")]).await;
 
     let height = status.version.height;
@@ -114,7 +118,8 @@ pub(super) async fn a_refusal_keeps_the_message_of_its_block(bank: &Bank) {
     let (_, refusal) = governor.client.refusal(&status, &write, WAIT).await.unwrap();
     assert_eq!(refusal.unwrap().to_string(), "rule 'closed' of namespace default: Closed\\u{1b}[2J");
 
-    let (request, current) = (events.next().unwrap().data, bank.read("/v1/rules/default"));
+    let request = events.next().unwrap().data;
+    let current = bank.read("/v1/rules/default");
     let on = ["create", "update", "delete"];
     let rules = json!([{"name": "closed", "prefix": "", "on": on, "check": "false", "message": "Mind closed."}]);
     assert_eq!(request["set_rules"], json!({"namespace": "default", "rules": rules}));
@@ -148,7 +153,8 @@ mod full_tier {
     fn a_trial_loads_a_limited_amount_and_the_client_reads_it_in_pages() {
         let bank = Bank::start(|_| {});
         bank.runtime.block_on(async {
-            let (governor, mut updates) = (&bank.governor, Vec::new());
+            let governor = &bank.governor;
+            let mut updates = Vec::new();
             governor.open_trade().await;
             for (number, bytes) in [MAX_LOADED_BYTES / 256; 256].into_iter().chain([1]).enumerate() {
                 // Such long keys also fill more than one request.

@@ -67,7 +67,8 @@ mod full_tier {
         network.stop_and_skip_replay_window();
         network.launch(0);
         for _ in 0..10 {
-            let (key, expires_at) = (&governor.key, network.now().plus(SHORT_LIFETIME_MS - 1000));
+            let key = &governor.key;
+            let expires_at = network.now().plus(SHORT_LIFETIME_MS - 1000);
             let body = TransactionBody { expires_at, ..body(key, governor.network, "k", "v") };
             client.submit(&SignedTransaction::sign(body, key).unwrap(), WAIT).await.unwrap();
         }

@@ -26,12 +26,14 @@ pub(super) struct Interposer {
 impl Interposer {
     pub(super) async fn start(network: &Processes) -> Self {
         let (sender, submissions) = mpsc::unbounded_channel();
-        let (node, state_reads) = (network.client(), Arc::new(AtomicUsize::new(0)));
+        let node = network.client();
+        let state_reads = Arc::new(AtomicUsize::new(0));
         let reads = Arc::clone(&state_reads);
         let respond = Respond(move |request: Request| {
             let reads_state = matches!(request, Request::Call(RequestBody::Get { .. }) | Request::Extended(_));
             reads.fetch_add(reads_state.into(), Ordering::Relaxed);
-            let (node, sender) = (node.clone(), sender.clone());
+            let node = node.clone();
+            let sender = sender.clone();
             async move {
                 match request {
                     Request::Call(request) => node.call(request, WAIT).await.unwrap(),
@@ -44,7 +46,8 @@ impl Interposer {
                 }
             }
         });
-        let (key, address) = (network.genesis.membership().nodes[0].key, reserve_address().to_string());
+        let key = network.genesis.membership().nodes[0].key;
+        let address = reserve_address().to_string();
         let listener = false_node::start(&network.dir(0), Some(&address), &[], respond);
         let contact = SeedNode::try_from(format!("{key}@{address}")).unwrap();
         // The client must never give up on the interposer, and turn to the node itself.

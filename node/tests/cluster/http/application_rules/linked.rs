@@ -41,7 +41,8 @@ async fn open_with_link(bank: &Bank, other: &Bank) {
 
 #[test]
 fn rules_hold_in_intents_and_on_shards() {
-    let (here, there) = (Bank::start(|_| {}), Bank::start(|_| {}));
+    let here = Bank::start(|_| {});
+    let there = Bank::start(|_| {});
     here.runtime.block_on(async {
         tokio::join!(open_with_link(&here, &there), open_with_link(&there, &here));
         tokio::join!(an_intent_declares_reads_and_names_its_rule(&here, &there), check_shards(&here, &there));
@@ -86,7 +87,9 @@ async fn an_intent_declares_reads_and_names_its_rule(here: &Bank, there: &Bank) 
 }
 
 async fn check_shards(here: &Bank, there: &Bank) {
-    let (first, second, default) = (&here.governor, &there.governor, namespace("default"));
+    let first = &here.governor;
+    let second = &there.governor;
+    let default = namespace("default");
     let ring = Ring::new(vec![first.network, second.network]);
     let [mut ours, mut theirs] = [first, second].map(|governor| ring.buckets_of(governor.network));
     let [near, far] = [&ours, &theirs].map(|buckets| {
@@ -112,7 +115,8 @@ async fn check_shards(here: &Bank, there: &Bank) {
     let child = |tag: &str, parent: &str| put("default", format!("{tag}/child"), parent);
     let written = shards.apply(&[child(&near, &near), child(&far, &far)]).await;
     assert!(matches!(written, Ok(Written::Intent(..))), "{written:?}");
-    let (shared, write) = (shards.clone(), [child(&far, &far)]);
+    let shared = shards.clone();
+    let write = [child(&far, &far)];
     tokio::spawn(async move { shared.apply(&write).await.unwrap() }).await.unwrap();
     let orphan = child(&far, &format!("{far}/none"));
     let error = shards.apply(&[child(&near, &near), orphan.clone()]).await.unwrap_err();

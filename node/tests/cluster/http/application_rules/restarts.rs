@@ -34,7 +34,8 @@ async fn write(
     operations: &[Operation],
     fault: Fault,
 ) -> (Result<Applied, WriteError>, usize) {
-    let (writer, mut signed) = (node.client.writer(&governor.key, governor.network, WAIT), 0);
+    let writer = node.client.writer(&governor.key, governor.network, WAIT);
+    let mut signed = 0;
     let serve = async {
         while let Some((transaction, reply)) = node.submissions.recv().await {
             signed += 1;
@@ -62,7 +63,8 @@ async fn write(
 }
 
 pub(super) async fn check_all(bank: &Bank) {
-    let (governor, node) = (&bank.governor, &mut Interposer::start(&bank.served.network).await);
+    let governor = &bank.governor;
+    let node = &mut Interposer::start(&bank.served.network).await;
     let one = [put("default", "k", "1")];
     governor.set_rules("default", Vec::new()).await;
     for is_first in [true, false] {
@@ -114,7 +116,8 @@ fn concurrent_declarations_share_their_requests(node: &Interposer) {
     });
     for (order, requires) in orders.into_iter().zip(declared) {
         let condition = if ["o1", "o2"].contains(&order.as_str()) { Condition::Present } else { Condition::Absent };
-        let (namespace, key) = (namespace("orders"), order.into());
+        let namespace = namespace("orders");
+        let key = order.into();
         assert_eq!(requires, Ok(vec![Operation::Require { namespace, key, condition }]));
     }
     let requests = node.take_reads();

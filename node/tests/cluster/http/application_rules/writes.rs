@@ -27,7 +27,8 @@ pub(super) async fn the_example_rules_hold(governor: &Governor) {
     ] {
         assert_eq!(verdict(governor.writer(member).apply(&write).await), expected, "{member}: {write:?}");
     }
-    let (ann, write) = (governor.writer("ann"), shipment("2", "booked", "o2"));
+    let ann = governor.writer("ann");
+    let write = shipment("2", "booked", "o2");
     let error = ann.apply(&write).await.unwrap_err();
     let WriteError::RuleFailed { id, .. } = error else { panic!("{error}") };
     let (place, message) = NO_ORDER.split_once(": ").unwrap();
@@ -69,13 +70,15 @@ pub(super) async fn a_payment_declares_its_reads_and_is_made_once(governor: &Gov
 }
 
 pub(super) async fn a_trial_takes_other_rules_and_values(governor: &Governor) {
-    let (write, trade) = (shipment("3", "booked", "o3"), namespace("trade"));
+    let write = shipment("3", "booked", "o3");
+    let trade = namespace("trade");
     let refusing = async |member, replaced, overrides| {
         let run = governor.client.try_rules(key_of(member).public(), &write, replaced, overrides, WAIT).await;
         run.map(|run| run.refusal.map(|refusal| refusal.rule.name).unwrap_or_default())
     };
     let order = BTreeMap::from([(StateKey::new(&namespace("orders"), b"o3"), Some("{}".into()))]);
-    let (none, closed) = (BTreeMap::new(), RuleList(vec![rule("closed", "false")]));
+    let none = BTreeMap::new();
+    let closed = RuleList(vec![rule("closed", "false")]);
     assert_eq!(refusing("ann", None, &none).await.unwrap(), "order-exists");
     assert_eq!(refusing("ann", None, &order).await.unwrap(), "");
     assert_eq!(refusing("bob", None, &order).await.unwrap(), "booked-first");

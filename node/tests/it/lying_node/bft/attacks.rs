@@ -15,7 +15,8 @@ use super::*;
 fn neither_a_voter_nor_a_learner_stalls_the_network_by_deposing_leaders() {
     for liar in [0, 4] {
         let (mut cluster, honest, tip) = with_liar(Founding::bft(4, 1), liar);
-        let (term, commit) = (Term(u64::MAX), Height::MAX);
+        let term = Term(u64::MAX);
+        let commit = Height::MAX;
         cluster.repeat_status(Status { term, commit, ..cluster.status_like(liar) });
         for _ in 0..11 {
             cluster.lie_append(&honest, Term(1 << 32), tip.id(), &[], tip.id());
@@ -80,7 +81,8 @@ fn the_old_and_the_new_voters_do_not_each_continue_a_branch() {
         membership.nodes[joining].role = NodeRole::Voter;
         membership.nodes.remove(leaving);
     });
-    let (new, old) = ([a, joining], [b, leaving]);
+    let new = [a, joining];
+    let old = [b, leaving];
     assert!(!cluster.certify(&new, &joint) && cluster.certify(&[a, b, joining], &joint));
     let record = joint.end_change(&for_ledger(&joint, &cluster.signatures(Commit, &joint)));
     let changed = cluster.build(&joint, Items::Membership(Box::new(record.unwrap())), |_| ());
@@ -102,7 +104,8 @@ fn the_old_and_the_new_voters_do_not_each_continue_a_branch() {
 #[test]
 fn an_abandoned_empty_block_misleads_no_node_and_gives_no_state_proof() {
     let (mut cluster, honest, tip) = led_by_liar(4);
-    let (victim, executed) = (honest[0], cluster.executed(honest[0]));
+    let victim = honest[0];
+    let executed = cluster.executed(honest[0]);
     let abandoned = cluster.build(&tip, EMPTY, |header| header.executed = executed);
     let id = abandoned.id();
     let is_proven = |cluster: &Cluster| {
@@ -172,7 +175,8 @@ fn a_false_report_of_lost_writes_does_not_keep_a_restarted_voter_from_voting() {
 #[test]
 fn a_leader_cannot_confirm_a_stale_read() {
     let (mut cluster, honest, tip) = led_by_liar(4);
-    let (victim, block) = (honest[0], write_on(&mut cluster, &tip, |_| ()));
+    let victim = honest[0];
+    let block = write_on(&mut cluster, &tip, |_| ());
     assert!(cluster.commit(&honest[1..], &block));
     let ticket = cluster.read(victim);
     for number in 0..3 {
@@ -188,7 +192,8 @@ fn a_leader_cannot_confirm_a_stale_read() {
 #[test]
 fn a_false_certificate_neither_locks_nor_commits_in_any_message() {
     let (mut cluster, honest, tip) = led_by_liar(5);
-    let (victim, block) = (&honest[..1], write_on(&mut cluster, &tip, |_| ()));
+    let victim = &honest[..1];
+    let block = write_on(&mut cluster, &tip, |_| ());
     cluster.separate(victim[0], &honest);
     cluster.propose(victim, &block);
     assert!(cluster.certify(&honest[1..], &block));
@@ -197,7 +202,8 @@ fn a_false_certificate_neither_locks_nor_commits_in_any_message() {
         branch.certificates.push(forged.clone());
         let mut messages = vec![BftMessage::Propose(branch.clone()), BftMessage::Blocks(branch)];
         if forged.phase == Commit {
-            let (items, certificate) = (EMPTY, Some(for_ledger(&block, &forged)));
+            let items = EMPTY;
+            let certificate = Some(for_ledger(&block, &forged));
             let child = cluster.build_body(&block, Body { items, certificate }, |_| ());
             messages.push(BftMessage::Propose(cluster.proposal(&child)));
         }

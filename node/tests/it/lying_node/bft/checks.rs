@@ -74,7 +74,8 @@ fn beyond_a_backlog_of_32_blocks_a_voter_executes_two_for_each_that_it_signs() {
         assert_eq!(cluster.commit(&honest, &tip), backlog <= 32);
     }
     for _ in 0..4 {
-        let (term, parent) = (cluster.skip_to_liars_turn(&honest), cluster.last_block(0));
+        let term = cluster.skip_to_liars_turn(&honest);
+        let parent = cluster.last_block(0);
         tip = cluster.open(term, &parent, |_| ());
         assert!(cluster.commit(&honest, &tip), "an opening block never waits");
     }

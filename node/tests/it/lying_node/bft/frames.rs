@@ -15,7 +15,8 @@ use crate::cluster::bft::WireMessage;
 /// A validator at the tip of `node`, which caches two blocks for each peer. It returns what reaches the replica.
 fn validator(cluster: &Cluster, node: usize) -> impl FnMut(Slot, WireMessage) -> Option<WireMessage> + use<> {
     let stored = CorruptionReporter::new(cluster.store(node).clone(), crossbeam_channel::unbounded().0);
-    let (slot, tip) = (cluster.slot(node), cluster.last_block(node));
+    let slot = cluster.slot(node);
+    let tip = cluster.last_block(node);
     let mut validator = MessageValidator::new(slot, Arc::default(), tip, std::iter::empty()).with_cache_limit(2);
     move |from, message| {
         let PeerFrameV3::Bft(passed) = validator.validate_v3_from(&stored, from, PeerFrameV3::Bft(message)).ok()??
@@ -47,10 +48,13 @@ fn signed_parts(message: &WireMessage) -> Vec<String> {
 #[test]
 fn a_changed_frame_has_one_encoding_and_passes_nothing_that_was_not_signed() {
     let (mut cluster, honest, tip) = with_liar(Founding::bft(4, 0), 0);
-    let (validate, liar, after) = (RefCell::new(validator(&cluster, LEADER)), cluster.liars_slot(), tip.id());
+    let validate = RefCell::new(validator(&cluster, LEADER));
+    let liar = cluster.liars_slot();
+    let after = tip.id();
     let term = cluster.skip_to_liars_turn(&honest);
     let opening = cluster.open(term, &tip, |_| ());
-    let (child, mut branch) = (write_on(&mut cluster, &opening, |_| ()), cluster.proposal(&opening));
+    let child = write_on(&mut cluster, &opening, |_| ());
+    let mut branch = cluster.proposal(&opening);
     branch.blocks.extend(cluster.proposal(&child).blocks);
     let messages = vec![
         BftMessage::Status(cluster.status_like(LEADER)),
@@ -93,7 +97,9 @@ fn a_changed_frame_has_one_encoding_and_passes_nothing_that_was_not_signed() {
 #[test]
 fn a_peer_evicts_only_its_own_blocks_and_cannot_send_overlong_lists() {
     let (mut cluster, _, tip) = led_by_liar(4);
-    let (mut validate, liar, peer) = (validator(&cluster, 0), cluster.liars_slot(), cluster.slot(2));
+    let mut validate = validator(&cluster, 0);
+    let liar = cluster.liars_slot();
+    let peer = cluster.slot(2);
     let mut passes = |from, message: WireMessage| validate(from, message.clone()) == Some(message);
     let blocks = [peer, liar, liar, liar].map(|from| {
         let block = write_on(&mut cluster, &tip, |_| ());

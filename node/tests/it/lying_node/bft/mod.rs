@@ -32,7 +32,8 @@ const DAY_MS: u64 = 86_400_000;
 fn with_liar(founding: Founding, liar: usize) -> (Cluster, Vec<usize>, Arc<ChainTip>) {
     let (mut cluster, leader) = start(founding, EngineKind::Bft);
     assert_eq!(leader, LEADER);
-    let (honest, tip) = (cluster.take_over(liar), cluster.last_block(liar));
+    let honest = cluster.take_over(liar);
+    let tip = cluster.last_block(liar);
     cluster.repeat_status(cluster.status_like(liar));
     (cluster, honest, tip)
 }
@@ -72,11 +73,12 @@ fn has(cluster: &Cluster, node: usize, block: &ChainTip) -> bool {
 /// Invalid certificates: too short; filled up with a repeated signature, or with the liar's in other names; and with the
 /// signatures of the other phase.
 fn false_certificates(cluster: &Cluster, phase: Phase, block: &ChainTip) -> [QuorumCertificate; 4] {
-    let (own, voters) =
-        (cluster.liars_signature(phase, block).signatures[0], Vec::from_iter(block.membership().voters()));
+    let own = cluster.liars_signature(phase, block).signatures[0];
+    let voters = Vec::from_iter(block.membership().voters());
     let mut short = cluster.signatures(phase, block);
     short.signatures.truncate((2 * voters.len() - 1) / 3);
-    let (mut repeated, mut forged) = (short.clone(), short.clone());
+    let mut repeated = short.clone();
+    let mut forged = short.clone();
     repeated.signatures.resize(voters.len(), *short.signatures.last().unwrap());
     forged.signatures = vec![own; voters.len()];
     for (signature, voter) in forged.signatures.iter_mut().zip(voters) {

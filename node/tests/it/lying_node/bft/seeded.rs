@@ -70,7 +70,8 @@ impl Run {
 
     /// One step of the clients, the network or the honest nodes.
     fn disturb(&mut self, cluster: &mut Cluster) {
-        let ((node, some, _), random) = (self.split(), &mut self.random);
+        let (node, some, _) = self.split();
+        let random = &mut self.random;
         match random.between(0, 14) {
             0..=2 => cluster.run(random.between(10, 700)),
             3 | 4 => _ = cluster.put(node, "key", &random.bits().to_string()),
@@ -97,10 +98,12 @@ impl Run {
 
     /// One step of the liar.
     fn lie(&mut self, cluster: &mut Cluster) {
-        let ((node, some, _), random) = (self.split(), &mut self.random);
+        let (node, some, _) = self.split();
+        let random = &mut self.random;
         let recent = self.forged.iter().rev().take(4).cloned();
         let block = pick(random, &Vec::from_iter(recent.chain([cluster.last_block(node)])));
-        let (id, phase) = (block.id(), pick(random, &[Prepare, Commit]));
+        let id = block.id();
+        let phase = pick(random, &[Prepare, Commit]);
         match random.between(0, 15) {
             0 => cluster.claim(&some, |status| bend_status(random, status)),
             1 => cluster.claim(&some, |status| (status.tip, status.lock) = (id, id)),
@@ -142,7 +145,9 @@ impl Run {
     }
 
     fn forge_for(&mut self, cluster: &mut Cluster, node: usize) -> Arc<ChainTip> {
-        let (random, tip, mut executed) = (&mut self.random, cluster.last_block(node), cluster.executed(node));
+        let random = &mut self.random;
+        let tip = cluster.last_block(node);
+        let mut executed = cluster.executed(node);
         if random.chance(60) {
             executed.state_digest = Hash::ZERO;
         }
@@ -191,10 +196,12 @@ fn toggle_fifth_voter(membership: &mut Membership) {
 /// Runs a seed, checks the properties of `docs/security.md`, and returns what has happened in it.
 fn run_seed(seed: u64) -> Vec<&'static str> {
     let mut random = SimRng::new(seed);
-    let (learners, liar) = (u8::from(seed.is_multiple_of(2)), pick(&mut random, &[LEADER, LEADER, LEADER, 0, 2, 3]));
+    let learners = u8::from(seed.is_multiple_of(2));
+    let liar = pick(&mut random, &[LEADER, LEADER, LEADER, 0, 2, 3]);
     let (mut cluster, honest, _) = with_liar(Founding::bft(5 - learners, learners), liar);
     if random.chance(500) {
-        let (mut lies, permille) = (random.split(), pick(&mut random, &[20, 200, 600]));
+        let mut lies = random.split();
+        let permille = pick(&mut random, &[20, 200, 600]);
         cluster.liar().rewrite = Box::new(move |frame| falsify_bft(&mut lies, frame, permille));
     }
     let mut run = Run { random, honest: honest.clone(), forged: Vec::new(), reads: Vec::new() };

@@ -43,7 +43,8 @@ fn a_censored_transaction_ends_the_term_whatever_the_leader_answers() {
     let (mut cluster, _) = established();
     let ticket = cluster.put(VICTIM, "key", "censored");
     let id = last_forwarded(&mut cluster).id();
-    let (transactions, retry_after_ms) = (vec![id], 100);
+    let transactions = vec![id];
+    let retry_after_ms = 100;
     cluster.lie(&[VICTIM], &encode_frame(&PeerFrame::Busy { transactions, retry_after_ms }));
     let blockers = UpgradeBlockers { level: Level::HIGHEST, too_old: vec![cluster.slot(0)], disconnected: Vec::new() };
     cluster.lie(&[VICTIM], &ExtendedPeerFrame::UpgradeRefused(id, blockers).encode());
@@ -110,7 +111,8 @@ fn a_leader_cannot_prevent_its_removal_by_withholding_either_block() {
             HONEST.into_iter().for_each(|node| cluster.ask_to_remove(node, LEADER));
         }
         cluster.run(100);
-        let (last, term) = (cluster.tip_at(committed(&cluster, VICTIM)), cluster.term(VICTIM));
+        let last = cluster.tip_at(committed(&cluster, VICTIM));
+        let term = cluster.term(VICTIM);
         assert_eq!(last.membership().in_slot(cluster.liars_slot()).count(), 0);
         cluster.run(6_000);
         assert_eq!(cluster.term(VICTIM), term, "no work is left");

@@ -100,7 +100,9 @@ pub(super) fn verify(
         let part = StateProof::decode(&part.encode()).map_err(|error| invalid(&error.to_string()))?;
         part.verify(genesis, demanded).map_err(|error| verification_error(source, "proof", &error))
     };
-    let (policy, definition, balance) = (verify(&proof.policy)?, verify(&proof.definition)?, verify(&proof.balance)?);
+    let policy = verify(&proof.policy)?;
+    let definition = verify(&proof.definition)?;
+    let balance = verify(&proof.balance)?;
     ProvenBalance::combine(&policy, &definition, &balance).ok_or_else(|| {
         invalid("it does not show an account of a defined asset in a namespace with the policy `assets`")
     })
@@ -146,12 +148,16 @@ impl ProvenBalance {
 
     /// The line that says in words what is proven.
     pub(crate) fn text(&self) -> String {
-        let (namespace, asset, account) = (&self.namespace, self.asset.quoted(), self.account.quoted());
+        let namespace = &self.namespace;
+        let asset = self.asset.quoted();
+        let account = self.account.quoted();
         let had = match self.amounts() {
             Some([available, held]) => format!("{available} {asset} available and {held} {asset} held"),
             None => format!("no {asset} account"),
         };
-        let (height, issuer, certified) = (self.state.height, self.definition.issuer.quoted(), &self.state.certified);
+        let height = self.state.height;
+        let issuer = self.definition.issuer.quoted();
+        let certified = &self.state.certified;
         format!(
             "proven        after block {height}, {account} had {had} (namespace {namespace}, first issuer {issuer}). \
              {certified}"

@@ -56,7 +56,8 @@ impl Get {
         let policy = self.witnesses.as_deref().map(read_policy).transpose()?;
         let timeout = session.read_timeout();
         let ((proven, bytes), shard) = run_with_ledgers(&session, global, timeout, async |ledgers| {
-            let (given, id) = (ledgers.first(), id_prefix::complete(ledgers, &self.id, output).await?);
+            let given = ledgers.first();
+            let id = id_prefix::complete(ledgers, &self.id, output).await?;
             let (fetched, rings) =
                 tokio::join!(self.fetch_verified(&session, id, timeout), Rings::read(given, timeout));
             let failure = match fetched {
@@ -84,7 +85,8 @@ impl Get {
             })?;
             Witnessed::collect(&policy, Some(proven.certified.block), global, output)
         });
-        let (witnessed, cosignatures) = (witnessed.transpose(), cosignatures_of(&path));
+        let witnessed = witnessed.transpose();
+        let cosignatures = cosignatures_of(&path);
         // A receipt without cosignatures is still valid, but it must not replace one that has them.
         let is_kept = witnessed.is_err() && path.exists() && cosignatures.exists();
         if !is_kept {
@@ -94,7 +96,8 @@ impl Get {
             let effect = if is_kept { "is unchanged" } else { "has no cosignatures" };
             output.warn(format_args!("the receipt {} {effect}", path.display()));
         }
-        let (file, length) = (path.display().to_string(), bytes.len());
+        let file = path.display().to_string();
+        let length = bytes.len();
         let mut json = with_fields(
             certification::with_shard_network(proven_json(&proven), shard.as_ref()),
             [("file", json!(file)), ("bytes", json!(length.to_string()))],
@@ -124,7 +127,8 @@ impl Get {
         timeout: Duration,
     ) -> Result<(VerifiedReceipt, Vec<u8>), CliError> {
         let newest = self.newest || self.max_age.is_some();
-        let (wanted, subject) = ((id, newest, self.trust.map(|(height, _)| height)), format!("transaction {id}"));
+        let wanted = (id, newest, self.trust.map(|(height, _)| height));
+        let subject = format!("transaction {id}");
         let absent = |height| {
             let text = format!("{subject} is not in any block up to {height}");
             CliError::not_found(text).hint("`quipu tx show` shows whether it can still be executed")
@@ -175,7 +179,8 @@ mod tests {
         let bytes = |value: &Value| hex::decode(value.as_str().unwrap()).unwrap();
         let genesis = Block::decode(&bytes(&vectors["blocks"][0]["block"])).unwrap();
         let sample = &vectors["receipts"][0];
-        let (receipt, policy) = (bytes(&sample["receipt"]), VerifyPolicy::default());
+        let receipt = bytes(&sample["receipt"]);
+        let policy = VerifyPolicy::default();
         let check = |id| verify(receipt.clone(), TransactionId(id), &genesis, &policy);
 
         assert!(matches!(check(sample["id"].as_str().unwrap().parse().unwrap()), Ok(Ok(_))));

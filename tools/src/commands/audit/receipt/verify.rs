@@ -62,7 +62,8 @@ pub(crate) struct Verify {
 impl Verify {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let proven = (self.offline).verify(MAX_RECEIPT_BYTES, |bytes, genesis| self.verify(bytes, genesis))?;
-        let (source, step) = (self.offline.name(), Step::of(&proven.transaction.body().operations));
+        let source = self.offline.name();
+        let step = Step::of(&proven.transaction.body().operations);
         let committed = step.as_ref().and_then(|step| committed_intent(step, &proven));
         self.check_requirements(&proven)
             .and_then(|()| self.check_intent(step.as_ref(), committed, &proven))
@@ -70,10 +71,12 @@ impl Verify {
         if self.applied && committed.is_none() && step.as_ref().and_then(Step::intent).is_some() {
             output.warn("the step was applied, but it does not commit the intent; --committed requires that");
         }
-        let (mut json, mut text) = (proven_json(&proven), proven_text(&proven));
+        let mut json = proven_json(&proven);
+        let mut text = proven_text(&proven);
         if let Some(policy) = &self.witnesses {
             let file = self.cosignatures.clone().unwrap_or_else(|| cosignatures_of(&self.offline.file));
-            let (network, block) = (proven.transaction.body().network, proven.certified.block);
+            let network = proven.transaction.body().network;
+            let block = proven.certified.block;
             let witnessed = Witnessed::read(&file, policy, network, Some(block))?;
             text += &format!("\n{witnessed}");
             json = with_fields(json, [("witnessed", to_json(witnessed))]);
@@ -111,7 +114,8 @@ impl Verify {
         committed: Option<&Intent>,
         proven: &VerifiedReceipt,
     ) -> Result<(), (&'static str, String)> {
-        let (id, intent) = (proven.transaction.id(), step.and_then(Step::intent).map(Intent::id));
+        let id = proven.transaction.id();
+        let intent = step.and_then(Step::intent).map(Intent::id);
         if let Some(expected) = self.intent.filter(|expected| intent != Some(*expected)) {
             let message = format!("the receipt is valid, but transaction {id} is not a step of intent {expected}");
             return Err(("another_intent", message));
@@ -172,7 +176,8 @@ fn find_hash<'p>(
     match last_writes.into_iter().find(|(_, write)| stores_hash(write)) {
         Some(((namespace, key, _), _)) => Ok((hash, namespace, key)),
         None => {
-            let (name, id) = (input::name(path), proven.transaction.id());
+            let name = input::name(path);
+            let id = proven.transaction.id();
             let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");
             Err(CliError::verification("another_file", text)
                 .hint("the file was changed, or the receipt is for another file; omit --file to see what it proves"))

@@ -29,7 +29,8 @@ pub(super) fn open(
     global: &GlobalArgs,
     output: Output,
 ) -> Result<ChainSource, CliError> {
-    let (path, locator) = (Path::new(text), Locator { args, global });
+    let path = Path::new(text);
+    let locator = Locator { args, global };
     match SourceKind::of(text)? {
         SourceKind::Archive => ChainSource::of_archive(args.archives(global, output).open(text)?),
         SourceKind::Directory => {

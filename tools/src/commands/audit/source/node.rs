@@ -91,7 +91,8 @@ async fn await_cover(node: &Reader, target: &Header) -> Result<Height, CliError>
     let mut backoff = Backoff::new(node.timeout());
     loop {
         let status = node.status().await?;
-        let (certified, executed) = (status.certified, status.executed.height);
+        let certified = status.certified;
+        let executed = status.executed.height;
         let newest = if has_certificates { certified.min(executed) } else { executed };
         let is_covered = newest >= target.height && header(node, newest).await?.executed.height >= needed;
         // A node that knows no leader cannot expect another certificate.

@@ -58,8 +58,10 @@ impl<'a> IntentReport<'a> {
 
     /// Lines that follow the report, each with a line feed before it.
     pub(super) fn text(&self) -> String {
-        let (committed, aborted) = (self.audit.committed, self.audit.aborted);
-        let (open, conflicts) = (self.audit.open.len(), self.audit.conflicts.len());
+        let committed = self.audit.committed;
+        let aborted = self.audit.aborted;
+        let open = self.audit.open.len();
+        let conflicts = self.audit.conflicts.len();
         let mut text =
             format!("\nintents       {committed} committed, {aborted} aborted, {open} open, {conflicts} in conflict");
         for intent in &self.audit.open {

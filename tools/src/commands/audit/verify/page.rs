@@ -28,7 +28,8 @@ pub(super) struct ReportPage<'a> {
 impl<'a> ReportPage<'a> {
     /// Checks that `path` may be written, and writes a page without a verdict to it.
     pub(super) fn begin(path: &'a Path, command: &'a Verify) -> Result<Self, CliError> {
-        let (target, name) = (resolve(path), path.display());
+        let target = resolve(path);
+        let name = path.display();
         if let Some(source) = command.sources().find(|source| target.starts_with(resolve(Path::new(source)))) {
             let text = format!("{name}: writing the report there would change {source}, which is being verified");
             return Err(CliError::usage(text).hint("give --report a file outside the source"));
@@ -88,7 +89,8 @@ impl<'a> ReportPage<'a> {
 
 fn start(class: &'static str, verdict: &str, explanation: &str) -> Html {
     let mut page = Html::new(class, verdict, explanation);
-    let (version, now) = (env!("CARGO_PKG_VERSION"), html::time(clock::wall()));
+    let version = env!("CARGO_PKG_VERSION");
+    let now = html::time(clock::wall());
     let origin =
         format!("Written by Quipu {version} at {now}. This page is not signed: to confirm it, run quipu verify.");
     page.element("small", &origin);

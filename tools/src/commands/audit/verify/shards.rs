@@ -69,7 +69,9 @@ impl<'a> ShardReport<'a> {
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         for audit in &self.audits {
-            let (namespace, served, moving) = (&audit.namespace, audit.served.len(), audit.moving.len());
+            let namespace = &audit.namespace;
+            let served = audit.served.len();
+            let moving = audit.moving.len();
             text += &format!("\nbuckets       {namespace}: {served} of {BUCKETS} served, {moving} moving");
             for (_, problem) in self.problems(audit) {
                 text += &format!("\nconflict      {problem}");
@@ -102,11 +104,13 @@ impl<'a> ShardReport<'a> {
     /// The error code and the description of each problem.
     fn problems(&self, audit: &ShardAudit) -> Vec<(&'static str, String)> {
         let describe = |buckets: &BucketSet| {
-            let (count, first) = (buckets.len(), buckets.iter().next()?);
+            let count = buckets.len();
+            let first = buckets.iter().next()?;
             Some(format!("{count} buckets of namespace '{}', such as bucket {first},", audit.namespace))
         };
         let doubled = audit.conflicts.iter().filter_map(|(one, other, buckets)| {
-            let (one, other) = (self.name(*one), self.name(*other));
+            let one = self.name(*one);
+            let other = self.name(*other);
             Some(("two_owners", format!("{} have two owners: {one} and {other}", describe(buckets)?)))
         });
         let unowned = describe(&audit.unowned).map(|buckets| ("no_owner", format!("{buckets} have no owner")));

@@ -74,7 +74,8 @@ impl Create {
         }
         let archive = Archive::open_or_create(backend, source.network(), self.segment_blocks)?;
         let summary = update(&archive, &source, output)?;
-        let (json, text) = (summary.json(&archive, &source), summary.text(&archive, &source));
+        let json = summary.json(&archive, &source);
+        let text = summary.text(&archive, &source);
         output.done(&json, text, format_args!("the archive {archive} was updated"))?;
         summary.after.gaps.first().map_or(Ok(()), |gap| {
             let hint = "run the command again with a source that has these blocks and a later certificate";
@@ -88,7 +89,8 @@ fn update(archive: &Archive, source: &ChainSource, output: Output) -> Result<Sum
     let before = archive.list()?;
     check_source_end(archive, source)?;
     let progress = Progress::new(output, "blocks", 0);
-    let (mut segments, mut bytes) = (0_u64, 0_u64);
+    let mut segments = 0_u64;
+    let mut bytes = 0_u64;
     loop {
         let mut writer = ArchiveWriter::open(archive.clone(), &std::env::temp_dir())?;
         let mut entries = before.segments.iter().map(|entry| entry.name);
@@ -192,7 +194,8 @@ impl Summary {
             format!("blocks        {blocks}"),
             format!("added         {added}"),
         ];
-        let (behind, waiting) = (self.source_behind(source), self.waiting(source));
+        let behind = self.source_behind(source);
+        let waiting = self.waiting(source);
         if behind > 0 {
             lines.push(format!("source        {source} is {behind} block(s) shorter than the archive"));
         }

@@ -76,7 +76,8 @@ impl Contents {
                 row => row.map(Ok),
             }
         });
-        let (mut rows, mut findings) = (Vec::new(), listing.gaps.clone());
+        let mut rows = Vec::new();
+        let mut findings = listing.gaps.clone();
         for row in pool.install(|| read.collect::<Result<Vec<_>, _>>())? {
             match row {
                 Ok(row) => rows.push(row),

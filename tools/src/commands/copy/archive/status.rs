@@ -108,7 +108,8 @@ impl Report {
     }
 
     fn json(&self) -> Value {
-        let (missing, segments) = (self.ring.missing(), &self.ring.segments);
+        let missing = self.ring.missing();
+        let segments = &self.ring.segments;
         let suspects = self.suspects().into_iter().map(|suspect| {
             json!({
                 "address": suspect.example.peer.address(),
@@ -149,7 +150,8 @@ impl Report {
                 peer.free_bytes.to_string(),
             ]
         }));
-        let (segments, short) = (&self.ring.segments, self.under_replicated().count());
+        let segments = &self.ring.segments;
+        let short = self.under_replicated().count();
         let blocks = segments.last().map(|last| format!(", up to block {}", last.name.last));
         let mut lines =
             vec![peers.trim_fmt(), format!("segments      {}{}", segments.len(), blocks.unwrap_or_default())];

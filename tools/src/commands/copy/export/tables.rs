@@ -52,7 +52,8 @@ pub(super) fn export_shards(
              shard, such as shard1",
         ));
     }
-    let (mut objects, mut texts) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut texts = Vec::new();
     for shard in shards {
         let target = dir.join(shard.file_name().unwrap_or_default());
         let export = || {
@@ -98,9 +99,12 @@ fn write_blocks(mut writer: TableWriter, source: &ChainSource, output: Output) -
 }
 
 fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value, String) {
-    let (last, dir) = (summary.last.unwrap_or(source.last()), dir.display());
-    let (blocks, transactions) = (summary.added_blocks, summary.added_transactions);
-    let (behind, not_executed) = (last.height.since(source.last().height), source.not_executed());
+    let last = summary.last.unwrap_or(source.last());
+    let dir = dir.display();
+    let blocks = summary.added_blocks;
+    let transactions = summary.added_transactions;
+    let behind = last.height.since(source.last().height);
+    let not_executed = source.not_executed();
     let json = json!({
         "directory": dir.to_string(),
         "height": last.height.to_string(),

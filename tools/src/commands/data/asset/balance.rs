@@ -48,10 +48,12 @@ impl ShowBalance {
     }
 
     async fn show(&self, session: &Session, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
-        let (namespace, asset) = (&self.reading.namespace, &self.asset);
+        let namespace = &self.reading.namespace;
+        let asset = &self.asset;
         let at = self.height(session, output).await?;
         let account = context.account(self.account.as_deref())?;
-        let (record, timeout) = (RecordKey::Account(account.clone(), asset.clone()), context.timeout);
+        let record = RecordKey::Account(account.clone(), asset.clone());
+        let timeout = context.timeout;
         let holder = async {
             let Some(balances) = Policy::Assets.companion(namespace) else {
                 return Ok(LockHolder::default());
@@ -135,7 +137,8 @@ impl ShowBalance {
         if session.client.governance(context.timeout).await?.level < Level::APPLICATIONS {
             return Ok(Some(Vec::new()));
         }
-        let (assets, mut options) = (context.assets(&self.reading.namespace).await?, ReadOptions::default());
+        let assets = context.assets(&self.reading.namespace).await?;
+        let mut options = ReadOptions::default();
         options.at = at;
         match assets.allowances(account, &self.asset, &options).await {
             Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => Ok(None),

@@ -54,7 +54,8 @@ impl ExpiredHolds<'_> {
             let send =
                 async |void: &Prepared| result_of(&sender.execute(&session, &writer, &void.operations()?).await?);
             let to_send = voids.iter().filter(|_| !self.is_dry_run);
-            let (mut sent, mut results) = (stream::iter(to_send).map(&send).buffered(MAX_IN_FLIGHT), Vec::new());
+            let mut sent = stream::iter(to_send).map(&send).buffered(MAX_IN_FLIGHT);
+            let mut results = Vec::new();
             while let Some(result) = sent.next().await {
                 match result {
                     Err(failure) if failure.exit != ExitKind::Rejected => {
@@ -78,10 +79,13 @@ impl ExpiredHolds<'_> {
         holds.retain(|(_, open)| self.asset.is_none_or(|asset| *asset == open.asset));
         let deadlines = holds.iter().map(|(_, open)| open.deadline).collect();
         let time = chain_time::advance(session, &deadlines, context.timeout).await?;
-        let (mut voids, mut rows) = (Vec::new(), Vec::new());
+        let mut voids = Vec::new();
+        let mut rows = Vec::new();
         for (id, open) in holds.into_iter().filter(|(_, open)| open.deadline <= time) {
             rows.push(hold_row(context, self.namespace, &id.id, &open).await?);
-            let (hold, asset, Payment { from, to, .. }) = (id.id, open.asset, open.payment);
+            let hold = id.id;
+            let asset = open.asset;
+            let Payment { from, to, .. } = open.payment;
             let action = AssetAction::Void { hold, from, to };
             voids.push(Prepared::new(context, self.namespace, Instruction { asset, action }).await?);
         }
@@ -103,7 +107,8 @@ impl ExpiredHolds<'_> {
                 causes.push(failure);
             }
         }
-        let (count, failed) = (rows.len(), causes.len());
+        let count = rows.len();
+        let failed = causes.len();
         let outcome = if self.is_dry_run {
             "dry run, nothing was sent".to_owned()
         } else {

@@ -87,8 +87,10 @@ impl Import {
                 return check_refusals(&importer.summary);
             }
             let result = importer.pay(&unpaid).await;
-            let (summary, count) = (&importer.summary, rows.len());
-            let (json, text) = (with_fields(summary_json(summary), about), summary_text(summary, count));
+            let summary = &importer.summary;
+            let count = rows.len();
+            let json = with_fields(summary_json(summary), about);
+            let text = summary_text(summary, count);
             if let Err(failure) = result {
                 output.done(&json, &text, &text)?;
                 return Err(failure.hint("run the same command again: it continues the import, and pays no row twice"));

@@ -418,7 +418,8 @@ impl InstructionCommand {
         if let Self::Transfer(transfer) | Self::Hold(Hold { transfer, .. }) = self {
             draft.id_scope = transfer.id_scope.into();
         }
-        let (step, sending) = (Step::Instruction(draft), &args.sending);
+        let step = Step::Instruction(draft);
+        let sending = &args.sending;
         check_reason(&step, sending)?;
         let session = sending.open(global)?;
         session.run(async {
@@ -514,7 +515,8 @@ impl Refund {
 
 impl Allow {
     fn action(&self) -> DraftAction {
-        let (account, spender) = (self.account.clone(), self.spender.clone());
+        let account = self.account.clone();
+        let spender = self.spender.clone();
         let grant = self.amount.clone().zip(self.deadline);
         DraftAction::Allow(DraftAllowance::new(self.asset.name(), account, spender, grant))
     }

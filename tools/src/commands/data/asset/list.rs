@@ -87,7 +87,8 @@ impl List {
 
     async fn asset_rows(&self, context: &mut AssetContext, owner: Option<&Owner>) -> Result<Rows, CliError> {
         let assets = context.assets(&self.reading.namespace).await?;
-        let (listing, mut rows) = (assets.definitions(&self.options()).await?, Vec::new());
+        let listing = assets.definitions(&self.options()).await?;
+        let mut rows = Vec::new();
         for (asset, definition) in &listing.items {
             let later = assets.later_issuer(asset, Some(listing.height)).await?;
             let current = later.as_ref().unwrap_or(&definition.issuer);
@@ -113,7 +114,8 @@ impl List {
     async fn account_rows(&self, context: &mut AssetContext, owner: Option<&Owner>) -> Result<Rows, CliError> {
         let namespace = &self.reading.namespace;
         let assets = context.assets(namespace).await?;
-        let (listing, mut rows) = (assets.accounts(&self.options()).await?, Vec::new());
+        let listing = assets.accounts(&self.options()).await?;
+        let mut rows = Vec::new();
         let mut options = self.options();
         options.at = Some(listing.height);
         let statuses = assets.statuses(&options).await?.items;
@@ -132,7 +134,8 @@ impl List {
 
     async fn hold_rows(&self, context: &mut AssetContext, owner: Option<&Owner>) -> Result<Rows, CliError> {
         let assets = context.assets(&self.reading.namespace).await?;
-        let (listing, mut rows) = (assets.holds(&self.options()).await?, Vec::new());
+        let listing = assets.holds(&self.options()).await?;
+        let mut rows = Vec::new();
         for (id, hold) in &listing.items {
             if self.selects(&hold.asset, owner, &[&hold.payment.from, &hold.payment.to]) {
                 rows.push(hold_row(context, assets.namespace(), &id.id, hold).await?);

@@ -56,7 +56,9 @@ pub(crate) struct UserPlan {
 
 impl UserPlan {
     pub(crate) fn new(context: AssetContext) -> Self {
-        let (plan, review, lines) = (Plan::new(context), Review::default(), Vec::new());
+        let plan = Plan::new(context);
+        let review = Review::default();
+        let lines = Vec::new();
         Self { plan, review, lines }
     }
 
@@ -81,7 +83,8 @@ impl UserPlan {
         let sent = self.plan.send(&sender.writer(session, claims)).await;
         let executed = sender.confirm(session, sent).await;
         let mut executed = executed.map_err(|failure| self.with_retry_hint(failure))?;
-        let (status, sent) = (&executed.status, executed.claimed.operations.as_slice());
+        let status = &executed.status;
+        let sent = executed.claimed.operations.as_slice();
         let Some(index) = describe::failed_operation(status.outcome) else {
             if status.outcome != Outcome::Applied || self.has_no_instruction() {
                 return executed.report(output);
@@ -89,7 +92,8 @@ impl UserPlan {
             let text = executed.certification.text(status_text(status))
                 + &instructions::lines(sent, Some(status.outcome))
                 + &self.review.text;
-            let (mut json, mut warnings) = (self.json(status, sent), self.plan.warnings());
+            let mut json = self.json(status, sent);
+            let mut warnings = self.plan.warnings();
             warnings.extend(self.review.warnings);
             if let Some(field) = self.review.field {
                 json = with_fields(json, [field]);
@@ -130,7 +134,9 @@ impl UserPlan {
         index: u32,
         output: Output,
     ) -> Result<(), CliError> {
-        let (status, detail, sent) = (&executed.status, executed.detail, &executed.claimed.operations);
+        let status = &executed.status;
+        let detail = executed.detail;
+        let sent = &executed.claimed.operations;
         let index = usize::try_from(index).unwrap_or(usize::MAX);
         let number = index.checked_sub(executed.claimed.added).and_then(|index| self.plan.step_numbers().nth(index));
         let Some((number, instruction)) = number.and_then(|number| self.plan.instructions().enumerate().nth(number))
@@ -138,7 +144,8 @@ impl UserPlan {
             // A claim or a guard failed, which the user did not write.
             return executed.report(output);
         };
-        let (rule, line) = (executed.rule.as_ref(), self.lines.get(number).copied().flatten());
+        let rule = executed.rule.as_ref();
+        let line = self.lines.get(number).copied().flatten();
         let failure = match (instruction, detail, status.outcome) {
             (Some(refused), Some(detail), _) if !matches!(detail, Detail::RuleFailed | Detail::UndeclaredRead) => {
                 let earlier = Vec::from_iter(self.plan.instructions().take(number).flatten());
@@ -169,7 +176,8 @@ impl UserPlan {
             ("failed_line", json!(line.map(|line| line.to_string()))),
         ];
         let json = with_fields(with_detail(self.json(status, sent), detail, rule), fields);
-        let (id, version) = (status.id, status.version);
+        let id = status.id;
+        let version = status.version;
         let text = format!("{id}  height {}  position {}  refused", version.height, version.position);
         output.done(&executed.certification.add_to(json), text, format!("transaction {id} had no effect"))?;
         Err(locate(failure, number, line))

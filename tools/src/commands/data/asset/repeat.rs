@@ -49,7 +49,8 @@ impl Repeat {
         refused: &TransactionStatus,
         certification: &mut CertificationStatus,
     ) {
-        let (at, timeout) = (Some(refused.version.height), session.read_timeout());
+        let at = Some(refused.version.height);
+        let timeout = session.read_timeout();
         if let Some((status, operations)) = self.original.as_ref().filter(|_| self.has_other_writes) {
             let proof = session.client.receipt(status.id, timeout);
             certification

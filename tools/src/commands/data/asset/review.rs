@@ -75,7 +75,8 @@ impl Reviewer<'_> {
         new: Option<AccountStatus>,
         may_weaken: bool,
     ) -> Result<Review, CliError> {
-        let (asset, made) = (&self.prepared.instruction.asset, self.made_earlier().await?);
+        let asset = &self.prepared.instruction.asset;
+        let made = self.made_earlier().await?;
         let old = self.assets.status(account, asset, None).await?;
         let [old_name, new_name] = [old, new].map(AccountStatus::name);
         if made.is_some() && old != new {
@@ -97,8 +98,10 @@ impl Reviewer<'_> {
     }
 
     async fn allowance(&self, account: &Account, spender: &Owner, grant: Option<Grant>) -> Result<Review, CliError> {
-        let (asset, made) = (&self.prepared.instruction.asset, self.made_earlier().await?);
-        let (decimals, membership) = (self.prepared.definition.decimals, &self.context.membership);
+        let asset = &self.prepared.instruction.asset;
+        let made = self.made_earlier().await?;
+        let decimals = self.prepared.definition.decimals;
+        let membership = &self.context.membership;
         let old = self.assets.allowance(account, asset, spender, None).await?;
         let name = self.context.show_owner(spender);
         let old_text = old.map(|old| allowance_text(&name, old, asset, decimals));
@@ -132,7 +135,8 @@ impl Reviewer<'_> {
     /// Warns if `spender` is a member whose organisation may draw on `account`. A failed read stops no revocation.
     async fn organisation_warning(&self, account: &Account, spender: &Owner) -> Option<String> {
         let Owner::Member(_) = spender else { return None };
-        let (context, asset) = (&self.context, &self.prepared.instruction.asset);
+        let context = &self.context;
+        let asset = &self.prepared.instruction.asset;
         let member = context.membership.members.iter().find(|it| spender.is_represented_by(it))?;
         let owner = Owner::Organisation(Name::new(member.organisation.as_str()).ok()?);
         let [name, organisation] = [spender, &owner].map(|it| context.show_owner(it));

@@ -96,10 +96,11 @@ impl Statement {
     }
 
     async fn show(&self, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
-        let (namespace, asset) = (&self.reading.namespace, &self.asset);
+        let namespace = &self.reading.namespace;
+        let asset = &self.asset;
         let account = context.account(self.account.as_deref())?;
-        let (assets, decimals) =
-            (context.assets(namespace).await?, context.definition(namespace, asset).await?.decimals);
+        let assets = context.assets(namespace).await?;
+        let decimals = context.definition(namespace, asset).await?.decimals;
         let format = match (self.csv, output.is_json()) {
             (true, _) => Format::Csv,
             (false, true) => Format::Json,
@@ -114,7 +115,8 @@ impl Statement {
             }
         };
         let limit = self.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
-        let (mut options, mut count) = (ReadOptions::default(), 0_usize);
+        let mut options = ReadOptions::default();
+        let mut count = 0_usize;
         (options.after, options.at) = (self.after, self.reading.at);
         let mut totals = None;
         let (next, height) = loop {
@@ -185,14 +187,16 @@ impl Statement {
         } else {
             ("opening", self.since, &totals.opening)
         };
-        let (time, balance) = (time.map(sortable_time).unwrap_or_default(), balance.as_deref());
+        let time = time.map(sortable_time).unwrap_or_default();
+        let balance = balance.as_deref();
         match format {
             Format::Text => {
                 let line = text_line([&time, kind, "", balance.unwrap_or("unknown"), "", "", "", ""]);
                 format!("{}\n", line.trim_end())
             }
             Format::Csv if self.balances => {
-                let (asset, balance) = (csv_text(self.asset.as_str()), balance.unwrap_or_default());
+                let asset = csv_text(self.asset.as_str());
+                let balance = balance.unwrap_or_default();
                 format!("{time},{kind},,,,{asset},{balance},,,,,,,\n")
             }
             _ => String::new(),
@@ -206,7 +210,9 @@ impl Statement {
         account: &Account,
         options: &ReadOptions<Version>,
     ) -> Result<Option<Page>, CliError> {
-        let (since, until, reverse) = (self.since, self.until, self.reverse);
+        let since = self.since;
+        let until = self.until;
+        let reverse = self.reverse;
         let filter = StatementFilter { since, until, reverse };
         match assets.statement_lines(account, &self.asset, filter, options).await {
             Err(error @ ReadError::Client(ClientError::Protocol { .. })) => {
@@ -230,12 +236,16 @@ impl Statement {
         decimals: Decimals,
         membership: &Membership,
     ) -> String {
-        let (posting, original) = (&line.posting, line.original.as_ref().map(|original| &original.id));
+        let posting = &line.posting;
+        let original = line.original.as_ref().map(|original| &original.id);
         let balance = posting.available.saturating_add(posting.held);
         let [amount, balance, available, held] =
             [posting.amount, balance, posting.available, posting.held].map(|units| decimals.format(units));
-        let (time, kind, id) = (sortable_time(posting.time), posting.kind.name(), &posting.id.id);
-        let (counterparty, hold) = (posting.counterparty.to_text(membership), posting.hold.as_ref());
+        let time = sortable_time(posting.time);
+        let kind = posting.kind.name();
+        let id = &posting.id.id;
+        let counterparty = posting.counterparty.to_text(membership);
+        let hold = posting.hold.as_ref();
         match format {
             Format::Text => {
                 let payer = if posting.amount < 0 { account } else { &posting.counterparty };
@@ -265,7 +275,8 @@ impl Statement {
                 let memo = csv_text(&line.memo);
                 let [id, counterparty, asset, hold, original] =
                     [id.as_str(), &counterparty, self.asset.as_str(), hold, original].map(csv_text);
-                let (height, transaction) = (posting.version.height, posting.transaction);
+                let height = posting.version.height;
+                let transaction = posting.transaction;
                 format!(
                     "{time},{kind},{id},{counterparty},{amount},{asset},{balance},{available},{held},{hold},{height},\
                      {transaction},{memo},{original}\n"

@@ -33,7 +33,8 @@ impl History {
         output: Output,
         key: &[u8],
     ) -> Result<Page, CliError> {
-        let (mut parts, mut missing) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut missing = Vec::new();
         for (network, versions) in shards.history(key, self.reading.consistency.into()).await {
             match versions {
                 Ok(versions) if versions.is_empty() => {}
@@ -143,7 +144,8 @@ mod tests {
             limit in 1..4_usize,
         ) {
             let versions = Vec::from_iter(heights.iter().map(|it| Version { height: Height(*it), position: 0 }));
-            let (mut listed, mut after) = (0, None);
+            let mut listed = 0;
+            let mut after = None;
             loop {
                 let (skipped, count, next) = page_of(&versions, after, limit).unwrap();
                 prop_assert_eq!(skipped, listed);

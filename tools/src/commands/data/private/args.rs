@@ -60,7 +60,8 @@ impl PrivateArgs {
         timeout: Duration,
         work: impl AsyncFnOnce(PrivateNamespace) -> Result<T, PrivateError>,
     ) -> Result<T, CliError> {
-        let (network, timeout) = (session.genesis.network_id(), session.timeout.unwrap_or(timeout));
+        let network = session.genesis.network_id();
+        let timeout = session.timeout.unwrap_or(timeout);
         let writer = session.client.writer_with(session.key.clone(), network, timeout);
         session.run(async { Ok(work(PrivateNamespace::open(writer, self.namespace.clone()).await?).await?) })
     }

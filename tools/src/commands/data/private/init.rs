@@ -59,7 +59,8 @@ impl Init {
             output.note("note: after `request send`, each organisation runs `quipu private init` without --sign");
             return Ok(());
         }
-        let (file, member) = (self.args.identity_file()?, self.asking.identity());
+        let file = self.args.identity_file()?;
+        let member = self.asking.identity();
         if file.parent().is_some_and(|dir| dir != "" && !dir.is_dir()) {
             return Err(CliError::usage("the directory of --identity does not exist").hint("create it first"));
         }
@@ -93,7 +94,8 @@ impl Init {
                 }
             }
             let applied = private.publish(&identity, self.rotate).await?;
-            let (organisation, mut recipient) = (private.organisation().to_owned(), identity.recipient());
+            let organisation = private.organisation().to_owned();
+            let mut recipient = identity.recipient();
             if applied.is_none()
                 && let Some(kept) = private.recipient(&organisation).await?
                 && kept != recipient
@@ -105,7 +107,8 @@ impl Init {
             Ok((applied, organisation, recipient))
         })?;
         let text = format!("the recipient of {} in namespace {name} is {recipient}", quote_word(&organisation));
-        let (name, file) = (name.as_str(), file.to_string_lossy());
+        let name = name.as_str();
+        let file = file.to_string_lossy();
         let json = to_json(InitView { namespace: name, organisation, identity: &file, recipient, warnings });
         print_write(output, applied, json, &text)
     }
@@ -121,18 +124,22 @@ impl Init {
             let text = "does not exist, but your organisation has an identity; use that, or --rotate if it is lost";
             return Err(PrivateError::Identity(format!("{} {text}", file.display())));
         }
-        let (identity, name) = (Identity::create(file)?, input::name(file));
+        let identity = Identity::create(file)?;
+        let name = input::name(file);
         output.note(format_args!("created the identity {name}; keep it secret, and back it up"));
         Ok(identity)
     }
 
     /// Requests the rules and then the namespace, so that no record in it is older than the rules.
     fn request_namespace(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (name, timeout) = (&self.args.namespace, global.read_timeout());
+        let name = &self.args.namespace;
+        let timeout = global.read_timeout();
         let writers = read_writers(self.writers.as_deref().unwrap_or("everyone"))?;
-        let (asking, goal) = (&self.asking, Goal::Rules(name.clone(), rules(name)));
+        let asking = &self.asking;
+        let goal = Goal::Rules(name.clone(), rules(name));
         asking.request(global, output, Some(&goal), async |membership, context| {
-            let (client, is_listed) = (context.client, membership.rights(name).is_some());
+            let client = context.client;
+            let is_listed = membership.rights(name).is_some();
             let is_private = client.rules(name, None, timeout).await? == rules(name);
             let is_used = is_listed || has_keys(client, name, timeout).await?;
             if (is_used && !is_private) || client.policy(name, timeout).await?.is_some() {
@@ -141,7 +148,8 @@ impl Init {
             }
             if !is_listed {
                 require_grantees(membership, &writers)?;
-                let (name, writers) = (name.clone(), writers.clone());
+                let name = name.clone();
+                let writers = writers.clone();
                 membership.namespaces.push(NamespaceRights { name, writers });
             }
             Ok(Vec::new())

@@ -100,11 +100,13 @@ impl Disclose {
         let disclosure = args.run(&Session::open(global, member)?, READ_TIMEOUT, async |private| {
             private.disclose(&vault, &identity, key, *at).await
         })?;
-        let (receipt, opening) = (self.out.join("receipt"), self.out.join("opening"));
+        let receipt = self.out.join("receipt");
+        let opening = self.out.join("opening");
         fs::create_dir_all(&self.out).map_err(|error| CliError::file(&self.out, "create", &error))?;
         create(&receipt, &disclosure.receipt)?;
         create(&opening, disclosure.value.opening()).inspect_err(|_| drop(fs::remove_file(&receipt)))?;
-        let (receipt, opening) = (input::name(&receipt), input::name(&opening));
+        let receipt = input::name(&receipt);
+        let opening = input::name(&opening);
         let text = format!(
             "wrote {receipt} and {opening}, which has the plain value; verify them with\n\
              quipu receipt verify {receipt} --genesis GENESIS --file {opening}",

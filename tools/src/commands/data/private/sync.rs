@@ -75,7 +75,8 @@ impl SyncVault {
             damaged: &report.damaged,
             damaged_earlier: &report.damaged_earlier,
         });
-        let (checked, copied) = (counted(report.checked, "value"), counted(report.copied, "file"));
+        let checked = counted(report.checked, "value");
+        let copied = counted(report.copied, "file");
         let mut lines = vec![format!("{checked} checked, {copied} copied, {} deleted", report.deleted)];
         for (label, keys) in
             [("missing", &report.missing), ("damaged", &report.damaged), ("damaged earlier", &report.damaged_earlier)]
@@ -103,7 +104,8 @@ impl SyncVault {
 
 /// Draws a bar on a terminal, and otherwise prints a line now and then.
 fn progress(output: Output) -> impl FnMut(usize, usize) + Send {
-    let (bar, mut printed) = (Progress::new(output, "syncing", 0), None::<Instant>);
+    let bar = Progress::new(output, "syncing", 0);
+    let mut printed = None::<Instant>;
     move |done, total| {
         bar.set(done as u64, total as u64);
         if !output.is_interactive() && printed.is_none_or(|time| time.elapsed() >= PROGRESS_INTERVAL) {

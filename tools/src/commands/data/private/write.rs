@@ -103,7 +103,8 @@ struct EraseView<'a> {
 
 impl Erase {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (vault, namespace) = (self.args.vault()?, self.args.namespace.as_str());
+        let vault = self.args.vault()?;
+        let namespace = self.args.namespace.as_str();
         let session = Session::open(global, &self.member)?;
         let erased = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
             warn_if_new(&vault, output, "no file is deleted").await;

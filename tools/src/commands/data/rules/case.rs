@@ -50,7 +50,8 @@ struct Scenario {
 impl TestCase {
     pub(super) fn read(node: &Node<'_>, namespace: &Namespace, rules: &RuleList) -> Result<Self, Problem> {
         let known = [&["name"], WRITE_FIELDS, &["writes", "sender", "time", "memo", "state", "expect"]];
-        let (fields, mut scenario) = (Fields::of(node, &known.concat())?, Scenario::default());
+        let fields = Fields::of(node, &known.concat())?;
+        let mut scenario = Scenario::default();
         let expect = fields.required("expect")?;
         let expected = Some(string(expect)?).filter(|name| name != PASS);
         if expected.as_ref().is_some_and(|name| rules.find(name).is_none()) {

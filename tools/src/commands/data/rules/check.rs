@@ -72,7 +72,8 @@ struct KeyView {
 
 impl Check {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (namespace, timeout) = (&self.namespace, global.read_timeout());
+        let namespace = &self.namespace;
+        let timeout = global.read_timeout();
         let file = self.file.as_ref().map(|path| RuleFile::read(path, namespace)).transpose()?;
         let session = Session::open(global, &self.identity)?;
         let (view, remark) = run_with_ledgers(&session, global, timeout, async |ledgers| {
@@ -107,8 +108,8 @@ impl Check {
             }
             Ok((view, remark))
         })?;
-        let (lines, ReportView { checked, failed, .. }) =
-            (String::from_iter(view.keys.iter().map(|key| key.line.as_str())), &view);
+        let lines = String::from_iter(view.keys.iter().map(|key| key.line.as_str()));
+        let ReportView { checked, failed, .. } = &view;
         output.data(&to_json(&view), format!("{lines}{checked} checked, {failed} failed{remark}"))?;
         output.warn_all(&view.warnings);
         if view.keys.is_empty() {
@@ -141,7 +142,9 @@ struct Scan<'a> {
 
 impl Scan<'_> {
     async fn run(&self) -> Result<ReportView, CliError> {
-        let (mut checked, mut failed, mut keys) = (0_usize, 0_usize, Vec::new());
+        let mut checked = 0_usize;
+        let mut failed = 0_usize;
+        let mut keys = Vec::new();
         let mut options = ReadOptions::default();
         options.limit = PAGE_KEYS;
         loop {
@@ -173,11 +176,13 @@ impl Scan<'_> {
 
     /// `Some` if the rules refuse both an unchanged put and a delete, at least one of them with an error.
     async fn check(&self, network: NetworkId, entry: Entry) -> Result<Option<KeyView>, CliError> {
-        let (ledger, namespace) = (self.ledgers.get(network).await?, self.namespace.clone());
+        let ledger = self.ledgers.get(network).await?;
+        let namespace = self.namespace.clone();
         let key = if self.shards.is_some() { stored_key(&entry.key) } else { entry.key.clone() };
         let stored = BTreeMap::from([(StateKey::new(&namespace, &key), Some(entry.value.clone()))]);
         let put = Operation::Put { namespace: namespace.clone(), key: key.clone(), value: entry.value };
-        let (sender, replaced) = (ledger.signer().public(), self.replaced.map(|list| (self.namespace, list)));
+        let sender = ledger.signer().public();
+        let replaced = self.replaced.map(|list| (self.namespace, list));
         let mut first_error = None;
         for write in [put, Operation::Delete { namespace, key }] {
             let tried = ledger.client.try_rules(sender, &[write], replaced, &stored, ledger.timeout).await;

@@ -42,10 +42,12 @@ impl Position {
         let shown = |text: &str, skipped| {
             printable(&String::from_iter(text.chars().skip(skipped).take(EXCERPT_CHARS)).replace('\t', " "))
         };
-        let (line, column) = (at.line, at.column);
+        let line = at.line;
+        let column = at.column;
         let skipped = at.before.chars().count().saturating_sub(EXCERPT_CHARS);
         let left = format!("{line:>4} | {}", shown(at.before, skipped));
-        let (right, indent) = (shown(at.after, 0), Span::raw(&left).width());
+        let right = shown(at.after, 0);
+        let indent = Span::raw(&left).width();
         let excerpt = format!("\n{left}{right}\n{:indent$}^", "");
         Self { line, column, excerpt }
     }

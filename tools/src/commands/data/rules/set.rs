@@ -53,14 +53,16 @@ impl Set {
                 return Err(missing_error(name));
             }
             let chain = context.governance().await?;
-            let (policy, level) = (chain.policy(name), chain.level.max(file.rules.level()));
+            let policy = chain.policy(name);
+            let level = chain.level.max(file.rules.level());
             require_passing(&file, level).map_err(|error| match at_highest {
                 Ok(()) => {
                     error.hint(format!("they ran at protocol level {level}, and pass after `quipu network upgrade`"))
                 }
                 Err(_) => error,
             })?;
-            let (rules, mut lines) = (&file.rules.list().0, file.warnings(policy, level));
+            let rules = &file.rules.list().0;
+            let mut lines = file.warnings(policy, level);
             lines.extend(rules.iter().flat_map(|rule| warnings(rule, membership, policy)));
             if !rules.is_empty()
                 && values_can_change(policy)

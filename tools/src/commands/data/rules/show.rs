@@ -37,8 +37,10 @@ struct RulesView<'r> {
 
 impl Show {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (session, timeout) = (Session::open(global, &self.identity)?, global.read_timeout());
-        let (client, name) = (&session.client, &self.namespace);
+        let session = Session::open(global, &self.identity)?;
+        let timeout = global.read_timeout();
+        let client = &session.client;
+        let name = &self.namespace;
         let (list, shards) = session.run(async {
             let list = client.rules(name, self.at, timeout).await?;
             if self.at.is_some() {

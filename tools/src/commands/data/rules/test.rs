@@ -54,9 +54,13 @@ pub(super) struct TestView {
 pub(super) fn run_tests(file: &RuleFile, level: Level) -> Vec<TestView> {
     let run = |(line, case): &(usize, TestCase)| {
         let report = case.run(&file.rules, level);
-        let (refusal, steps, budget) = (report.refusal.as_ref(), report.steps, report.budget);
-        let (result, error) = (refusal.map(|it| it.rule.name.as_str()), refusal.and_then(|it| it.error.clone()));
-        let (ok, name) = (result == case.expected.as_deref(), escape_inline(case.name.as_bytes()));
+        let refusal = report.refusal.as_ref();
+        let steps = report.steps;
+        let budget = report.budget;
+        let result = refusal.map(|it| it.rule.name.as_str());
+        let error = refusal.and_then(|it| it.error.clone());
+        let ok = result == case.expected.as_deref();
+        let name = escape_inline(case.name.as_bytes());
         let expect = case.expected.as_deref().unwrap_or(PASS).to_owned();
         let failed = format!("FAILED  {name} (line {line}): expected {expect}, but");
         let unmatched = unmatched(steps == 0);
@@ -104,7 +108,8 @@ fn run_at_best_level(file: &RuleFile) -> (Vec<TestView>, Option<String>) {
 impl Test {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let file = RuleFile::read(&self.file, &self.namespace)?;
-        let ((tests, level_warning), list) = (run_at_best_level(&file), file.rules.list());
+        let (tests, level_warning) = run_at_best_level(&file);
+        let list = file.rules.list();
         let [passed, failed] = [true, false].map(|ok| tests.iter().filter(|test| test.ok == ok).count());
         let lines = String::from_iter(tests.iter().map(|test| format!("{}\n", test.text)));
         let text =

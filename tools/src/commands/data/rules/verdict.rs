@@ -89,16 +89,19 @@ struct ReadView<'r> {
 
 impl Try {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (namespace, timeout) = (&self.namespace, global.read_timeout());
+        let namespace = &self.namespace;
+        let timeout = global.read_timeout();
         if self.memo.len() > MAX_MEMO_BYTES {
             return Err(CliError::usage(format!("--memo has more than {MAX_MEMO_BYTES} bytes")));
         }
         let file = self.rules.as_ref().map(|path| RuleFile::read(path, namespace)).transpose()?;
         let replaced = file.as_ref().map(|file| (namespace, file.rules.list()));
-        let (steps, session) = (read_steps(&self.file, namespace)?, Session::open(global, &self.identity)?);
+        let steps = read_steps(&self.file, namespace)?;
+        let session = Session::open(global, &self.identity)?;
         let runs = run_with_ledgers(&session, global, timeout, async |ledgers| {
             let context = online_context(&session).await?;
-            let (membership, mut planned) = (context.membership.clone(), UserPlan::new(context));
+            let membership = context.membership.clone();
+            let mut planned = UserPlan::new(context);
             for (line, step) in &steps {
                 planned.add(step, Some(*line)).await?;
             }
@@ -124,7 +127,8 @@ impl Try {
                     "the keys are on several shards, so they need an intent, which has no --memo",
                 ));
             }
-            let (mut runs, earlier) = (Vec::new(), BTreeMap::new());
+            let mut runs = Vec::new();
+            let earlier = BTreeMap::new();
             for (network, stored) in groups {
                 let ledger = ledgers.get(network).await?;
                 let report = ledger
@@ -151,14 +155,17 @@ impl Try {
 
 impl Explain {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (session, timeout) = (Session::open(global, &self.identity)?, global.read_timeout());
+        let session = Session::open(global, &self.identity)?;
+        let timeout = global.read_timeout();
         run_with_ledgers(&session, global, timeout, async |ledgers| {
             let id = id_prefix::complete(ledgers, &self.transaction, output).await?;
             let (ledger, explained) = ledgers.explain_rules(id).await?;
-            let (status, runs) = (explained.status, [(explained.operations, explained.report)]);
+            let status = explained.status;
+            let runs = [(explained.operations, explained.report)];
             let (detail, rings) =
                 tokio::join!(read_detail(&ledger.client, &status, timeout), Rings::read(&ledger, timeout));
-            let (shard, (view, text)) = (rings?.shard_name(&ledger), describe_runs(&runs));
+            let shard = rings?.shard_name(&ledger);
+            let (view, text) = describe_runs(&runs);
             let json = with_fields(to_json(view), [("transaction", status_json(&status))]);
             let place = String::from_iter(shard.iter().map(|name| format!("  on {name}")));
             let text = format!("{}{place}\n{text}", outcome_text(&status, detail, None, &[]));
@@ -170,10 +177,12 @@ impl Explain {
 /// Describes the evaluation of some operations on each of their ledgers. Steps and budgets are added up.
 fn describe_runs(runs: &[(Vec<Operation>, DryRun)]) -> (VerdictView<'_>, String) {
     let reports = || runs.iter().map(|(_, report)| report);
-    let (mut reads, mut listed) = (Vec::new(), Vec::new());
+    let mut reads = Vec::new();
+    let mut listed = Vec::new();
     for read in reports().flat_map(|report| &report.reads) {
         let key = if read.is_sharded { plain_key(&read.key) } else { &read.key };
-        let (namespace, present) = (read.namespace.as_str(), read.is_present);
+        let namespace = read.namespace.as_str();
+        let present = read.is_present;
         let state = if present { "present" } else { "absent" };
         listed.push(format!("{namespace} {} {state}", describe::quoted(key)));
         reads.push(ReadView { namespace, key: key.into(), present });
@@ -199,7 +208,9 @@ fn describe_runs(runs: &[(Vec<Operation>, DryRun)]) -> (VerdictView<'_>, String)
         },
     );
     let reads = if listed.is_empty() { "none".to_owned() } else { listed.join("\n         ") };
-    let (steps, budget, parts) = (&view.steps, &view.budget, refusal.map(part_lines).unwrap_or_default());
+    let steps = &view.steps;
+    let budget = &view.budget;
+    let parts = refusal.map(part_lines).unwrap_or_default();
     let text = format!("verdict  {verdict}\nreads    {reads}\nsteps    {steps} of {budget}{parts}");
     (view, text)
 }

@@ -20,12 +20,14 @@ impl Scan {
         range: &KeyRange,
         after: Option<Vec<u8>>,
     ) -> Result<ScanPage, CliError> {
-        let (bucket, consistency) = (Bucket::of_prefix(&range.prefix), self.reading.consistency.into());
+        let bucket = Bucket::of_prefix(&range.prefix);
+        let consistency = self.reading.consistency.into();
         if self.proving.proof {
             if bucket.is_some() && self.at.is_some() {
                 read_on_shard(shards, &range.prefix, self.at, consistency).await?;
             }
-            let (context, query) = ((shards, global, consistency), self.query(range, after));
+            let context = (shards, global, consistency);
+            let query = self.query(range, after);
             let proven = self.proving.fetch_shard_proof(context, &query, self.at, self.limit);
             return Ok(ScanPage::proven(range, proven.await?));
         }
@@ -67,7 +69,8 @@ impl Scan {
         let in_bucket = |key: &[u8]| [&bucket.prefix(), key].concat();
         let mut stored = range.clone();
         (stored.prefix, stored.end) = (in_bucket(&range.prefix), range.end.as_deref().map(in_bucket));
-        let (session, after) = (Session::of_ledger(&ledger, global), after.as_deref().map(in_bucket));
+        let session = Session::of_ledger(&ledger, global);
+        let after = after.as_deref().map(in_bucket);
         let page = self.read(&session, &stored, after, Some(height)).await?;
         let plain = |entry: Entry| Entry { key: plain_key(&entry.key).to_vec(), ..entry };
         Ok(ScanPage {

@@ -69,7 +69,8 @@ impl Apply {
         if let Some(operations) = operations.collect::<Option<Vec<_>>>() {
             return (self.sending).run_with_claims(global, output, &operations, &self.claims, &self.namespace);
         }
-        let (session, sending) = (self.sending.open(global)?, &self.sending);
+        let session = self.sending.open(global)?;
+        let sending = &self.sending;
         session.run(async {
             let mut planned = UserPlan::new(context_for(&session, sending).await?);
             for (line, step) in &steps {

@@ -135,7 +135,8 @@ impl ShardRouter {
 
     /// The shards to which anything was sent, each with the highest transaction that it executed.
     pub(super) async fn used(&self) -> Vec<(Ledger, Option<TransactionStatus>)> {
-        let (targets, highest) = (self.targets.lock().await, self.highest.lock().await);
+        let targets = self.targets.lock().await;
+        let highest = self.highest.lock().await;
         let mut used = Vec::from_iter(targets.iter().filter_map(|(network, target)| {
             Some((target.get()?.as_ref().ok()?.ledger.clone(), highest.get(network).copied().flatten()))
         }));
@@ -170,11 +171,13 @@ impl ShardRouter {
             Some(Saved::Attempted(attempt)) => Some(&**attempt),
             _ => None,
         };
-        let (is_resumed, (operations, reads)) = (saved.is_some(), split_record(operations));
+        let is_resumed = saved.is_some();
+        let (operations, reads) = split_record(operations);
         let send = |network, stored| self.send(record, saved.take(), network, stored, reads);
         let delivery = self.shards.deliver(operations, send).await?;
         let delivery = delivery.ok_or_else(|| CliError::general("internal", "the keys of a record span shards"))?;
-        let (network, status) = (delivery.transaction.body().network, delivery.status);
+        let network = delivery.transaction.body().network;
+        let status = delivery.status;
         let Target { ledger, start_height, .. } = &*self.target(network).await?;
         if (&delivery.ending, delivery.detail) == (&Ending::Unproven, Some(Detail::WrongShard))
             && self.journal.is_some()
@@ -201,7 +204,8 @@ impl ShardRouter {
         stored: Vec<Operation>,
         reads: &[Operation],
     ) -> Result<Delivery, Undelivered> {
-        let (network, given) = (saved.map_or(routed, |attempt| attempt.network), stored.len());
+        let network = saved.map_or(routed, |attempt| attempt.network);
+        let given = stored.len();
         if let Some(failure) = self.down.lock().await.get(&network) {
             return Err(failure.clone().into());
         }

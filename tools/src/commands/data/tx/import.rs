@@ -184,7 +184,8 @@ impl Import {
     ) -> Result<(), CliError> {
         for entry in self.entries(input)? {
             let entry = entry?;
-            let (line, operations) = (entry.line, entry.into_operations(&self.namespace));
+            let line = entry.line;
+            let operations = entry.into_operations(&self.namespace);
             let checked = session.client.refuse_plain_values(&operations, timeout).await;
             checked.map_err(|error| CliError::from(error).context(format_args!("line {line}")))?;
         }
@@ -194,7 +195,8 @@ impl Import {
     /// Adds claims for `owner` to the records, if the namespace has owners.
     fn with_claims(&self, source: Source, session: &Session, owner: Option<Owner>, timeout: Duration) -> Source {
         let Some(owner) = owner else { return source };
-        let (client, namespace) = (session.client.clone(), self.namespace.clone());
+        let client = session.client.clone();
+        let namespace = self.namespace.clone();
         Box::new(Claiming::new(source, client, timeout, namespace, owner))
     }
 
@@ -288,7 +290,8 @@ impl Import {
     /// The transactions to send: the first `saved_count` come from the `--save` file and are checked against the input,
     /// and the rest are the remaining records.
     fn source(&self, input: &RecordInput, session: &Session, saved_count: u64) -> Result<Source, CliError> {
-        let (file, namespace) = (input.name().to_owned(), self.namespace.clone());
+        let file = input.name().to_owned();
+        let namespace = self.namespace.clone();
         let mut saved = match &self.save {
             Some(path) if saved_count > 0 => Some(SignedFileReader::open(path, session.genesis.network_id())?),
             _ => None,

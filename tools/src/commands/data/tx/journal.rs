@@ -122,7 +122,8 @@ impl Journal {
     /// Creates the journal or, with `resume`, continues it if it exists. With `resends_all`, applied records count only
     /// as attempted.
     pub(super) fn open(path: &Path, subject: &Subject, resume: bool, resends_all: bool) -> Result<Self, CliError> {
-        let (name, write_error) = (path.display(), |error| CliError::file(path, "write", &error));
+        let name = path.display();
+        let write_error = |error| CliError::file(path, "write", &error);
         let opened = OpenOptions::new().read(true).append(true).create(true).create_new(!resume).open(path);
         let file = opened.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
@@ -165,8 +166,10 @@ impl Journal {
 
     /// Records that `transaction` is about to be sent. That is durable when this returns.
     async fn add_attempt(&self, record: u64, transaction: &SignedTransaction) -> Result<(), CliError> {
-        let (body, id) = (transaction.body(), transaction.id().0);
-        let (nonce, expires_at) = (hex::encode(body.nonce), body.expires_at.get());
+        let body = transaction.body();
+        let id = transaction.id().0;
+        let nonce = hex::encode(body.nonce);
+        let expires_at = body.expires_at.get();
         let reads = match split_record(&body.operations).1 {
             [] => String::new(),
             reads => format!(" {}", hex::encode(codec::encode(&reads))),
@@ -214,9 +217,11 @@ fn read(
         CliError::general(code, format!("{}: {problem}", path.display()))
             .hint("nothing was sent; resume with the input, options, key and --save file of the interrupted import")
     };
-    let (mut saved, mut length) = (BTreeMap::new(), 0_u64);
+    let mut saved = BTreeMap::new();
+    let mut length = 0_u64;
     for number in 1_u64.. {
-        let (mut bytes, mut limited) = (Vec::new(), (&mut input).take(MAX_LINE));
+        let mut bytes = Vec::new();
+        let mut limited = (&mut input).take(MAX_LINE);
         let read_error = |error| CliError::file(path, "read", &error);
         limited.read_until(b'\n', &mut bytes).map_err(read_error)?;
         let size = MAX_LINE.saturating_sub(limited.limit());
@@ -284,10 +289,12 @@ mod tests {
     use super::*;
 
     fn journal() -> (Subject, Vec<u8>) {
-        let (digest, nonce) = (Hash::from_bytes([7; 32]), "ab".repeat(16));
+        let digest = Hash::from_bytes([7; 32]);
+        let nonce = "ab".repeat(16);
         let attempt = |record: u8| format!("{record} {digest} {nonce} {} {digest}\n", u64::MAX);
         let text = format!("{MAGIC} 1 {digest} {digest}\n{}{}0 applied\n", attempt(1), attempt(0));
-        let (shards, records) = (vec![NetworkId(digest)], 2);
+        let shards = vec![NetworkId(digest)];
+        let records = 2;
         (Subject { shards, digest, records }, text.into_bytes())
     }
 
@@ -306,7 +313,8 @@ mod tests {
     #[test]
     fn a_stored_line_gives_its_declared_reads() {
         let (subject, mut bytes) = journal();
-        let (hash, nonce) = (subject.digest, "ab".repeat(16));
+        let hash = subject.digest;
+        let nonce = "ab".repeat(16);
         bytes.extend(format!("0 {hash} {nonce} 9 {hash} 0202016e01610002016e016201\n").bytes());
         let (saved, _) = read(bytes.as_slice(), Path::new("j"), &subject, false).unwrap();
         let (Saved::Attempted(with), Saved::Attempted(without)) = (&saved[&0], &saved[&1]) else {
@@ -323,7 +331,8 @@ mod tests {
 
     #[test]
     fn a_write_among_the_declared_reads_is_refused() {
-        let (namespace, key) = (quipu_ledger::system::system_namespace(), vec![1]);
+        let namespace = quipu_ledger::system::system_namespace();
+        let key = vec![1];
         let digits = hex::encode(codec::encode(&vec![Operation::Delete { namespace, key }]));
         assert_eq!(parse_reads(&[&digits]), None);
     }

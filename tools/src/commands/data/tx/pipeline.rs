@@ -158,7 +158,8 @@ impl BulkSubmitter {
             shard_failure: None,
         };
         run.drive(&mut incoming).await;
-        let (mut summary, failure) = (run.summary, run.failure.or(run.shard_failure));
+        let mut summary = run.summary;
+        let failure = run.failure.or(run.shard_failure);
         drop(incoming);
         let _ended = reader.await;
         summary.seconds = started.elapsed().as_secs_f64();
@@ -223,7 +224,8 @@ impl BulkRun<'_> {
                 let stored = if needs_bucket { stored_key } else { <[u8]>::to_vec };
                 Vec::from_iter(operations.iter().map(|it| (it.namespace().clone(), stored(it.key()))))
             };
-            let (own, reads) = (keys(own, self.submitter.router.is_some()), keys(reads, false));
+            let own = keys(own, self.submitter.router.is_some());
+            let reads = keys(reads, false);
             self.order.push(own, reads, (item, is_new));
         }
         source_error.map_or(Ok(()), Err)
@@ -236,9 +238,12 @@ impl BulkRun<'_> {
                 return;
             };
             self.summary.submitted = self.summary.submitted.saturating_add(1);
-            let (client, timeout) = (self.submitter.client.clone(), self.submitter.timeout);
-            let (writer, is_import) = (Arc::clone(&self.submitter.writer), self.submitter.waits_for_locks);
-            let (router, is_resumable) = (self.submitter.router.clone(), self.submitter.save.is_some());
+            let client = self.submitter.client.clone();
+            let timeout = self.submitter.timeout;
+            let writer = Arc::clone(&self.submitter.writer);
+            let is_import = self.submitter.waits_for_locks;
+            let router = self.submitter.router.clone();
+            let is_resumable = self.submitter.save.is_some();
             // Tickets count the source's items from 0, so they number the records.
             if router.as_ref().is_some_and(|router| router.was_applied(ticket)) {
                 self.summary.already_executed = self.summary.already_executed.saturating_add(1);
@@ -318,7 +323,8 @@ impl BulkRun<'_> {
     }
 
     fn record_outcome(&mut self, label: &str, operations: &[Operation], finished: Finished) {
-        let (summary, Delivery { status, detail, rule, .. }) = (&mut self.summary, &finished.delivery);
+        let summary = &mut self.summary;
+        let Delivery { status, detail, rule, .. } = &finished.delivery;
         keep_highest(&mut summary.highest, *status);
         let stops_import = *detail == Some(Detail::Locked) && self.submitter.waits_for_locks;
         let is_old = (self.submitter.start_height).is_some_and(|before| status.version.height <= before);

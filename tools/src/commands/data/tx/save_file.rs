@@ -26,7 +26,8 @@ impl SaveFile {
     }
 
     pub(super) fn save(&self, transaction: &SignedTransaction) -> Result<(), CliError> {
-        let (path, mut saved) = (&self.path, self.saved.lock());
+        let path = &self.path;
+        let mut saved = self.saved.lock();
         let save = || {
             if *saved == Some(Ok(())) {
                 std::fs::remove_file(path).map_err(|error| CliError::file(path, "replace", &error))?;

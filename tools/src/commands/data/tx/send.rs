@@ -149,7 +149,9 @@ impl SendArgs {
         let writer = session.writer(self.expires_in.or(Some(default)), SUBMIT_TIMEOUT, output);
         let transaction = writer.with_memo(self.memo.as_str()).sign(operations.to_vec())?;
         SaveFile::new(path.to_owned()).save(&transaction)?;
-        let (id, expires_at, file) = (transaction.id(), transaction.body().expires_at, path.display());
+        let id = transaction.id();
+        let expires_at = transaction.body().expires_at;
+        let file = path.display();
         let valid_from = TimeMs(expires_at.get().saturating_sub(max_lifetime_ms));
         let json = json!({
             "id": id.to_string(),
@@ -174,7 +176,8 @@ impl SendArgs {
 impl Sender<'_> {
     /// A writer with the command's options. With `claims`, it claims the new keys of owned namespaces.
     pub(crate) fn writer(&self, session: &Session, claims: Option<&ClaimArgs>) -> Writer {
-        let (timeout, output) = (self.global.timeout.unwrap_or(SUBMIT_TIMEOUT), self.output);
+        let timeout = self.global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let output = self.output;
         let writer = session.writer(self.args.expires_in, timeout, output);
         let mut writer = writer.with_memo(self.args.memo.as_str()).with_notes(move |note| match note {
             Note::WaitingForLock => output.note("waiting for an intent that has locked a key"),
@@ -207,9 +210,11 @@ impl Sender<'_> {
         session: &Session,
         sent: Result<Delivery, CliError>,
     ) -> Result<Executed, CliError> {
-        let (delivery, timeout) = (self.explain(sent)?, self.global.timeout.unwrap_or(READ_TIMEOUT));
+        let delivery = self.explain(sent)?;
+        let timeout = self.global.timeout.unwrap_or(READ_TIMEOUT);
         let holder = LockHolder::of_failure(&session.client, &delivery, timeout).await;
-        let (claimed, mut status) = (delivery.claimed(), delivery.status);
+        let claimed = delivery.claimed();
+        let mut status = delivery.status;
         let certification = (self.args.wait).wait_for_transaction(session, self.global, &mut status).await;
         let is_confirmed = status == delivery.status;
         if !is_confirmed {
@@ -235,7 +240,8 @@ impl Sender<'_> {
 impl Executed {
     /// Prints the outcome. Fails like [`CertificationStatus::check`], or with exit code 6 if the transaction failed.
     pub(crate) fn report(&self, output: Output) -> Result<(), CliError> {
-        let (status, Claimed { operations, added, .. }) = (&self.status, &self.claimed);
+        let status = &self.status;
+        let Claimed { operations, added, .. } = &self.claimed;
         let rule = self.rule.as_ref();
         let mut json = with_shard(with_detail(status_json(status), self.detail, rule), self.shard.as_deref());
         if *added > 0 {

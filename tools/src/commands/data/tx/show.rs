@@ -51,7 +51,8 @@ impl Show {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if self.offline {
             let signed = self.read_file(genesis_of(global)?.network_id())?;
-            let (id, expires_at) = (signed.id(), signed.body().expires_at);
+            let id = signed.id();
+            let expires_at = signed.body().expires_at;
             let json = json!({"id": id.to_string(), "status": "signed", "expires_at": expires_at.to_string()});
             return show_unexecuted(json, &signed, output);
         }
@@ -79,7 +80,8 @@ impl Show {
                 (signed.id(), Some(signed.body().expires_at), Some(signed))
             }
         };
-        let (reader, timeout) = (ledger.reader(), ledger.timeout);
+        let reader = ledger.reader();
+        let timeout = ledger.timeout;
         let rings = async { Ok(Rings::read(&ledger, timeout).await) };
         let (mut lookup, rings) = tokio::try_join!(reader.lookup(id, expires_at), rings)?;
         let is_executed = lookup.executed().is_some();
@@ -90,7 +92,8 @@ impl Show {
         {
             (ledger, lookup) = found;
         }
-        let (session, shard) = (Session::of_ledger(&ledger, global), rings.shard_name(&ledger));
+        let session = Session::of_ledger(&ledger, global);
+        let shard = rings.shard_name(&ledger);
         let (code, text) = match lookup {
             Lookup::Executed(status) => {
                 let mut origins = OriginFetcher::new(&session, timeout).sharded(rings.namespaces());
@@ -156,7 +159,9 @@ fn show_unexecuted(json: serde_json::Value, signed: &SignedTransaction, output: 
     let fields = [("sender", json!(body.sender.to_string())), ("operations", operations_json(&body.operations))];
     let json = instructions::add_to(with_fields(json, fields), &body.operations, None, None);
     let json = intents::add_step(json, &body.operations, None);
-    let (id, expires_at, lines) = (signed.id(), time_text(body.expires_at), operation_lines(&body.operations, None));
+    let id = signed.id();
+    let expires_at = time_text(body.expires_at);
+    let lines = operation_lines(&body.operations, None);
     output.data(&json, format!("{id}  signed  expires {expires_at}\nsender        {}{lines}", body.sender))
 }
 

@@ -63,7 +63,8 @@ impl Submit {
     ) -> Result<(), CliError> {
         let network = session.genesis.network_id();
         // Read the whole file first, so that a corrupt file is reported before anything is sent.
-        let (mut count, mut last) = (0_u64, None);
+        let mut count = 0_u64;
+        let mut last = None;
         let mut reader = SignedFileReader::open(&self.file, network)?;
         for transaction in &mut reader {
             last = Some(transaction?);
@@ -108,7 +109,9 @@ impl Submit {
             return certification.check();
         }
         if let (1, Some(last), Ok(())) = (count, &summary.last, &result) {
-            let (status, detail, rule) = (last.status, last.detail, last.rule.as_ref());
+            let status = last.status;
+            let detail = last.detail;
+            let rule = last.rule.as_ref();
             let json = with_fields(
                 with_shard(with_detail(status_json(&status), detail, rule), shard),
                 [("already", (summary.already_executed == 1).into())],

@@ -202,7 +202,8 @@ impl CertificationStatus {
 
     /// A node could invent a shard, and sign its receipts. So the ledger of the user's genesis must prove its link.
     pub(super) async fn require_link(&mut self, shards: &Shards, shard: &Ledger) {
-        let (first, key) = (shards.ledgers().first(), system_key(&Link::key(shard.network())));
+        let first = shards.ledgers().first();
+        let key = system_key(&Link::key(shard.network()));
         if first.network() != shard.network() {
             self.require(first.client.proven_record(key, None, first.timeout), |_| true).await;
         }

@@ -81,7 +81,8 @@ fn tables(membership: &Membership) -> [Table; 4] {
     let mut nodes = table(&["slot", "node", "organisation", "address", "role", "key"]);
     for entry in &membership.nodes {
         let role = text::write_node_role(entry.role).to_owned();
-        let (slot, key) = (entry.slot.to_string(), entry.key.to_string());
+        let slot = entry.slot.to_string();
+        let key = entry.key.to_string();
         nodes.add_row([&slot, &entry.name, &entry.organisation, &entry.address, &role, &key]);
     }
     [organisations, members_table(membership), namespaces, nodes]

@@ -90,7 +90,8 @@ impl MembersFile {
 fn conflict(membership: &Membership, lines: &BTreeMap<PublicKey, u64>, member: &Member) -> Option<String> {
     let location = |key| lines.get(key).map_or("the network".to_owned(), |line| format!("line {line}"));
     if let Some(other) = membership.members.iter().find(|other| other.name == member.name) {
-        let (name, location) = (&member.name, location(&other.key));
+        let name = &member.name;
+        let location = location(&other.key);
         return Some(format!("names '{name}', who is in {location} with another key, organisation or roles"));
     }
     if let Some(holder) = key_holder(membership, &member.key) {
@@ -203,7 +204,8 @@ mod tests {
         let text =
             (1..=9).fold(text.to_owned(), |text, number| text.replace(&format!("K{number}"), &key(number).to_string()));
         let dir = tempfile::tempdir().unwrap();
-        let (path, mut membership) = (dir.path().join("members"), membership());
+        let path = dir.path().join("members");
+        let mut membership = membership();
         std::fs::write(&path, text).unwrap();
         let warnings = MembersFile::read(&path, &RecordFileArgs::default())
             .and_then(|file| file.add_to(&mut membership, "development", &[]))

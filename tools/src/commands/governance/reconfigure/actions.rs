@@ -107,7 +107,8 @@ impl ActionArgs {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<Requested, CliError> {
-        let (keys, mut prepared) = (administrator_keys(&self.administrators, dirs, global)?, Vec::new());
+        let keys = administrator_keys(&self.administrators, dirs, global)?;
+        let mut prepared = Vec::new();
         // A new shard has the others' members before their rings let buckets move to it.
         plan.sort_by_key(|(ledger, _)| self.inheritance_of(ledger).is_none());
         plan.retain(|(ledger, actions)| !actions.is_empty() || self.inheritance_of(ledger).is_some());
@@ -123,11 +124,17 @@ impl ActionArgs {
                 bundle.approve_with(organisation, key)?;
             }
         }
-        let (mut requested, is_single) = (Requested::default(), prepared.len() == 1);
+        let mut requested = Requested::default();
+        let is_single = prepared.len() == 1;
         for (request, number) in prepared.into_iter().zip(1_u32..) {
-            let (ledger, before, bundle, private) = (request.ledger, request.before, request.bundle, request.private);
-            let (name, summary) = (&ledger.name, request.summary);
-            let (mut file, mut height) = (None, None);
+            let ledger = request.ledger;
+            let before = request.before;
+            let bundle = request.bundle;
+            let private = request.private;
+            let name = &ledger.name;
+            let summary = request.summary;
+            let mut file = None;
+            let mut height = None;
             if let Some(path) = &self.sign {
                 let path = if is_single { path.clone() } else { numbered_file(path, number, name)? };
                 write_request(&path, before, bundle, &private, false)?;
@@ -170,7 +177,8 @@ impl ActionArgs {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<Vec<Prepared>, CliError> {
-        let (session, network) = (Session::of_ledger(&ledger, global), ledger.network());
+        let session = Session::of_ledger(&ledger, global);
+        let network = ledger.network();
         let before = await_stable_membership(&ledger.client, ledger.timeout).await?;
         let governance = read_governance(&ledger.client, &before, ledger.timeout).await?;
         let expires_at = chain_time::expiry(chain_time::if_ahead(&session, output).await, self.expires_in);
@@ -203,7 +211,8 @@ impl ActionArgs {
             let private = PrivateImpact::read(&ledger.client, &bundle, &before.membership, ledger.timeout).await?;
             let mut summary = RequestSummary::read(&session, &bundle, &before, ledger.timeout).await?;
             summary.add_warnings(private.warnings(&bundle, &before.membership));
-            let (ledger, before) = (ledger.clone(), before.clone());
+            let ledger = ledger.clone();
+            let before = before.clone();
             prepared.push(Prepared { ledger, before, bundle, private, summary });
         }
         Ok(prepared)

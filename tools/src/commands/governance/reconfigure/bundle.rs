@@ -76,7 +76,8 @@ pub(super) async fn submit_bundle(
         }
     }
     if let Some(upgrade) = &pending.upgrade {
-        let (client, level) = (session.client_for(&current.membership)?, upgrade.request.level);
+        let client = session.client_for(&current.membership)?;
+        let level = upgrade.request.level;
         let checked = node_levels::require_level(&client, &current.membership, level, timeout).await;
         client.close().await;
         checked?;

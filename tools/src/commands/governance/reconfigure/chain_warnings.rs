@@ -29,11 +29,14 @@ impl RequestSummary {
         before: &FetchedMembership,
         timeout: Duration,
     ) -> Result<Self, CliError> {
-        let (client, old) = (&session.client, &before.membership);
-        let (mut summary, mut ruled_out) = (Self::of(bundle, old, before.rule()), Vec::new());
+        let client = &session.client;
+        let old = &before.membership;
+        let mut summary = Self::of(bundle, old, before.rule());
+        let mut ruled_out = Vec::new();
         if let Some(upgrade) = &bundle.upgrade {
             let governance = read_governance(client, before, timeout).await?;
-            let (from, to) = (governance.level, upgrade.request.level);
+            let from = governance.level;
+            let to = upgrade.request.level;
             if from < to && clock::wall().since(session.genesis.time()) >= NEW_NETWORK_MS {
                 summary.warnings.extend(old_programs(session, from, to, timeout).await?);
             } else {

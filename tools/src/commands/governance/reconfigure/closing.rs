@@ -62,7 +62,8 @@ pub(super) fn check(bundle: &RequestBundle, before: &Membership) -> Result<(), C
 /// The warning for a request file that closes a namespace.
 pub(crate) fn closing_warning(bundle: &RequestBundle, before: &Membership) -> Option<String> {
     let rights = before.rights(to_close(bundle, before)?)?;
-    let (name, command) = (&rights.name, reopen_command(&rights.name, &rights.writers));
+    let name = &rights.name;
+    let command = reopen_command(&rights.name, &rights.writers);
     Some(format!("this closes '{name}' until a second request gives it writers, such as `{command}`"))
 }
 

@@ -58,7 +58,8 @@ impl Draft {
             return Err(CliError::usage(text).hint("write the first change without --append"));
         }
         let file = RequestFile::read_bundle(path)?;
-        let (change, active) = (file.signed.change.as_ref(), &draft.before);
+        let change = file.signed.change.as_ref();
+        let active = &draft.before;
         let is_unsent = change.is_none_or(|change| change.expected() == (active.height(), active.block.hash()));
         let status = RequestStatus::read(session, &file, timeout).await;
         match status.map_err(|error| error.context(path.display()))? {
@@ -113,7 +114,8 @@ impl EarlierRequest {
         let only_in = |names: &[&str], others: &[&str]| {
             printable(&Vec::from_iter(names.iter().copied().filter(|name| !others.contains(name))).join(", "))
         };
-        let (lost, new) = (only_in(&signed, &signing), only_in(&signing, &signed));
+        let lost = only_in(&signed, &signing);
+        let new = only_in(&signing, &signed);
         if !new.is_empty() {
             let cause = format!("its changes lack the approval of {new}, which this command would give unseen");
             return Err(append_error(&self.path, cause)

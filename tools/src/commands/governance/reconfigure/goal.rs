@@ -208,7 +208,8 @@ pub(super) async fn check(
         return Err(stale_error());
     }
     for name in [namespace.clone()].into_iter().chain(policy.companion(namespace)) {
-        let (is_listed, system) = (membership.rights(&name).is_some(), system_namespace());
+        let is_listed = membership.rights(&name).is_some();
+        let system = system_namespace();
         let problem = if is_listed && name != *namespace {
             "is in the membership"
         } else if is_listed && client.reader(timeout).get(&system, &ShardRecord::key(&name)).await?.is_some() {

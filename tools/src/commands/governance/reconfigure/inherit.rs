@@ -30,14 +30,16 @@ pub(crate) struct Inheritance {
 impl Inheritance {
     /// What `ledger` needs to become a shard of `namespace`. It follows the first current shard of `shards`.
     pub(crate) async fn plan(shards: &ShardSet, ledger: &Ledger, namespace: &Namespace) -> Result<Self, CliError> {
-        let (network, ring) = (ledger.network(), shards.rings.get(namespace));
+        let network = ledger.network();
+        let ring = shards.rings.get(namespace);
         let is_current = |shard: &&Shard| {
             shard.network() != network && ring.is_some_and(|ring| ring.ledgers.contains(&shard.network()))
         };
         let current = shards.responding().filter(is_current);
         let model = current.clone().next().unwrap_or(&shards.given);
         refuse_revoked(shards, model, ledger.timeout).await?;
-        let (mut history, mut next) = (Vec::new(), Some(model.current.clone()));
+        let mut history = Vec::new();
+        let mut next = Some(model.current.clone());
         while let Some(fetched) = next {
             next = fetched.previous(&model.session.client, ledger.timeout).await?;
             history.push(fetched.membership);

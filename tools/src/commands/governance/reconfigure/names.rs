@@ -60,7 +60,8 @@ pub(crate) async fn check_names(
     after: &Membership,
     timeout: Duration,
 ) -> Result<Vec<Owner>, CliError> {
-    let (mut added, current) = (owners(after), owners(&before.membership));
+    let mut added = owners(after);
+    let current = owners(&before.membership);
     added.retain(|owner| !current.contains(owner));
     let mut reused = reassigned_members(&before.membership, after);
     let is_like_companion = |namespace| Policy::base_of(namespace).is_some();

@@ -67,7 +67,8 @@ pub(super) async fn submit_change(
         let current = FetchedMembership::read(&client, timeout).await?;
         Ok((current.height(), current.request()))
     };
-    let (accepted, mut sender) = (Cell::new(false), ChangeSender::new(&client, before, signed));
+    let accepted = Cell::new(false);
+    let mut sender = ChangeSender::new(&client, before, signed);
     let send = async |timeout| {
         let rejection = sender.send(timeout).await?;
         accepted.set(accepted.get() || rejection.is_none());

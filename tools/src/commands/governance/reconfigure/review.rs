@@ -50,7 +50,8 @@ impl Review {
             private: PrivateImpact::default(),
         });
         review.private = review.private.with_file(file);
-        let (bundle, before) = (&request.signed, request.membership());
+        let bundle = &request.signed;
+        let before = request.membership();
         let warning = review.status.warning().map(str::to_owned);
         review.summary.add_warnings(warning.or_else(|| closing_warning(bundle, before)));
         output.warn_all(review.private.warnings(bundle, before));
@@ -62,7 +63,8 @@ impl Review {
         let before = FetchedMembership::from_block(request.before().clone())?;
         let session = session_for(session, before.block.header().network, timeout).await?;
         let status = RequestStatus::read(&session, request, timeout).await?;
-        let (bundle, mut names_warning) = (&mut request.signed, None);
+        let bundle = &mut request.signed;
+        let mut names_warning = None;
         if let Some(change) = &bundle.change {
             let reused = check_names(&session.client, &before, &change.request.membership, timeout).await;
             names_warning = reused.as_ref().err().map(incomplete_warning);

@@ -60,11 +60,15 @@ impl<'a> ChangeSender<'a> {
     async fn send_to_voters(&mut self, timeout: Duration) -> Result<Option<CliError>, CliError> {
         // These are tasks, so that a quick answer of a dishonest voter does not cancel the requests to the others.
         let mut calls = FuturesUnordered::from_iter(self.before.membership.voters().map(|voter| {
-            let (client, slot, request) = (self.client.clone(), voter.slot, self.request.clone());
+            let client = self.client.clone();
+            let slot = voter.slot;
+            let request = self.request.clone();
             tokio::spawn(async move { (slot, client.call_node(slot, request, timeout).await) })
         }));
-        let (rule, voters) = (self.before.rule(), calls.len());
-        let (mut rejection, mut missing) = (None, rule.size(voters));
+        let rule = self.before.rule();
+        let voters = calls.len();
+        let mut rejection = None;
+        let mut missing = rule.size(voters);
         while let Some(call) = calls.next().await {
             let Ok((slot, Ok(response))) = call else { continue };
             missing = missing.saturating_sub(1);

@@ -206,7 +206,8 @@ impl Change<'_> {
         approvers: &Approvers,
         shards: Option<&ShardSet>,
     ) -> Result<Report, CliError> {
-        let (client, timeout) = (&session.client, self.timeout);
+        let client = &session.client;
+        let timeout = self.timeout;
         let mut draft = Draft::start(args, session, approvers, self.output).await?;
         let before = draft.before.clone();
         let is_given = shards.is_none_or(|shards| shards.given.network() == session.genesis.network_id());
@@ -235,7 +236,8 @@ impl Change<'_> {
 
     /// The options with the request file of `shard`, and those of `approvers` that administer it.
     fn for_shard(&self, shards: &ShardSet, shard: &Shard, approvers: &Approvers) -> (ChangeArgs, Approvers) {
-        let (mut args, mut keys) = (self.args.change.clone(), approvers.0.clone());
+        let mut args = self.args.change.clone();
+        let mut keys = approvers.0.clone();
         keys.retain(|key| administered_by(&shard.current.membership, &key.public()).is_some());
         if let Some(file) = args.sign.as_mut().filter(|_| shard.network() != shards.given.network()) {
             let name = shard.name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
@@ -276,7 +278,8 @@ impl Change<'_> {
             }
         }
         // Members still read the history on a removed shard, and write to its other namespaces.
-        let (former, mut skipped) = (shards.read_former(&approvers.0).await, Vec::new());
+        let former = shards.read_former(&approvers.0).await;
+        let mut skipped = Vec::new();
         for read in &former {
             let (name, result) = match read {
                 Ok(shard) => (&shard.name, self.on_shard(shards, shard, approvers).await),
@@ -302,7 +305,9 @@ impl Change<'_> {
 
 /// One report with the JSON fields of the first shard, and those of every shard under `shards`.
 fn merge(reports: Vec<(&str, Report)>) -> Report {
-    let (mut merged, mut lines, mut objects) = (Report::already(String::new()), Vec::new(), Vec::new());
+    let mut merged = Report::already(String::new());
+    let mut lines = Vec::new();
+    let mut objects = Vec::new();
     let first = reports.first().map(|(_, report)| report.json.clone());
     for (name, Report { summary, json, text }) in reports {
         lines.push(format!("{name}: {text}"));

@@ -39,7 +39,9 @@ impl RequestStatus {
         file: &RequestFile<RequestBundle>,
         timeout: Duration,
     ) -> Result<Self, CliError> {
-        let (client, bundle, base) = (&session.client, &file.signed, file.before().header().height);
+        let client = &session.client;
+        let bundle = &file.signed;
+        let base = file.before().header().height;
         require_network(session, bundle)?;
         let current = FetchedMembership::read(client, timeout).await?;
         if current.height() < base {

@@ -70,7 +70,8 @@ pub(crate) struct RequestSummary {
 
 impl RequestSummary {
     pub(crate) fn of(request: &impl DescribeRequest, before: &Membership, rule: QuorumRule) -> Self {
-        let (changes, warnings) = (request.changes(before), request.warnings(before, rule));
+        let changes = request.changes(before);
+        let warnings = request.warnings(before, rule);
         let mut summary = Self { changes, warnings };
         for (hash, approvals) in request.signed_hashes() {
             let warning = |name| format!("the approval of '{name}' is not valid, so the request will be refused");

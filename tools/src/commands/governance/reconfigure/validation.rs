@@ -80,7 +80,8 @@ fn invalid(message: &str) -> CliError {
 fn explain(error: &MembershipError, after: &Membership) -> CliError {
     match error {
         MembershipError::Parameter("approvals") => {
-            let (approvals, organisations) = (after.parameters.approvals, after.organisations.len());
+            let approvals = after.parameters.approvals;
+            let organisations = after.organisations.len();
             let problem = if approvals == 0 { "would let any key change the network" } else { "could never be met" };
             invalid(&format!(
                 "approvals = {approvals} {problem}: it must be from 1 to the number of organisations, {organisations}"
@@ -169,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_membership_may_grow_only_while_the_next_change_fits_in_a_block() {
-        let (small, largest) = (fixture::membership(), sized(479));
+        let small = fixture::membership();
+        let largest = sized(479);
         assert_eq!(validate(&small, &largest), Ok(()));
         let two = codec::encode(&(largest.joined_with(&largest), &largest)).len();
         assert!(two + MAX_HEADER_BYTES + MAX_CERTIFICATE_BYTES < MAX_BLOCK_BYTES);

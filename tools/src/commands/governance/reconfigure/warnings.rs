@@ -25,7 +25,8 @@ pub(super) fn warnings(before: &Membership, after: &Membership) -> Vec<String> {
     lines.extend(unknown_roles(before, after).into_values());
     lines.extend(namespaces(before, after));
     lines.extend(administrators(before, after));
-    let (old, new) = (before.parameters.max_lifetime_ms, after.parameters.max_lifetime_ms);
+    let old = before.parameters.max_lifetime_ms;
+    let new = after.parameters.max_lifetime_ms;
     if new < old {
         lines.push(format!(
             "transactions that expire more than {} ahead will be refused; sign offline with a shorter --expires-in",
@@ -78,14 +79,16 @@ fn first_few(names: &BTreeSet<&str>) -> String {
 
 /// Removed namespaces, new grants that match nothing, and old grants that a new holder of their name inherits.
 fn namespaces(before: &Membership, after: &Membership) -> Vec<String> {
-    let (matched_before, matched) = (matching_grants(before), matching_grants(after));
+    let matched_before = matching_grants(before);
+    let matched = matching_grants(after);
     let mut old: BTreeMap<_, _> = before.namespaces.iter().map(|old| (&old.name, &old.writers)).collect();
     let mut lines = Vec::new();
     for namespace in &after.namespaces {
         let name = &namespace.name;
         let old_writers: BTreeSet<&Grant> = old.remove(name).into_iter().flatten().collect();
         for grant in &namespace.writers {
-            let (is_old, text) = (old_writers.contains(grant), write_grant(grant));
+            let is_old = old_writers.contains(grant);
+            let text = write_grant(grant);
             if !is_old && !matched.contains(grant) {
                 lines.push(format!("the grant {text} in namespace '{name}' matches no member yet"));
             }
@@ -116,7 +119,8 @@ fn matching_grants(membership: &Membership) -> BTreeSet<Grant> {
 /// keeps another use.
 fn administrators(before: &Membership, after: &Membership) -> Vec<String> {
     let mut lines = Vec::new();
-    let (approvals, count) = (after.parameters.approvals, after.organisations.len());
+    let approvals = after.parameters.approvals;
+    let count = after.organisations.len();
     let needed = usize::try_from(approvals).unwrap_or(usize::MAX);
     let threshold_changes = (before.parameters.approvals, before.organisations.len()) != (approvals, count);
     if needed == count && (threshold_changes || before.organisations != after.organisations) {
@@ -179,7 +183,8 @@ mod tests {
     fn risks_to_later_changes_are_reported() {
         let mut before = membership();
         let admit = |new: &mut Membership, name: &str, number| {
-            let (name, key) = (name.to_owned(), key(number));
+            let name = name.to_owned();
+            let key = key(number);
             new.organisations.push(Organisation { name, key });
         };
         assert!(after(&before, |new| new.organisations[0].key = key(9)).contains("every administrator (1 of 1)"));

@@ -41,7 +41,8 @@ pub(crate) struct End {
 
 impl End {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (id, decision) = (self.id, if self.abort { Decision::Abort } else { Decision::Commit });
+        let id = self.id;
+        let decision = if self.abort { Decision::Abort } else { Decision::Commit };
         let action = GovernanceAction::EndIntent(id, decision);
         self.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let own = ledgers.first();

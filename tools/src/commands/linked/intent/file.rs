@@ -63,7 +63,8 @@ mod tests {
     use super::*;
 
     fn sample() -> SignedIntent {
-        let (key, network) = (SecretKey::from_seed([1; 32]), NetworkId(Hash::ZERO));
+        let key = SecretKey::from_seed([1; 32]);
+        let network = NetworkId(Hash::ZERO);
         let operations = vec![Operation::Delete { namespace: Namespace::new("a").unwrap(), key: vec![1] }];
         let legs = vec![Leg { network, signer: key.public(), operations }];
         let mut signed = SignedIntent::new(Intent { nonce: [2; 16], deadline: TimeMs(3), home: network, legs });

@@ -76,13 +76,15 @@ impl New {
     }
 
     async fn build(&self, ledgers: &Ledgers, global: &GlobalArgs, output: Output) -> Result<Intent, CliError> {
-        let (mut legs, mut involved) = (Vec::new(), Vec::new());
+        let mut legs = Vec::new();
+        let mut involved = Vec::new();
         let given = self.legs.chunks(3).chain(self.consents.chunks(2));
         for (ledger, member, file) in given.filter_map(|words| Some((words.first()?, words.get(1)?, words.get(2)))) {
             let ledger = resolve(ledgers, global, ledger).await?;
             let session = Session::of_ledger(&ledger, global);
             let mut context = online_context(&session).await?;
-            let (signer, membership) = (member_key(&ledger, &context.membership, member)?, context.membership.clone());
+            let signer = member_key(&ledger, &context.membership, member)?;
+            let membership = context.membership.clone();
             context.sender = signer;
             let operations = match file {
                 Some(file) => self.operations(&ledger, context, Path::new(file)).await?,
@@ -112,7 +114,8 @@ impl New {
         for (leg, number) in intent.legs.iter().zip(1_u8..) {
             let mut memberships = involved.iter().filter(|(ledger, _)| ledger.network() == leg.network);
             if let Some(member) = memberships.find_map(|(_, membership)| membership.member(&leg.signer)) {
-                let (name, ledger) = (escape_inline(member.name.as_bytes()), ledgers.name(leg.network));
+                let name = escape_inline(member.name.as_bytes());
+                let ledger = ledgers.name(leg.network);
                 output.note(format_args!("leg {number} is signed by {name} of {ledger}, with the key {}", leg.signer));
             }
         }
@@ -182,7 +185,8 @@ async fn warn_of_missing_links(ledgers: &Ledgers, intent: &Intent, output: Outpu
     let remote = intent.ledgers().into_iter().filter(|network| *network != intent.home);
     for (from, to) in remote.flat_map(|network| [(intent.home, network), (network, intent.home)]) {
         if ledgers.get(from).await?.link(to).await?.is_none() {
-            let (from, to) = (ledgers.name(from), ledgers.name(to));
+            let from = ledgers.name(from);
+            let to = ledgers.name(to);
             output.warn(format_args!(
                 "the intent cannot be sent until '{from}' has a link to '{to}'; add it with `quipu link add`, \
                  or choose another --home"

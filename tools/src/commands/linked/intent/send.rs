@@ -53,8 +53,10 @@ type RefusingRules = BTreeMap<NetworkId, RuleRefusal>;
 
 impl Send {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (signed, path) = (self.read_signed()?, self.receipt_path()?);
-        let (intent, timeout) = (&signed.intent, global.timeout.unwrap_or(SUBMIT_TIMEOUT));
+        let signed = self.read_signed()?;
+        let path = self.receipt_path()?;
+        let intent = &signed.intent;
+        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let phase = match self.until {
             Some(PhaseArg::Prepared) => Phase::Prepared,
             Some(PhaseArg::Decided) => Phase::Decided,
@@ -88,7 +90,8 @@ impl Send {
         let mut merged: Option<SignedIntent> = None;
         for path in &self.files {
             let mut copy = file::read(path)?;
-            let (signers, invalid) = (copy.intent.signers(), copy.missing_signers());
+            let signers = copy.intent.signers();
+            let invalid = copy.missing_signers();
             copy.signatures.retain(|(key, _)| signers.contains(key) && !invalid.contains(key));
             let first = merged.get_or_insert_with(|| SignedIntent::new(copy.intent.clone()));
             if first.intent != copy.intent {
@@ -129,7 +132,9 @@ fn describe(
     rules: &RefusingRules,
     receipt: Option<(TransactionId, &PathBuf)>,
 ) -> (Value, String) {
-    let (id, progress, home) = (intent.id(), run.progress(), ledgers.name(intent.home));
+    let id = intent.id();
+    let progress = run.progress();
+    let home = ledgers.name(intent.home);
     let rows = intent.ledgers().into_iter().map(|network| {
         status_row(network, &ledgers.name(network), progress.statuses.get(&network), rules.get(&network))
     });
@@ -184,8 +189,8 @@ async fn fetch_receipt(
         let text = format!("ledger '{}' sent no valid receipt of its decision", home.name);
         CliError::verification("false_receipt", text)
     };
-    let (session, id) =
-        (Session::of_ledger(&home, global), home.deciding_transaction(intent.id()).await?.ok_or_else(invalid)?);
+    let session = Session::of_ledger(&home, global);
+    let id = home.deciding_transaction(intent.id()).await?.ok_or_else(invalid)?;
     session.require_certificates()?;
     let bytes = request_receipt(&session, (id, false, None), home.timeout, "the decision", None).await?;
     let receipt = Receipt::decode(&bytes).map_err(|_| invalid())?;

@@ -106,7 +106,8 @@ pub(super) async fn refusing_rule(
 impl Sign {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let _lock = atomic_file::lock(&self.file, output);
-        let (mut signed, key) = (file::read(&self.file)?, signing_key(global, &self.ledgers.identity)?);
+        let mut signed = file::read(&self.file)?;
+        let key = signing_key(global, &self.ledgers.identity)?;
         if !signed.intent.signers().contains(&key.public()) {
             let text = format!("{} is not a signer of this intent", key.public());
             return Err(
@@ -197,7 +198,8 @@ async fn locate(ledgers: &Ledgers, id: IntentId) -> Result<(Ledger, NetworkId, b
     let linked = ledgers.add_linked(ledgers.first()).await;
     let read = async |ledger: Ledger| (tokio::try_join!(ledger.intent_status(id), ledger.decision(id)), ledger);
     let responding = ledgers.known().into_iter().skip(usize::from(linked.is_err()));
-    let (mut reads, mut unread) = (FuturesOrdered::from_iter(responding.map(read)), String::new());
+    let mut reads = FuturesOrdered::from_iter(responding.map(read));
+    let mut unread = String::new();
     while let Some((records, ledger)) = reads.next().await {
         match (records, ledger.network()) {
             (Ok((Some(status), _)), _) => return Ok((ledger, status.home, true)),
@@ -222,8 +224,11 @@ impl List {
         let shards = global.network.as_deref().map(shard_dirs).unwrap_or_default();
         let opened = LedgerArgs::from(self.identity.clone()).with_ledgers(&shards);
         opened.run(global, READ_TIMEOUT, async |ledgers| {
-            let (given, is_sharded) = (ledgers.known(), !shards.is_empty());
-            let (mut intents, mut lines, mut failure) = (Vec::new(), Vec::new(), None);
+            let given = ledgers.known();
+            let is_sharded = !shards.is_empty();
+            let mut intents = Vec::new();
+            let mut lines = Vec::new();
+            let mut failure = None;
             for listed in join_all(given.iter().map(|ledger| list_open(ledgers, ledger, is_sharded))).await {
                 match listed {
                     Ok((json, text)) => {
@@ -256,11 +261,14 @@ async fn list_open(ledgers: &Ledgers, own: &Ledger, names_shard: bool) -> Result
     let (open, ()) = tokio::try_join!(own.open_intents(), ledgers.add_linked(own))?;
     let shard = names_shard.then_some(own.name.as_str());
     let place = shard.map(|name| format!(" of {name}")).unwrap_or_default();
-    let (mut intents, mut lines) = (Vec::new(), Vec::new());
+    let mut intents = Vec::new();
+    let mut lines = Vec::new();
     for (SignedIntent { intent, .. }, height) in open {
         let governance = own.governance().await?;
         let locks = intent.locked_keys(own.network(), &|namespace| governance.policy(namespace));
-        let (id, home, deadline) = (intent.id(), ledgers.name(intent.home), time_text(intent.deadline));
+        let id = intent.id();
+        let home = ledgers.name(intent.home);
+        let deadline = time_text(intent.deadline);
         lines.push(format!("{id}  home {home}  prepared in block {height}{place}  deadline {deadline}"));
         lines.extend(locks.iter().map(|key| format!("  locks {} in {}", escape_inline(key.key()), key.namespace())));
         let locks = locks.iter().map(|key| json!({"namespace": key.namespace(), "key": bytes_json(key.key())}));

@@ -72,7 +72,8 @@ impl Restore {
             progress.set(done, total);
         });
         drop(progress);
-        let (restored, mut notes) = (restored.map_err(restore_error)?, config.notes);
+        let restored = restored.map_err(restore_error)?;
+        let mut notes = config.notes;
         if let Ok(node) = start::prepare(&self.dir, options.passphrase.as_deref())
             && let Err(error) = index_space::check_before_opening(&node)
         {
@@ -98,7 +99,8 @@ impl Restore {
 
     fn print_result(&self, restored: &RestoredNode, notes: &[String], output: Output) -> Result<(), CliError> {
         let RestoredNode { public, manifest } = restored;
-        let (dir, file) = (self.dir.display(), self.dir.join(PUBLIC_FILE));
+        let dir = self.dir.display();
+        let file = self.dir.join(PUBLIC_FILE);
         let tip = manifest.standing.tip;
         let json = json!({
             "dir": self.dir,

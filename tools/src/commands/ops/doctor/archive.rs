@@ -96,7 +96,8 @@ fn last_block(
         Err(ArchiveError::NoArchive(_)) => return Ok(None),
         opened => opened?,
     };
-    let (archive, blocks) = (opened.network(), prepared.genesis.network_id());
+    let archive = opened.network();
+    let blocks = prepared.genesis.network_id();
     if archive != blocks {
         return Err(ArchiveError::OtherNetwork { archive, blocks });
     }
@@ -122,7 +123,8 @@ fn pruned_below(prepared: &PreparedNode) -> Option<Height> {
 pub(super) fn readiness(prepared: &PreparedNode) -> Option<Value> {
     let operations = &prepared.config.operations;
     let address = operations.listen.filter(|_| operations.tls.is_none())?;
-    let (mut stream, mut answer) = (TcpStream::connect_timeout(&address, TIMEOUT).ok()?, String::new());
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).ok()?;
+    let mut answer = String::new();
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     write!(stream, "GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n").ok()?;
     stream.take(MAX_ANSWER_BYTES).read_to_string(&mut answer).ok()?;

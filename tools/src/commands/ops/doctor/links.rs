@@ -15,8 +15,10 @@ pub(super) fn run_checks(network: &Connectivity, voters: &[Slot], rule: QuorumRu
 
 fn check_links(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> Option<Diagnosis> {
     const CHECK: &str = "links";
-    let (summary, cuts) = (network.summary()?, network.cut_lines());
-    let (is_bft, has_quorum) = (rule == QuorumRule::Byzantine, network.may_reach_quorum(voters, rule));
+    let summary = network.summary()?;
+    let cuts = network.cut_lines();
+    let is_bft = rule == QuorumRule::Byzantine;
+    let has_quorum = network.may_reach_quorum(voters, rule);
     if cuts.is_empty() && is_bft && !has_quorum {
         let detail = format!("{summary}, but a quorum is {} voters", rule.size(voters.len()));
         return Some(Diagnosis::warning(CHECK, detail, "start the other voters; nothing is committed until then"));

@@ -26,7 +26,8 @@ struct Needed {
 impl Needed {
     /// The user's groups are unknown. The user is assumed to be in any group but root's, and in `own_group`.
     fn is_open_to(&self, user: u32, own_group: u32) -> bool {
-        let (mode, group) = (self.file.mode(), self.file.gid());
+        let mode = self.file.mode();
+        let group = self.file.gid();
         let is_member = group != 0 || group == own_group;
         let granted = if is_member { mode | (mode >> 3) } else { mode };
         self.file.uid() == user || granted & self.access == self.access

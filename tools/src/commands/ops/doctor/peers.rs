@@ -48,7 +48,8 @@ pub(super) fn run_checks(
     identity: &IdentityArgs,
 ) -> Result<Vec<Diagnosis>, CliError> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
-    let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
+    let contacts = &prepared.config.contacts;
+    let settings = ClientSettings::default;
     let rule = QuorumRule::of(prepared.genesis.format());
     let (probes, chain_time, tolerance) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
@@ -104,10 +105,12 @@ pub(super) fn run_checks(
 
 async fn probe_node(client: &Client, node: &Node) -> NodeProbe {
     let reader = client.reader(REQUEST_TIMEOUT).node(node.slot);
-    let (mut result, mut links) = (reader.status().await.map(|status| (status, Duration::ZERO, None)), None);
+    let mut result = reader.status().await.map(|status| (status, Duration::ZERO, None));
+    let mut links = None;
     if let Ok((_, round_trip, ahead)) = &mut result {
         // The first request has opened the connection, so this measures the round trip without the handshake.
-        let (started, before) = (Instant::now(), clock::wall());
+        let started = Instant::now();
+        let before = clock::wall();
         let metrics = reader.metrics().await.ok();
         *round_trip = started.elapsed();
         *ahead = metrics.and_then(|metrics| ahead_ms(before.get(), *round_trip, &metrics));
@@ -139,7 +142,9 @@ fn check_local_node(probe: &NodeProbe, running: bool, rule: QuorumRule) -> Diagn
         ),
         Ok((status, ..)) if status.leader.is_none() => {
             if let Some(sync) = status.arriving.as_ref().filter(|sync| sync.step != SyncPhase::History) {
-                let (step, done, total) = (sync.step.name(), sync.done, sync.total);
+                let step = sync.step.name();
+                let done = sync.done;
+                let total = sync.total;
                 let text = format!("is downloading a snapshot: {step}, {done} of {total}");
                 return Diagnosis::warning(CHECK, text, "wait; if the numbers do not advance, check its log");
             }
@@ -204,7 +209,8 @@ fn check_clock_skew(mut offsets_ms: Vec<i64>) -> Diagnosis {
 fn check_chain_time(time: TimeMs) -> Option<Diagnosis> {
     let ahead_ms = time.since(clock::wall());
     (ahead_ms > CHAIN_AHEAD_WARNING_MS).then(|| {
-        let (time, seconds) = (time_text(time), ahead_ms / 1_000);
+        let time = time_text(time);
+        let seconds = ahead_ms / 1_000;
         Diagnosis::failed(
             "chain time",
             format!("the last block is dated {time}, {seconds} s ahead of this machine's clock"),

@@ -73,7 +73,8 @@ fn member_keys(global: &GlobalArgs, identity: &IdentityArgs, dir: &Path) -> Resu
 async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError> {
     let mut lines = Vec::new();
     for shard in shards.responding() {
-        let (name, ledger) = (&shard.name, shard.session.unnamed_ledger(TIMEOUT));
+        let name = &shard.name;
+        let ledger = shard.session.unnamed_ledger(TIMEOUT);
         for namespace in shard.parts.keys() {
             if let count @ 1.. = ledger.buckets_to_discard(namespace).await?.len() {
                 lines.push(format!("{name} may have stale keys in {count} given-up buckets of {namespace}"));

@@ -95,7 +95,9 @@ impl NodeSampler {
         });
         let probes = try_join_all(probes).await?;
         let probed = self.membership.nodes.iter().zip(&probes);
-        let (mut nodes, mut stages, mut leader_term) = (Vec::new(), Vec::new(), Term::default());
+        let mut nodes = Vec::new();
+        let mut stages = Vec::new();
+        let mut leader_term = Term::default();
         for (node, Probe { status, extra, .. }) in probed.clone() {
             let mut activity = None;
             if let Some(now) = extra
@@ -139,7 +141,8 @@ fn quantiles(times: &LatencyHistogramSample) -> Option<(u64, u64)> {
 pub(super) fn activity_between(then: &NodeMetrics, now: &NodeMetrics, elapsed: Duration) -> NodeActivity {
     let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
     let service = |name| {
-        let (then, now) = (stage(then, name)?, stage(now, name)?);
+        let then = stage(then, name)?;
+        let now = stage(now, name)?;
         Some(now.service.since(&then.service))
     };
     let executed = service("execution").map_or(0, |times| times.count);
@@ -190,7 +193,8 @@ impl TopView {
             });
             self.connectivity.extend_json(node.slot, fields)
         });
-        let (nodes, cut_links) = (Vec::from_iter(nodes), self.connectivity.cut_links());
+        let nodes = Vec::from_iter(nodes);
+        let cut_links = self.connectivity.cut_links();
         json!({"network": self.network, "nodes": nodes, "cut_links": cut_links})
     }
 }

@@ -117,7 +117,8 @@ impl TokenCommand {
 }
 
 fn list(entries: &[(String, Grant)], output: Output) -> Result<(), CliError> {
-    let (mut text, mut tokens) = (table(&["NAME", "ACCESS", "NAMESPACES", "KEY"]), Vec::new());
+    let mut text = table(&["NAME", "ACCESS", "NAMESPACES", "KEY"]);
+    let mut tokens = Vec::new();
     for (name, grant) in entries {
         let key = grant.key.escape_debug().to_string();
         let private = grant.private.map(|access| format!(",private:{access}"));

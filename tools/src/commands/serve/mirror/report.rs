@@ -77,20 +77,24 @@ impl Reporter {
 
     /// Draws a bar on a terminal until the mirror has caught up. Otherwise logs the lag of each ledger at intervals.
     pub(super) async fn show_progress(&self, mirror: &Mirror) -> Infallible {
-        let (mut logged_at, mut first_source, mut has_caught_up) = (Instant::now(), None, false);
+        let mut logged_at = Instant::now();
+        let mut first_source = None;
+        let mut has_caught_up = false;
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let mut statuses = mirror.statuses();
             statuses.retain(|status| !status.is_missing);
             let sum = |read: fn(&LedgerStatus) -> u64| statuses.iter().map(read).fold(0, u64::saturating_add);
-            let (height, behind) = (sum(|status| status.height().get()), sum(LedgerStatus::lag_blocks));
+            let height = sum(|status| status.height().get());
+            let behind = sum(LedgerStatus::lag_blocks);
             // Under load some blocks are always pending, so the goal is the height that the nodes reported first.
             let is_reported = statuses.iter().all(|status| status.source_height.is_some());
             first_source = first_source.or(Some(height.saturating_add(behind))).filter(|_| is_reported);
             let catches_up = self.follows && !has_caught_up && first_source.is_some_and(|goal| height >= goal);
             has_caught_up |= catches_up;
             if self.output.is_interactive() && !has_caught_up {
-                let (added, mut bar) = (sum(|status| status.blocks), self.bar.lock());
+                let added = sum(|status| status.blocks);
+                let mut bar = self.bar.lock();
                 let bar = bar.get_or_insert_with(|| Progress::new(self.output, "blocks", behind));
                 bar.set(added, added.saturating_add(behind).max(1));
             } else if catches_up || logged_at.elapsed() >= LOG_INTERVAL {
@@ -126,8 +130,10 @@ impl Reporter {
     }
 
     fn log_lag(&self, status: &LedgerStatus) {
-        let (ledger, lag_seconds) = (&status.name, status.lag(Instant::now()).as_secs_f64());
-        let (height, lag_blocks) = (status.height().to_string(), status.lag_blocks().to_string());
+        let ledger = &status.name;
+        let lag_seconds = status.lag(Instant::now()).as_secs_f64();
+        let height = status.height().to_string();
+        let lag_blocks = status.lag_blocks().to_string();
         let text = format!("{ledger}: at block {height}, {lag_blocks} block(s) behind, lag {lag_seconds:.1} s");
         self.log(&LogView::Lag { ledger, height, lag_blocks, lag_seconds }, &text);
     }

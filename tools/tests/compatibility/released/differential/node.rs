@@ -37,7 +37,8 @@ pub(super) struct IsolatedNode {
 impl IsolatedNode {
     /// Creates the node's directory with `quipu import`, which also checks the commitments in all headers.
     pub(super) fn import(workload: &Workload, version: Version) -> Self {
-        let (folder, record) = (Network::none(), workload.chain.tip.membership().nodes[0].clone());
+        let folder = Network::none();
+        let record = workload.chain.tip.membership().nodes[0].clone();
         folder.write("genesis.toml", &workload.chain.genesis_file);
         folder.write("generated.export", workload.export());
         version.cli(&folder, "import generated.export --genesis genesis.toml --dir imported").expect(0);
@@ -98,7 +99,8 @@ impl IsolatedNode {
 
     /// Runs the node, sends it the workload's requests, stops it, and reads its store.
     pub(super) fn observe(&self, workload: &Workload, version: Version) -> Observations {
-        let (process, client) = (self.start(workload, version), self.client());
+        let process = self.start(workload, version);
+        let client = self.client();
         let mut seen = self.snapshot(&client);
         for request in &workload.requests {
             let response = self.runtime.block_on(client.call_node(Slot::ZERO, request.clone(), TIMEOUT)).unwrap();

@@ -132,8 +132,11 @@ impl Workload {
 
     /// A receipt, and each kind of read of one key and of the keys after it, now and at an earlier height.
     fn random_requests(&mut self) -> Vec<RequestBody> {
-        let (key, space) = (self.random_key(), || namespace("default"));
-        let (consistency, limit, since) = (Consistency::Local, 20, None);
+        let key = self.random_key();
+        let space = || namespace("default");
+        let consistency = Consistency::Local;
+        let limit = 20;
+        let since = None;
         let transactions = Vec::from_iter(self.chain.blocks.iter().flat_map(quipu_ledger::block::Block::transactions));
         let id = transactions[self.random.random_range(0..transactions.len())].id();
         let mut requests = vec![

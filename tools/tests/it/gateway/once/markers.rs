@@ -106,7 +106,8 @@ mod full_tier {
         let first = caller.send("own", &puts(&["b"])).expect(200);
         drop(gateway);
 
-        let (key, value) = (text(&marker["key"]), text(&marker["value"]));
+        let key = text(&marker["key"]);
+        let value = text(&marker["value"]);
         network.ok("namespace set-writers markers --writers everyone");
         network.ok(&format!("tx put {key} {value} --namespace markers --key other.key"));
         network.ok_all(&["namespace set-writers markers --writers member:client", "member rotate client new.key"]);
@@ -138,10 +139,12 @@ mod full_tier {
         const WRITES_PER_KILL: usize = 40;
         let network = Network::up(1);
         let [(first, one), (second, two)] = start_two(&network, "");
-        let (next, kills) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let next = AtomicUsize::new(0);
+        let kills = AtomicUsize::new(0);
         // Each caller counts up a key of its own, so a swap that is executed again would be refused.
         let work = |caller: usize| {
-            let (counter, mut swaps) = (format!("counter-{caller}"), 0_usize);
+            let counter = format!("counter-{caller}");
+            let mut swaps = 0_usize;
             let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
             for number in numbers.take_while(|number| *number < COUNT) {
                 wait_until("the kills keep up", || number / WRITES_PER_KILL <= kills.load(Ordering::Relaxed));

@@ -11,7 +11,8 @@ use crate::run::text;
 #[test]
 fn reads_and_streams_outlive_their_node() {
     let network = Network::up(3);
-    let (gateway, nodes) = (start(&network, ""), network.status());
+    let gateway = start(&network, "");
+    let nodes = network.status();
     let api = Api::of(&gateway);
     let kill_serving_node = || {
         let serving = api.ok("/v1/status");
@@ -60,7 +61,8 @@ fn configured_nodes_are_tried_with_the_gateways_own_token() {
            sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'";
     network.write("node1/node.toml", secured);
     let up = network.ok("network up --detach");
-    let (id, url) = (text(&up["network"]), text(&up["nodes"][0]["http"]));
+    let id = text(&up["network"]);
+    let url = text(&up["nodes"][0]["http"]);
     let written = network.ok("tx put key value");
 
     for (config, cause) in [("token_file = '../node.token'", "certificate"), ("ca = '../tls.pem'", "token_file")] {

@@ -57,7 +57,8 @@ fn schemathesis_finds_no_server_error_in_the_private_routes() {
         return;
     }
     let (_network, gateway) = private::start();
-    let (api, phases) = (Api::of(&gateway), "examples,coverage,fuzzing --include-tag private");
+    let api = Api::of(&gateway);
+    let phases = "examples,coverage,fuzzing --include-tag private";
     let namespace = "'path.namespace' = 'deals'";
     // An erasure is final, so the run with a fixed key has none.
     fuzz(&api, &format!("{namespace}\n'path.key' = 'k'"), &format!("{phases} --exclude-method DELETE"));
@@ -111,7 +112,8 @@ fn a_shard_gets_only_the_token_of_its_own_section() {
     fs::write(&file, fs::read_to_string(&file).unwrap() + token).unwrap();
     network.write("node.token", "abc");
     let up = network.ok("network up --dir shard2 --detach");
-    let (path, token_file) = (format!("/v1/transactions/{id}"), "token_file = '../node.token'");
+    let path = format!("/v1/transactions/{id}");
+    let token_file = "token_file = '../node.token'";
 
     let refused = start(&network, &format!("[reads]\n{token_file}")).get(&path).expect(503);
     assert!(text(&refused["detail"]).contains("needs one; see [reads.shards.shard2]"), "{refused}");
@@ -161,7 +163,8 @@ fn a_stream_ends_when_its_oidc_token_expires_and_resumes_with_the_next() {
     let Some(node) = quipu_testkit::find_program("node") else {
         return quipu_testkit::skip("no Node.js");
     };
-    let (network, issued) = (Network::up(1), said(Command::new(node).args(["-e", ISSUE_TOKENS])).json());
+    let network = Network::up(1);
+    let issued = said(Command::new(node).args(["-e", ISSUE_TOKENS])).json();
     let keys = ScriptedServer::answer(200, "", &issued.to_string());
     let url = ScriptedServer::start(move |_, _| Some(keys.clone())).unwrap().endpoint;
     let config = format!(

@@ -15,11 +15,13 @@ fn sharded_keys_are_read_by_their_plain_names() {
     network.ok("namespace add local --writers everyone");
     let gateway = start(&network, "");
     let api = Api::limited(&network, &gateway, "default,local");
-    let (mut keys, mut shards) = (Vec::new(), BTreeSet::new());
+    let mut keys = Vec::new();
+    let mut shards = BTreeSet::new();
     while keys.len() < 5 || shards.len() < 2 {
         let key = format!("city/{:03}", keys.len());
         let written = apply(&gateway, &[put("default", &key, "open")]);
-        let (id, shard) = (text(&written["id"]), text(&written["shard"]));
+        let id = text(&written["id"]);
+        let shard = text(&written["shard"]);
         assert_eq!(api.ok(&format!("/v1/transactions/{id}?wait=certified"))["certified"], true);
         let value = api.ok(&format!("/v1/state/default/{key}"));
         assert_eq!(json!([value["key"], value["value"], value["shard"]]), json!([key, "open", shard]));
@@ -36,7 +38,8 @@ fn sharded_keys_are_read_by_their_plain_names() {
         keys.push(key);
     }
     for reverse in [false, true] {
-        let (mut listed, mut after) = (Vec::new(), Some(String::new()));
+        let mut listed = Vec::new();
+        let mut after = Some(String::new());
         while let Some(cursor) = after {
             let page = api.ok(&format!("/v1/state/default?prefix=city/&limit=2&reverse={reverse}{cursor}"));
             listed.extend(page["entries"].column("key"));

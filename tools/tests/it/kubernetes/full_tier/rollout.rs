@@ -46,8 +46,10 @@ impl Cluster {
     fn settle(&self, expected: &[&str]) {
         wait_for("the rollout settles", || {
             let set = self.api.list("statefulsets -l app.kubernetes.io/component=node").remove(0);
-            let (pods, maps) = (self.nodes(), self.api.list("configmaps"));
-            let (mut found, mut ready) = (Vec::new(), 0);
+            let pods = self.nodes();
+            let maps = self.api.list("configmaps");
+            let mut found = Vec::new();
+            let mut ready = 0;
             for pod in &pods {
                 let volume = items(&pod["spec"]["volumes"]).find(|volume| volume["name"] == "config");
                 let name = &volume.unwrap()["configMap"]["name"];

@@ -61,7 +61,8 @@ async fn an_overtaken_write_loses_no_reader_and_leaves_no_file_of_an_erased_key(
     let (deals, identity) = test.library("acme").await;
     // A vault whose first write waits for a whole command.
     let overtaken = |vault, line: &'static str| {
-        let (other, once) = (Arc::clone(&test), Once::new());
+        let other = Arc::clone(&test);
+        let once = Once::new();
         observed(&test, vault, move |call| {
             if call == "write" {
                 once.call_once(|| drop(other.private("acme", line).expect(0)));
@@ -93,7 +94,8 @@ async fn an_overtaken_write_loses_no_reader_and_leaves_no_file_of_an_erased_key(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: it puts thousands of values"]
 async fn the_work_of_sync_is_proportional_to_the_number_of_values() {
-    let (test, calls) = (Consortium::up(), Arc::new(Mutex::new(Vec::new())));
+    let test = Consortium::up();
+    let calls = Arc::new(Mutex::new(Vec::new()));
     let (deals, identity) = test.library("acme").await;
     let [shared, restored] = ["shared", "restored"].map(|vault| {
         let calls = Arc::clone(&calls);

@@ -15,7 +15,8 @@ use crate::run::text;
 
 /// Replaces `truth` by a `lie` of the same length in the results of plain reads, and optionally in state proofs.
 fn falsify(script: &Mutex<Script>, truth: &str, lie: &str, in_proofs: bool) {
-    let (truth, lie) = (Vec::from(truth), Vec::from(lie));
+    let truth = Vec::from(truth);
+    let lie = Vec::from(lie);
     let replace = move |bytes: &mut [u8]| {
         if let Some(start) = bytes.windows(truth.len()).position(|part| part == truth) {
             bytes[start..][..truth.len()].copy_from_slice(&lie);
@@ -34,7 +35,8 @@ fn move_members_to_city(response: &mut ResponseBody) {
         return;
     };
     let block = Block::decode(bytes).unwrap();
-    let (mut header, mut body) = (block.header().clone(), block.body().clone());
+    let mut header = block.header().clone();
+    let mut body = block.body().clone();
     if let Items::Membership(record) = &mut body.items
         && let MembershipRecord::Final { membership, .. } = &mut **record
     {
@@ -49,7 +51,8 @@ fn move_members_to_city(response: &mut ResponseBody) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "full tier: it restarts a node"]
 async fn a_false_hash_erasure_recipient_reader_or_membership_has_no_effect() {
-    let (test, script) = (Consortium::up(), Arc::default());
+    let test = Consortium::up();
+    let script = Arc::default();
     let [old, current] = ["price"; 2].map(|key| text(&test.put(key)["hash"]));
     let [bank, city] = ["bank", "city"].map(|name| text(&test.private(name, "init").json()["recipient"]));
     test.down();
@@ -78,11 +81,13 @@ async fn a_false_hash_erasure_recipient_reader_or_membership_has_no_effect() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "full tier: it restarts a node"]
 async fn an_outdated_proof_cannot_commit_a_put_for_a_replaced_recipient() {
-    let (test, script) = (Consortium::up(), Arc::<Mutex<Script>>::default());
+    let test = Consortium::up();
+    let script = Arc::<Mutex<Script>>::default();
     test.down();
     let _node = gateway::start(&test.path("node1"), &script);
     // The node repeats its first proof of each record.
-    let (proofs, is_consistent) = (RefCell::new(Vec::new()), Arc::new(AtomicBool::new(false)));
+    let proofs = RefCell::new(Vec::new());
+    let is_consistent = Arc::new(AtomicBool::new(false));
     let backdates_reads = Arc::clone(&is_consistent);
     script.lock().unwrap().edit = Some(Box::new(move |response| {
         if let ResponseBody::Value { entry: Some(entry), .. } = response
@@ -92,7 +97,8 @@ async fn an_outdated_proof_cannot_commit_a_put_for_a_replaced_recipient() {
             entry.version.height.0 = 1;
         }
         if let ResponseBody::StateProof { proof } = response {
-            let (question, mut proofs) = (StateProof::decode(proof).unwrap().question, proofs.borrow_mut());
+            let question = StateProof::decode(proof).unwrap().question;
+            let mut proofs = proofs.borrow_mut();
             match proofs.iter().position(|(earlier, _)| *earlier == question) {
                 None => proofs.push((question, proof.clone())),
                 Some(index) => proof.clone_from(&proofs[index].1),

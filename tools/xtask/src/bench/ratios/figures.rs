@@ -36,7 +36,8 @@ pub(crate) fn run(root: &Path, options: &FiguresOptions) -> anyhow::Result<()> {
     checked_other_quipu(root, &options.against, options.programs.is_none())?;
     let ours = setup::programs(root, options.programs.as_deref())?;
     println!("{:#}", host::describe(root));
-    let (started, mut failed) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut failed = Vec::new();
     for (number, part) in (1..=PARTS.len()).zip(PARTS) {
         println!("\n==== part {number} of {}: ratios {part}", PARTS.len());
         if let Err(error) = super::run(root, &parse_part(part, &ours, &options.against)?) {
@@ -66,7 +67,8 @@ mod tests {
 
     #[test]
     fn every_part_parses_and_bft_is_compared_with_the_same_build() {
-        let (ours, other) = (Path::new("new build"), Path::new("old build"));
+        let ours = Path::new("new build");
+        let other = Path::new("old build");
         let parts = PARTS.map(|part| parse_part(part, ours, other).unwrap());
         let against = parts.each_ref().map(|part| part.against.as_deref());
         assert_eq!(against, [Some(other), Some(other), Some(ours), None, None, None]);

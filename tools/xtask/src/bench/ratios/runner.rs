@@ -103,7 +103,8 @@ impl TurnRunner<'_> {
     /// Returns the report of `quipu bench`, with the further fields `restart_ms` and `until_stopped`.
     fn measure(&self, network: &Network, workload: Workload, length: &str) -> anyhow::Result<Value> {
         let nodes = self.set_up(network, workload)?;
-        let (before, client) = (nodes.usage()?, Network::new(self.ours, network.dir.clone()));
+        let before = nodes.usage()?;
+        let client = Network::new(self.ours, network.dir.clone());
         let mut report = client.bench(&format!("{} {length} --timeout {TIMEOUT}", workload.arguments()))?;
         let loaded = nodes.usage()?;
         if matches!(workload, Workload::Rules | Workload::NoRules | Workload::RulesElsewhere) {

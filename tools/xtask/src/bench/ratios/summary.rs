@@ -59,12 +59,14 @@ pub(super) struct Turn {
 
 impl Turn {
     pub(super) fn line(&self) -> String {
-        let (workload, system) = (self.workload.name(), self.system.name());
+        let workload = self.workload.name();
+        let system = self.system.name();
         format!("{workload:17} {system:5}  {}", format_figures(self.workload, &self.report))
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let (workload, system) = (self.workload.name(), self.system.name());
+        let workload = self.workload.name();
+        let system = self.system.name();
         let name = format!("{workload}, {system}, round {}", self.round);
         json!({"name": name, "round": self.round, "workload": workload, "system": system, "report": self.report})
     }
@@ -116,7 +118,9 @@ fn rows(turns: &[Turn], workload: Workload, figure: &str, decimals: usize) -> Ve
         return rows;
     };
     for system in System::ALL {
-        let (name, values, bases) = (system.name(), of(workload, system), of(baseline, system));
+        let name = system.name();
+        let values = of(workload, system);
+        let bases = of(baseline, system);
         rows.push((format!("{name} / {label}"), compare(&values, &bases, f64::div), 2));
         if figure == MEDIAN_LATENCY {
             rows.push((format!("{name} - {label}"), compare(&values, &bases, f64::sub), decimals));

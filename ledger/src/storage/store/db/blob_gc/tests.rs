@@ -31,7 +31,8 @@ impl State {
     }
 
     fn write(&self, keys: Range<u32>, value: Option<&[u8]>) {
-        let (state, mut batch) = (self.database.family(Family::State).unwrap(), WriteBatch::default());
+        let state = self.database.family(Family::State).unwrap();
+        let mut batch = WriteBatch::default();
         for key in keys.map(u32::to_be_bytes) {
             match value {
                 Some(value) => batch.put_cf(state, key, value),
@@ -43,7 +44,8 @@ impl State {
 
     /// Does what follows a start, until nothing is left that can be done.
     fn settle(&self, room: u64) -> Result<(), StoreError> {
-        let (mut now, churn) = (Instant::now(), Churn::default());
+        let mut now = Instant::now();
+        let churn = Churn::default();
         let mut gc = BlobGc::new(now);
         churn.set_unknown();
         let mut steps = 0_u32;

@@ -67,7 +67,8 @@ impl<'a> TableLayout<'a> {
                 0 => (1, 0),
                 _ => (0, bytes(&table).saturating_mul(blobs_per_byte.saturating_add(1))),
             };
-            let (first, last) = (table.start_key.unwrap_or_default(), table.end_key.unwrap_or_default());
+            let first = table.start_key.unwrap_or_default();
+            let last = table.end_key.unwrap_or_default();
             match groups.last_mut().filter(|group| first <= group.last) {
                 Some(group) => {
                     group.last = last.max(std::mem::take(&mut group.last));

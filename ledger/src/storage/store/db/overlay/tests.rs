@@ -110,7 +110,9 @@ proptest! {
     ) {
         let dir = tempfile::tempdir().unwrap();
         let database = open(dir.path(), 64 << 20);
-        let (mut model, mut evicted, mut snapshots) = (Model::new(), Vec::new(), Vec::new());
+        let mut model = Model::new();
+        let mut evicted = Vec::new();
+        let mut snapshots = Vec::new();
         for step in steps.into_iter().chain([Step::Snapshot]) {
             match step {
                 Step::Write(mut records) => {
@@ -148,7 +150,8 @@ proptest! {
             for key in probes.iter().chain(model.keys()) {
                 prop_assert_eq!(snapshot.get(FAMILY, key, false).unwrap(), model.get(key).cloned());
             }
-            let (mut in_range, bounds) = (model, start.clone()..end.clone());
+            let mut in_range = model;
+            let bounds = start.clone()..end.clone();
             in_range.retain(|key, _| bounds.contains(key));
             check_cursor(snapshot.scan_range(FAMILY, bounds).unwrap(), &in_range, &[]);
         }
@@ -238,7 +241,8 @@ fn after_a_failed_drain_its_records_stay_visible_and_no_later_ones_are_written()
 
 #[test]
 fn a_failed_drain_is_reported_as_a_failing_task() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     drop(open(dir.path(), 1 << 20));
     let read_only = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Read(scratch.path())).unwrap();
     let mut block = BlockRecords::default();

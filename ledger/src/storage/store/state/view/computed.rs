@@ -25,7 +25,8 @@ pub(crate) struct UnknownWrites(Range<Height>);
 impl UnknownWrites {
     /// Fails if any of these heights is in `first..=last`.
     pub(crate) fn check(&self, first: Height, last: Height) -> Result<(), StoreError> {
-        let (height, from) = (first.max(self.0.start), self.0.end);
+        let height = first.max(self.0.start);
+        let from = self.0.end;
         if height < from && height <= last {
             return Err(StoreError::NotHere { height, from });
         }

@@ -124,7 +124,9 @@ enum ValueSource {
 
 impl HistoricalScan<'_> {
     fn page(mut self, limit: usize, max_bytes: usize) -> Result<Page<StateEntry, Vec<u8>>, StoreError> {
-        let (mut items, mut bytes, mut last) = (Vec::new(), 0_usize, None);
+        let mut items = Vec::new();
+        let mut bytes = 0_usize;
+        let mut last = None;
         let deadline = self.store.page_deadline();
         for _ in 0..MAX_CANDIDATES {
             let candidates = [self.state.peek()?, self.history.peek()].into_iter().flatten();

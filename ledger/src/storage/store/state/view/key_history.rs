@@ -25,7 +25,8 @@ impl HistoryRange {
     /// The lowest and the highest version, which may be `after` itself.
     fn bounds(&self) -> [Version; 2] {
         let version = |height, position| Version { height, position };
-        let (low, high) = (version(*self.heights.start(), 0), version(*self.heights.end(), u32::MAX));
+        let low = version(*self.heights.start(), 0);
+        let high = version(*self.heights.end(), u32::MAX);
         match self.after {
             Some(after) if self.reverse => [low, high.min(after)],
             Some(after) if after.position == u32::MAX => [low.max(version(after.height.next(), 0)), high],
@@ -75,7 +76,9 @@ impl ReadView<'_> {
         limit: usize,
         max_bytes: usize,
     ) -> Result<Page<HistoryItem, Version>, StoreError> {
-        let (mut items, mut bytes, heights) = (Vec::new(), 0_usize, Height::ZERO..=self.height());
+        let mut items = Vec::new();
+        let mut bytes = 0_usize;
+        let heights = Height::ZERO..=self.height();
         if limit == 0 || max_bytes == 0 {
             return Ok(Page { items, next: None });
         }
@@ -94,7 +97,8 @@ impl ReadView<'_> {
         range: &HistoryRange,
         mut add: impl FnMut(HistoryItem, &Block) -> Result<bool, StoreError>,
     ) -> Result<Option<Version>, StoreError> {
-        let ([low, high], unknown) = (range.bounds(), self.unknown_writes(key)?);
+        let [low, high] = range.bounds();
+        let unknown = self.unknown_writes(key)?;
         if low > high {
             return Ok(None);
         }
@@ -109,8 +113,10 @@ impl ReadView<'_> {
             check_known(low.height)?;
             records.seek(&first);
         }
-        let (mut old_values, deadline) = (OldValueReader::new(self.store), self.store.page_deadline());
-        let (mut last, mut is_full) = (None, false);
+        let mut old_values = OldValueReader::new(self.store);
+        let deadline = self.store.page_deadline();
+        let mut last = None;
+        let mut is_full = false;
         let mut fill = || {
             while let Some((key, value)) = records.item().filter(|(key, _)| (first.as_slice()..=&end).contains(key)) {
                 if skipped.as_deref() != Some(key) {

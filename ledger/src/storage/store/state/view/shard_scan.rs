@@ -31,7 +31,8 @@ impl ReadView<'_> {
         if !self.store.0.may_have_shards.load(Ordering::Acquire) {
             return Ok(None);
         }
-        let (system, key) = (system_namespace(), ShardRecord::key(namespace));
+        let system = system_namespace();
+        let key = ShardRecord::key(namespace);
         let entry = match (self.get(&system, &key)?, at) {
             (Some(current), Some(at)) if current.version.height > at => self.get_at(&system, &key, at)?,
             (current, _) => current,
@@ -62,7 +63,8 @@ impl ReadView<'_> {
         for bucket in buckets.iter() {
             heads.extend(next_in(bucket, after)?);
         }
-        let (mut items, mut bytes) = (Vec::<StateEntry>::new(), 0_usize);
+        let mut items = Vec::<StateEntry>::new();
+        let mut bytes = 0_usize;
         while let Some((key, bucket)) = if range.reverse { heads.pop_last() } else { heads.pop_first() } {
             if items.len() >= limit || bytes >= max_bytes {
                 let next = items.last().map(|entry| entry.key.clone());

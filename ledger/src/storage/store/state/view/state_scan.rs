@@ -38,7 +38,8 @@ impl ReadView<'_> {
         max_bytes: usize,
     ) -> Result<Page<StateEntry, Vec<u8>>, StoreError> {
         let mut keys = StateKeys::new(self, range, after)?;
-        let (mut items, mut bytes) = (Vec::new(), 0_usize);
+        let mut items = Vec::new();
+        let mut bytes = 0_usize;
         while keys.peek()?.is_some() {
             if items.len() >= limit || bytes >= max_bytes {
                 let next = items.last().map(|entry: &StateEntry| entry.key.clone());

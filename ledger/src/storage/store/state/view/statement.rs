@@ -39,7 +39,8 @@ impl ReadView<'_> {
         after: Option<Version>,
         limit: usize,
     ) -> Result<Option<Page<Posting, Version>>, StoreError> {
-        let (filter, cursor) = (StatementFilter::default(), (after, self.height()));
+        let filter = StatementFilter::default();
+        let cursor = (after, self.height());
         let page = self.statement_lines(namespace, (account, asset), filter, cursor, limit)?;
         let plain = |StatementLine { mut posting, .. }| {
             if let PostingKind::Order | PostingKind::Refund | PostingKind::TakeOver = posting.kind {
@@ -73,21 +74,23 @@ impl ReadView<'_> {
         let reader = StatementReader { view: self, namespace, account, asset, record: StateKey::new(&balances, &key) };
         // Before the policy, the companion was an ordinary namespace, and this key may have held anything.
         let policy = self.get(&system_namespace(), policy_key(namespace).key())?;
-        let (mut first, mut last) =
-            (policy.map_or(Height::ZERO, |policy| policy.version.height.next()), at.min(self.height()));
+        let mut first = policy.map_or(Height::ZERO, |policy| policy.version.height.next());
+        let mut last = at.min(self.height());
         if let Some(since) = filter.since {
             first = first.max(self.last_before(since)?.next());
         }
         if let Some(until) = filter.until {
             last = last.min(self.last_before(until)?);
         }
-        let (heights, reverse) = (first..=last, filter.reverse);
+        let heights = first..=last;
+        let reverse = filter.reverse;
         reader.page(&HistoryRange { heights, after, reverse }, limit).map(Some)
     }
 
     /// The last executed block before `time`, or else block 0. Block times never fall, and a store has all headers.
     fn last_before(&self, time: TimeMs) -> Result<Height, StoreError> {
-        let (mut low, mut high) = (Height::ZERO, self.height().next());
+        let mut low = Height::ZERO;
+        let mut high = self.height().next();
         while low.next() < high {
             let middle = Height(low.0.midpoint(high.0));
             if self.store.header(middle)?.is_some_and(|header| header.time < time) {
@@ -111,7 +114,10 @@ struct StatementReader<'r> {
 
 impl StatementReader<'_> {
     fn page(&self, range: &HistoryRange, limit: usize) -> Result<Page<StatementLine, Version>, StoreError> {
-        let (mut items, mut last_height, mut bytes_read, mut visited) = (Vec::new(), None, 0_usize, 0_usize);
+        let mut items = Vec::new();
+        let mut last_height = None;
+        let mut bytes_read = 0_usize;
+        let mut visited = 0_usize;
         let next = self.view.visit_history(&self.record, range, |write, block| {
             if last_height.replace(write.version.height) != Some(write.version.height) {
                 let transactions = block.transactions().iter();
@@ -135,7 +141,8 @@ impl StatementReader<'_> {
         let transaction = position.and_then(|position| block.transactions().get(position));
         let balance = write.value.as_deref().and_then(|value| asset::decode(value).ok());
         let (transaction, mut balance): (_, Balance) = transaction.zip(balance).ok_or_else(|| self.corrupt())?;
-        let (body, mut lines) = (transaction.body(), Vec::new());
+        let body = transaction.body();
+        let mut lines = Vec::new();
         let memo: &[u8] = if is_step(&body.operations) { &[] } else { &body.memo };
         for found in asset::instructions_in(&body.operations).into_iter().rev() {
             let Some(change) = self.change(&found)? else { continue };
@@ -171,7 +178,8 @@ impl StatementReader<'_> {
         if found.namespace != *self.namespace || found.instruction.asset != *self.asset {
             return Ok(None);
         }
-        let (action, payment) = (&found.instruction.action, found.instruction.action.paid());
+        let action = &found.instruction.action;
+        let payment = found.instruction.action.paid();
         let (kind, from, to, paid) = match (action, &payment) {
             (_, Some((kind, Payment { from, to, amount }))) => (*kind, from, to, amount.units()),
             (AssetAction::Hold { payment, .. }, _) => (PostingKind::Hold, &payment.from, &payment.to, 0),
@@ -199,7 +207,8 @@ impl StatementReader<'_> {
 
     /// The amount of one of the account's holds, from the instruction that placed it.
     fn held_amount(&self, hold: &Name) -> Result<i128, StoreError> {
-        let (owner, id) = (self.account.owner.clone(), hold.clone());
+        let owner = self.account.owner.clone();
+        let id = hold.clone();
         let entry = self.view.get(self.namespace, &codec::encode(&InstructionId { owner, id }))?;
         match entry.and_then(|entry| asset::decode::<Instruction>(&entry.value).ok()) {
             Some(Instruction { action: AssetAction::Hold { payment, .. }, .. }) => Ok(payment.amount.units()),

@@ -97,8 +97,10 @@ impl Activity {
     }
 
     fn add_transactions(&mut self, observed: ObservedBlock<'_>) {
-        let (header, mut outcomes) = (observed.block.header(), observed.outcomes.iter());
-        let (mut details, mut rules) = (observed.details.iter().peekable(), observed.rules.iter().peekable());
+        let header = observed.block.header();
+        let mut outcomes = observed.outcomes.iter();
+        let mut details = observed.details.iter().peekable();
+        let mut rules = observed.rules.iter().peekable();
         for (position, transaction) in (0..).zip(observed.block.transactions()) {
             let key = transaction.body().sender;
             let member = self.membership.member(&key);
@@ -131,7 +133,8 @@ impl Activity {
 
     /// Writes the period, the totals and the organisations.
     pub(super) fn write_overview(&self, page: &mut Html, ledger: &AuditedLedger) {
-        let (report, founded) = (&ledger.audit.report, ledger.genesis.time());
+        let report = &ledger.audit.report;
+        let founded = ledger.genesis.time();
         let [from, to] = [founded, ledger.audit.time.unwrap_or(founded)].map(html::time);
         page.facts([
             ("Period", format!("{from} to {to}, by the clocks of the nodes")),
@@ -146,7 +149,8 @@ impl Activity {
         if report.level == Level::Headers {
             return "not read".to_owned();
         }
-        let (all, applied) = (report.transactions, self.applied);
+        let all = report.transactions;
+        let applied = self.applied;
         let refused = self.refused.values().map(|(_, count)| count.0).sum();
         let place = if report.partial { " in the blocks that this copy has" } else { "" };
         match all.saturating_sub(applied.0).saturating_sub(refused) {
@@ -159,7 +163,8 @@ impl Activity {
     fn write_organisations(&self, page: &mut Html, report: &VerifyReport) {
         let Membership { organisations, members, parameters, .. } = &self.membership;
         page.element("h3", "Organisations");
-        let (needed, all) = (parameters.approvals, organisations.len());
+        let needed = parameters.approvals;
+        let all = organisations.len();
         page.element("p", &format!("At the end of the period, a change needs the approval of {needed} of {all}."));
         let current = organisations.iter().map(|organisation| (&organisation.name, ""));
         let is_former = |name: &&String| organisations.binary_search_by(|it| it.name.cmp(name)).is_err();
@@ -239,7 +244,9 @@ impl Activity {
                 _ if change.height > report.committed => " (not known to be final)",
                 _ => "",
             };
-            let (time, height, title) = (html::time(change.time), change.height, change.kind.title());
+            let time = html::time(change.time);
+            let height = change.height;
+            let title = change.kind.title();
             page.element("h4", &format!("{time}, block {height}: {title}{remark}"));
             page.list(&change.lines);
             page.omitted(*cut);

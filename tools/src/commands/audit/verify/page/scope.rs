@@ -15,7 +15,8 @@ pub(super) fn is_replayed(report: &VerifyReport) -> bool {
 
 /// What a reader must know who reads no further than the verdict.
 pub(super) fn warnings(name: &str, ledger: &AuditedLedger) -> Vec<String> {
-    let (report, mut warnings) = (&ledger.audit.report, Vec::new());
+    let report = &ledger.audit.report;
+    let mut warnings = Vec::new();
     if let Some(last) = report.recoveries.last() {
         warnings.push(format!(
             "Forced recoveries of '{name}': {}, the last in block {}. A forced recovery continues from one node's copy, \

@@ -79,9 +79,11 @@ pub(super) async fn find(
 
 impl<'r> Matcher<'r> {
     fn new(rows: &'r mut [PaymentRow], has_derived_ids: bool, scope: IdScope) -> Self {
-        let (mut groups, mut similar) = (HashMap::<_, Group>::new(), HashMap::<_, Vec<_>>::new());
+        let mut groups = HashMap::<_, Group>::new();
+        let mut similar = HashMap::<_, Vec<_>>::new();
         for (index, row) in rows.iter().enumerate() {
-            let (id, instruction) = (row.written_id.as_str(), &row.prepared.instruction);
+            let id = row.written_id.as_str();
+            let instruction = &row.prepared.instruction;
             let identity = Self::identity(&row.prepared.id.owner, id, instruction, has_derived_ids, scope);
             groups.entry(identity).or_default().rows.push(index);
             if !has_derived_ids {
@@ -104,7 +106,8 @@ impl<'r> Matcher<'r> {
 
     fn add_stored(&mut self, id: &InstructionId, instruction: &Instruction) {
         // The id may have been written with either scope. The reading in the import's own scope goes first.
-        let (whole, prefix) = (id.id.as_str(), IdScope::Account.prefix(instruction));
+        let whole = id.id.as_str();
+        let prefix = IdScope::Account.prefix(instruction);
         let stripped = whole.strip_prefix(&prefix).filter(|_| !prefix.is_empty() && !self.has_derived_ids);
         let readings = match self.scope {
             IdScope::Account => [stripped, Some(whole)],
@@ -186,7 +189,8 @@ fn content(instruction: &Instruction) -> Option<Vec<u8>> {
 /// Keys of which a row and a stored payment share one if their content is equal and their ids are similar: equal when
 /// folded, or one a rounding of the other. Each key says whose id was rounded, because neighbouring ids round alike.
 fn similarity_keys(id: &str, instruction: &Instruction, is_row: bool) -> Vec<Vec<u8>> {
-    let (content, folded) = (content(instruction), ids::folded(id));
+    let content = content(instruction);
+    let folded = ids::folded(id);
     let key = |id: &str, is_row_rounded: Option<bool>| codec::encode(&(&content, id, is_row_rounded));
     let mut keys = Vec::from_iter(ids::rounded(&folded).iter().map(|id| key(id, Some(is_row))));
     if !keys.is_empty() {

@@ -25,7 +25,9 @@ impl<'r> Forecast<'r> {
         let mut first = ReadOptions::default();
         first.limit = 1;
         let height = assets.definitions(&first).await?.height;
-        let (mut balances, mut statuses, at) = (BTreeMap::new(), BTreeMap::new(), Some(height));
+        let mut balances = BTreeMap::new();
+        let mut statuses = BTreeMap::new();
+        let at = Some(height);
         let keys = BTreeSet::from_iter(rows.iter().copied().flat_map(keys_of));
         for keys in Vec::from_iter(keys).chunks(CONCURRENT_READS) {
             let reads = keys.iter().map(|&(account, asset)| async move {

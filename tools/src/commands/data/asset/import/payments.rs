@@ -160,7 +160,8 @@ impl<'a> PaymentFile<'a> {
         context: &mut AssetContext,
         namespace: &Namespace,
     ) -> Result<(Vec<PaymentRow>, InputDiagnostics), CliError> {
-        let (mut rows, mut index_of_id) = (Vec::<PaymentRow>::new(), BTreeMap::new());
+        let mut rows = Vec::<PaymentRow>::new();
+        let mut index_of_id = BTreeMap::new();
         let ColumnArgs { batch, exact_ids, .. } = self.columns;
         let scope = IdScope::from(self.columns.id_scope);
         for written in std::mem::take(&mut self.rows) {
@@ -216,7 +217,8 @@ impl<'a> PaymentFile<'a> {
         context: &mut AssetContext,
         namespace: &Namespace,
     ) -> Result<PaymentRow, CliError> {
-        let (line, input) = (row.line, self.input);
+        let line = row.line;
+        let input = self.input;
         let locate = |error: PlanError| {
             let failure = CliError::from(error).context(format_args!("{}: line {line}", input.name().display()));
             let hint = format!("nothing was sent; {}", failure.hint);
@@ -265,7 +267,8 @@ impl<'a> PaymentFile<'a> {
     async fn warn_about(&mut self, rows: &[PaymentRow], context: &mut AssetContext) {
         let mut departed = BTreeSet::new();
         for row in rows {
-            let (line, Payment { from, to, .. }) = (row.line, &row.payment);
+            let line = row.line;
+            let Payment { from, to, .. } = &row.payment;
             if matches!(row.earlier.as_deref(), Some(Earlier::Paid(id, _)) if *id != row.prepared.id) {
                 let text = "was already paid with another spelling of its id, or when a name meant another owner";
                 self.findings.warn_at(line, text);
@@ -299,7 +302,8 @@ impl<'a> PaymentFile<'a> {
 
 /// Equal payments are numbered in the order of their memos, so that each keeps its id if the file is reordered.
 fn derive_ids(batch: &str, rows: &mut [PaymentRow]) -> Result<(), CliError> {
-    let (mut rows, mut occurrences) = (Vec::from_iter(rows), HashMap::new());
+    let mut rows = Vec::from_iter(rows);
+    let mut occurrences = HashMap::new();
     rows.sort_by(|a, b| a.memo.cmp(&b.memo));
     for row in rows {
         row.prepared.id.id = ids::derive(batch, &row.prepared.instruction, &mut occurrences)?;

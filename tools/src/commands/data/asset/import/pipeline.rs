@@ -116,8 +116,10 @@ impl<'s> Importer<'s> {
     /// Returns the rows that would be paid if nothing else happened meanwhile, and counts the others as refused.
     pub(super) async fn forecast<'r>(&mut self, rows: &[&'r PaymentRow]) -> Result<Vec<&'r PaymentRow>, CliError> {
         let _spinner = Progress::spinner(self.output, "checking");
-        let (mut forecast, mut payable) = (Forecast::read(&self.assets, rows).await?, Vec::new());
-        let (membership, namespace) = (&self.context.membership, self.assets.namespace().clone());
+        let mut forecast = Forecast::read(&self.assets, rows).await?;
+        let mut payable = Vec::new();
+        let membership = &self.context.membership;
+        let namespace = self.assets.namespace().clone();
         let sender = membership.member(&self.context.sender);
         let may_write = sender.is_some_and(|sender| membership.may_write(sender, &namespace));
         let mut refusals = self.rule_refusals(if may_write { rows } else { &[] }).await?;
@@ -141,7 +143,9 @@ impl<'s> Importer<'s> {
 
     /// The rows that the namespace's rules would refuse, by line.
     async fn rule_refusals(&self, rows: &[&PaymentRow]) -> Result<BTreeMap<u64, CliError>, CliError> {
-        let (client, timeout, mut refusals) = (&self.session.client, self.context.timeout, BTreeMap::new());
+        let client = &self.session.client;
+        let timeout = self.context.timeout;
+        let mut refusals = BTreeMap::new();
         if client.rules(self.assets.namespace(), None, timeout).await?.0.is_empty() {
             return Ok(refusals);
         }
@@ -160,20 +164,25 @@ impl<'s> Importer<'s> {
 
     /// Sends the rows. A refusal does not stop the import, but an unknown outcome does.
     pub(super) async fn pay(&mut self, rows: &[&PaymentRow]) -> Result<(), CliError> {
-        let (session, timeout) = (self.session, self.session.timeout.unwrap_or(BULK_TIMEOUT));
+        let session = self.session;
+        let timeout = self.session.timeout.unwrap_or(BULK_TIMEOUT);
         let writer = session.writer(None, timeout, self.output);
         writer.refresh_expiry().await;
         let mut accounts = self.read_funds(rows).await?;
         let progress = Progress::new(self.output, "paying", rows.len() as u64);
-        let (mut waiting, mut in_flight) = (rows.iter().enumerate().peekable(), JoinSet::new());
+        let mut waiting = rows.iter().enumerate().peekable();
+        let mut in_flight = JoinSet::new();
         let mut result = Ok(());
         loop {
             while result.is_ok()
                 && in_flight.len() < MAX_IN_FLIGHT
                 && let Some((index, row)) = waiting.next_if(|(_, row)| accounts.try_start(row))
             {
-                let (operations, writer) = (row.prepared.operations()?, writer.with_memo(row.memo.clone()));
-                let (client, sender, memo) = (session.client.clone(), session.key.public(), row.memo.clone());
+                let operations = row.prepared.operations()?;
+                let writer = writer.with_memo(row.memo.clone());
+                let client = session.client.clone();
+                let sender = session.key.public();
+                let memo = row.memo.clone();
                 // An id pays once, so a repeated import need not sign the same transactions.
                 let response = async move {
                     let reads = client.declare_reads_with_memo(sender, &operations, &memo, timeout).await?;
@@ -278,7 +287,8 @@ impl<'r> Accounts<'r> {
 
     /// Counts the row as in flight, unless it has to wait. With nothing in flight, no row has to.
     fn try_start(&mut self, row: &'r PaymentRow) -> bool {
-        let (amount, is_payee_in_doubt) = (row.payment.amount.units(), self.payee(row).is_in_doubt);
+        let amount = row.payment.amount.units();
+        let is_payee_in_doubt = self.payee(row).is_in_doubt;
         let payer = self.payer(row);
         if is_payee_in_doubt || payer.is_in_doubt || (payer.certain < amount && payer.in_flight > 0) {
             return false;

@@ -37,7 +37,8 @@ fn assert_holds_on(on: &str, check: &str, fields: &str) {
 fn every_encoding_and_line_ending_gives_the_same_rules() {
     let windows = format!("\u{feff}{}", EXAMPLE.replace('\n', "\r\n"));
     let utf16 = |order: fn(u16) -> [u8; 2]| Vec::from_iter(windows.encode_utf16().flat_map(order));
-    let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
+    let little = utf16(u16::to_le_bytes);
+    let big = utf16(u16::to_be_bytes);
     for bytes in [windows.as_bytes(), &little, &little[2..], &big] {
         assert_eq!(parse(bytes).unwrap().rules.list(), parse(EXAMPLE).unwrap().rules.list());
     }
@@ -177,7 +178,8 @@ fn rules_see_all_writes_of_a_test() {
 
 #[test]
 fn likely_mistakes_get_one_warning_and_sound_rules_none() {
-    let (assets, owned) = (Some(Policy::Assets), Some(Policy::Owned));
+    let assets = Some(Policy::Assets);
+    let owned = Some(Policy::Owned);
     let check = |policy, on, check: &str, expected: &str| {
         let found = parse(inline("r", on, check)).unwrap().rules.warnings(policy, Level::HIGHEST);
         assert_eq!(found.len(), usize::from(!expected.is_empty()), "{check}: {found:?}");

@@ -31,7 +31,8 @@ impl Import {
             output.note("the namespace's rules accept every record");
             return Ok(());
         };
-        let (records, reasons) = (report.records, reasons.join("\n  "));
+        let records = report.records;
+        let reasons = reasons.join("\n  ");
         let text = format!("the rules would refuse {count} of {records} records; the first refusals:\n  {reasons}");
         let failure = CliError::new(ExitKind::Rejected, "transactions_failed", text);
         Err(failure.detail(first.detail).rule(first.rule.as_deref()))
@@ -51,12 +52,14 @@ impl Import {
             }
             Ok(None)
         };
-        let (key, timeout) = (self.identity.clone(), global.timeout.unwrap_or(READ_TIMEOUT));
+        let key = self.identity.clone();
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         let session = match Session::open(global, &IdentityArgs { key }) {
             Ok(session) => session,
             Err(cause) => return skip(cause),
         };
-        let (client, namespace) = (&session.client, &self.namespace);
+        let client = &session.client;
+        let namespace = &self.namespace;
         run_with_ledgers(&session, global, timeout, async |ledgers| {
             match client.rules(namespace, None, global.timeout.unwrap_or(LOOKUP_TIMEOUT)).await {
                 Ok(list) if list.0.is_empty() => return Ok(None),

@@ -22,7 +22,8 @@ pub(super) fn add_to(report: &ImportReport, object: Value) -> Value {
 
 pub(super) fn json(report: &ImportReport) -> Value {
     let record = |entry: &ImportEntry| {
-        let (key, value) = (bytes_json(&entry.key), bytes_json(&entry.value));
+        let key = bytes_json(&entry.key);
+        let value = bytes_json(&entry.value);
         json!({"line": entry.line.to_string(), "key": key, "value": value})
     };
     add_to(

@@ -57,7 +57,8 @@ impl Sender<'_> {
         operations: &[Operation],
         claims: Option<&ClaimArgs>,
     ) -> Result<(), CliError> {
-        let (timeout, writer) = (self.global.timeout.unwrap_or(SUBMIT_TIMEOUT), self.writer(session, claims));
+        let timeout = self.global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let writer = self.writer(session, claims);
         let sent = run_with_ledgers(session, self.global, timeout, async |ledgers| {
             let (shards, draft) = tokio::join!(
                 shards_of(ledgers, operations, Consistency::Local, lookup_timeout(timeout)),
@@ -153,7 +154,8 @@ pub(crate) async fn shards_of(
 ) -> Result<Option<Shards>, CliError> {
     let mut lookups = JoinSet::new();
     for namespace in BTreeSet::from_iter(operations.iter().map(Operation::namespace)) {
-        let (ledgers, namespace) = (ledgers.clone(), namespace.clone());
+        let ledgers = ledgers.clone();
+        let namespace = namespace.clone();
         lookups.spawn(async move { find_shards(&ledgers, &namespace, consistency, timeout).await });
     }
     let mut found = lookups.join_all().await.into_iter().flatten().flatten();

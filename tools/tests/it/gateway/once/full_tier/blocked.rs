@@ -12,7 +12,8 @@ use crate::run::words;
 fn keys(network: &Network) -> [String; 2] {
     let ids = ["shard1", "shard2"].map(|name| network.genesis(name).network_id());
     ids.map(|id| {
-        let (buckets, bucket) = (Ring::new(ids.into()).buckets_of(id), |key: &String| Bucket::of(key.as_bytes()));
+        let buckets = Ring::new(ids.into()).buckets_of(id);
+        let bucket = |key: &String| Bucket::of(key.as_bytes());
         let keys = (0..4096).map(|number| format!("{{{number}}}"));
         keys.filter(|key| buckets.contains(bucket(key))).min_by_key(bucket).unwrap()
     })
@@ -67,7 +68,8 @@ fn writes_that_wait_for_a_lock_happen_once() {
 #[ignore = "moves half of the buckets"]
 fn writes_that_wait_for_a_moving_bucket_happen_once() {
     let network = two_shards();
-    let (keys, dir) = (keys(&network), network.path("home"));
+    let keys = keys(&network);
+    let dir = network.path("home");
     // The move stalls at a lock on another key of the bucket, for as long as that intent's home is paused.
     create_ledger(&dir, "home", 1, &[network.dir(), &dir]);
     let home = daemon::start(&dir, "node1");

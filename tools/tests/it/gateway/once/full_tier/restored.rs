@@ -19,7 +19,8 @@ fn make_copy<T>(network: &Network, afterwards: impl Fn(&Caller) -> T) -> (Value,
     let (mut gateway, caller) = start(network, "gateway", &["--timeout", "3s"]);
     caller.send("first", &puts(&["first"])).expect(200);
     node.kill();
-    let (before, requests) = (signatures(&gateway), requests());
+    let before = signatures(&gateway);
+    let requests = requests();
     thread::scope(|scope| {
         for (key, request) in &requests {
             scope.spawn(|| caller.try_once(key, request).unwrap().expect(503));

@@ -22,7 +22,8 @@ fn open(dir: &Path, pruned: u64) -> CompactionWorker {
 }
 
 fn append(worker: &CompactionWorker, heights: Range<u64>, bytes: usize) {
-    let (bodies, mut batch) = (worker.database.family(Family::Bodies).unwrap(), WriteBatch::default());
+    let bodies = worker.database.family(Family::Bodies).unwrap();
+    let mut batch = WriteBatch::default();
     let part = |part: usize| *Hash::of(Context::Network, &[&part.to_le_bytes()]).as_bytes();
     let body = Vec::from_iter((0..bytes / 32).flat_map(part));
     heights.for_each(|height| batch.put_cf(bodies, height.to_be_bytes(), &body));
@@ -34,7 +35,8 @@ fn filled(dir: &Path, bytes: usize) -> (CompactionWorker, Vec<PathBuf>) {
     let worker = open(dir, 0);
     for (first, last) in [(0, 9), (10, 19), (20, 29), (30, 39_u64)] {
         append(&worker, first..last.saturating_add(1), bytes);
-        let (first, last) = (u64::to_be_bytes(first), last.to_be_bytes());
+        let first = u64::to_be_bytes(first);
+        let last = last.to_be_bytes();
         worker.database.compact(Family::Bodies, &first, &last).unwrap();
     }
     (worker, with_extension(dir, "sst"))
@@ -42,7 +44,8 @@ fn filled(dir: &Path, bytes: usize) -> (CompactionWorker, Vec<PathBuf>) {
 
 /// Blocks 0 and 8 are membership blocks.
 fn deletion(database: &Database, heights: Range<Height>) -> Result<WriteBatch, StoreError> {
-    let (bodies, mut batch) = (database.family(Family::Bodies)?, WriteBatch::default());
+    let bodies = database.family(Family::Bodies)?;
+    let mut batch = WriteBatch::default();
     batch.delete_range_cf(bodies, height_key(heights.start), height_key(heights.end));
     for height in [Height(0), Height(8)].into_iter().filter(|height| heights.contains(height)) {
         batch.put_cf(bodies, height_key(height), b"membership");
@@ -74,7 +77,8 @@ fn heights(worker: &CompactionWorker) -> Vec<u64> {
 fn each_pruning_is_freed_once_the_snapshots_before_it_are_gone() {
     let dir = tempfile::tempdir().unwrap();
     let (mut worker, _) = filled(dir.path(), LARGE);
-    let (blobs, database) = (with_extension(dir.path(), "blob"), Arc::clone(&worker.database));
+    let blobs = with_extension(dir.path(), "blob");
+    let database = Arc::clone(&worker.database);
     let first = database.snapshot();
     prune(&worker, 0..10);
     settle(&mut worker).unwrap();
