@@ -242,7 +242,8 @@ impl Change {
             signature::verify(&organisation.key, &request, approval)
                 .then(|| Approver { organisation: printable(&organisation.name), administrator: organisation.key })
         });
-        (self.approvers, self.request) = (approvers.collect(), Some(request));
+        self.approvers = approvers.collect();
+        self.request = Some(request);
         self
     }
 }

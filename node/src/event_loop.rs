@@ -327,7 +327,8 @@ impl EventLoop {
             let origin = match submitter {
                 Submitter::Client { key, mut reply } => {
                     if let Some(trace) = &mut reply.trace {
-                        (trace.admitted, trace.submitted) = (Some(since), Some(self.iteration_start));
+                        trace.admitted = Some(since);
+                        trace.submitted = Some(self.iteration_start);
                         trace.first_term = self.logged_role.map(|(_, term, _)| term);
                     }
                     let ticket = self.issue_ticket();

@@ -151,7 +151,8 @@ impl MembershipPublisher {
 
     /// Keeps the nodes in `deny` from connecting. [`Self::tick`] applies changes of the list.
     pub(crate) fn with_deny(mut self, deny: &DenyList, quorum: QuorumRule) -> Self {
-        (self.deny, self.quorum) = (deny.clone(), quorum);
+        self.deny = deny.clone();
+        self.quorum = quorum;
         self.tick();
         self
     }

@@ -170,7 +170,10 @@ impl<C: Contact> Walk<C> {
         }
         match known.status {
             Status::Unasked => known.untried.push(contact),
-            Status::Failed => (known.contact, known.status) = (contact, Status::Unasked),
+            Status::Failed => {
+                known.contact = contact;
+                known.status = Status::Unasked;
+            }
             Status::Answered { .. } => {}
         }
     }

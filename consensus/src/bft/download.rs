@@ -110,7 +110,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             }
         }
         if inflow.bytes >= full / 2 {
-            (inflow.filled_at, inflow.bytes) = (self.now, 0);
+            inflow.filled_at = self.now;
+            inflow.bytes = 0;
         }
     }
 
@@ -211,10 +212,12 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return;
         };
         if is_useful && buffer.iter().map(B::size).sum::<u64>() <= MAX_BUFFERED_BYTES {
-            (download.buffer, download.shared) = (buffer, shared);
+            download.buffer = buffer;
+            download.shared = shared;
             self.continue_download(from);
         } else {
-            (download.proposed, download.resume_at) = (None, self.now.plus(self.settings.heartbeat_ms));
+            download.proposed = None;
+            download.resume_at = self.now.plus(self.settings.heartbeat_ms);
         }
     }
 

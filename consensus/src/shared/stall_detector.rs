@@ -53,7 +53,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let window = now.since(detector.window_start);
         let disk_too_slow = window >= stall_ms && self.rules.disk_is_too_slow(detector.behind_ms, window);
         if window >= stall_ms {
-            (detector.window_start, detector.behind_ms) = (now, 0);
+            detector.window_start = now;
+            detector.behind_ms = 0;
         }
         let waited = match (uncommitted, detector.waiting_since) {
             (true, Some(since)) => now.since(since),

@@ -152,7 +152,8 @@ impl<P: SimProcess> Simulation<P> {
             self.observe(watch, 1)?;
             self.advance_stopwatch(&mut waited);
             if self.world.oracle.elections() > elections {
-                (waited, elections) = (self.start_stopwatch(), self.world.oracle.elections());
+                waited = self.start_stopwatch();
+                elections = self.world.oracle.elections();
             }
             let doublings = self.world.ballots.most_takeovers().min(MAX_TAKEOVER_DOUBLINGS);
             // The second wait allows for a slow clock, and for one attempt that fails.
@@ -218,7 +219,8 @@ impl<P: SimProcess> Simulation<P> {
         if !applies || writes > watch.writes {
             watch.gap = self.start_stopwatch();
         }
-        (watch.connectivity, watch.writes) = (connectivity, writes);
+        watch.connectivity = connectivity;
+        watch.writes = writes;
         is_unchanged
     }
 

@@ -190,7 +190,9 @@ fn a_relaying_peer_cannot_exhaust_terms_or_start_numbers() {
         let mut victim = Victim::new(EngineKind::Paxos, 1);
         victim.step();
         let mut welcome = victim.plain_welcome();
-        (welcome.term, welcome.remembered.vote, welcome.remembered.start) = (Term(term), Term(term), start);
+        welcome.term = Term(term);
+        welcome.remembered.vote = Term(term);
+        welcome.remembered.start = start;
         for responder in [2, 3, 2, 3].map(Slot) {
             let message = AnyHostMessage::Paxos(PaxosMessage::RelayedWelcome {
                 origin: Slot(1),

@@ -103,7 +103,8 @@ fn no_seed_breaks_an_invariant_with_mixed_engines() {
 /// Runs networks of five voters in one shape, without a fault phase, and demands L6 of any engine.
 fn run_shape(engines: EngineChoice, shape: TopologyShape) -> Totals {
     let mut topologies = TOPOLOGIES;
-    (topologies.shape, topologies.holds_raft_to_l6) = (Some(shape), true);
+    topologies.shape = Some(shape);
+    topologies.holds_raft_to_l6 = true;
     let options = RunOptions { fault_ms: 0, watch_ms: 3_000, ..lasting(0) };
     let run = |number| simulate_engines(PaxosRules, engines, Some(topologies), number * 32 + 9, options);
     run_seeds(0, by_tier(4, 40), &run, |_| true)

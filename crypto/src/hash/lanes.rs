@@ -191,7 +191,8 @@ impl Compression {
             }
             *words = transpose(*words);
         }
-        (self.length, self.flags) = (lengths.simd_into(avx2), flags.simd_into(avx2));
+        self.length = lengths.simd_into(avx2);
+        self.flags = flags.simd_into(avx2);
     }
 
     /// Returns the arguments of `lane` in all lanes.
@@ -211,7 +212,9 @@ impl Compression {
         for (word, constant) in state[8..].iter_mut().zip(IV) {
             *word = Words::splat(avx2, constant);
         }
-        (state[12], state[14], state[15]) = (counter, self.length, self.flags);
+        state[12] = counter;
+        state[14] = self.length;
+        state[15] = self.flags;
         // If LLVM knows the shuffles, it moves them before the XORs, which doubles their number.
         let [by_16, by_8] = *black_box(&ROTATIONS);
         let rotations = [u8x32::block_splat(by_16.simd_into(avx2)), u8x32::block_splat(by_8.simd_into(avx2))];

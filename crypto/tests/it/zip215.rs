@@ -73,10 +73,12 @@ fn non_canonical_encodings() -> Vec<[u8; 32]> {
     for low in 0..=255_u8 {
         for sign in [0, 0x80] {
             let mut high = [0xff; 32];
-            (high[0], high[31]) = (low, 0x7f | sign);
+            high[0] = low;
+            high[31] = 0x7f | sign;
             candidates.push(high);
             let mut one = [0; 32];
-            (one[0], one[31]) = (low, sign);
+            one[0] = low;
+            one[31] = sign;
             candidates.push(one);
         }
     }
@@ -109,7 +111,8 @@ fn unreduced(s: &[u8]) -> [u8; 32] {
     let mut carry = 0;
     for ((out, a), b) in sum.iter_mut().zip(s).zip(ORDER) {
         let total = u16::from(*a) + u16::from(b) + carry;
-        (*out, carry) = (total.to_le_bytes()[0], total >> 8);
+        *out = total.to_le_bytes()[0];
+        carry = total >> 8;
     }
     sum
 }

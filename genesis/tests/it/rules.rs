@@ -85,7 +85,9 @@ fn slots_incarnations_and_addresses_are_unique() {
         |document| {
             let first = document.membership.nodes[0].clone();
             let second = &mut document.membership.nodes[1];
-            (second.slot, second.incarnation, second.address) = (first.slot, first.incarnation, first.address);
+            second.slot = first.slot;
+            second.incarnation = first.incarnation;
+            second.address = first.address;
         },
         &["slot", "incarnation", "address"]
             .map(|field| {

@@ -102,7 +102,8 @@ impl SegmentReader {
         if height == last && self.fault.is_none() {
             self.fault = self.check_end(&context).err();
         }
-        (self.context, self.next) = (Some(context), height.next());
+        self.context = Some(context);
+        self.next = height.next();
         Ok(Some(recorded))
     }
 

@@ -40,7 +40,9 @@ impl ArchiveSource {
     /// Like [`Self::close`].
     pub fn finish(self, report: &mut VerifyReport) -> Result<(), ArchiveError> {
         if self.certified == Some(report.height) {
-            (report.certified, report.committed, report.on_trust) = (self.certified, report.height, 0);
+            report.certified = self.certified;
+            report.committed = report.height;
+            report.on_trust = 0;
         }
         self.close()
     }

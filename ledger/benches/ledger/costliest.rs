@@ -188,7 +188,8 @@ impl Ledger {
             self.memo = memo;
             times.push(time * 1e3);
             ratios.push(time / size as f64 / (plain_time / plain_size as f64));
-            (self.plain_keys, refused) = (next, count);
+            self.plain_keys = next;
+            refused = count;
         }
         println!("{name:52} {refused:7} {:8.1} {:6.1}", median(times), median(ratios));
     }

@@ -258,7 +258,8 @@ impl ChainContext {
         let hash = record.header.hash();
         let tip = ChainTip::restore(record.header, hash, record.frontier, &membership_block);
         let mut governance = Governance::restore(record.level, record.is_upgradable, &record.policies);
-        (governance.links, governance.with_rules) = (links, names);
+        governance.links = links;
+        governance.with_rules = names;
         let listed = record.policies.iter().map(|(namespace, policy)| (namespace, *policy));
         if !governance.policies().eq(listed) {
             return Err(DecodeError::NotCanonical);

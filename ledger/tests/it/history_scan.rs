@@ -69,7 +69,8 @@ fn request() -> impl Strategy<Value = (KeyRange, Option<Vec<u8>>, usize)> {
     (namespace, prefix, bound(), any::<bool>(), bound(), 1..4_usize).prop_map(
         |(name, prefix, end, reverse, after, limit)| {
             let mut range = KeyRange::new(Namespace::new(name).unwrap(), prefix);
-            (range.end, range.reverse) = (end, reverse);
+            range.end = end;
+            range.reverse = reverse;
             (range, after, limit)
         },
     )

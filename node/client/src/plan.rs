@@ -188,7 +188,8 @@ impl Plan {
             return Ok(());
         };
         if let Some(id) = default_id.filter(|_| prepared.has_random_id) {
-            (prepared.id.id, prepared.has_random_id) = (id.clone(), false);
+            prepared.id.id = id.clone();
+            prepared.has_random_id = false;
         }
         if !prepared.has_random_id && (prepared.has_relative_deadline || prepared.is_take_over()) {
             let assets = self.context.assets(&prepared.namespace).await?;
@@ -307,7 +308,8 @@ impl Plan {
                 && current != stated.action
             {
                 prepared.instruction.action = current;
-                (step.operations, has_changed) = (vec![prepared.to_put()], true);
+                step.operations = vec![prepared.to_put()];
+                has_changed = true;
             }
         }
         Ok(has_changed)

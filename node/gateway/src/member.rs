@@ -97,7 +97,8 @@ impl Member {
         });
         // Concurrent lookups end up with one client, and share its routes.
         layout.shards = layout.shards.take().or(shards);
-        (layout.policy, layout.read_at) = (layout.policy.or(policy), read_at);
+        layout.policy = layout.policy.or(policy);
+        layout.read_at = read_at;
         Ok(layout.clone())
     }
 

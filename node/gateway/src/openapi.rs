@@ -63,7 +63,8 @@ struct ApiDoc;
 
 fn document() -> Document {
     let mut reads = reads::document();
-    (reads.servers, reads.security) = (None, None);
+    reads.servers = None;
+    reads.security = None;
     let mut document = ApiDoc::openapi().merge_from(reads);
     let components = document.components.get_or_insert_default();
     components.security_schemes.clear();

@@ -117,12 +117,16 @@ impl Reply {
         let mut view = WriteResult { status: "applied", ..WriteResult::default() };
         match result {
             Ok(Written::Transaction(ledger, applied)) => {
-                (view.id, view.already) = (applied.id.map(Digest::from), applied.repeated);
+                view.id = applied.id.map(Digest::from);
+                view.already = applied.repeated;
                 view.height = Some(applied.version.height.into());
                 view.position = Some(applied.version.position.into());
                 view.shard = is_sharded.then(|| ledger.name.clone());
             }
-            Ok(Written::Intent(home, id)) => (view.shard, view.intent) = (Some(home.name.clone()), Some((*id).into())),
+            Ok(Written::Intent(home, id)) => {
+                view.shard = Some(home.name.clone());
+                view.intent = Some((*id).into());
+            }
             Ok(_) => {}
             Err(error) => {
                 let refusal = Refusal::of(error, origins, is_sharded);

@@ -88,7 +88,8 @@ impl Gateway {
                 slot.checked_at = Some(Instant::now());
                 let version = file_version(key.strip_prefix(AGENT_PREFIX).unwrap_or(key).as_ref());
                 if slot.version != version {
-                    (slot.version, slot.member) = (version, Arc::default());
+                    slot.version = version;
+                    slot.member = Arc::default();
                 }
             }
             Arc::clone(&slot.member)

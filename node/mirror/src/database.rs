@@ -107,7 +107,8 @@ impl Database {
     }
 
     pub(crate) fn with_options(mut self, warn: Warn, expects_tables: bool) -> Self {
-        (self.warn, self.known) = (Some(warn), expects_tables.then(Vec::new));
+        self.warn = Some(warn);
+        self.known = expects_tables.then(Vec::new);
         self
     }
 

@@ -124,7 +124,8 @@ fn numeric(units: i128) -> Vec<u8> {
     let mut digits = [0_u16; 10];
     let mut rest = units.unsigned_abs();
     for digit in digits.iter_mut().rev() {
-        (*digit, rest) = ((rest % 10_000) as u16, rest / 10_000);
+        *digit = (rest % 10_000) as u16;
+        rest = rest / 10_000;
     }
     let count = 10;
     let first_exponent = 9;

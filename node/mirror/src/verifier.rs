@@ -118,7 +118,8 @@ impl Verifier {
         })?;
         if !has_certificates(self.tip()) {
             signatures::check(&[block]).map_err(|error| invalid(height, error))?;
-            (self.certified, self.covered) = (height, executed.height);
+            self.certified = height;
+            self.covered = executed.height;
         }
         self.pending_bytes = bytes;
         self.pending.push_back((recorded, after));
@@ -138,7 +139,8 @@ impl Verifier {
         let tip = tip.ok_or_else(|| invalid(height, "its certificate precedes it"))?;
         certificate::verify(certificate, tip.header(), tip.membership())
             .map_err(|error| invalid(height, BlockValidationError::Certificate(error)))?;
-        (self.certified, self.covered) = (height, tip.header().executed.height);
+        self.covered = tip.header().executed.height;
+        self.certified = height;
         Ok(())
     }
 

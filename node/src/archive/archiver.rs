@@ -152,7 +152,8 @@ impl Archiver {
             self.write(writer, |writer| writer.certify(&certificate))?;
         }
         if writer.archive().segment_length().segment_of(height).first == height {
-            (tail.bytes, tail.stored_bytes) = (0, 0);
+            tail.bytes = 0;
+            tail.stored_bytes = 0;
         }
         tail.bytes = tail.bytes.saturating_add(recorded.block().size());
         Ok(())
@@ -225,7 +226,8 @@ impl ShortSegment {
     }
 
     fn on_stored(&mut self) {
-        (self.stored_bytes, self.stored_at) = (self.bytes, Some(Instant::now()));
+        self.stored_bytes = self.bytes;
+        self.stored_at = Some(Instant::now());
     }
 }
 

@@ -132,7 +132,8 @@ impl ArchiveConfig {
             settings.region = self.s3_region.clone().unwrap_or(settings.region);
             settings.timeout = self.s3_timeout_seconds.map_or(settings.timeout, Duration::from_secs);
             settings.retries = self.s3_retries.unwrap_or(settings.retries);
-            (settings.addressing, settings.encryption) = (self.s3_addressing, self.s3_sse);
+            settings.addressing = self.s3_addressing;
+            settings.encryption = self.s3_sse;
             settings.kms_key_id.clone_from(&self.s3_sse_kms_key_id);
             Ok(settings)
         })

@@ -32,7 +32,8 @@ impl EventLoop {
     /// Adds the block and the leader to the trace of a slow write.
     fn complete_trace(&self, trace: &mut WriteTrace, response: &ResponseBody) {
         let status = self.replica.status();
-        (trace.last_term, trace.leader) = (Some(status.term), status.leader);
+        trace.last_term = Some(status.term);
+        trace.leader = status.leader;
         trace.height = match response {
             ResponseBody::Executed(receipt) => Some(receipt.version.height),
             _ => self.replica.find_unexecuted(trace.id),

@@ -54,7 +54,8 @@ impl Backlog {
 
     /// Starts again from `totals`, after a connection was replaced and its frames were lost.
     pub(super) fn reset(&mut self, totals: ByteTotals) {
-        (self.last, self.bytes) = (totals, 0);
+        self.last = totals;
+        self.bytes = 0;
     }
 }
 

@@ -65,7 +65,8 @@ pub(super) struct ClockTracker {
 impl ClockTracker {
     /// Records a reading of the local clocks. Call it at the start of every step.
     pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain_time: TimeMs) {
-        (self.wall, self.chain) = (offset(wall, now), offset(chain_time, now));
+        self.wall = offset(wall, now);
+        self.chain = offset(chain_time, now);
         let lasted_ms = std::mem::replace(&mut self.now, now).since(self.steady_since);
         if let Some(steady) = self.steady.filter(|steady| is_far_ahead(*steady, self.wall)) {
             self.before_step_back = (lasted_ms >= JUMP_HOLD_MS).then_some((steady, now));
@@ -83,7 +84,8 @@ impl ClockTracker {
         if self.steady.is_none_or(|steady| are_far_apart(steady, self.wall)) {
             self.steady_since = self.now;
         }
-        (self.steady, self.jumped_at) = (Some(self.wall), None);
+        self.steady = Some(self.wall);
+        self.jumped_at = None;
     }
 
     /// The peers whose reports count.

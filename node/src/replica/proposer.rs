@@ -242,7 +242,8 @@ impl Replica {
             let items = taken.into_iter().map(|tx| tx.transaction().clone()).collect();
             self.propose(context, Items::Transactions(items), out);
             if self.proposer.awaited_time(time).is_some() {
-                (self.proposer.expiry, self.proposer.expiry_served_at) = (None, Some(context.now));
+                self.proposer.expiry = None;
+                self.proposer.expiry_served_at = Some(context.now);
             }
             self.drain_engine_inputs(context, out);
             if self.chain.tip().id().height == previous_height {

@@ -321,10 +321,14 @@ impl StateSyncJob {
             let outcome = fetch_next(&mut download, needed, peer_key, peers);
             let now = peers.environment().now();
             match outcome {
-                Ok(FetchOutcome::Data) => (timers.progressed_at, timers.timeout) = (now, PROGRESS_TIMEOUT),
+                Ok(FetchOutcome::Data) => {
+                    timers.progressed_at = now;
+                    timers.timeout = PROGRESS_TIMEOUT;
+                }
                 Ok(FetchOutcome::Manifest) => timers.offered_at = now,
                 Ok(FetchOutcome::NotReady) => {
-                    (timers.offered_at, timers.timeout) = (now, SNAPSHOT_CREATION_TIMEOUT);
+                    timers.offered_at = now;
+                    timers.timeout = SNAPSHOT_CREATION_TIMEOUT;
                     peers.environment().rest(POLL_INTERVAL);
                 }
                 Ok(FetchOutcome::Nothing) => peers.environment().rest(POLL_INTERVAL),

@@ -89,7 +89,8 @@ impl WriteStallDetector {
 
     fn has_timed_out(&mut self, stopped: bool, failed: u64, now: Instant) -> bool {
         if !stopped {
-            (self.known_errors, self.since) = (failed, None);
+            self.known_errors = failed;
+            self.since = None;
         }
         if failed <= self.known_errors {
             return false;

@@ -133,7 +133,8 @@ impl ScrubPass<'_> {
                 return ScrubOutcome::Failed(error);
             };
             self.store.tasks().succeeded(TASK);
-            (height, hash) = (next, parent);
+            height = next;
+            hash = parent;
         }
     }
 

@@ -243,7 +243,9 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
     for height in 1..2_000 {
         let block = BlockId { height: Height(height), term: Term(1_000), hash: Hash::from_bytes([4; 32]) };
         let mut statement = quipu_node::validation::CommitSignature::statement(&tip);
-        (statement.view, statement.height, statement.hash) = (block.term, block.height, block.hash);
+        statement.view = block.term;
+        statement.height = block.height;
+        statement.hash = block.hash;
         let frame = signature_frame(block, cluster.key(third).sign(&statement.digest()));
         cluster.shown(third, leader, frame);
     }

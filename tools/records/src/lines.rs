@@ -86,7 +86,8 @@ impl Lines {
             let Some(chunk) = self.text.next(self.number)? else {
                 break;
             };
-            (self.chunk, self.offset) = (chunk, 0);
+            self.chunk = chunk;
+            self.offset = 0;
         }
         Ok(self.chunk.get(self.offset..).unwrap_or_default())
     }

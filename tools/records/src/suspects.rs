@@ -146,7 +146,8 @@ impl RowHeuristics {
         }
         for ((count, sum), cell) in self.sums.iter_mut().zip(&row.cells) {
             if let Some(number) = number(cell) {
-                (*count, *sum) = (count.saturating_add(1), *sum + number);
+                *count = count.saturating_add(1);
+                *sum = *sum + number;
             }
         }
         self.keys_have_spaces |= key.contains(' ');

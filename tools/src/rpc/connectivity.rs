@@ -89,7 +89,8 @@ impl Connectivity {
     /// Forgets a node that is known to have stopped. Its peers take a few seconds to notice.
     pub(crate) fn set_stopped(&mut self, slot: Slot) {
         for node in self.nodes.iter_mut().filter(|node| node.slot == slot) {
-            (node.links, node.is_running) = (None, false);
+            node.links = None;
+            node.is_running = false;
         }
     }
 

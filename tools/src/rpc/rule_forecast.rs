@@ -39,7 +39,9 @@ impl RuleForecast {
         batch: &[(Vec<Operation>, &[u8])],
     ) -> Vec<Result<DryRun, RulesError>> {
         if self.bytes > MAX_REMEMBERED_BYTES {
-            (self.written, self.bytes, self.has_forgotten) = (BTreeMap::new(), 0, true);
+            self.written = BTreeMap::new();
+            self.bytes = 0;
+            self.has_forgotten = true;
         }
         let mut results =
             join_all(batch.iter().map(|(operations, memo)| self.evaluate(client, operations, memo))).await;

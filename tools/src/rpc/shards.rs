@@ -139,7 +139,8 @@ impl Rings {
     ) -> Result<Self, CliError> {
         let system = system_namespace();
         let mut options = ReadOptions::default();
-        (options.limit, options.consistency) = (MAX_RINGS, consistency);
+        options.limit = MAX_RINGS;
+        options.consistency = consistency;
         let listing = ledger.client.scan(&system, RING_PREFIX.as_bytes(), &options, timeout);
         let decode = |entry: &Entry| Some((Ring::namespace_of(&entry.key)?, decode_ring(entry, ledger)?));
         Ok(Self(listing.await?.items.iter().filter_map(decode).collect()))

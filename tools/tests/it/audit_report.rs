@@ -251,18 +251,22 @@ mod full_tier {
             let organisation = hostile("organisation");
             membership.organisations[2].name.clone_from(&organisation);
             membership.nodes[2].organisation.clone_from(&organisation);
-            (membership.nodes[0].name, membership.nodes[0].address) = (hostile("node"), hostile("address"));
+            membership.nodes[0].name = hostile("node");
+            membership.nodes[0].address = hostile("address");
             let alice = membership.members.iter_mut().find(|it| it.name == "alice").unwrap();
-            (alice.name, alice.organisation) = (hostile("member"), organisation);
+            alice.name = hostile("member");
+            alice.organisation = organisation;
             alice.roles = vec![hostile("role")];
             grant(membership, "default", &[Grant::Role(hostile("grant") + &"w".repeat(5000))]);
         });
         assert_eq!(ledger.send(ALICE, [put("default", "a", "b")]), Err("not_permitted"));
         let mut checked = rule("hostile", "'check<img src=x></li></ul><h1>' != ''");
-        (checked.message, checked.prefix) = ("message<img src=x>".into(), hostile("prefix").into());
+        checked.message = "message<img src=x>".into();
+        checked.prefix = hostile("prefix").into();
         let mut link = Ledger::founded(1).link_action();
         if let GovernanceAction::Link(link, contact) = &mut link {
-            (link.voters.voters[0].name, contact.urls) = (hostile("voter"), vec![hostile("url")]);
+            link.voters.voters[0].name = hostile("voter");
+            contact.urls = vec![hostile("url")];
         }
         assert_eq!([set_rules("audit", [checked]), link].map(|action| ledger.approve(action)), [Ok(()); 2]);
         ledger.chain.recover();

@@ -38,7 +38,8 @@ fn a_cluster_gives_the_verdict_of_verify_also_if_a_worker_is_killed() {
 
 /// The request for an audit. The paths are relative to the driver's folder, and executors have other ones.
 fn audit(archive: &str, mut options: Value) -> Value {
-    (options["archive"], options["genesis"]) = (json!(archive), json!(GENESIS));
+    options["archive"] = json!(archive);
+    options["genesis"] = json!(GENESIS);
     options["partitions"] = json!(PARTITIONS);
     json!({"audit": options})
 }

@@ -107,7 +107,8 @@ proptest! {
                 Step::Peer(peer) => {
                     let distance = Some(key.distance_to(peer.position));
                     prop_assert!(distance > progress, "out of order");
-                    (asks, progress) = (0, distance);
+                    asks = 0;
+                    progress = distance;
                     // A response that was not asked for.
                     walk.on_response(replies.next().unwrap().0);
                 }

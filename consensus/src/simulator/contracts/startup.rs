@@ -63,7 +63,8 @@ impl StartupContract {
                 LogOperation::Start(_) => self.start_recorded = true,
                 LogOperation::Recover(Some(_)) => self.recovery_on_disk = true,
                 LogOperation::Recover(None) => {
-                    (self.recovery_on_disk, self.recovered) = (false, true);
+                    self.recovery_on_disk = false;
+                    self.recovered = true;
                     self.check_enough_active_peers(step)?;
                 }
                 LogOperation::SetVote(record) if inactive && record.voted_for.is_none() => {

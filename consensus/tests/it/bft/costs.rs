@@ -13,7 +13,8 @@ use super::world::{World, promised_ms, slot};
 fn execution_backlog(seconds: u64, ignores_vouching: bool) -> ([u64; 2], u64) {
     let mut world = World::open(Rules::Standard, 4, 0, &[1]);
     for (machine, execution_ms) in world.machines.iter_mut().zip([200, 50, 50, 50]) {
-        (machine.execution_ms, machine.ignores_vouching) = (execution_ms, ignores_vouching);
+        machine.execution_ms = execution_ms;
+        machine.ignores_vouching = ignores_vouching;
     }
     for _ in 0..seconds * 40 {
         world.write(1, 100);

@@ -58,7 +58,8 @@ pub(super) fn claim_false_heights(sent: &mut Envelope) -> bool {
         Packet::Bft(BftMessage::Status(status)) => {
             inflate(&mut status.tip);
             inflate(&mut status.lock);
-            (status.commit, status.executed.height) = (Height::MAX, Height::MAX);
+            status.commit = Height::MAX;
+            status.executed.height = Height::MAX;
         }
         Packet::Bft(BftMessage::ReadResponse(_, block) | BftMessage::Proposed(block)) => inflate(block),
         _ => {}

@@ -164,7 +164,8 @@ impl Run {
         let liars_stop = self.random.chance(500);
         world.heal();
         for node in 0..world.machines.len() {
-            (world.machines[node].sync_ms, world.machines[node].execution_ms) = (0, 0);
+            world.machines[node].sync_ms = 0;
+            world.machines[node].execution_ms = 0;
             world.start(node);
             world.host(node).process.work.change = None;
             world.input(node, Input::MayAppend(true));

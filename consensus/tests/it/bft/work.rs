@@ -105,7 +105,8 @@ impl Work {
             ..tip.child(at.term, leader)
         };
         if let Some(members) = members {
-            (block.members, block.members_since) = (Rc::new(members), block.id.height);
+            block.members = Rc::new(members);
+            block.members_since = block.id.height;
         } else if !at.opening {
             let mut room = FULL;
             while let Some(write) = self.mempool.pop_front_if(|write| write.bytes <= room) {

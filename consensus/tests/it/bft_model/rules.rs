@@ -208,7 +208,10 @@ impl Network {
     pub(super) fn apply(&self, state: &mut State, index: usize, step: Step) {
         let node = &mut state.nodes[index];
         match step {
-            Step::Enter(term) => (node.term, node.truncated) = (term, false),
+            Step::Enter(term) => {
+                node.term = term;
+                node.truncated = false;
+            }
             Step::Append(block) => node.tip = block,
             Step::Lock(block) => self.switch(node, block, block),
             Step::Open(block) => self.switch(node, block, block.parent()),

@@ -144,7 +144,10 @@ impl Forgeable for AnyHostMessage {
         let mut message = liar.paxos_message();
         match &mut message {
             Paxos::HeartbeatReply(reply) => reply.commit.hash = Hash::from_bytes([9; 32]),
-            Paxos::Suffix(suffix) => (suffix.blocks, suffix.commit) = (Vec::new(), BlockId::default()),
+            Paxos::Suffix(suffix) => {
+                suffix.blocks = Vec::new();
+                suffix.commit = BlockId::default();
+            }
             _ => {}
         }
         Self::Paxos(message)

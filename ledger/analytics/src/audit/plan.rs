@@ -82,7 +82,8 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
             return Err(INCOMPLETE);
         }
         awaited_probes = segment.probe_packets;
-        (next, plan.partitions) = (segment.last.next(), segment.partitions);
+        next = segment.last.next();
+        plan.partitions = segment.partitions;
         plan.sent.add(segment.sent);
         if plan.stop.is_none() {
             // Of each `stride` segments, only the newest checkpoint is kept.

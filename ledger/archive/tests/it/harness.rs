@@ -154,7 +154,8 @@ pub fn settings(endpoint: &str, id: &str, secret: &str) -> S3Settings {
     let id = id.to_owned();
     let secret = secret.to_owned();
     let mut settings = S3Settings::new(S3Credentials::Key { id, secret, token: None });
-    (settings.endpoint, settings.region) = (Some(endpoint.to_owned()), "us-east-1".to_owned());
+    settings.endpoint = Some(endpoint.to_owned());
+    settings.region = "us-east-1".to_owned();
     settings.retries = 1;
     settings
 }

@@ -90,7 +90,8 @@ fn no_settings_cause_a_panic() {
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |([path, prefix, region, id, secret, token, kms] in prop::array::uniform7(text()))| {
         let mut settings = settings(&format!("{endpoint}/{path}"), "", "");
-        (settings.region, settings.credentials) = (region, S3Credentials::Key { id, secret, token: Some(token) });
+        settings.region = region;
+        settings.credentials = S3Credentials::Key { id, secret, token: Some(token) };
         settings.kms_key_id = Some(kms);
         let location = Location::S3 { bucket: "bucket".to_owned(), prefix };
         match location.connect(|| Ok(settings)) {

@@ -89,7 +89,8 @@ fn transient_failures_are_retried_and_others_are_not() {
 fn a_stalled_request_is_sent_again() {
     let server = ScriptedServer::start(|number, _| (number > 0).then(stored)).unwrap();
     let mut settings = settings(&server.endpoint, "id", "secret");
-    (settings.timeout, settings.retries) = (Duration::from_millis(300), 100);
+    settings.timeout = Duration::from_millis(300);
+    settings.retries = 100;
     write(&connect(PLACE, settings), 1).unwrap();
 }
 

@@ -72,7 +72,8 @@ impl Decimal {
                 && let Some(shorter) = magnitude.checked_div(power)
                 && shorter.wrapping_mul(power) == magnitude
             {
-                (magnitude, exponent) = (shorter, exponent.saturating_add(zeros));
+                magnitude = shorter;
+                exponent = exponent.saturating_add(zeros);
             }
         }
         Self { magnitude, exponent, negative }

@@ -71,7 +71,8 @@ impl<'a> Evaluator<'a> {
     }
 
     fn run<T>(&mut self, program: &'a Program, eval: fn(&mut Self, NodeId) -> Evaluated<T>) -> Result<T, Error> {
-        (self.nodes, self.heap.literals) = (&program.nodes, &program.literals);
+        self.nodes = &program.nodes;
+        self.heap.literals = &program.literals;
         eval(self, program.root).map_err(|Failed| {
             let (fault, id) = self.failure;
             Error { kind: fault.kind(), span: id.of(self.nodes).span.range(), message: fault.message() }

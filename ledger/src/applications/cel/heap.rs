@@ -261,7 +261,8 @@ impl Heap<'_> {
         for index in start..self.pending.len() {
             let item = self.pending[index];
             let measures = self.weight_and_depth(item);
-            (weight, depth) = (weight.wrapping_add(measures.0), measures.1.max(depth));
+            weight = weight.wrapping_add(measures.0);
+            depth = measures.1.max(depth);
             self.cells.push(item);
         }
         self.pending.truncate(start);

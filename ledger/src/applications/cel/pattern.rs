@@ -94,7 +94,8 @@ impl Class {
 
     /// Makes a finished class its complement.
     fn negate(&mut self) {
-        (self.ascii, self.negated) = (self.ascii.map(|bits| !bits), true);
+        self.ascii = self.ascii.map(|bits| !bits);
+        self.negated = true;
     }
 }
 
@@ -152,16 +153,22 @@ impl Pattern {
                     flow = flow & skip | mark | state.mark << 1;
                 }
                 Kind::Sign(Sign::Open) => {
-                    (entries, exits) = (entries << 2 | u64::from(entry), exits << 2 | u64::from(exit));
+                    entries = entries << 2 | u64::from(entry);
+                    exits = exits << 2 | u64::from(exit);
                     flow |= mark;
-                    (entry, exit) = (flow, 0);
+                    entry = flow;
+                    exit = 0;
                 }
-                Kind::Sign(Sign::Or) => (exit, flow) = (exit | flow, entry),
+                Kind::Sign(Sign::Or) => {
+                    exit = exit | flow;
+                    flow = entry;
+                }
                 Kind::Close(back) => {
                     flow |= exit | entry & skip;
                     states[index.wrapping_sub(back.into())].mark = flow >> 1 & again;
                     [entry, exit] = [entries, exits].map(|stack| stack.to_le_bytes()[0] & (NOW | NEXT));
-                    (entries, exits) = (entries >> 2, exits >> 2);
+                    entries = entries >> 2;
+                    exits = exits >> 2;
                 }
                 Kind::Sign(Sign::Anchor { at_end }) => flow &= if at_end { end } else { start },
             }

@@ -59,7 +59,8 @@ impl Trace {
     pub(super) fn leave(&mut self, part: Option<usize>, result: Result<Cell, Fault>) {
         self.path.pop();
         if let Some((_, depth, value)) = part.and_then(|index| self.parts.get_mut(index)) {
-            (self.depth, *value) = (*depth, result);
+            self.depth = *depth;
+            *value = result;
         }
     }
 

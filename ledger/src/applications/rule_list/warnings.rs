@@ -80,7 +80,8 @@ impl Shape<'_> {
                     self.describe()
                 ));
             };
-            (self, path) = (shape, format!("{path}.{}", field.escape_debug()));
+            self = shape;
+            path = format!("{path}.{}", field.escape_debug());
         }
         let literal = match *usage.literals.iter().find(|literal| !self.admits(**literal))? {
             (Type::String, text) => Value::from(text).to_string(),

@@ -366,7 +366,8 @@ impl<'a> Audit<'a> {
         findings.into_iter().for_each(|finding| self.chain_findings.push(finding));
         self.observe(&blocks, partial)?;
         self.report.add_blocks(&blocks);
-        (self.report.height, self.report.tip) = (self.tip.id().height, self.tip.id().hash);
+        self.report.height = self.tip.id().height;
+        self.report.tip = self.tip.id().hash;
         let done = self.report.height.next().get();
         (self.progress)(VerifyProgress { step: VerifyPhase::Blocks, done, total: self.source.count().max(done) });
         Ok(())
@@ -403,7 +404,8 @@ impl<'a> Audit<'a> {
             if let Some(last) = invalid_height.and_then(Height::previous) {
                 all_valid = false;
                 let hash = self.ancestors.header(last).map(|(hash, _)| hash);
-                (self.report.height, self.report.tip) = (last, hash.unwrap_or_default());
+                self.report.height = last;
+                self.report.tip = hash.unwrap_or_default();
             }
             self.chain_findings.push(finding);
         }

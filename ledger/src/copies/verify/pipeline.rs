@@ -112,7 +112,10 @@ impl BlockPipeline {
                     self.next = self.next.next();
                 }
                 Ok(None) => self.ended = true,
-                Err(finding) => (self.ended, self.source_finding) = (true, Some(finding)),
+                Err(finding) => {
+                    self.ended = true;
+                    self.source_finding = Some(finding);
+                }
             }
         }
         if job.packed.is_empty() {

@@ -155,9 +155,11 @@ impl TrustedVoters {
     }
 
     fn advance_to(&mut self, in_force: BlockId, voter_set: VoterSet) {
-        (self.in_force, self.term) = (in_force, in_force.term);
+        self.in_force = in_force;
+        self.term = in_force.term;
         self.voter_set = voter_set;
-        (self.committed, self.block) = (true, None);
+        self.committed = true;
+        self.block = None;
         self.proven_blocks.push(in_force);
     }
 

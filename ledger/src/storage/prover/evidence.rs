@@ -47,7 +47,8 @@ impl Store {
             let Some(below) = next.previous() else {
                 return Ok(None);
             };
-            (key_height, next) = (next, self.header_at(below)?.membership);
+            key_height = next;
+            next = self.header_at(below)?.membership;
         }
     }
 

@@ -190,7 +190,10 @@ impl<'s> HistoricalReader<'s> {
                 return self.rewind_to_size(found).map(Some);
             };
             match self.entry_before(height, key)? {
-                Some(earlier) => (found, after) = (earlier, self.height),
+                Some(earlier) => {
+                    found = earlier;
+                    after = self.height;
+                }
                 // That block only deleted the absent key, which leaves no journal entry.
                 None if height > after => after = height,
                 None => return Err(self.view.missing_entry_error(height)),

@@ -125,9 +125,11 @@ impl<'s> VoterPath<'s> {
     }
 
     fn set_trusted(&mut self, block: &Block, term: Term, committed: bool, has_full_block: bool) {
-        (self.in_force, self.term) = (block.header().height, term);
+        self.in_force = block.header().height;
+        self.term = term;
         self.voter_set = block.electorate();
-        (self.committed, self.has_full_block) = (committed, has_full_block);
+        self.committed = committed;
+        self.has_full_block = has_full_block;
     }
 
     /// The next membership block up to `last` that signatures alone cannot reach, because it is a forced recovery.

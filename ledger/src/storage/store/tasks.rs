@@ -65,7 +65,8 @@ impl Tasks {
     pub fn succeeded(&self, name: &'static str) {
         let mut tasks = self.0.lock();
         let task = tasks.entry(name).or_default();
-        (task.consecutive_failures, task.logged_at) = (0, None);
+        task.consecutive_failures = 0;
+        task.logged_at = None;
         if task.error.take().is_some() {
             tracing::info!(task = name, "background task has recovered");
         }

@@ -232,7 +232,8 @@ fn pattern(dice: &mut Dice, text: &[char], depth: usize) -> (String, [usize; 2],
             0 => ("^".into(), [1; 2], step(0, &|at| at == 0)),
             1 => ("$".into(), [1; 2], step(0, &|at| at == text.len())),
             2 | 3 => {
-                (earlier, branch) = (either(&earlier, &branch), empty.clone());
+                earlier = either(&earlier, &branch);
+                branch = empty.clone();
                 ("|".into(), [1; 2], empty.clone())
             }
             4..9 if depth > 0 => {
@@ -262,7 +263,8 @@ fn pattern(dice: &mut Dice, text: &[char], depth: usize) -> (String, [usize; 2],
             atom_size = [0, 1].map(|at| (atom_size[at] + added[at]) * factor.max(1));
             source += &repeat;
         }
-        (size, branch) = ([0, 1].map(|at| size[at] + atom_size[at]), followed_by(&branch, &ends));
+        size = [0, 1].map(|at| size[at] + atom_size[at]);
+        branch = followed_by(&branch, &ends);
     }
     (source, size, either(&earlier, &branch))
 }

@@ -68,7 +68,8 @@ fn a_request_names_the_record_ends_its_move_and_lowers_no_counter() {
     let served = Bucket::of(b"served");
     assert_eq!(ledger.approve(action(giving_up(ledger, SPREAD, &[served]))), Err("malformed"));
     let mut request = giving_up(ledger, SPREAD, &[frozen]);
-    (request.sent, request.received) = (9, vec![(peer, 4)]);
+    request.sent = 9;
+    request.received = vec![(peer, 4)];
     assert_eq!(ledger.approve(action(request)), Ok(()));
     let after = ledger.shard_record(SPREAD);
     assert_eq!((after.sent, after.received_from(peer), after.outgoing), (9, 4, None));

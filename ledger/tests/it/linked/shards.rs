@@ -161,7 +161,8 @@ fn a_scan_of_buckets_merges_them_in_the_order_of_the_plain_keys() {
     for (prefix, end) in [("", None), ("b", None), ("", Some("b{3}")), ("d", None)] {
         for (reverse, limits) in [(false, (7, usize::MAX)), (true, (4, usize::MAX)), (false, (100, 1))] {
             let mut range = KeyRange::new(namespace(SPREAD), prefix);
-            (range.end, range.reverse) = (end.map(Vec::from), reverse);
+            range.end = end.map(Vec::from);
+            range.reverse = reverse;
             let is_wanted =
                 |key: &&String| key.starts_with(prefix) && !key.contains("{0}") && range.is_before_end(key.as_bytes());
             let mut expected = Vec::from_iter(keys.iter().filter(is_wanted).map(|key| key.as_bytes().to_vec()));

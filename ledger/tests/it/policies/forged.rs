@@ -43,7 +43,8 @@ impl Forgery {
             (BOB, pay("paid", "bob", "alice", 1)),
             (BOB, pay("refused", "bob", "alice", 99)),
         ]);
-        (chain.commits, chain.ignores_policies) = (false, true);
+        chain.commits = false;
+        chain.ignores_policies = true;
         let honest = [(CAROL, put("audit", "a", "")), (BOB, put("audit", "b", "")), (CAROL, put("audit", "c", ""))];
         let by_bob = forged.iter().map(|operation| (BOB, operation.clone()));
         chain.send(honest.iter().cloned().chain(by_bob).chain(honest.clone()));

@@ -321,7 +321,8 @@ fn build(books: &Books, chain: &Chain, choices: Choices) -> (InstructionId, Inst
         hold = id.id.clone();
         payment.from = open.payment.from.clone();
         if mistake % 7 != 0 {
-            (asset, payment.to) = (open.asset.clone(), open.payment.to.clone());
+            asset = open.asset.clone();
+            payment.to = open.payment.to.clone();
         }
     }
     // The payee sends two of three voids, and the issuer tries the rest.

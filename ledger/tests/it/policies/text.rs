@@ -17,7 +17,8 @@ fn membership() -> Membership {
     let mut membership = fixture::membership(1);
     for (old, new) in [("bob", "org-1"), ("carol", "org-2")] {
         let renamed = membership.members.iter_mut().find(|member| member.name == old).unwrap();
-        (renamed.name, renamed.organisation) = (new.to_owned(), "org-1".to_owned());
+        renamed.name = new.to_owned();
+        renamed.organisation = "org-1".to_owned();
     }
     membership
 }

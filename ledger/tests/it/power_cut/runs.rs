@@ -124,7 +124,9 @@ impl<'s> Recording<'s> {
         match word {
             "opened" => {
                 // A node reports its recovered state to peers, so that state must be durable.
-                (now.made, now.started, now.acknowledged) = (true, number, number);
+                now.made = true;
+                now.started = number;
+                now.acknowledged = number;
             }
             "begin" => now.started = number,
             "done" => {
@@ -158,7 +160,8 @@ impl<'s> Recording<'s> {
             fs::remove_dir_all(self.store()).unwrap();
             check::lay_out(&image, &self.store());
             self.disks.push(Disk::holding(image));
-            (self.now.acknowledged, self.now.started) = (last, last);
+            self.now.acknowledged = last;
+            self.now.started = last;
             self.next = last + 1;
             return last;
         }

@@ -73,7 +73,8 @@ fn both_verifiers_name_a_write_that_the_voters_applied_against_a_rule() {
         let mut ledger = Ledger::with_random_rules(seed, 1);
         let operations = ledger.limit_and_write(8);
         // The first chain also has the forged write in its state.
-        (ledger.chain.ignores_policies, ledger.chain.false_outcome) = (seed == 0, Some((0, Outcome::Applied)));
+        ledger.chain.ignores_policies = seed == 0;
+        ledger.chain.false_outcome = Some((0, Outcome::Applied));
         assert_eq!(ledger.send(ALICE, &operations[..count]), PASS);
         let chain = &mut ledger.chain;
         let id = chain.blocks[chain.height()].transactions()[0].id().to_string();

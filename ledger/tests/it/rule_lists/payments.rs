@@ -83,7 +83,8 @@ fn a_rule_sees_exactly_the_fields_of_each_action() {
         (BOB, "takeover", take_over("carol", "bob", 190), json!({ "account": bob })),
     ] {
         let asset = if kind == "define" { "USD" } else { "EUR" };
-        (new["action"], new["asset"]) = (kind.into(), asset.into());
+        new["action"] = kind.into();
+        new["asset"] = asset.into();
         let owner = match kind {
             "open" | "close" => fees.owner.clone(),
             _ => member(["alice", "bob", "carol"][usize::from(sender)]),

@@ -47,7 +47,8 @@ impl Peer for FalseManifest {
 
 /// Makes a manifest say that its image is of the block at `height`.
 fn claim(manifest: &mut SnapshotManifest, height: u64) {
-    (manifest.height, manifest.block) = (Height(height), block(height));
+    manifest.height = Height(height);
+    manifest.block = block(height);
 }
 
 #[test]
@@ -98,7 +99,8 @@ fn a_false_journal_is_found_out_where_no_header_names_its_root() {
     // One peer leaves out the journal, and the other everything else.
     let none = FalseManifest(|image| {
         claim(image, 204);
-        (image.chunks, image.journal) = (image.parts().0.to_vec(), 0);
+        image.chunks = image.parts().0.to_vec();
+        image.journal = 0;
     });
     assert_eq!(found_out(&none), InvalidSyncData::State(Height(204)));
     let of_later = FalseManifest(|image| {

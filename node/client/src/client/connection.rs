@@ -299,8 +299,10 @@ impl LivenessMonitor {
             let has_pending = self.in_flight.responders.lock().as_ref().is_some_and(|calls| !calls.is_empty());
             if stats.udp_rx.datagrams != datagrams_seen {
                 grace_ticks = unacked_ticks.saturating_mul(SAFETY_FACTOR).max(grace_ticks.saturating_sub(1));
-                (datagrams_seen, frames_at_last_packet) = (stats.udp_rx.datagrams, frames_sent);
-                (quiet_ticks, unacked_ticks) = (0, 0);
+                datagrams_seen = stats.udp_rx.datagrams;
+                frames_at_last_packet = frames_sent;
+                quiet_ticks = 0;
+                unacked_ticks = 0;
                 continue;
             }
             quiet_ticks = quiet_ticks.saturating_add(1);

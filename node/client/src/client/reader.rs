@@ -200,10 +200,14 @@ impl Reader {
         while low.next() < high {
             let middle = Height(low.0.midpoint(high.0));
             match self.block(middle).await {
-                Ok(block) if block.block().header().time < time => (low, found) = (middle, Ok(middle)),
+                Ok(block) if block.block().header().time < time => {
+                    low = middle;
+                    found = Ok(middle);
+                }
                 Ok(_) => high = middle,
                 Err(pruned @ ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => {
-                    (low, found) = (middle, Err(pruned));
+                    low = middle;
+                    found = Err(pruned);
                 }
                 Err(error) => return Err(error),
             }

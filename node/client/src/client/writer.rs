@@ -203,7 +203,8 @@ impl Writer {
     /// sender, or to `owner`; see [`Client::claims`].
     #[must_use]
     pub fn with_claims(mut self, owner: Option<String>) -> Self {
-        (self.adds_claims, self.owner) = (true, owner);
+        self.adds_claims = true;
+        self.owner = owner;
         self
     }
 
@@ -295,7 +296,8 @@ impl Writer {
     pub(crate) async fn apply_once(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
         self.refresh_expiry().await;
         let mut draft = Draft::declared(operations.to_vec(), Vec::new());
-        (draft.lookups, draft.retries) = (Some(Duration::ZERO), Retries::NONE);
+        draft.lookups = Some(Duration::ZERO);
+        draft.retries = Retries::NONE;
         self.conclude(self.send(draft).await?).await
     }
 

@@ -234,7 +234,8 @@ impl IntentRun<'_> {
         self.requester.views.insert(network, view);
         self.progress.statuses.insert(network, status);
         if let Some((record, height)) = decision {
-            (self.progress.decision, self.decided_at) = (Some(record.decision), height);
+            self.progress.decision = Some(record.decision);
+            self.decided_at = height;
         }
         if self.progress.decision == Some(Decision::Commit) {
             // A ledger that was read before it prepared.
@@ -257,7 +258,8 @@ impl IntentRun<'_> {
             self.progress.statuses.insert(network, Some(status));
         }
         if decision.is_some() {
-            (self.progress.decision, self.decided_at) = (decision, height);
+            self.progress.decision = decision;
+            self.decided_at = height;
         }
         Ok(())
     }

@@ -81,7 +81,9 @@ impl Ledger {
         };
         let link = self.advance(source, link, &proof.certification).await?;
         let certification = &mut proof.certification;
-        (certification.since, certification.steps, certification.certified.roll) = (None, Vec::new(), None);
+        certification.since = None;
+        certification.steps = Vec::new();
+        certification.certified.roll = None;
         let proof = proof.encode();
         let value = link.proven_value(&proof, &record);
         value.map(|_| proof.into()).ok_or_else(|| self.link_stopped(source))

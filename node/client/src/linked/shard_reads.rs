@@ -71,7 +71,8 @@ impl Shards {
         }
         let stored = stored_key(key);
         let mut options = ReadOptions::default();
-        (options.limit, options.consistency) = (1, consistency);
+        options.limit = 1;
+        options.consistency = consistency;
         let listing = ledger.client.scan(&self.namespace, &stored, &options, ledger.timeout).await;
         let listing = listing.map_err(|error| ledger.error(error))?;
         let found = listing.items.into_iter().find(|entry| entry.key == stored);
@@ -217,7 +218,8 @@ impl Shards {
                 Ok(ExtendedResponseBody::KeyCount(count, next)) => (count, next),
                 other => return Err(ledger.error(other.err().unwrap_or(ReadError::Mismatch))),
             };
-            (total, after) = (total.saturating_add(count), next);
+            total = total.saturating_add(count);
+            after = next;
             if after.is_none() {
                 return Ok(total);
             }

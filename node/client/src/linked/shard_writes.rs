@@ -90,7 +90,8 @@ impl Shards {
         let send = |network, stored: Vec<Operation>| async move {
             let ledger = self.ledger(network).await?;
             let mut writer = ledger.writer();
-            (writer.memo, writer.journal) = (self.memo.clone(), self.journal.clone());
+            writer.memo = self.memo.clone();
+            writer.journal = self.journal.clone();
             let delivery = writer.deliver(&stored, Self::MOVED).await;
             delivery.map_err(|error| LinkedError::Write(ledger.name, error))
         };

@@ -177,7 +177,8 @@ impl Shards {
             if let Ok(Ok(Some(ring))) = timeout(RING_CHECK_INTERVAL, self.ledgers.first().ring(&self.namespace)).await
                 && ring.epoch > self.ring().epoch
             {
-                (self.routes.write().ring, max_age) = (ring, Duration::ZERO);
+                self.routes.write().ring = ring;
+                max_age = Duration::ZERO;
             }
         }
         let mut surveyed_at = self.surveyed_at.lock().await;

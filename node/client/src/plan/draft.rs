@@ -196,7 +196,8 @@ impl Draft {
         };
         prepared.has_relative_deadline = self.action.has_relative_deadline();
         if let Some(id) = &self.id {
-            (prepared.id.id, prepared.has_random_id) = (self.id_scope.apply(id, &prepared.instruction)?, false);
+            prepared.id.id = self.id_scope.apply(id, &prepared.instruction)?;
+            prepared.has_random_id = false;
             self.follow_earlier_attempt(context, &mut prepared).await?;
         }
         if let AssetAction::TakeOver { to, .. } = &prepared.instruction.action {
@@ -232,7 +233,8 @@ impl Draft {
         attempts.retain(|(_, made)| is_same(made));
         for (id, made) in attempts {
             if made == prepared.instruction || self.was_issue(context, &id).await? {
-                (prepared.id, prepared.instruction) = (id, made);
+                prepared.id = id;
+                prepared.instruction = made;
                 break;
             }
         }

@@ -81,7 +81,8 @@ fn start_lines(text: &str) -> impl Iterator<Item = usize> {
         values.next()?.ok()?;
         let (object, after) = object.split_at_checked(values.byte_offset())?;
         let start = line.saturating_add(before.matches('\n').count());
-        (rest, line) = (after, start.saturating_add(object.matches('\n').count()));
+        rest = after;
+        line = start.saturating_add(object.matches('\n').count());
         Some(start)
     })
 }

@@ -198,7 +198,8 @@ mod tests {
 
     fn request(number: u64, prefix: Vec<u8>, end: Option<Vec<u8>>) -> (AnyRequestBody, Vec<u8>) {
         let mut range = KeyRange::new(Namespace::new("n").unwrap(), prefix);
-        (range.end, range.reverse) = (end, true);
+        range.end = end;
+        range.reverse = true;
         let call = AnyRequestBody::Extended(ExtendedRequestBody::ScanRange {
             range,
             after: None,

@@ -96,7 +96,10 @@ impl DnsEntry {
         self.lookup_started = None;
         match answer {
             Ok(addresses) if addresses.is_empty() => self.error = Some("it has no address".to_owned()),
-            Ok(addresses) => (self.addresses, self.error) = (addresses, None),
+            Ok(addresses) => {
+                self.addresses = addresses;
+                self.error = None;
+            }
             Err(error) => self.error = Some(error.to_string()),
         }
     }

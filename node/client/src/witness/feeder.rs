@@ -125,7 +125,8 @@ impl Feeder {
     async fn send_certified(&mut self) -> Result<(), FeedError> {
         // The node is asked first, so that a witness sees a feeder without a node as silent.
         let status = self.status().await?;
-        (self.certified, self.has_leader) = (status.certified, status.leader.is_some());
+        self.certified = status.certified;
+        self.has_leader = status.leader.is_some();
         let mut head = self.witness.head().await?;
         let mut futile = 0_u8;
         self.head = Some(head.height);

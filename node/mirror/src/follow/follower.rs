@@ -72,7 +72,8 @@ pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) 
         let result = round.await;
         let has_advanced = mirror.status(network).block != before;
         if has_advanced || result.is_ok() {
-            (progress_at, mirror.status(network).is_missing) = (Instant::now(), false);
+            progress_at = Instant::now();
+            mirror.status(network).is_missing = false;
             pause = RETRY_PAUSE;
         }
         // A failure of the sources is certain only in a retry, which looks for new nodes and waits for all of them.
@@ -252,7 +253,8 @@ impl<'m> Follower<'m> {
                 && expected == self.writer.next()
                 && let Some(recorded) = node.next_block(&mut blocks).await?
             {
-                (expected, waited) = (expected.next(), waited.saturating_add(asked_at.elapsed()));
+                expected = expected.next();
+                waited = waited.saturating_add(asked_at.elapsed());
                 self.writer.push(recorded).await?;
                 if waited >= TURN_TIME {
                     node.avoid();

@@ -101,7 +101,8 @@ impl LedgerStatus {
     }
 
     pub(super) fn on_report(&mut self, height: Height, now: Instant) {
-        (self.source_height, self.reported_at) = (Some(height), now);
+        self.source_height = Some(height);
+        self.reported_at = now;
         self.on_position(self.block);
     }
 

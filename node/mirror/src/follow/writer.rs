@@ -83,7 +83,8 @@ impl<'m> Writer<'m> {
         if verified.tip().id() != self.verified().tip().id() {
             self.verifier = Verifier::new(verified);
         }
-        (self.batch, self.batch_started) = (batch, Instant::now());
+        self.batch = batch;
+        self.batch_started = Instant::now();
         Ok(())
     }
 
@@ -191,7 +192,8 @@ async fn read_position(mirror: &Mirror, ledger: &Ledger, shards: Vec<NetworkId>)
 async fn reported_shards(ledger: &Ledger) -> Vec<NetworkId> {
     let system = system_namespace();
     let mut options = ReadOptions::default();
-    (options.limit, options.consistency) = (MAX_RINGS, Consistency::Local);
+    options.limit = MAX_RINGS;
+    options.consistency = Consistency::Local;
     let listing = ledger.client.scan(&system, RING_PREFIX.as_bytes(), &options, RINGS_TIMEOUT).await;
     let entries = listing.into_iter().flat_map(|listing| listing.items);
     let rings = entries.filter_map(|entry| Ring::decode(&entry.value).ok());

@@ -132,7 +132,8 @@ fn a_membership_change_ends_only_with_a_certificate_of_its_joint_block() {
         if let Items::Membership(record) = &mut body.items
             && let MembershipRecord::Final { certificate, .. } = record.as_mut()
         {
-            (certificate.height, certificate.signatures) = (Height(claimed), Vec::new());
+            certificate.height = Height(claimed);
+            certificate.signatures = Vec::new();
         }
         assert_invalid(&verifier.push(applied(fixture::next(verifier.tip().tip(), body))));
     }

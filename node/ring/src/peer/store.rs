@@ -218,7 +218,8 @@ impl Store {
         check(segment)?;
         let mut state = self.state.lock();
         if let Some(copy) = state.copies.get_mut(&held.name.first).filter(|copy| copy.held == held) {
-            (copy.held, copy.fault) = (sound, None);
+            copy.held = sound;
+            copy.fault = None;
         }
         Ok(Some(()))
     }

@@ -109,10 +109,12 @@ impl<'a> NamedAccounts<'a> {
             | AssetAction::Draw(payment)
             | AssetAction::Order(payment)
             | AssetAction::Refund { payment, .. } => {
-                (named.from, named.to) = (Some(&payment.from), Some(&payment.to));
+                named.from = Some(&payment.from);
+                named.to = Some(&payment.to);
             }
             AssetAction::Void { from, to, .. } | AssetAction::TakeOver { from: to, to: from, .. } => {
-                (named.from, named.to) = (Some(from), Some(to));
+                named.from = Some(from);
+                named.to = Some(to);
             }
             _ => {}
         }

@@ -368,7 +368,8 @@ mod tests {
     #[test]
     fn a_later_write_in_an_earlier_or_the_same_block_is_found() {
         let (chain, mut history) = two();
-        (history[0].begin, history[0].end) = (50, 60);
+        history[0].begin = 50;
+        history[0].end = 60;
         let disorder = |history: &[Recorded], placed| Violation::OutOfOrder {
             write: history[0].clone(),
             placed: Height(placed),

@@ -50,7 +50,8 @@ fn filters_follow_a_member_through_rotation_and_revocation() {
         bank.runtime.block_on(bank.governor.change_membership(|membership| {
             membership.members.retain(|member| member.key == client.public());
             let mut member = membership.members[0].clone();
-            (member.name, member.key) = (name.to_owned(), key.public());
+            member.name = name.to_owned();
+            member.key = key.public();
             membership.members.push(member);
             membership.members.sort_by_key(|member| member.key);
             membership.namespaces.retain(|rights| rights.name.as_str() != "cash");

@@ -77,7 +77,10 @@ fn held<'a>(field: &syn::Field, path: &str, sections: &'a BTreeMap<String, syn::
             _ => None,
         };
         match inner {
-            Some(syn::GenericArgument::Type(inner)) => (kind, many) = (inner, many || last.ident == "Vec"),
+            Some(syn::GenericArgument::Type(inner)) => {
+                kind = inner;
+                many = many || last.ident == "Vec";
+            }
             _ => {
                 let item = sections.get(&last.ident.to_string())?;
                 let name = field.ident.as_ref().unwrap();

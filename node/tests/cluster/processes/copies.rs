@@ -44,7 +44,8 @@ fn as_told(family: Family, own: Record, theirs: Option<&Record>) -> Record {
     let read = |record: &Record| decode_results_record(&record.1).unwrap();
     if family == Family::Results && theirs.is_some_and(|theirs| read(theirs).executed.state_digest == Hash::ZERO) {
         let mut results = read(&own);
-        (results.executed.state_digest, results.executed.state_root) = (Hash::ZERO, Hash::ZERO);
+        results.executed.state_digest = Hash::ZERO;
+        results.executed.state_root = Hash::ZERO;
         return (own.0, codec::encode(&results).into());
     }
     own

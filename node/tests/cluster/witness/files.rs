@@ -48,7 +48,10 @@ fn a_directory_of_format_1_opens_and_continues() {
 fn the_longest_header_fits_into_a_record() {
     let mut header = Chain::new().tip.header().clone();
     [header.height, header.membership, header.executed.height] = [Height::MAX; 3];
-    (header.term, header.time, header.proposer, header.item_count) = (Term::MAX, TimeMs::MAX, Slot::MAX, u32::MAX);
+    header.term = Term::MAX;
+    header.time = TimeMs::MAX;
+    header.proposer = Slot::MAX;
+    header.item_count = u32::MAX;
     assert_eq!(codec::encode(&header).len(), 318);
 }
 

@@ -83,7 +83,8 @@ fn of_two_racing_feeders_one_wins() {
 fn a_rotation_a_change_of_all_voters_and_a_recovery_are_followed() {
     let replaced = Chain::new().rotate().change(ADMINISTRATOR, |membership| {
         for (node, number) in membership.nodes.iter_mut().zip(5..) {
-            (node.slot, node.key) = (node.slot.plus(3), key(number).public());
+            node.slot = node.slot.plus(3);
+            node.key = key(number).public();
         }
         membership.next_slot = membership.next_slot.plus(3);
     });

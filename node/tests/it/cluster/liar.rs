@@ -56,7 +56,8 @@ impl Cluster {
         let rewrite = |frame: Bytes| matches!(decode(&frame)?, PeerFrame::Engine(Message::Welcome(_))).then_some(frame);
         let rewrite = Box::new(rewrite);
         let heard = Vec::new();
-        (self.lies, self.liar) = (true, Some(Liar { node, rewrite, heard }));
+        self.lies = true;
+        self.liar = Some(Liar { node, rewrite, heard });
         (0..self.members.len()).filter(|other| *other != node).collect()
     }
 

@@ -288,7 +288,9 @@ impl Verify {
         }
         let mut audit = self.audit(&check, location, activity, global, output)?;
         if expected.is_some() && audit.report.ok() {
-            (check.against.expect, check.level, check.scratch) = (expected, LevelArg::Headers, None);
+            check.against.expect = expected;
+            check.level = LevelArg::Headers;
+            check.scratch = None;
             audit.report.findings = self.audit(&check, location, None, global, output)?.report.findings;
         }
         Ok(audit)
@@ -304,7 +306,9 @@ impl Verify {
         let mut audits: Vec<AuditedLedger> = Vec::new();
         for [copy, file] in self.linked.as_chunks().0 {
             let mut check = self.check.clone();
-            (check.against.genesis, check.against.expect, check.scratch) = (file.into(), None, None);
+            check.against.genesis = file.into();
+            check.against.expect = None;
+            check.scratch = None;
             let genesis = read_genesis(&check.against.genesis)?;
             let network = genesis.network_id();
             if network == first || audits.iter().any(|other| other.network() == network) {

@@ -331,7 +331,8 @@ impl RunState {
         if self.load.plan.workload == Workload::Payments
             && let Ok(Some(detail)) = Box::pin(client.detail(receipt, self.load.timeout)).await
         {
-            (code, cause) = (detail.code(), detail.to_string());
+            code = detail.code();
+            cause = detail.to_string();
         }
         let text = format!("transaction {} had no effect: {cause}", receipt.id);
         StepOutcome::Failed(CliError::new(ExitKind::Rejected, code, text))

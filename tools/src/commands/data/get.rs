@@ -146,7 +146,8 @@ impl Get {
             let context = (shards, global, consistency);
             let query = StateQuery::Key(StateKey::new(namespace, key));
             let read = proven.insert(self.proving.fetch_shard_proof(context, &query, self.at, 1).await?);
-            (entry, height) = (read.state.entries.first().cloned().map(Entry::from), read.state.height);
+            entry = read.state.entries.first().cloned().map(Entry::from);
+            height = read.state.height;
             ledger = read.shard.clone().unwrap_or(ledger);
         }
         let stored = StateKey::new(namespace, &stored_key(key));

@@ -205,7 +205,8 @@ impl NetworkOverview {
                 highest: levels.as_ref().map_or(Level::INITIAL, |levels| levels.highest),
                 chain: levels.map_or(Level::INITIAL, |levels| levels.chain),
             });
-            (node.links, node.status) = (links.filter(|_| status.is_some()), status);
+            node.links = links.filter(|_| status.is_some());
+            node.status = status;
             Ok(())
         });
         try_join_all(probes).await.map(drop)
@@ -482,7 +483,8 @@ mod tests {
 
     fn state(disk: DiskStatus, clock: ClockStatus) -> NodeOverview {
         let mut status = node_status(2, "follower", 7);
-        (status.disk, status.clock) = (disk, clock);
+        status.disk = disk;
+        status.clock = clock;
         NodeOverview { status: Some(status), ..NodeOverview::new(Slot(2), "node2", "127.0.0.1:7000") }
     }
 

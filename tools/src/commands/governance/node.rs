@@ -143,7 +143,8 @@ impl NodeCommand {
                              directory, use `quipu node replace`",
                     ));
                 }
-                (node.key, node.address) = (file.key, file.address);
+                node.key = file.key;
+                node.address = file.address;
                 Ok(())
             }),
             Self::TransferLeader(transfer) => transfer.run(global, output),

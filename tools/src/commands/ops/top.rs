@@ -87,7 +87,8 @@ fn run_display(
     let mut needs_redraw = true;
     loop {
         while let Ok(view) = views.try_recv() {
-            (last, needs_redraw) = (view?, true);
+            last = view?;
+            needs_redraw = true;
         }
         if std::mem::take(&mut needs_redraw) {
             terminal.draw(|frame| screen::draw(&last, frame.area(), frame.buffer_mut()))?;

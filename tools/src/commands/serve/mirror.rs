@@ -69,7 +69,8 @@ impl Mirror {
             survive_hangups(output)?;
         }
         let mut options = MirrorOptions::default();
-        (options.follow, options.contacts) = (self.follow, global.contacts());
+        options.follow = self.follow;
+        options.contacts = global.contacts();
         options.timeout = global.timeout.unwrap_or(RETRY_TIMEOUT);
         options.wait_for_tables = self.wait_for_tables;
         let access = ArchiveAccess::new(&self.s3, None, &self.ledgers.identity, global, output);

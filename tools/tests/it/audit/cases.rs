@@ -151,7 +151,8 @@ pub(crate) fn story(format: u8, twist: impl FnOnce(&mut ExportedChain)) -> Expor
     chain.send([(CAROL, chain.upgrade(1).to_put())]);
     chain.add_policies();
     let mut traffic = Traffic::new(31);
-    (chain.certificate_lag, traffic.is_upgraded) = (Some(1), true);
+    chain.certificate_lag = Some(1);
+    traffic.is_upgraded = true;
     let pound = issued_by(account("alice"));
     let outcomes = chain.send([
         (ALICE, instruct(member("alice"), "define", "GBP", AssetAction::Define(pound))),

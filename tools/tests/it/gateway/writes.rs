@@ -90,7 +90,8 @@ fn every_instruction_works_and_an_id_pays_once() {
         json!({"op": "close", "account": "client/mint"}),
         json!({"op": "issue", "to": "client/b", "amount": 3}),
     ]) {
-        (operation["asset"], operation["id"]) = (json!("EUR"), json!(id));
+        operation["asset"] = json!("EUR");
+        operation["id"] = json!(id);
         let request = json!({"namespace": "cash", "operations": [operation], "memo": "why"});
         let [first, again] = [(); 2].map(|()| gateway.post("/v1/apply", &request).expect(200));
         assert_eq!([&first["already"], &again["already"]], [false, true], "{request}");

@@ -133,7 +133,9 @@ impl ApiServer {
             for ordinal in 0..spec["replicas"].as_u64().unwrap() {
                 let name = format!("{}-{ordinal}", text(&workload["metadata"]["name"]));
                 let mut pod = spec["template"].clone();
-                (pod["apiVersion"], pod["kind"], pod["metadata"]["name"]) = (json!("v1"), json!("Pod"), json!(name));
+                pod["apiVersion"] = json!("v1");
+                pod["kind"] = json!("Pod");
+                pod["metadata"]["name"] = json!(name);
                 if workload["kind"] == "StatefulSet" {
                     assert_eq!(spec["podManagementPolicy"], "Parallel", "later pods would wait for the first");
                     pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"] = json!(name);

@@ -442,7 +442,8 @@ impl Release {
         ));
         let objects = self.mountable();
         for (pod, manifest) in self.pods.iter_mut().zip(self.api.desired_pods()) {
-            (pod.manifest, pod.ip) = (manifest, WILDCARD.to_owned());
+            pod.manifest = manifest;
+            pod.ip = WILDCARD.to_owned();
             pod.recreate(&objects);
             pod.wait_for(ALIVE);
         }

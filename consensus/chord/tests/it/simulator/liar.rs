@@ -12,9 +12,15 @@ pub(crate) fn falsify(response: &mut Response<Peer>, key: Position, rng: &mut Rn
     response.closer.clear();
     match rng.below(6) {
         // Pretends to be alone.
-        0 => (response.predecessor, response.successors) = (None, Vec::new()),
+        0 => {
+            response.predecessor = None;
+            response.successors = Vec::new();
+        }
         // Claims the key for itself.
-        1 => (response.predecessor, response.successors) = (Some(invented(rng, -1)), Vec::new()),
+        1 => {
+            response.predecessor = Some(invented(rng, -1));
+            response.successors = Vec::new();
+        }
         // Points at arbitrary peers.
         2 => {
             response.predecessor = Some(anyone(rng));

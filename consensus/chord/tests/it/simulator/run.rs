@@ -62,7 +62,8 @@ fn build(world: &mut World, profile: Profile) -> Result<(), String> {
     if profile == Profile::Zave {
         // Responses from the time before the ring was ideal are still on their way.
         world.run_for(3 * INTERVAL_MS)?;
-        (world.has_atomic_queries, world.checks_ring) = (true, true);
+        world.has_atomic_queries = true;
+        world.checks_ring = true;
     }
     Ok(())
 }

@@ -249,7 +249,8 @@ impl World {
         let receiver = &mut self.hosts[to.host];
         let mut response = receiver.chord.as_mut()?.answer(sender.as_ref(), request);
         if let Some(successors) = &receiver.false_successors {
-            (response.successors, response.closer) = (successors.clone(), Vec::new());
+            response.successors = successors.clone();
+            response.closer = Vec::new();
         }
         let lie_about = match (receiver.conduct, request) {
             (Conduct::Misroutes | Conduct::Lies, Request::Route(key)) => Some(key),

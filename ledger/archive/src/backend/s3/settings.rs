@@ -284,7 +284,8 @@ mod tests {
     fn the_bucket_is_in_the_host_name_only_on_request() {
         let address = |endpoint: Option<&str>, region: &str, addressing, bucket| {
             let mut settings = S3Settings::new(S3Credentials::Anonymous);
-            (settings.endpoint, settings.region) = (endpoint.map(str::to_owned), region.to_owned());
+            settings.endpoint = endpoint.map(str::to_owned);
+            settings.region = region.to_owned();
             settings.addressing = addressing;
             settings.address(bucket).ok().map(|(url, _)| url)
         };

@@ -185,7 +185,8 @@ impl Count {
         }
         records.status().map_err(|error| read_error(Family::State, error))?;
         churn.largest.fetch_max(largest, Ordering::Relaxed);
-        (self.live, self.took) = (live, self.took.saturating_add(started.elapsed()));
+        self.live = live;
+        self.took = self.took.saturating_add(started.elapsed());
         self.next = records.key().unwrap_or(ABOVE_ALL_KEYS).to_vec();
         Ok(records.key().is_none())
     }
@@ -241,10 +242,12 @@ fn files_to_empty(files: &[BlobFile], budget: u64) -> usize {
     let mut best = 0;
     let mut affordable = 0;
     for (file, count) in files.iter().zip(1..) {
-        (live, garbage) = (live.saturating_add(file.live), garbage.saturating_add(file.garbage));
+        live = live.saturating_add(file.live);
+        garbage = garbage.saturating_add(file.garbage);
         let gain = garbage.saturating_mul(GARBAGE_ONE_IN - 1).saturating_sub(live);
         if gain > best_gain {
-            (best_gain, best) = (gain, count);
+            best_gain = gain;
+            best = count;
         }
         if live <= budget {
             affordable = count;

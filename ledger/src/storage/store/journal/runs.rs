@@ -88,7 +88,8 @@ pub(crate) fn put<'b>(
         lengths.push(buffer.len().saturating_sub(before));
         if next == end || next.is_multiple_of(RUN_ENTRIES) {
             records.put(Family::Journal, &schema::index_key(first), buffer.get(start..));
-            (first, start) = (next, buffer.len());
+            first = next;
+            start = buffer.len();
         }
     }
     let mut rest = buffer.as_slice();

@@ -121,7 +121,8 @@ proptest! {
     ) {
         let index = build(entries.into_iter().map(|(key, next, is_put, supersedes)| {
             let mut entry = JournalEntry { key, supersedes, ..JournalEntry::first() };
-            (entry.link.next, entry.link.value) = (next, is_put.then(Default::default));
+            entry.link.next = next;
+            entry.link.value = is_put.then(Default::default);
             entry.encode()
         })).unwrap();
         for end in probes.iter().map(|key| Included(key.as_bytes())) {

@@ -59,7 +59,8 @@ impl Draft {
     #[must_use]
     pub fn replaceable(mut self, reads: usize) -> Self {
         self.given = reads.min(self.operations().len());
-        (self.retries.locks, self.retries.corrections) = (true, Retries::DEFAULT.corrections);
+        self.retries.locks = true;
+        self.retries.corrections = Retries::DEFAULT.corrections;
         self
     }
 
@@ -113,7 +114,9 @@ impl Writer {
         }
         let undeclarable = reads.as_ref().err().cloned();
         let mut draft = Draft::declared(operations, reads.unwrap_or_default());
-        (draft.claims, draft.undeclarable, draft.lookups) = (added, undeclarable, Some(started.elapsed()));
+        draft.claims = added;
+        draft.undeclarable = undeclarable;
+        draft.lookups = Some(started.elapsed());
         draft.retries.claims = self.adds_claims;
         Ok(draft)
     }

@@ -194,8 +194,10 @@ impl Writer {
                 }
                 Step::Prove => proof = Some(self.prove(failed, progress).await),
                 Step::Applied(version) => {
-                    (failed.status.outcome, failed.status.version) = (Outcome::Applied, version);
-                    (failed.detail, failed.rule) = (None, None);
+                    failed.status.outcome = Outcome::Applied;
+                    failed.status.version = version;
+                    failed.detail = None;
+                    failed.rule = None;
                     break Ending::Final;
                 }
                 Step::Unknown => break Ending::Unproven,

@@ -199,7 +199,9 @@ async fn the_examples_of_the_manual_admit_the_access_tokens_of_their_providers()
     const ENTRA_2: &str = "https://login.microsoftonline.com/TENANT_ID/v2.0";
     let Some(issuer) = Issuer::start() else { return };
     let token = |typ: &str, iss: &str, aud: Option<&str>, mut claims: Value| {
-        (claims["iss"], claims["aud"], claims["scope"]) = (iss.into(), json!(aud), "pay".into());
+        claims["iss"] = iss.into();
+        claims["aud"] = json!(aud);
+        claims["scope"] = "pay".into();
         json!({"header": {"typ": typ}, "claims": claims})
     };
     let cognito =

@@ -145,7 +145,8 @@ fn total_before(
         if let Some(StatementLine { posting, .. }) = page.items.first() {
             return Ok(posting.available.saturating_add(posting.held).checked_sub(posting.amount));
         }
-        (after, has_more) = (page.next, page.next.is_some());
+        after = page.next;
+        has_more = page.next.is_some();
     }
     let key = account_key(account, asset);
     let record = match view.get(&namespace.balances, &key)? {

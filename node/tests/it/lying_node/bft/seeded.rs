@@ -153,7 +153,8 @@ impl Run {
         }
         let ahead = pick(random, &[4_000, DAY_MS, u64::MAX]) * u64::from(random.chance(120));
         let edit = |header: &mut Header| {
-            (header.time, header.executed) = (TimeMs(header.time.0.saturating_add(ahead)), executed);
+            header.time = TimeMs(header.time.0.saturating_add(ahead));
+            header.executed = executed;
         };
         if tip.id().term < cluster.term(node) {
             let parent = pick(random, &[cluster.lock(node), cluster.lock(node), committed(cluster, node)]);

@@ -27,7 +27,8 @@ fn is_deposed(cluster: &mut Cluster, edit: impl Fn(&mut Cluster, &mut Header, &H
         let mut next = Header { time: cluster.time(), executed: cluster.executed(0), ..tip.header().clone() };
         edit(cluster, &mut next, tip.header());
         let block = cluster.build(&tip, EMPTY, |header| {
-            (header.time, header.executed) = (next.time, next.executed);
+            header.time = next.time;
+            header.executed = next.executed;
         });
         assert!(cluster.commit(&HONEST, &block));
         cluster.run(300);

@@ -32,7 +32,8 @@ impl ChainSource {
     pub(super) fn of_node(name: String, node: Reader) -> Result<Self, CliError> {
         let mut source = NodeSource { runtime: runtime()?, node, last: Height::ZERO, certificate: None };
         let (last, certificate) = source.runtime.block_on(find_end(&source.node))?;
-        (source.last, source.certificate) = (last.height(), certificate);
+        source.last = last.height();
+        source.certificate = certificate;
         Ok(Self {
             name,
             network: last.block().header().network,

@@ -507,8 +507,11 @@ impl Void {
 impl Refund {
     fn draft(&self) -> DraftRefund {
         let mut refund = DraftRefund::of(self.original.clone());
-        (refund.owner, refund.asset) = (self.owner.clone(), self.asset.clone());
-        (refund.from, refund.to, refund.amount) = (self.from.clone(), self.to.clone(), self.amount.clone());
+        refund.owner = self.owner.clone();
+        refund.asset = self.asset.clone();
+        refund.from = self.from.clone();
+        refund.to = self.to.clone();
+        refund.amount = self.amount.clone();
         refund
     }
 }

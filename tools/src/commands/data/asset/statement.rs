@@ -117,7 +117,8 @@ impl Statement {
         let limit = self.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
         let mut options = ReadOptions::default();
         let mut count = 0_usize;
-        (options.after, options.at) = (self.after, self.reading.at);
+        options.after = self.after;
+        options.at = self.reading.at;
         let mut totals = None;
         let (next, height) = loop {
             let wanted = limit.saturating_sub(count);
@@ -144,7 +145,8 @@ impl Statement {
             if page.next.is_none() || count >= limit {
                 break (page.next, page.height);
             }
-            (options.after, options.at) = (page.next, Some(page.height));
+            options.after = page.next;
+            options.at = Some(page.height);
         };
         let totals = totals.unwrap_or_default();
         match next {

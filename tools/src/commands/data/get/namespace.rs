@@ -25,7 +25,9 @@ impl ReadArgs {
             return Ok(());
         }
         let mut first_key = ReadOptions::default();
-        (first_key.at, first_key.limit, first_key.consistency) = (at, 1, self.consistency.into());
+        first_key.at = at;
+        first_key.limit = 1;
+        first_key.consistency = self.consistency.into();
         let keys = session.client.scan(&self.namespace, b"", &first_key, timeout).await;
         if !keys.is_ok_and(|keys| keys.items.is_empty()) {
             return Ok(());

@@ -149,7 +149,8 @@ mod tests {
             loop {
                 let (skipped, count, next) = page_of(&versions, after, limit).unwrap();
                 prop_assert_eq!(skipped, listed);
-                (listed, after) = (listed.saturating_add(count), next);
+                listed = listed.saturating_add(count);
+                after = next;
                 if next.is_none() {
                     break;
                 }

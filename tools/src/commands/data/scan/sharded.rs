@@ -68,7 +68,8 @@ impl Scan {
         }
         let in_bucket = |key: &[u8]| [&bucket.prefix(), key].concat();
         let mut stored = range.clone();
-        (stored.prefix, stored.end) = (in_bucket(&range.prefix), range.end.as_deref().map(in_bucket));
+        stored.prefix = in_bucket(&range.prefix);
+        stored.end = range.end.as_deref().map(in_bucket);
         let session = Session::of_ledger(&ledger, global);
         let after = after.as_deref().map(in_bucket);
         let page = self.read(&session, &stored, after, Some(height)).await?;

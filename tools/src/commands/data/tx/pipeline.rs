@@ -346,7 +346,8 @@ impl BulkRun<'_> {
                 }
             }
         }
-        (summary.last, summary.last_is_repeat) = (Some(finished.delivery), finished.is_repeat);
+        summary.last = Some(finished.delivery);
+        summary.last_is_repeat = finished.is_repeat;
     }
 }
 

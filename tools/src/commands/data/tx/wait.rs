@@ -96,7 +96,8 @@ impl WaitArgs {
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         match session.client.receipt(status.id, timeout).await {
             Ok(receipt) => {
-                (status.outcome, status.version) = (receipt.outcome, receipt.version);
+                status.outcome = receipt.outcome;
+                status.version = receipt.version;
                 certified(session, &receipt.certified, timeout).await
             }
             Err(error) => CertificationStatus::unproven(&error, Some(status.version.height)),

@@ -109,7 +109,8 @@ impl NodeSampler {
                 if let Some(status) = status.as_ref().filter(|status| status.leader == Some(status.slot))
                     && status.term >= leader_term
                 {
-                    (stages, leader_term) = (stages_between(&then, now), status.term);
+                    stages = stages_between(&then, now);
+                    leader_term = status.term;
                 }
             }
             nodes.push(TopNodeView { slot: node.slot, name: node.name.clone(), status: status.clone(), activity });

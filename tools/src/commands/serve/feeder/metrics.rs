@@ -36,13 +36,20 @@ impl WitnessGauges {
 
     /// Records the result of a round.
     pub(super) fn record(&mut self, feeder: &Feeder, result: &Result<(), FeedError>) {
-        (self.height, self.lag) = (feeder.height().unwrap_or_default().get(), feeder.lag());
+        self.height = feeder.height().unwrap_or_default().get();
+        self.lag = feeder.lag();
         if result.is_ok() && feeder.has_leader() {
             self.current_at = Instant::now();
         }
         match result {
-            Ok(()) => (self.is_up, self.is_forked) = (true, false),
-            Err(FeedError::Fork { .. }) => (self.is_up, self.is_forked) = (true, true),
+            Ok(()) => {
+                self.is_up = true;
+                self.is_forked = false;
+            }
+            Err(FeedError::Fork { .. }) => {
+                self.is_up = true;
+                self.is_forked = true;
+            }
             Err(FeedError::Node(_)) => {}
             Err(_) => self.is_up = false,
         }

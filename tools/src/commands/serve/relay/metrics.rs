@@ -37,7 +37,9 @@ impl RelayStats {
     }
 
     pub(super) fn record_pass(&mut self, pass: &RelayPass, ledgers: usize) {
-        (self.ledgers, self.unreachable, self.in_doubt) = (ledgers, pass.unreachable.len(), pass.in_doubt);
+        self.ledgers = ledgers;
+        self.unreachable = pass.unreachable.len();
+        self.in_doubt = pass.in_doubt;
         let errors = pass.intent_errors.len().saturating_add(pass.link_errors.len());
         self.errors = self.errors.saturating_add(errors);
     }

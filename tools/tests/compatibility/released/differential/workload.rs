@@ -53,9 +53,11 @@ impl Workload {
     pub(super) fn new(format: u8, state_proofs: bool) -> Self {
         let chain = ExportedChain::new(format, |membership| {
             let two = fixture::membership(2);
-            (membership.nodes, membership.next_slot) = (two.nodes, two.next_slot);
+            membership.nodes = two.nodes;
+            membership.next_slot = two.next_slot;
             for (node, number) in membership.nodes.iter_mut().zip(1..) {
-                (node.address, node.incarnation) = (free_address(), Incarnation([number; 16]));
+                node.address = free_address();
+                node.incarnation = Incarnation([number; 16]);
             }
             membership.parameters.state_proofs = state_proofs;
         });

@@ -50,7 +50,8 @@ impl CompactionWorker {
         }
         self.pruned.target = None;
         result?;
-        (self.pruned.freed_below, self.pruned.checked) = (below, BTreeSet::new());
+        self.pruned.freed_below = below;
+        self.pruned.checked = BTreeSet::new();
         Ok(())
     }
 

@@ -129,7 +129,8 @@ proptest! {
                     let mut block = BlockRecords::default();
                     block.delete_range(FAMILY, &evicted, &below);
                     database.write_block(&block).unwrap();
-                    (model, evicted) = (model.split_off(&below), below);
+                    model = model.split_off(&below);
+                    evicted = below;
                 }
                 Step::Evict(_) => {}
                 Step::Drain => {

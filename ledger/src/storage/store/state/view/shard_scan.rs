@@ -55,7 +55,8 @@ impl ReadView<'_> {
         let next_in = |bucket: Bucket, after: Option<&[u8]>| {
             let stored = |key: &[u8]| [&bucket.prefix(), key].concat();
             let mut within = KeyRange::new(range.namespace.clone(), stored(&range.prefix));
-            (within.end, within.reverse) = (range.end.as_deref().map(stored), range.reverse);
+            within.end = range.end.as_deref().map(stored);
+            within.reverse = range.reverse;
             let keys = StateKeys::new(self, &within, after.map(stored).as_deref())?;
             Ok::<_, StoreError>(keys.peek()?.map(|key| (plain_key(key).to_vec(), bucket)))
         };

@@ -76,7 +76,8 @@ fn writes_in_pruned_blocks_are_not_executed_again() {
     });
     prune_below(&network, text(&last["height"]).parse().unwrap());
     let (gateway, caller) = restore(&network, &first);
-    (paid["id"], paid["already"]) = (Value::Null, json!(true));
+    paid["id"] = Value::Null;
+    paid["already"] = json!(true);
     assert_eq!(caller.send("pay", &payment(5)).expect(200), paid);
     assert_eq!(savings(&network), "5");
 
