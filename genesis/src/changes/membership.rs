@@ -15,11 +15,12 @@ use crate::text::{printable, write_grants, write_lifetime, write_node_role};
 #[must_use]
 pub fn membership_lines(before: &Membership, after: &Membership) -> Vec<String> {
     let mut lines = Vec::new();
-    compare(&mut lines, "node", (&before.nodes, &after.nodes), |node| node.slot, describe_node, changed_node);
+    compare(&mut lines, "node", &before.nodes, &after.nodes, |node| node.slot, describe_node, changed_node);
     compare(
         &mut lines,
         "organisation",
-        (&before.organisations, &after.organisations),
+        &before.organisations,
+        &after.organisations,
         |organisation: &Organisation| organisation.name.clone(),
         |Organisation { name, key }| format!("{name} with the administrator's key {key}"),
         |Organisation { name, key: old }, Organisation { key: new, .. }| {
@@ -29,7 +30,8 @@ pub fn membership_lines(before: &Membership, after: &Membership) -> Vec<String> 
     compare(
         &mut lines,
         "member",
-        (&before.members, &after.members),
+        &before.members,
+        &after.members,
         |member: &Member| member.name.clone(),
         describe_member,
         changed_member,
@@ -37,7 +39,8 @@ pub fn membership_lines(before: &Membership, after: &Membership) -> Vec<String> 
     compare(
         &mut lines,
         "namespace",
-        (&before.namespaces, &after.namespaces),
+        &before.namespaces,
+        &after.namespaces,
         |rights: &NamespaceRights| rights.name.clone(),
         |rights| format!("{} for {}", rights.name, write_grants(&rights.writers)),
         |old, new| {
@@ -91,7 +94,8 @@ fn changed_parameters(old: Parameters, new: Parameters) -> impl Iterator<Item = 
 fn compare<T: PartialEq, K: Ord + Debug>(
     lines: &mut Vec<String>,
     kind: &str,
-    (before, after): (&[T], &[T]),
+    before: &[T],
+    after: &[T],
     key: impl Fn(&T) -> K,
     describe: impl Fn(&T) -> String,
     changed: impl Fn(&T, &T) -> Vec<String>,
