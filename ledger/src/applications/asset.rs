@@ -240,7 +240,8 @@ impl AssetAction {
             Self::Order(payment) => Some((PostingKind::Order, payment.clone())),
             Self::Refund { payment, .. } => Some((PostingKind::Refund, payment.clone())),
             Self::TakeOver { from, to, issued, .. } => {
-                let (from, to, amount) = (to.clone(), from.clone(), (*issued)?);
+                let (from, to) = (to.clone(), from.clone());
+                let amount = (*issued)?;
                 Some((PostingKind::TakeOver, Payment { from, to, amount }))
             }
             _ => None,

@@ -141,20 +141,30 @@ fn run_with(
         Err(RawOpenError::Error(error)) => return Err(error),
         Err(RawOpenError::Corrupt(finding)) => return Ok(VerifyReport::refused(options.level, vec![finding]).into()),
     };
-    let report = audit_copy(&copy, scratch.path(), (genesis, tip), options, snapshot_check, progress, observer);
+    let start = ChainStart { genesis, tip };
+    let report = audit_copy(&copy, scratch.path(), start, options, snapshot_check, progress, observer);
     copy.check_environment()?;
     report
+}
+
+/// The trusted block from which an audit starts.
+struct ChainStart<'a> {
+    /// Block 0.
+    genesis: &'a Block,
+    /// The tip of the chain that has only `genesis`.
+    tip: ChainTip,
 }
 
 fn audit_copy(
     copy: &RawStore,
     scratch: &Path,
-    (genesis, tip): (&Block, ChainTip),
+    start: ChainStart<'_>,
     options: VerifyOptions,
     snapshot_check: &mut Option<SnapshotCheck>,
     progress: &mut dyn FnMut(VerifyProgress),
     observer: Option<BlockObserver<'_>>,
 ) -> Result<ChainAudit, VerifyError> {
+    let ChainStart { genesis, tip } = start;
     let absent = AbsentBodies::read(copy);
     let mut blocks = match StoredBlocks::new(copy, options.level, absent) {
         Ok(blocks) => blocks,
@@ -257,14 +267,16 @@ pub fn import(
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
-    Ok(audit_into(source, genesis, target, options, progress)?.report)
+    let (into, incarnation) = target;
+    Ok(audit_into(source, genesis, into, incarnation, options, progress)?.report)
 }
 
 /// Like [`import()`], and also returns the protocol level.
 pub(crate) fn audit_into(
     source: &mut dyn BlockSource,
     genesis: &Block,
-    (into, incarnation): (&Path, Incarnation),
+    into: &Path,
+    incarnation: Incarnation,
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<ChainAudit, VerifyError> {

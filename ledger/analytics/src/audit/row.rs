@@ -100,7 +100,7 @@ pub(super) struct Events(Vec<u8>);
 
 impl Events {
     /// Adds a row. `number` orders the rows of a block, and is 0 for a read.
-    pub(super) fn push(&mut self, subject: &Subject, (height, number): (Height, u32), value: &impl Serialize) {
+    pub(super) fn push(&mut self, subject: &Subject, height: Height, number: u32, value: &impl Serialize) {
         // No encoding is a prefix of another, so the rows of a subject stay together.
         let subject = codec::encode_sized(subject, 128);
         // The checksum selects the partition. It comes first, so that sorting rarely compares long common prefixes.

@@ -159,7 +159,7 @@ impl<S: RowSink> BlockRows<'_, S> {
                 && before.governance().policy(namespace) == Some(Policy::Assets)
                 && let (Ok(id), Ok(instruction)) = (asset::decode(key), asset::decode(value))
             {
-                self.add_instruction((&origin, &end), membership, &id, &instruction)?;
+                self.add_instruction(&origin, &end, membership, &id, &instruction)?;
             }
         }
         Ok(())
@@ -205,7 +205,8 @@ impl<S: RowSink> BlockRows<'_, S> {
 
     fn add_instruction(
         &mut self,
-        (origin, end): (&[Cell<'_>], &[Cell<'_>]),
+        origin: &[Cell<'_>],
+        end: &[Cell<'_>],
         membership: &Membership,
         id: &InstructionId,
         instruction: &Instruction,

@@ -116,8 +116,7 @@ pub fn import_blocks(
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<ChainAudit, VerifyError> {
     let staging = dir.join("made");
-    let target = (staging.as_path(), Incarnation::default());
-    let audit = verify::audit_into(blocks, genesis, target, options, progress)?;
+    let audit = verify::audit_into(blocks, genesis, &staging, Incarnation::default(), options, progress)?;
     if audit.report.ok() {
         write_backup(&staging, dir, progress).map_err(VerifyError::Backup)?;
     }
@@ -142,8 +141,14 @@ pub fn replay(
             Ok(genesis) => genesis,
             Err(finding) => return blocks.finish(Some(finding)),
         };
-        let target = (store.as_path(), Incarnation::default());
-        let audit = verify::audit_into(&mut blocks, &genesis, target, VerifyOptions::default(), progress)?;
+        let audit = verify::audit_into(
+            &mut blocks,
+            &genesis,
+            &store,
+            Incarnation::default(),
+            VerifyOptions::default(),
+            progress,
+        )?;
         blocks.finish(audit.report.findings.into_iter().next())
     };
     if let Some(finding) = execute().map_err(ExportSourceError::Place)? {

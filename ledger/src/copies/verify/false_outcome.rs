@@ -165,8 +165,9 @@ mod tests {
         (0..count).map(result).collect()
     }
 
-    /// Blocks of these sizes in which everything fails, and their results chain if `forged` is counted as applied.
-    fn forge(sizes: &[u32], forged: (u64, usize)) -> (Vec<ReplayedBlock>, Hash) {
+    /// Blocks of these sizes in which everything fails, and their results chain if the transaction at
+    /// `forged_height` and `forged_position` is counted as applied.
+    fn forge(sizes: &[u32], forged_height: u64, forged_position: usize) -> (Vec<ReplayedBlock>, Hash) {
         let mut blocks = Vec::new();
         let mut before = Hash::ZERO;
         let mut claimed = Hash::ZERO;
@@ -179,8 +180,8 @@ mod tests {
                 details: Vec::new(),
             });
             before = results_chain(&before, &results);
-            if height == forged.0 {
-                results[forged.1].outcome = Outcome::Applied;
+            if height == forged_height {
+                results[forged_position].outcome = Outcome::Applied;
             }
             claimed = results_chain(&claimed, &results);
         }
@@ -192,7 +193,7 @@ mod tests {
         let sizes = [1, 0, 7, 4];
         for (height, size) in (0..).zip(sizes) {
             for position in 0..usize::try_from(size).unwrap() {
-                let (blocks, claimed) = forge(&sizes, (height, position));
+                let (blocks, claimed) = forge(&sizes, height, position);
                 let found = find_falsely_applied(&blocks, &claimed, 100).unwrap();
                 assert!(found.contains(&format!("transaction {position} (")), "{found}");
                 assert!(found.contains(&format!("of block {height} ")), "{found}");

@@ -114,18 +114,20 @@ fn all_pages<T>(mut read: impl FnMut(Option<Version>) -> Result<Page<T, Version>
 fn page(
     view: &ReadView<'_>,
     filter: StatementFilter,
-    cursor: (Option<Version>, Height),
+    after: Option<Version>,
+    at: Height,
     limit: usize,
 ) -> Result<Page<StatementLine, Version>, StoreError> {
-    let page =
-        view.statement_lines(&namespace("cash"), (&account("alice"), &name("EUR")), filter, cursor, limit)?.unwrap();
+    let page = view
+        .statement_lines(&namespace("cash"), (&account("alice"), &name("EUR")), filter, (after, at), limit)?
+        .unwrap();
     // A page does not split a transaction, and none has more than two lines.
     assert!(page.items.len() <= limit + 1);
     Ok(page)
 }
 
 fn statement(view: &ReadView<'_>, filter: StatementFilter, limit: usize) -> Listing<StatementLine> {
-    all_pages(|after| page(view, filter, (after, view.height()), limit))
+    all_pages(|after| page(view, filter, after, view.height(), limit))
 }
 
 /// Filters with bounds at and around the time of each line of the whole statement, and the lines that each must give.
@@ -239,7 +241,7 @@ fn pages_at_one_height_ignore_the_writes_between_them() {
         let before = store.view().unwrap();
         let listed = all_pages(|after| {
             assert_eq!(ledger.act(ALICE, AssetAction::Transfer(payment("alice", "bob", 1))), Ok(()));
-            page(&ledger.store().view().unwrap(), filter, (after, before.height()), 2)
+            page(&ledger.store().view().unwrap(), filter, after, before.height(), 2)
         });
         assert_eq!(listed.unwrap(), statement(&before, filter, 100).unwrap());
     }

@@ -31,7 +31,9 @@ impl BlockArchive for SlowArchive {
 
 /// Checks that the first page from a slow archive is short, and that all pages together are those of `whole`.
 fn assert_continues<T: PartialEq + std::fmt::Debug, C>(
-    (whole, pruned, archive): (&Store, &Store, &SlowArchive),
+    whole: &Store,
+    pruned: &Store,
+    archive: &SlowArchive,
     read: impl Fn(&Store, Option<C>) -> Page<T, C>,
 ) {
     let expected = read(whole, None);
@@ -55,18 +57,18 @@ fn histories_scans_and_proofs_from_a_slow_archive_end_early_and_continue() {
     assert!(store.prune(LAST).unwrap() > at);
     let archive = Arc::new(SlowArchive { blocks: filled.blocks, is_slow: AtomicBool::new(false) });
     let pruned = store.with_archive(Arc::<SlowArchive>::clone(&archive));
-    let stores = (&source().store, &pruned, &*archive);
+    let whole = &source().store;
     let namespace = Namespace::new("default").unwrap();
 
-    assert_continues(stores, |store, after| {
+    assert_continues(whole, &pruned, &archive, |store, after| {
         let view = store.view().unwrap();
         view.history(&namespace, b"counter", after, 1000, usize::MAX).unwrap()
     });
-    assert_continues(stores, |store, after: Option<Vec<u8>>| {
+    assert_continues(whole, &pruned, &archive, |store, after: Option<Vec<u8>>| {
         let page = store.scan_history(&namespace, b"k", after.as_deref(), at, 1000, usize::MAX);
         page.unwrap().unwrap()
     });
-    assert_continues(stores, |store, after: Option<Vec<u8>>| {
+    assert_continues(whole, &pruned, &archive, |store, after: Option<Vec<u8>>| {
         let query =
             StateQuery::Prefix { namespace: namespace.clone(), prefix: b"k".to_vec(), after: after.map(Into::into) };
         let AssembledProof::Proof(proof) = store.prove_state(query, Some(at), None, 1000).unwrap() else {

@@ -66,7 +66,7 @@ impl LinkedBlock {
         let before = self.before.as_ref();
         let digest = self.after.digest();
         MappedBlock {
-            probes: emit::block(&mut self.events, before, &self.recorded, (&self.after, digest), whole_values),
+            probes: emit::block(&mut self.events, before, &self.recorded, &self.after, digest, whole_values),
             block: self.recorded.block().clone(),
             after: self.after,
             digest,

@@ -11,7 +11,7 @@ use crate::audit::row::{BlockFacts, BlockInput, Events, KeyChange, KeyEvent, Sub
 
 /// Adds a row that `reduce` passes on to the replay of the block at `height`.
 pub(super) fn input(events: &mut Events, height: Height, input: &BlockInput) {
-    events.push(&Subject::Block(height), (height, 0), input);
+    events.push(&Subject::Block(height), height, 0, input);
 }
 
 /// Emits a block's ids, reads, writes and facts. `digest` is that of the context `after`. Returns the key prefixes
@@ -20,7 +20,8 @@ pub(super) fn block(
     events: &mut Events,
     before: Option<&ChainContext>,
     recorded: &RecordedBlock,
-    (after, digest): (&ChainContext, Hash),
+    after: &ChainContext,
+    digest: Hash,
     whole_values: bool,
 ) -> Vec<ByteBuf> {
     let height = recorded.height();
@@ -36,10 +37,10 @@ pub(super) fn block(
     // An expired transaction neither is a duplicate nor makes a later one a duplicate.
     let transactions = recorded.transactions();
     for (position, transaction, _) in transactions.filter(|(_, found, _)| header.time < found.body().expires_at) {
-        events.push(&Subject::Id(transaction.id()), (height, position), &());
+        events.push(&Subject::Id(transaction.id()), height, position, &());
     }
     for key in accesses.reads {
-        events.push(&Subject::Key(key), (height, 0), &KeyEvent::Read);
+        events.push(&Subject::Key(key), height, 0, &KeyEvent::Read);
     }
     for (write, number) in accesses.writes.into_iter().zip(1..) {
         let change = match write.change {
@@ -50,7 +51,7 @@ pub(super) fn block(
             Change::Delete => KeyChange::Delete,
         };
         let event = KeyEvent::Write(write.version.position, change);
-        events.push(&Subject::Key(write.key), (height, number), &event);
+        events.push(&Subject::Key(write.key), height, number, &event);
     }
     let facts =
         BlockFacts { hash: recorded.block().hash(), context: digest, results_chain: after.results_chain(), is_settled };

@@ -51,7 +51,7 @@ impl ReadView<'_> {
         limit: usize,
         max_bytes: usize,
     ) -> Result<Page<HistoryItem, Version>, StoreError> {
-        self.history_page(&StateKey::new(namespace, key), (after, false), limit, max_bytes)
+        self.history_page(&StateKey::new(namespace, key), after, false, limit, max_bytes)
     }
 
     /// Like [`Self::history`], but lists the writes before version `before`, newest first.
@@ -66,13 +66,14 @@ impl ReadView<'_> {
         limit: usize,
         max_bytes: usize,
     ) -> Result<Page<HistoryItem, Version>, StoreError> {
-        self.history_page(&StateKey::new(namespace, key), (before, true), limit, max_bytes)
+        self.history_page(&StateKey::new(namespace, key), before, true, limit, max_bytes)
     }
 
     fn history_page(
         &self,
         key: &StateKey,
-        (after, reverse): (Option<Version>, bool),
+        after: Option<Version>,
+        reverse: bool,
         limit: usize,
         max_bytes: usize,
     ) -> Result<Page<HistoryItem, Version>, StoreError> {
