@@ -84,7 +84,7 @@ pub use self::paging::{Listing, ReadError, ReadOptions};
 pub use self::reader::{Lookup, Reader};
 use self::remote_node::RemoteNode;
 use self::retry::RetryState;
-use self::router::{Affinity, RequestRouter, RoutingError, instant_after};
+use self::router::{Affinity, RequestRouter, RouterNodes, RoutingError, instant_after};
 pub use self::seed_node::SeedNode;
 pub use self::submit::SendError;
 #[cfg(feature = "private")]
@@ -306,12 +306,8 @@ impl Client {
         identity: Arc<dyn KeySigner>,
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
-        Self::build(
-            (contacts::apply_contacts(endpoints, contacts).collect(), Affinity::Leader),
-            None,
-            identity,
-            settings,
-        )
+        let nodes = contacts::apply_contacts(endpoints, contacts).collect();
+        Self::build(RouterNodes { nodes, affinity: Affinity::Leader }, None, identity, settings)
     }
 
     /// Creates a client that follows the rotation of node keys automatically; see [`KnownNetwork`].
@@ -345,7 +341,7 @@ impl Client {
     }
 
     fn build(
-        routes: (Vec<RemoteNode>, Affinity),
+        routes: RouterNodes,
         network: Option<KnownNetwork>,
         connection_key: Arc<dyn KeySigner>,
         settings: ClientSettings,
@@ -600,7 +596,7 @@ impl Client {
             let name = "the node".to_owned();
             let address = address.to_string();
             let unverified = RemoteNode::new(Endpoint { slot, name, address, key }, Vec::new());
-            let Ok(unverified) = router((vec![unverified], Affinity::Leader)) else {
+            let Ok(unverified) = router(RouterNodes { nodes: vec![unverified], affinity: Affinity::Leader }) else {
                 continue;
             };
             let updated = network.update_membership(&unverified).await;

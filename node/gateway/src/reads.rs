@@ -114,7 +114,7 @@ impl Kind {
 pub(crate) fn routes() -> Router<Gateway> {
     ROUTES.into_iter().fold(Router::new(), |router, (path, kind)| {
         let handler = move |State(gateway), caller, memory, params, uri, headers| async move {
-            (RESPONSE_HEADERS, serve(kind, gateway, caller, memory, params, (uri, headers)).await)
+            (RESPONSE_HEADERS, serve(kind, gateway, caller, memory, params, uri, headers).await)
         };
         router.route(path, get(handler))
     })
@@ -161,7 +161,8 @@ async fn serve(
     caller: Caller,
     memory: MemoryReservation,
     mut params: Params,
-    (uri, headers): (Uri, HeaderMap),
+    uri: Uri,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
     if kind.needs_all_namespaces() {
         caller.require_all(Access::Read)?;

@@ -157,7 +157,7 @@ impl ClientService {
                 self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit)).await
             }
             RequestBody::History { namespace, key, after, limit, consistency } => {
-                self.serve_read(consistency, || self.history((&namespace, &key), (after, false), limit)).await
+                self.serve_read(consistency, || self.history(&namespace, &key, after, false, limit)).await
             }
             RequestBody::Block { height } => self.serve_from_store(|| self.block(height)),
             RequestBody::Await { after } => {
@@ -390,24 +390,28 @@ impl ClientService {
         }
     }
 
-    /// Like [`Self::handle_request`] for a key's history. `cursor` is `after`, and whether to list the newest first.
+    /// Like [`Self::handle_request`] for a key's history. With `reverse`, it lists the newest version first.
     pub(crate) async fn serve_history(
         &self,
-        key: (&Namespace, &[u8]),
-        cursor: (Option<Version>, bool),
+        namespace: &Namespace,
+        key: &[u8],
+        after: Option<Version>,
+        reverse: bool,
         limit: u32,
         consistency: Consistency,
     ) -> ResponseBody {
         match self.not_a_member_error() {
             Some(unavailable) => ResponseBody::Unavailable(unavailable),
-            None => self.serve_read(consistency, || self.history(key, cursor, limit)).await,
+            None => self.serve_read(consistency, || self.history(namespace, key, after, reverse, limit)).await,
         }
     }
 
     fn history(
         &self,
-        (namespace, key): (&Namespace, &[u8]),
-        (after, reverse): (Option<Version>, bool),
+        namespace: &Namespace,
+        key: &[u8],
+        after: Option<Version>,
+        reverse: bool,
         limit: u32,
     ) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;

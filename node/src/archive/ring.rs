@@ -48,8 +48,10 @@ pub(crate) struct NodeRing {
 impl NodeRing {
     /// Prepares the client, without contacting a peer.
     pub(crate) fn new(
-        (network, peers): (NetworkId, Vec<String>),
-        (dir, key): (&Path, &SecretKey),
+        network: NetworkId,
+        peers: Vec<String>,
+        dir: &Path,
+        key: &SecretKey,
         ledger: OwnLedger,
         stats: Arc<ArchiveStats>,
     ) -> Result<Self, ArchiveError> {

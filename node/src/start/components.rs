@@ -126,19 +126,15 @@ impl Components {
         shared.spawn_disk_monitors(prepared, &events);
         shared.spawn_history_threads(prepared, node.slot, keys.in_use(), &events);
         let locks = prepared.genesis.is_bft().then(PendingLocks::default);
-        let loop_handles = shared.spawn_workers(
-            executor,
-            (watermark.file, locks.clone()),
-            evidence,
-            &events,
-            tip_updates,
-            (network.peers(), publisher),
-        );
+        let resources =
+            WorkerResources { executor, watermark: watermark.file, locks: locks.clone(), evidence_files: evidence };
+        let loop_handles = shared.spawn_workers(resources, &events, tip_updates, network.peers(), publisher);
         let replica = Replica::new(startup.beginning).with_timing(prepared.extra.timing);
         let loop_exit = spawn_loop(
             EventLoop::new(replica.with_governance(governance), clock, loop_handles).with_locks(locks),
             inbox,
-            (port, inputs),
+            port,
+            inputs,
         );
         Ok(Self { network, http, handles: node_handles, events, loop_exit })
     }
@@ -197,7 +193,7 @@ fn open_archive(
     let stats = Arc::default();
     let ring = config.ring_peers().map(|peers| {
         let ledger = OwnLedger { store, members };
-        let ring = NodeRing::new((network, peers), (&prepared.dir, key), ledger, Arc::clone(&stats));
+        let ring = NodeRing::new(network, peers, &prepared.dir, key, ledger, Arc::clone(&stats));
         ring.map(Arc::new).map_err(|error| error.to_string())
     });
     let archive = NodeArchive { config: Arc::new(config), dir: prepared.dir.clone(), network, stats, ring };
@@ -210,11 +206,24 @@ pub(super) fn fenced_peers(store: &Store) -> Peers {
     Peers::new(store.level_at(Height::MAX))
 }
 
+/// What [`SharedHandles::spawn_workers`] moves into the worker threads.
+struct WorkerResources {
+    /// Executes the committed blocks.
+    executor: Executor,
+    /// The watermark file that the log writer updates.
+    watermark: WatermarkFile,
+    /// The locks that the event loop passes to the log writer. `None` unless the engine is BFT.
+    locks: Option<PendingLocks>,
+    /// Where the evidence writer saves evidence.
+    evidence_files: EvidenceFiles,
+}
+
 /// Starts the event loop on a thread of its own. The returned channel receives its exit reason.
 fn spawn_loop(
     event_loop: EventLoop,
     inbox: Inbox,
-    (port, inputs): (LoopPort, Receiver<QueuedInput>),
+    port: LoopPort,
+    inputs: Receiver<QueuedInput>,
 ) -> oneshot::Receiver<Result<ExitReason, String>> {
     let (sender, receiver) = oneshot::channel();
     spawn("replica", move || {
@@ -451,14 +460,14 @@ impl SharedHandles {
     /// request per peer.
     fn spawn_workers(
         self,
-        executor: Executor,
-        (watermark, locks): (WatermarkFile, Option<PendingLocks>),
-        evidence_files: EvidenceFiles,
+        resources: WorkerResources,
         events: &Sender<LoopEvent>,
         tip_updates: DropOldestQueue<TipUpdate>,
-        (peers, publisher): (Peers, MembershipPublisher),
+        peers: Peers,
+        publisher: MembershipPublisher,
     ) -> Handles {
         let Self { store, port, archive: _, members: _, status, signature_cache: _, corruption, stages } = self;
+        let WorkerResources { executor, watermark, locks, evidence_files } = resources;
         let (log, log_queue) = std::sync::mpsc::channel();
         let (executions, execution_queue) = std::sync::mpsc::channel();
         let (evidence, evidence_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);

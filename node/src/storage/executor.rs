@@ -58,7 +58,7 @@ pub(crate) fn run_with(
     let mut check = ResultCheck::default();
     for ExecuteRequest { height, block, since } in queue {
         let started = Instant::now();
-        let event = match execute(&mut executor, &mut check, (corruption, status), height, block) {
+        let event = match execute(&mut executor, &mut check, corruption, status, height, block) {
             Ok(block) => {
                 status.set_executed(block.id.height, block.time);
                 status.count_results(&block.results);
@@ -81,7 +81,8 @@ pub(crate) fn run_with(
 fn execute(
     executor: &mut Executor,
     check: &mut ResultCheck,
-    (corruption, status): (&CorruptionReporter, &SharedStatus),
+    corruption: &CorruptionReporter,
+    status: &SharedStatus,
     height: Height,
     block: Option<Block>,
 ) -> Result<ExecutedBlock, String> {

@@ -69,7 +69,8 @@ impl NetworkEnvironment {
     pub(crate) fn new(
         peers: Vec<Endpoint>,
         contacts: &[SeedNode],
-        (deny, membership): (DenyList, Membership),
+        deny: DenyList,
+        membership: Membership,
         key: &SecretKey,
     ) -> Result<Self, ClientError> {
         let settings = ClientSettings { request_timeout: CLIENT_REQUEST_TIMEOUT, ..ClientSettings::default() };

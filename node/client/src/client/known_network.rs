@@ -21,7 +21,7 @@ use quipu_ledger::{codec, membership};
 
 use super::contacts::apply_contacts;
 use super::remote_node::RemoteNode;
-use super::router::{Affinity, RequestRouter};
+use super::router::{Affinity, RequestRouter, RouterNodes};
 use crate::protocol::{AnyRequestBody, MEMBERSHIP_PROOF, RequestBody, ResponseBody};
 use crate::{ClientError, SeedNode};
 
@@ -185,7 +185,7 @@ impl KnownNetwork {
 
     /// The selected nodes for a client with `key`, contacts first. On a BFT chain, the nodes of the key's organisation
     /// come before those, and learners last.
-    pub(super) fn routes(&self, key: &PublicKey) -> (Vec<RemoteNode>, Affinity) {
+    pub(super) fn routes(&self, key: &PublicKey) -> RouterNodes {
         let is_selected = |node: &&membership::Node| match &self.selection {
             NodeSelection::All => true,
             NodeSelection::Only(name) => node.name == *name,
@@ -207,7 +207,7 @@ impl KnownNetwork {
         let nodes = seeds.chain(apply_contacts(members, &self.contacts));
         let mut nodes = Vec::from_iter(nodes.filter(|node| !self.denied.contains(&node.endpoint.key)));
         if !is_bft {
-            return (nodes, Affinity::Leader);
+            return RouterNodes { nodes, affinity: Affinity::Leader };
         }
         let organisation = self.organisation_of(key);
         let is_own = |node: &RemoteNode| {
@@ -216,7 +216,7 @@ impl KnownNetwork {
         };
         nodes.sort_by_key(|node| !is_own(node));
         let count = nodes.partition_point(is_own);
-        (nodes, Affinity::OwnNodes { count })
+        RouterNodes { nodes, affinity: Affinity::OwnNodes { count } }
     }
 
     /// The organisation of the member, administrator or node with `key`, in the known membership.

@@ -85,12 +85,17 @@ pub(super) enum RoutingError {
     KeysChanged,
 }
 
+/// The nodes from which a [`RequestRouter`] is built.
+pub(super) struct RouterNodes {
+    /// The nodes, in the order in which the router tries them.
+    pub(super) nodes: Vec<RemoteNode>,
+    /// Which of them the router returns to after a failover.
+    pub(super) affinity: Affinity,
+}
+
 impl RequestRouter {
-    pub(super) fn new(
-        (nodes, affinity): (Vec<RemoteNode>, Affinity),
-        dialler: Arc<Dialler>,
-        key: PublicKey,
-    ) -> Result<Self, ClientError> {
+    pub(super) fn new(routes: RouterNodes, dialler: Arc<Dialler>, key: PublicKey) -> Result<Self, ClientError> {
+        let RouterNodes { nodes, affinity } = routes;
         if nodes.is_empty() {
             return Err(ClientError::Setup("the client has no nodes to connect to".to_owned()));
         }

@@ -17,7 +17,8 @@ impl Client {
     pub(crate) async fn has_stayed(
         &self,
         organisation: &str,
-        (since, latest): (Height, Height),
+        since: Height,
+        latest: Height,
         timeout: Duration,
     ) -> Result<bool, ReadError> {
         let mut next = Some(latest);

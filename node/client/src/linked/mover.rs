@@ -176,7 +176,7 @@ impl Shards {
                 self.require_same_rules(source, target).await?;
                 let proof = source.proof_from(target, forward, &ring_key, height).await?;
                 let record = ours.after_freeze(to, &planned.buckets);
-                self.send_step(source, (MoveKind::Freeze, to, proof, record), &Batch::default()).await?;
+                self.send_step(source, MoveKind::Freeze, to, proof, record, &Batch::default()).await?;
                 continue;
             };
             if outgoing.target != to {
@@ -187,19 +187,19 @@ impl Shards {
                 let batch = source.value(&Batch::key(&self.namespace), Batch::decode).await?.unwrap_or_default();
                 let proof = target.proof_from(source, backward, &key, ours_at).await?;
                 let record = theirs.after_receive(to, from, &ours, &batch);
-                self.send_step(target, (MoveKind::Receive, from, proof, record), &batch).await?;
+                self.send_step(target, MoveKind::Receive, from, proof, record, &batch).await?;
                 progress.keys = progress.keys.saturating_add(batch.0.len());
                 continue;
             }
             let proof = source.proof_from(target, forward, &key, theirs_at);
             if outgoing.stage == Stage::Emptied {
-                let step = (MoveKind::Close, to, proof.await?, ours.after_close());
-                self.send_step(source, step, &Batch::default()).await?;
+                let proof = proof.await?;
+                self.send_step(source, MoveKind::Close, to, proof, ours.after_close(), &Batch::default()).await?;
                 progress.buckets = progress.buckets.saturating_add(outgoing.buckets.len());
                 return Ok(());
             }
             let (proof, batch) = tokio::try_join!(proof, self.next_batch(source, &outgoing.buckets))?;
-            self.send_step(source, (MoveKind::Ship, to, proof, ours.after_ship(&batch)), &batch).await?;
+            self.send_step(source, MoveKind::Ship, to, proof, ours.after_ship(&batch), &batch).await?;
         }
     }
 
@@ -213,11 +213,14 @@ impl Shards {
         Ok(())
     }
 
-    /// Sends a step. Its record is `None` if another mover has changed a record since it was read.
+    /// Sends a step. `record` is `None` if another mover has changed a record since it was read.
     async fn send_step(
         &self,
         ledger: &Ledger,
-        (kind, peer, proof, record): (MoveKind, NetworkId, serde_bytes::ByteBuf, Option<ShardRecord>),
+        kind: MoveKind,
+        peer: NetworkId,
+        proof: serde_bytes::ByteBuf,
+        record: Option<ShardRecord>,
         batch: &Batch,
     ) -> Result<(), LinkedError> {
         let step = MoveStep {

@@ -94,8 +94,8 @@ impl Shards {
         let mut listing = ShardListing { items: Vec::new(), next: after.map(<[u8]>::to_vec) };
         loop {
             let wanted = u32::try_from(limit.saturating_sub(listing.items.len())).unwrap_or(u32::MAX);
-            let page = (listing.next.as_deref(), wanted.clamp(1, MAX_PAGE_ENTRIES));
-            let pages = self.scan_all_buckets(range, page, consistency).await?;
+            let page_limit = wanted.clamp(1, MAX_PAGE_ENTRIES);
+            let pages = self.scan_all_buckets(range, listing.next.as_deref(), page_limit, consistency).await?;
             let merged = merge(range, pages, limit.saturating_sub(listing.items.len()).max(1));
             listing.items.extend(merged.items);
             listing.next = merged.next;
@@ -109,7 +109,8 @@ impl Shards {
     async fn scan_all_buckets(
         &self,
         range: &KeyRange,
-        (after, limit): (Option<&[u8]>, u32),
+        after: Option<&[u8]>,
+        limit: u32,
         consistency: Consistency,
     ) -> Result<Vec<(NetworkId, ShardPage)>, LinkedError> {
         let only = Bucket::of_prefix(&range.prefix);

@@ -155,8 +155,8 @@ impl PrivateNamespace {
         let Some(entry) = self.entry(&self.namespace, key.as_bytes(), None).await? else {
             return Ok((None, None));
         };
-        let heights = (entry.version.height, self.membership_height);
-        let has_stayed = Box::pin(client.has_stayed(name, heights, *timeout)).await?;
+        let since = entry.version.height;
+        let has_stayed = Box::pin(client.has_stayed(name, since, self.membership_height, *timeout)).await?;
         let recipient = Recipient::parse(&entry.value).filter(|_| has_stayed);
         Ok((Some(entry.value), recipient))
     }
@@ -180,7 +180,7 @@ impl PrivateNamespace {
         let Writer { client, timeout, .. } = &self.writer;
         let (entry, executed) = client.read_entry(namespace, key, at, *timeout).await?;
         let query = StateQuery::Key(StateKey::new(namespace, key));
-        let proven = Box::pin(self.prove(&query, at, (entry.as_slice(), executed))).await?;
+        let proven = Box::pin(self.prove(&query, at, entry.as_slice(), executed)).await?;
         Ok(proven.map_or(entry, |mut state| state.entries.pop().map(Entry::from)))
     }
 
@@ -194,7 +194,7 @@ impl PrivateNamespace {
         let options = ReadOptions { after, limit: MAX_PAGE_ENTRIES as usize, ..ReadOptions::default() };
         let Writer { client, timeout, .. } = &self.writer;
         let page = client.scan(&self.namespace, &[], &options, *timeout).await?;
-        Ok(match Box::pin(self.prove(&query, None, (&page.items, page.height))).await? {
+        Ok(match Box::pin(self.prove(&query, None, &page.items, page.height)).await? {
             Some(state) => (state.entries.into_iter().map(Entry::from).collect(), state.next),
             None => (page.items, page.next),
         })
@@ -206,7 +206,8 @@ impl PrivateNamespace {
         &self,
         query: &StateQuery,
         at: Option<Height>,
-        (seen, executed): (&[Entry], Height),
+        seen: &[Entry],
+        executed: Height,
     ) -> Result<Option<VerifiedState>> {
         let Writer { client, timeout, .. } = &self.writer;
         let refusal = &Mutex::new(None);

@@ -89,7 +89,7 @@ impl Nodes {
             let mut causes = Vec::new();
             let order = self.nodes.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
             for (index, node) in order.take(self.nodes.len()) {
-                let attempt = timeout(patience, self.ask((index, node), target, memory)).await;
+                let attempt = timeout(patience, self.ask(index, node, target, memory)).await;
                 match attempt.unwrap_or_else(|_| Err("no answer in time".into())) {
                     Ok(answer) if answer.is_final() => {
                         self.preferred.store(index, Ordering::Relaxed);
@@ -119,12 +119,13 @@ impl Nodes {
 
     async fn ask(
         &self,
-        (index, node): (usize, &Node),
+        index: usize,
+        node: &Node,
         target: &Target,
         memory: &mut MemoryReservation,
     ) -> Result<Answer, Failure> {
         if !node.is_identified.load(Ordering::Relaxed) {
-            let status = self.send((index, node), &Target::fixed("/v1/status"), memory).await?;
+            let status = self.send(index, node, &Target::fixed("/v1/status"), memory).await?;
             if !status.is_final() {
                 return Ok(status);
             }
@@ -135,17 +136,18 @@ impl Nodes {
         }
         if target.may_lag() {
             // Any linearizable read makes the node catch up.
-            let barrier = self.send((index, node), &Target::fixed("/v1/governance"), memory).await?;
+            let barrier = self.send(index, node, &Target::fixed("/v1/governance"), memory).await?;
             if !barrier.is_final() {
                 return Ok(barrier);
             }
         }
-        self.send((index, node), target, memory).await
+        self.send(index, node, target, memory).await
     }
 
     async fn send(
         &self,
-        (index, node): (usize, &Node),
+        index: usize,
+        node: &Node,
         target: &Target,
         memory: &mut MemoryReservation,
     ) -> Result<Answer, Failure> {

@@ -175,7 +175,7 @@ async fn serve_request(
             Response::Done
         }
         Request::Read { copy, start, length } => return send_range(&shared, &mut send, copy, start, length).await,
-        Request::Store { name, bytes } => store(shared, (key, bytes), name, &mut send, frames).await?,
+        Request::Store { name, bytes } => store(shared, key, bytes, name, &mut send, frames).await?,
     };
     respond(&mut send, &response).await
 }
@@ -253,7 +253,8 @@ async fn send_range(
 /// Takes an upload on a blocking thread, and returns the final response.
 async fn store(
     shared: Arc<Shared>,
-    (sender, bytes): (PublicKey, u64),
+    sender: PublicKey,
+    bytes: u64,
     name: SegmentName,
     send: &mut SendStream,
     mut frames: FrameReader<RecvStream>,

@@ -89,7 +89,8 @@ pub(super) fn explain(
         };
         let mut messages = RuleMessages::default();
         let explained = candidates.into_iter().map(|(version, instructions, refused)| {
-            let cause = refused.map(|refused| read_cause(&reader.view, &mut messages, version, refused));
+            let cause = refused
+                .map(|(outcome, operations)| read_cause(&reader.view, &mut messages, version, outcome, operations));
             let (detail, rule) = cause.transpose()?.unwrap_or_default();
             let instructions = reader.confirm(version, instructions)?;
             Ok((version.position, Explanation { detail, rule, instructions }))
@@ -103,7 +104,8 @@ pub(super) fn read_cause(
     view: &ReadView<'_>,
     messages: &mut RuleMessages,
     version: Version,
-    (outcome, operations): (Outcome, &[Operation]),
+    outcome: Outcome,
+    operations: &[Operation],
 ) -> Result<(Option<Detail>, Option<RuleRefusalView>), StoreError> {
     let text = match view.detail_text(version) {
         Err(StoreError::NotHere { .. }) => None,

@@ -68,8 +68,7 @@ impl Records<'_> {
         decode: Decoder<T>,
     ) -> Result<(Vec<Listed<T>>, Option<String>), Problem> {
         let after = [prefix.as_bytes(), &query.after].concat();
-        let limits = (query.limit, MAX_PAGE_BYTES);
-        let page = self.read(|_| self.link_records().scan(prefix, Some(&after), limits))?;
+        let page = self.read(|_| self.link_records().scan(prefix, Some(&after), query.limit, MAX_PAGE_BYTES))?;
         let name = |key: &[u8]| String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned();
         let listed = |entry: &StateEntry| {
             Ok(Listed { name: name(&entry.key), value: decoded(entry, decode)?, version: entry.version })

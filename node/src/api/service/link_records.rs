@@ -41,7 +41,8 @@ impl<'v, 's> LinkRecords<'v, 's> {
         &self,
         prefix: &str,
         after: Option<&[u8]>,
-        (limit, max_bytes): (usize, usize),
+        limit: usize,
+        max_bytes: usize,
     ) -> Result<Page<StateEntry, Vec<u8>>, StoreError> {
         let Some(view) = self.view else {
             let items = Vec::new();
@@ -65,7 +66,7 @@ impl<'v, 's> LinkRecords<'v, 's> {
             let namespace = ShardRecord::namespace_of(&entry.key)?;
             Some((namespace.into(), ShardRecord::decode(&entry.value).ok()?))
         };
-        let page = self.scan(SHARD_PREFIX, None, (usize::MAX, usize::MAX))?;
+        let page = self.scan(SHARD_PREFIX, None, usize::MAX, usize::MAX)?;
         Ok(page.items.iter().filter_map(decode).collect())
     }
 }

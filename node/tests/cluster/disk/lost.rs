@@ -92,7 +92,7 @@ fn a_fresh_directory_with_the_old_key_is_refused_with_advice() {
     let old = network.dir(0).with_file_name("old");
     std::fs::rename(&dir, &old).unwrap();
     let listen = quipu_testkit::reserve_address();
-    crate::processes::init(&dir, (listen, listen), |_| {});
+    crate::processes::init(&dir, listen, listen, |_| {});
     for file in [config::KEY_FILE, config::GENESIS_FILE] {
         std::fs::copy(old.join(file), dir.join(file)).unwrap();
     }

@@ -226,17 +226,17 @@ mod tests {
         Placed { version, id: id(number), operations, expired: false, outcome: Outcome::Applied }
     }
 
-    fn acknowledged(number: u8, times: (u64, u64), version: Version) -> Recorded {
+    fn acknowledged(number: u8, begin: u64, end: u64, version: Version) -> Recorded {
         let fate = Fate::Acknowledged(version, Outcome::Applied);
-        written(number, times, fate)
+        written(number, begin, end, fate)
     }
 
-    fn written(number: u8, (begin, end): (u64, u64), fate: Fate) -> Recorded {
+    fn written(number: u8, begin: u64, end: u64, fate: Fate) -> Recorded {
         let act = Act::Write { id: id(number), fate };
         Recorded { client: 0, node: None, begin, end, act }
     }
 
-    fn read((begin, end): (u64, u64), value: &str, version: Version, height: u64) -> Recorded {
+    fn read(begin: u64, end: u64, value: &str, version: Version, height: u64) -> Recorded {
         let act = Act::Read {
             wanted: Wanted::Key(b"key".to_vec()),
             found: vec![(b"key".to_vec(), value.into(), version)],
@@ -249,7 +249,7 @@ mod tests {
     /// Two writes one after the other, in blocks 3 and 5.
     fn two() -> (Vec<Placed>, Vec<Recorded>) {
         let chain = vec![placed(1, at(3, 0), vec![put("one")]), placed(2, at(5, 1), vec![put("two")])];
-        let history = vec![acknowledged(1, (10, 20), at(3, 0)), acknowledged(2, (30, 40), at(5, 1))];
+        let history = vec![acknowledged(1, 10, 20, at(3, 0)), acknowledged(2, 30, 40, at(5, 1))];
         (chain, history)
     }
 
@@ -261,32 +261,32 @@ mod tests {
     fn a_sound_history_has_no_violation() {
         let (mut chain, mut history) = two();
         // Reads beside a write may see either; in one block any order will do; an unresolved one may be in the chain.
-        history.push(read((31, 39), "one", at(3, 0), 4));
-        history.push(read((31, 39), "two", at(5, 1), 5));
-        history.push(read((41, 42), "two", at(5, 1), 6));
+        history.push(read(31, 39, "one", at(3, 0), 4));
+        history.push(read(31, 39, "two", at(5, 1), 5));
+        history.push(read(41, 42, "two", at(5, 1), 6));
         chain.push(placed(3, at(7, 0), vec![require("two"), put("three")]));
         chain.push(placed(4, at(7, 1), vec![require("two"), put("four")]));
         chain[3].outcome = Outcome::Failed(Reason::RequirementFailed { operation: 0 });
-        history.push(written(4, (43, 50), Fate::Acknowledged(at(7, 1), chain[3].outcome)));
-        history.push(written(3, (44, 51), Fate::Unresolved));
-        history.push(written(5, (44, 51), Fate::Unresolved));
-        history.push(written(6, (44, 51), Fate::Never));
+        history.push(written(4, 43, 50, Fate::Acknowledged(at(7, 1), chain[3].outcome)));
+        history.push(written(3, 44, 51, Fate::Unresolved));
+        history.push(written(5, 44, 51, Fate::Unresolved));
+        history.push(written(6, 44, 51, Fate::Never));
         assert_eq!(judged(&chain, &history), []);
     }
 
     #[test]
     fn a_stale_read_is_found() {
         let (chain, mut history) = two();
-        let stale = Violation::Stale { read: read((41, 42), "one", at(3, 0), 4), known: history[1].clone() };
-        history.push(read((41, 42), "one", at(3, 0), 4));
+        let stale = Violation::Stale { read: read(41, 42, "one", at(3, 0), 4), known: history[1].clone() };
+        history.push(read(41, 42, "one", at(3, 0), 4));
         assert_eq!(judged(&chain, &history), [stale]);
     }
 
     #[test]
     fn a_read_after_a_newer_read_is_found_and_a_local_one_may_be_old() {
         let (chain, mut history) = two();
-        history.push(read((31, 32), "two", at(5, 1), 5));
-        let mut older = read((33, 34), "one", at(3, 0), 4);
+        history.push(read(31, 32, "two", at(5, 1), 5));
+        let mut older = read(33, 34, "one", at(3, 0), 4);
         history.push(older.clone());
         let found = judged(&chain, &history);
         assert!(matches!(found[..], [Violation::Stale { .. }]), "{found:?}");
@@ -300,9 +300,9 @@ mod tests {
     #[test]
     fn a_value_that_was_never_written_or_is_overwritten_is_found() {
         let (chain, mut history) = two();
-        history.push(read((41, 42), "other", at(5, 1), 6));
-        history.push(read((41, 42), "one", at(3, 0), 6));
-        history.push(read((41, 42), "two", at(5, 1), 10));
+        history.push(read(41, 42, "other", at(5, 1), 6));
+        history.push(read(41, 42, "one", at(3, 0), 6));
+        history.push(read(41, 42, "two", at(5, 1), 10));
         let truth = vec![(b"key".to_vec(), b"two".to_vec(), at(5, 1))];
         let wrong = |read: usize, truth| Violation::WrongRead { read: history[read].clone(), truth };
         let all = [wrong(2, Some(truth.clone())), wrong(3, Some(truth)), wrong(4, None)];
@@ -322,7 +322,7 @@ mod tests {
         // Both read "one" and swapped it: the second did not see the first.
         chain[1].operations = vec![require("one"), put("two")];
         chain.push(placed(3, at(6, 0), vec![require("one"), put("three")]));
-        history.push(acknowledged(3, (35, 50), at(6, 0)));
+        history.push(acknowledged(3, 35, 50, at(6, 0)));
         let unjustified = Violation::Unjustified {
             at: at(6, 0),
             recorded: Outcome::Applied,
@@ -337,7 +337,7 @@ mod tests {
         let failed = Outcome::Failed(Reason::RequirementFailed { operation: 0 });
         chain[1].operations = vec![require("one"), put("two")];
         chain[1].outcome = failed;
-        history[1] = written(2, (30, 40), Fate::Acknowledged(at(5, 1), failed));
+        history[1] = written(2, 30, 40, Fate::Acknowledged(at(5, 1), failed));
         let unjustified = Violation::Unjustified { at: at(5, 1), recorded: failed, follows: Outcome::Applied };
         assert_eq!(judged(&chain, &history), [unjustified]);
     }
@@ -356,11 +356,11 @@ mod tests {
         let (mut chain, mut history) = two();
         chain.push(placed(3, at(6, 0), vec![put("three")]));
         assert_eq!(judged(&chain, &history), [Violation::Invented(id(3))]);
-        history.push(written(3, (50, 60), Fate::Never));
+        history.push(written(3, 50, 60, Fate::Never));
         let placed = (at(6, 0), Outcome::Applied);
         let write = history[2].clone();
         assert_eq!(judged(&chain, &history), [Violation::CameAfterAll { write, placed }]);
-        history[2] = acknowledged(3, (50, 60), at(6, 1));
+        history[2] = acknowledged(3, 50, 60, at(6, 1));
         let write = history[2].clone();
         assert_eq!(judged(&chain, &history), [Violation::Misplaced { write, placed }]);
     }
@@ -377,11 +377,11 @@ mod tests {
         };
         assert_eq!(judged(&chain, &history), [disorder(&history, 3)]);
         // The chain tells the place of an unresolved one too.
-        history[0] = written(1, (50, 60), Fate::Unresolved);
+        history[0] = written(1, 50, 60, Fate::Unresolved);
         assert_eq!(judged(&chain, &history), [disorder(&history, 3)]);
         let (mut chain, mut history) = two();
         chain[0].version = at(5, 0);
-        history[0] = acknowledged(1, (50, 60), at(5, 0));
+        history[0] = acknowledged(1, 50, 60, at(5, 0));
         assert_eq!(judged(&chain, &history), [disorder(&history, 5)]);
     }
 }

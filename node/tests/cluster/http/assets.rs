@@ -28,7 +28,7 @@ fn hold(id: &str, from: &str, to: &str, units: u128) -> Vec<Operation> {
 }
 
 /// Follows `next` to the end, and returns the rows of each page. `between` runs after the first page.
-pub(super) fn pages(bank: &Bank, path: &str, (list, fields): (&str, &str), between: impl FnOnce()) -> Vec<Vec<String>> {
+pub(super) fn pages(bank: &Bank, path: &str, list: &str, fields: &str, between: impl FnOnce()) -> Vec<Vec<String>> {
     let first = bank.read(path);
     between();
     let pages = std::iter::successors(Some(first.clone()), |page| {
@@ -84,7 +84,7 @@ fn balances_holds_and_statements_are_read_at_one_height() {
 
     let statement = format!("{a}/statement?limit=2");
     let fields = "id kind counterparty hold amount held_change available held balance";
-    let postings = pages(&bank, &statement, ("postings", fields), || {
+    let postings = pages(&bank, &statement, "postings", fields, || {
         bank.apply(pay("3", "a", "b", 1));
     });
     let expected = [
@@ -95,7 +95,7 @@ fn balances_holds_and_statements_are_read_at_one_height() {
     ];
     assert_eq!(postings.concat(), expected);
     let accounts = format!("{EUR}/accounts?limit=1");
-    let accounts = pages(&bank, &accounts, ("accounts", "label available"), || {
+    let accounts = pages(&bank, &accounts, "accounts", "label available", || {
         bank.apply(pay("4", "a", "b", 1));
     });
     assert_eq!(accounts, [["a 6.49"], ["b 13.46"], ["mint -20.07"]]);
@@ -165,7 +165,7 @@ fn any_name_can_be_reached_and_a_filter_reads_a_bounded_part() {
         assert_eq!(row(&found, "asset cap issued"), format!("{asset} 5.00 0.00"));
         assert_eq!(bank.read(&format!("/v1/instructions/cash/client/{segment}"))["id"], asset);
     }
-    let assets = pages(&bank, "/v1/assets/cash?limit=3", ("assets", "asset"), || {});
+    let assets = pages(&bank, "/v1/assets/cash?limit=3", "assets", "asset", || {});
     assert_eq!(assets, [&[".", "..", "=."][..], &["EUR", "a/b?\n"]]);
 
     // The organisation's account sorts after the members' accounts, which fill more than one request's share.
@@ -177,7 +177,7 @@ fn any_name_can_be_reached_and_a_filter_reads_a_bounded_part() {
     id.owner = owner.clone();
     let action = AssetAction::Open(Account { owner: owner.clone(), label: None });
     bank.apply(vec![Instruction { asset, action }.to_put(&namespace("cash"), &id)]);
-    let accounts = |query| pages(&bank, &format!("{EUR}/accounts?{query}"), ("accounts", "account"), || {});
+    let accounts = |query| pages(&bank, &format!("{EUR}/accounts?{query}"), "accounts", "account", || {});
     assert_eq!(accounts("limit=10"), [&["client/a", "client/b", "client/mint"][..], &["development"]]);
     assert_eq!(accounts("owner=organisation:development"), [["development"]]);
     assert_eq!(bank.read("/v1/assets/cash/=../accounts/client%2Fx%2F7")["label"], "x/7");

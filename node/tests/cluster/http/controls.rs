@@ -75,7 +75,7 @@ fn check_statement(bank: &Bank) {
 
     expected.reverse();
     let write = || drop(bank.apply(pay("meanwhile", "a", "b", 1)));
-    assert_eq!(pages(bank, &format!("{path}?reverse=true&limit=2"), ("postings", fields), write).concat(), expected);
+    assert_eq!(pages(bank, &format!("{path}?reverse=true&limit=2"), "postings", fields, write).concat(), expected);
     for invalid in ["since=2026-01-01", "until=-1", "reverse=yes"] {
         bank.get(&format!("{path}?{invalid}")).expect(400);
     }
@@ -86,9 +86,9 @@ fn check_history(bank: &Bank, earlier: &str) {
     let key = Vec::from_iter(key.iter().map(|byte| format!("%{byte:02x}"))).concat();
     for (at, count) in [("", 6), (earlier, 2)] {
         let path = format!("/v1/history/cash.balance/{key}?limit=4&{at}");
-        let mut forward = pages(bank, &path, ("entries", "id"), || ()).concat();
+        let mut forward = pages(bank, &path, "entries", "id", || ()).concat();
         forward.reverse();
-        let reverse = pages(bank, &format!("{path}&reverse=true"), ("entries", "id"), || ()).concat();
+        let reverse = pages(bank, &format!("{path}&reverse=true"), "entries", "id", || ()).concat();
         assert_eq!((reverse.len(), reverse), (count, forward));
     }
 }

@@ -57,7 +57,7 @@ fn lines(network: &Processes, node: usize, message: &str) -> Vec<Value> {
         .collect()
 }
 
-fn wait_for_line(network: &Processes, node: usize, message: &str, (field, value): (&str, &str)) -> Value {
+fn wait_for_line(network: &Processes, node: usize, message: &str, field: &str, value: &str) -> Value {
     wait_for(message, || {
         let lines = lines(network, node, message);
         lines.iter().find(|line| line[field] == value).cloned().ok_or(lines)
@@ -73,7 +73,7 @@ fn submit(network: &Processes, node: usize, transaction: &SignedTransaction, sec
 }
 
 fn slow_line(network: &Processes, node: usize, transaction: &SignedTransaction) -> Value {
-    let line = wait_for_line(network, node, "slow write", ("id", &transaction.id().to_string()));
+    let line = wait_for_line(network, node, "slow write", "id", &transaction.id().to_string());
     let stages = STAGES.map(|stage| line[format!("{stage}_ms")].as_u64().unwrap());
     assert_eq!(line["total_ms"], stages.iter().sum::<u64>());
     assert_eq!([&line["member"], &line["request_id"]], ["client", "r1"]);
@@ -85,9 +85,9 @@ fn check_outage(engine: EngineKind) {
     let node = leader(&network);
     let others = Vec::from_iter((0..3).filter(|other| *other != node));
     let name = |node: usize| format!("node{}", node + 1);
-    let role = wait_for_line(&network, others[0], "role, term", ("leader_name", &name(node)));
+    let role = wait_for_line(&network, others[0], "role, term", "leader_name", &name(node));
     assert_eq!(role["leader"], (node + 1).to_string());
-    wait_for_line(&network, others[0], "peer is up", ("peer_name", &name(node)));
+    wait_for_line(&network, others[0], "peer is up", "peer_name", &name(node));
 
     let writes = Vec::from_iter((0..60).map(|key| network.put(&key.to_string(), "v")));
     others.iter().for_each(|other| network.process(*other).pause());
@@ -99,8 +99,8 @@ fn check_outage(engine: EngineKind) {
         std::thread::spawn(move || http::request(address, "GET /v1/state/default/0", &[("X-Request-Id", "r2")], b""));
     assert_eq!(submit(&network, node, &writes[0], 1), 202);
     read.join().unwrap().unwrap();
-    assert_eq!(wait_for_line(&network, node, "slow read", ("request_id", "r2"))["outcome"], "no_leader");
-    let step_down = wait_for_line(&network, node, "stepped down", ("reason", "no_quorum"));
+    assert_eq!(wait_for_line(&network, node, "slow read", "request_id", "r2")["outcome"], "no_leader");
+    let step_down = wait_for_line(&network, node, "stepped down", "reason", "no_quorum");
     assert!(others.iter().any(|other| step_down["silent_peers"].as_str().unwrap().contains(&name(*other))));
     others.iter().for_each(|other| network.process(*other).resume());
 
@@ -110,7 +110,7 @@ fn check_outage(engine: EngineKind) {
     network.wait_for_log(node, "more writes were slow");
     let last = leader(&network);
     network.stop(last);
-    wait_for_line(&network, last, "stepped down", ("reason", "shutdown"));
+    wait_for_line(&network, last, "stepped down", "reason", "shutdown");
     network.stop(node);
 
     let logged = lines(&network, node, "slow write");

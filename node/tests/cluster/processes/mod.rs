@@ -95,7 +95,7 @@ impl Processes {
     pub(crate) fn join(&mut self, tune: impl Fn(&mut config::ConfigFile)) -> NodeFile {
         let dir = self.dir(self.count());
         let address = reserve_address();
-        let node = init(&dir, (address, address), tune);
+        let node = init(&dir, address, address, tune);
         std::fs::copy(self.dir(0).join(config::GENESIS_FILE), dir.join(config::GENESIS_FILE)).unwrap();
         self.nodes.push(Node::default());
         node
@@ -120,10 +120,10 @@ impl Processes {
         let count = homes.len();
         let root = tempfile::tempdir().unwrap();
         let client_key = SecretKey::from_seed([200; 32]);
-        let nodes = Vec::from_iter((1..=count).zip(homes).map(|(n, home)| {
+        let nodes = Vec::from_iter((1..=count).zip(homes).map(|(n, (listen, address))| {
             let dir = root.path().join(format!("node{n}"));
             place(&dir);
-            init(&dir, home, &tune)
+            init(&dir, listen, address, &tune)
         }));
         let administrator = SecretKey::from_seed([201; 32]);
         let began = TimeMs(clock::wall().get() - 1_000);
@@ -401,7 +401,8 @@ fn found(root: &Path, mut document: GenesisDocument) -> Genesis {
 /// Creates the directory of a node, which is named after it.
 pub(crate) fn init(
     dir: &Path,
-    (listen, address): (SocketAddr, SocketAddr),
+    listen: SocketAddr,
+    address: SocketAddr,
     tune: impl Fn(&mut config::ConfigFile),
 ) -> NodeFile {
     let options = InitOptions {

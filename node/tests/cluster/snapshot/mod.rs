@@ -52,7 +52,7 @@ impl Load {
         let task = tokio::spawn(async move {
             let mut count = 0;
             while !told.load(Ordering::Relaxed) {
-                write(&client, (&key, id), clock::wall().plus(ahead_ms), count).await;
+                write(&client, &key, id, clock::wall().plus(ahead_ms), count).await;
                 count += 1;
                 tokio::time::sleep(Duration::from_millis(by_tier(50, 5))).await;
             }
@@ -69,7 +69,7 @@ impl Load {
 }
 
 /// Writes a large value. It expires soon after `now`, as a network with the shortest lifetime requires.
-async fn write(client: &Client, (key, network): (&SecretKey, NetworkId), now: TimeMs, number: u64) {
+async fn write(client: &Client, key: &SecretKey, network: NetworkId, now: TimeMs, number: u64) {
     let value = format!("{number} ").repeat(1_000);
     let mut body = body(key, network, &format!("key{}", number % 1_500), &value);
     body.expires_at = now.plus(SHORT_LIFETIME_MS - 1_000);
@@ -80,9 +80,9 @@ async fn write(client: &Client, (key, network): (&SecretKey, NetworkId), now: Ti
 /// Adds `count` blocks, and waits until `slots` have executed them. Returns the height.
 async fn grow(network: &Processes, client: &Client, slots: &[Slot], count: u64) -> Height {
     converged(slots, client).await;
-    let signer = (&network.client_key, network.genesis.network_id());
+    let id = network.genesis.network_id();
     for number in 0..count {
-        write(client, signer, network.now(), number).await;
+        write(client, &network.client_key, id, network.now(), number).await;
     }
     converged(slots, client).await[0].tip.height
 }

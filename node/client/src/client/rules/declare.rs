@@ -42,6 +42,16 @@ pub(super) struct StateSource<'a> {
     pub(super) before: Option<Version>,
 }
 
+/// Which rules an evaluation runs, and how.
+struct RuleSelection<'a> {
+    /// The rules to run.
+    rules: &'a RulesByNamespace,
+    /// The lowest protocol level to run them at. The ledger's level applies if it is higher.
+    needed: Level,
+    /// See [`DryRunInput::trace`].
+    trace: bool,
+}
+
 /// The namespaces whose rules may check the writes of `legs`.
 pub(super) fn checked_namespaces(legs: &Legs<'_>) -> BTreeSet<Namespace> {
     let operations = legs.iter().flat_map(|(_, operations)| *operations);
@@ -191,7 +201,8 @@ impl Client {
             level = compiled.level();
             rules.insert(namespace.clone(), Arc::new(compiled));
         }
-        self.evaluate_now(&known, (&rules, level, true), &legs, memo, overrides, timeout).await
+        let selection = RuleSelection { rules: &rules, needed: level, trace: true };
+        self.evaluate_now(&known, selection, &legs, memo, overrides, timeout).await
     }
 
     /// `None` if no rule reads keys, or the ledger will refuse the operations before it runs a rule.
@@ -205,8 +216,8 @@ impl Client {
         if !known.reading.values().any(|rules| rules.reads_other_keys()) {
             return Ok(None);
         }
-        match self.evaluate_now(known, (&known.reading, Level::RULES, false), legs, memo, &Values::new(), timeout).await
-        {
+        let selection = RuleSelection { rules: &known.reading, needed: Level::RULES, trace: false };
+        match self.evaluate_now(known, selection, legs, memo, &Values::new(), timeout).await {
             Err(RulesError::UnknownSender(_)) => Ok(None),
             Err(RulesError::Read(ReadError::Unavailable(cause))) if cause.is_wrong_shard() => Ok(None),
             result => result.map(Some),
@@ -216,12 +227,13 @@ impl Client {
     async fn evaluate_now(
         &self,
         known: &KnownRules,
-        (rules, needed, trace): (&RulesByNamespace, Level, bool),
+        selection: RuleSelection<'_>,
         legs: &Legs<'_>,
         memo: &[u8],
         overrides: &Values,
         timeout: Duration,
     ) -> Result<DryRun, RulesError> {
+        let RuleSelection { rules, needed, trace } = selection;
         let (membership, level) = known.chain(self, timeout).await?;
         let input = DryRunInput {
             legs: &with_members(legs, membership)?,

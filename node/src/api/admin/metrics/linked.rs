@@ -8,8 +8,10 @@ use quipu_ledger::store::StoreError;
 use crate::api::admin::health::NodeHandles;
 use crate::api::service::LinkRecords;
 
-/// The most intents, and the most locks, that a scrape reads: their number, and their bytes.
-const SCAN_LIMITS: (usize, usize) = (10_000, 16 << 20);
+/// The most intents, and the most locks, that a scrape reads.
+const MAX_SCANNED_RECORDS: usize = 10_000;
+/// The most bytes of intents, and of locks, that a scrape reads.
+const MAX_SCANNED_BYTES: usize = 16 << 20;
 
 /// What is in doubt on the ledger, and its part of each sharded namespace.
 #[derive(Debug, Default)]
@@ -29,10 +31,10 @@ impl LinkedScrape {
         }
         let view = node.store.view()?;
         let records = LinkRecords::new(&node.store, &view);
-        let open = records.scan(OPEN_PREFIX, None, SCAN_LIMITS)?.items;
+        let open = records.scan(OPEN_PREFIX, None, MAX_SCANNED_RECORDS, MAX_SCANNED_BYTES)?.items;
         let mut scrape = Self { intents: open.len(), shards: records.shards()?, ..Self::default() };
         if let Some(oldest) = open.iter().map(|entry| entry.version.height).min() {
-            scrape.locks = records.scan(LOCK_PREFIX, None, SCAN_LIMITS)?.items.len();
+            scrape.locks = records.scan(LOCK_PREFIX, None, MAX_SCANNED_RECORDS, MAX_SCANNED_BYTES)?.items.len();
             let header = node.store.header(oldest)?;
             scrape.oldest_ms = header.map_or(0, |header| node.status.time().since(header.time));
         }

@@ -176,7 +176,8 @@ impl EventCursor {
     fn next_chunk(
         &mut self,
         cached: &CachedBlock,
-        (filter, kinds): (&EventFilter, EventKinds),
+        filter: &EventFilter,
+        kinds: EventKinds,
         certified: bool,
     ) -> Vec<u8> {
         let mut chunk = Vec::new();
@@ -267,7 +268,7 @@ impl EventStream {
                 return ControlFlow::Break(self.cursor.height.previous().filter(|_| scanned > 0).map(id_only_event));
             };
             let certified = api.blocks.is_certified(cached.height()) == Ok(true);
-            let chunk = self.cursor.next_chunk(&cached, (&self.filter, self.kinds), certified);
+            let chunk = self.cursor.next_chunk(&cached, &self.filter, self.kinds, certified);
             if !chunk.is_empty() {
                 // If the memory quota is exhausted, the stream ends, and the subscriber gets these events when it
                 // reconnects.

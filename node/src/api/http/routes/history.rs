@@ -165,9 +165,9 @@ impl HistoryPageBuilder<'_> {
         consistency: Consistency,
     ) -> Result<(Vec<VersionEntry>, Option<Version>, Height), Problem> {
         let service = &self.api.service;
-        let key = (&self.namespace, self.key.as_slice());
         let limit = self.remaining.min(BATCH_VERSIONS);
-        match available(service.serve_history(key, (after, self.reverse), limit, consistency).await)? {
+        let response = service.serve_history(&self.namespace, &self.key, after, self.reverse, limit, consistency).await;
+        match available(response)? {
             ResponseBody::Versions { versions, next, height } => Ok((versions, next, height)),
             _ => Err(unexpected_response()),
         }

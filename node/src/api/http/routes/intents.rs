@@ -163,8 +163,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let open = open.map(|(signed, version)| IntentDescriber::new(&api, &state)?.describe(&signed.intent, version));
     let status = record.map(|record| record.status);
     let messages = &mut RuleMessages::default();
-    let step = (Outcome::Applied, &[][..]);
-    let cause = version.map(|version| state.read(|view| explanation::read_cause(view, messages, version, step)));
+    let cause = version
+        .map(|version| state.read(|view| explanation::read_cause(view, messages, version, Outcome::Applied, &[])));
     memory.json(&IntentView {
         id: id.into(),
         home: home.into(),

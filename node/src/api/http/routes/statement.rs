@@ -112,7 +112,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
         .ok_or_else(|| Problem::new(NOT_FOUND, format!("the account '{account}' is not open in '{asset}'")))?;
     let view = |line| PostingView::of_line(line, definition.decimals, &namespace.membership);
     let total = |time| {
-        records.read(|view| match total_before(view, &namespace, (&account, &asset), time, height) {
+        records.read(|view| match total_before(view, &namespace, &account, &asset, time, height) {
             Err(error) if matches!(error, StoreError::NotHere { .. }) || error.is_archive_failure() => Ok(None),
             total => total,
         })
@@ -132,7 +132,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
 fn total_before(
     view: &ReadView<'_>,
     namespace: &AssetNamespace,
-    (account, asset): (&Account, &Name),
+    account: &Account,
+    asset: &Name,
     time: Option<TimeMs>,
     at: Height,
 ) -> Result<Option<i128>, StoreError> {

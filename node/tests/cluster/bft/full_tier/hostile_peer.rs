@@ -124,7 +124,7 @@ impl Script {
     }
 
     /// Equivocates in the first session with each peer, and ends it with a malformed frame. Floods all later ones.
-    async fn play(self, (network, mut events): (Network, mpsc::Receiver<PeerEvent>)) {
+    async fn play(self, network: Network, mut events: mpsc::Receiver<PeerEvent>) {
         let peers = network.peers();
         let mut deceived = BTreeSet::new();
         let mut flooded = BTreeMap::new();
@@ -163,7 +163,8 @@ async fn a_leader_that_equivocates_and_floods_is_named_and_delays_no_write() {
     let (tip, last) = make_first_node_lead(&network, &client).await;
     let script = Script::new(&network, &tip, &last);
     network.kill(0);
-    let liar = tokio::spawn(script.play(impersonate(&network, 0, reserve_address())));
+    let (liar_network, liar_events) = impersonate(&network, 0, reserve_address());
+    let liar = tokio::spawn(script.play(liar_network, liar_events));
 
     // The liar asks for a new term all the time. Write until its own turn has come and gone.
     let started = Instant::now();
