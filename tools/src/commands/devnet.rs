@@ -218,7 +218,7 @@ fn start(devnet: &Devnet, node: &DevnetNode, global: &GlobalArgs) -> Result<(), 
     let is_ready = |overview: &status::NetworkOverview| {
         overview.is_responding(node.slot) && overview.has_caught_up(node.slot, &mut target_height)
     };
-    up::poll(devnet, timeout, (&program, &mut [child]), false, is_ready).map(drop)
+    up::poll(devnet, timeout, &program, &mut [child], false, is_ready).map(drop)
 }
 
 /// Starts one archive peer, and waits until it is on the ring.
@@ -228,7 +228,7 @@ fn start_peer(devnet: &Devnet, peer: &Companion, global: &GlobalArgs, output: Ou
     let child = peers::start(devnet, peer, &process::find_node_program()?)?;
     drop(lock);
     let timeout = global.timeout.unwrap_or(START_WAIT);
-    peers::wait_for_ring(devnet, &mut [child], (global, timeout), output)
+    peers::wait_for_ring(devnet, &mut [child], global, timeout, output)
 }
 
 /// Restarts the feeder if it runs, so that it chooses a node again. A feeder does not fail over by itself.

@@ -90,7 +90,9 @@ pub(crate) async fn request_certified(
 /// `absent` gives the error if the transaction is in no block up to a height. Without it, the transaction must exist.
 pub(crate) async fn request_receipt(
     session: &Session,
-    (id, newest, since): (TransactionId, bool, Option<Height>),
+    id: TransactionId,
+    newest: bool,
+    since: Option<Height>,
     timeout: Duration,
     subject: &str,
     absent: Option<&dyn Fn(Height) -> CliError>,

@@ -23,7 +23,8 @@ impl LockHolder {
     pub(crate) async fn read(
         client: &Client,
         key: &StateKey,
-        (at, consistency): (Option<Height>, Consistency),
+        at: Option<Height>,
+        consistency: Consistency,
         timeout: Duration,
     ) -> Self {
         Self(client.reader(timeout).lock(key, at, consistency).await)

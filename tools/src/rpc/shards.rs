@@ -173,7 +173,8 @@ impl Rings {
     pub(crate) async fn find_transaction(
         &self,
         ledgers: &Ledgers,
-        (id, expires_at): (TransactionId, Option<TimeMs>),
+        id: TransactionId,
+        expires_at: Option<TimeMs>,
         output: Output,
     ) -> Result<Option<(Ledger, Lookup)>, CliError> {
         let mut lookups = JoinSet::new();

@@ -133,7 +133,8 @@ impl ProofArgs {
     /// necessary. The caller must save it.
     pub(crate) async fn fetch_proof(
         &self,
-        (session, read_args): (&Session, &ReadArgs),
+        session: &Session,
+        read_args: &ReadArgs,
         query: &StateQuery,
         at: Option<Height>,
         limit: u32,

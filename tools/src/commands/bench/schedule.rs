@@ -69,9 +69,9 @@ mod tests {
         }
     }
 
-    /// Simulates a server that takes 1 ms for each request, and stalls from `stall.0` to `stall.1` ms. At most `most`
-    /// requests are in flight. Returns the latencies in ms.
-    fn served(schedule: Schedule, most: usize, stall: (u64, u64)) -> Vec<u64> {
+    /// Simulates a server that takes 1 ms for each request, and stalls from `stall_from` to `stall_until` ms. At most
+    /// `most` requests are in flight. Returns the latencies in ms.
+    fn served(schedule: Schedule, most: usize, stall_from: u64, stall_until: u64) -> Vec<u64> {
         let mut sent = 0;
         let mut now = 0_u64;
         let mut due = VecDeque::new();
@@ -88,7 +88,7 @@ mod tests {
                 server.push_back(number);
             }
             now += 1;
-            let stalled = (stall.0..stall.1).contains(&now);
+            let stalled = (stall_from..stall_until).contains(&now);
             if !stalled && let Some(number) = server.pop_front() {
                 let latency = schedule.latency(number, Duration::from_nanos(now * MS));
                 latencies.push(u64::try_from(latency.as_millis()).unwrap());
@@ -101,7 +101,7 @@ mod tests {
     fn a_stall_of_a_second_is_in_the_latency_of_everything_that_became_due_in_it() {
         // 100 a second for 5 s; from 2 s to 3 s nothing is answered. Whether 1 or 1,000 may be on their way.
         for most in [1, 16, 1_000] {
-            let latencies = served(Schedule::new(100, 500), most, (2_000, 3_000));
+            let latencies = served(Schedule::new(100, 500), most, 2_000, 3_000);
             let slow = |least: u64| latencies.iter().filter(|latency| **latency >= least).count();
             assert!((85..=110).contains(&slow(100)), "{most}: {} waited 0.1 s", slow(100));
             assert!((45..=60).contains(&slow(500)), "{most}: {} waited half a second", slow(500));

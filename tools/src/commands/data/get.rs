@@ -123,15 +123,13 @@ impl Get {
                 let (entry, height) = read.map_err(|error| read_error(error, self.at))?;
                 return Ok::<_, CliError>((entry, height, None));
             }
-            let context = (session, &self.reading);
             let query = StateQuery::Key(state_key.clone());
-            let proven = self.proving.fetch_proof(context, &query, self.at, 1).await?;
+            let proven = self.proving.fetch_proof(session, &self.reading, &query, self.at, 1).await?;
             let entry = proven.state.entries.first().cloned().map(Entry::from);
             Ok((entry, proven.state.height, Some(proven)))
         };
-        let moment = (self.at, consistency);
         let timeout = session.read_timeout();
-        let holder = async { Ok(LockHolder::read(&session.client, &state_key, moment, timeout).await) };
+        let holder = async { Ok(LockHolder::read(&session.client, &state_key, self.at, consistency, timeout).await) };
         let ((entry, height, proven), holder) = tokio::try_join!(value, holder)?;
         Ok(Found { entry, height, proven, holder, shard: None })
     }
@@ -143,9 +141,9 @@ impl Get {
         let (mut entry, mut ledger, mut height) = read_on_shard(shards, key, self.at, consistency).await?;
         let mut proven = None;
         if self.proving.proof {
-            let context = (shards, global, consistency);
             let query = StateQuery::Key(StateKey::new(namespace, key));
-            let read = proven.insert(self.proving.fetch_shard_proof(context, &query, self.at, 1).await?);
+            let read =
+                proven.insert(self.proving.fetch_shard_proof(shards, global, consistency, &query, self.at, 1).await?);
             entry = read.state.entries.first().cloned().map(Entry::from);
             height = read.state.height;
             ledger = read.shard.clone().unwrap_or(ledger);
@@ -155,7 +153,7 @@ impl Get {
             entry,
             height,
             proven,
-            holder: LockHolder::read(&ledger.client, &stored, (Some(height), consistency), ledger.timeout).await,
+            holder: LockHolder::read(&ledger.client, &stored, Some(height), consistency, ledger.timeout).await,
             shard: Some(ledger.name),
         })
     }

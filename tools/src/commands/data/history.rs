@@ -125,7 +125,7 @@ impl History {
         };
         let sharded = Vec::from_iter(shard.map(|_| namespace.clone()));
         let mut origins = OriginFetcher::new(session, timeout).sharded(sharded);
-        let row = |version: &_, origin: Option<&_>| self.row(output, key, (version, origin), holds_owners, shard);
+        let row = |version: &_, origin: Option<&_>| self.row(output, key, version, origin, holds_owners, shard);
         Ok(Page {
             rows: origins.map_versions(&listing.items, row).await?,
             next: listing.next,
@@ -138,7 +138,8 @@ impl History {
         &self,
         output: Output,
         key: &[u8],
-        (version, origin): (&VersionEntry, Option<&TransactionOrigin>),
+        version: &VersionEntry,
+        origin: Option<&TransactionOrigin>,
         holds_owners: bool,
         shard: Option<&str>,
     ) -> Row {

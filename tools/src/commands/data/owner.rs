@@ -120,7 +120,7 @@ impl Show {
             };
             let record = StateKey::new(&owners, &key);
             let timeout = session.read_timeout();
-            Ok(LockHolder::read(&session.client, &record, (self.at, Consistency::Linearizable), timeout).await)
+            Ok(LockHolder::read(&session.client, &record, self.at, Consistency::Linearizable, timeout).await)
         };
         let ((owner, membership), holder) =
             session.run(async { tokio::try_join!(self.target.read(&session, self.at), holder) })?;

@@ -196,9 +196,8 @@ impl Scan {
         if !self.proving.proof {
             return self.read(session, range, after, self.at).await;
         }
-        let context = (session, &self.reading);
         let query = self.query(range, after);
-        let proven = self.proving.fetch_proof(context, &query, self.at, self.limit).await?;
+        let proven = self.proving.fetch_proof(session, &self.reading, &query, self.at, self.limit).await?;
         Ok(ScanPage::proven(range, proven))
     }
 

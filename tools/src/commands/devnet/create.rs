@@ -44,7 +44,7 @@ pub(super) fn create(
     for number in 1..=nodes {
         let port = ReservedPort::reserve()?;
         let operations = ReservedPort::reserve()?;
-        files.push(init_node(staging.path(), number, (&port, &operations), program)?);
+        files.push(init_node(staging.path(), number, &port, &operations, program)?);
         ports.extend([port, operations]);
     }
     let key = |file| match root {
@@ -83,11 +83,11 @@ fn node_name(number: u32) -> String {
 fn init_node(
     dir: &Path,
     number: u32,
-    ports: (&ReservedPort, &ReservedPort),
+    port: &ReservedPort,
+    operations: &ReservedPort,
     program: &Path,
 ) -> Result<NodeFile, CliError> {
     let name = node_name(number);
-    let (port, operations) = ports;
     let node_dir = dir.join(&name);
     let address = port.address().to_string();
     let mut init = Command::new(program);

@@ -101,7 +101,8 @@ pub(super) fn configure(devnet: &mut Devnet, count: u8) -> Result<Vec<DevnetNode
 pub(super) fn wait_for_ring(
     devnet: &Devnet,
     children: &mut [SpawnedNode],
-    (global, timeout): (&GlobalArgs, Duration),
+    global: &GlobalArgs,
+    timeout: Duration,
     output: Output,
 ) -> Result<(), CliError> {
     if children.is_empty() {

@@ -66,7 +66,8 @@ pub(super) fn find_nodes(
 pub(super) async fn fetch_changed(
     devnet: &Devnet,
     client: &Client,
-    (executed, slot): (Height, Slot),
+    executed: Height,
+    slot: Slot,
 ) -> Option<FetchedMembership> {
     let reader = client.reader(BLOCK_TIMEOUT).node(slot);
     let height = reader.block(executed).await.ok()?.block().header().membership;

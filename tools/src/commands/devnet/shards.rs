@@ -62,7 +62,7 @@ pub(super) fn found(root: &Path, global: &GlobalArgs, output: Output) -> Result<
         let ring = Ring::new(ledgers.known().iter().map(Ledger::network).collect());
         let namespace = Namespace::new("default")?;
         let urls = http_urls(&dirs);
-        let plan = plan_ring((ledgers, &ring.ledgers), (&namespace, &ring), urls, global, output).await?;
+        let plan = plan_ring(ledgers, &ring.ledgers, &namespace, &ring, urls, global, output).await?;
         ActionArgs::development().request(plan, &[root.to_owned()], global, output).await
     })?;
     let genesis = first.join(GENESIS_FILE);

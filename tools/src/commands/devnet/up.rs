@@ -176,8 +176,7 @@ impl Up {
             children.extend(started);
             outdated.extend(reconfigured);
             let spinner = Progress::spinner(output, "starting");
-            let spawned = (program.as_path(), children.as_mut_slice());
-            let failure = match poll(&devnet, timeout, spawned, !is_new, NetworkOverview::has_leader) {
+            let failure = match poll(&devnet, timeout, &program, &mut children, !is_new, NetworkOverview::has_leader) {
                 Ok(None) => break devnet,
                 Ok(Some(changed)) => {
                     roster::record(&devnet, &changed)?;
@@ -197,11 +196,11 @@ impl Up {
             create::remove_unstarted(&devnet.dir, self.node_count())?;
         };
         let mut complete = || {
-            children.extend(start_peers(&devnet, &program, (global, timeout), output)?);
+            children.extend(start_peers(&devnet, &program, global, timeout, output)?);
             if let Some(engine) = self.engine.filter(|_| !self.is_bft()) {
                 outdated.extend(with_other_engine(&devnet, engine.into())?);
             }
-            restart(&devnet, &outdated, (&program, timeout), global, output)?;
+            restart(&devnet, &outdated, &program, timeout, global, output)?;
             if let Some(count) = self.witnesses {
                 witnesses::configure(&devnet, count)?;
             }
@@ -313,7 +312,8 @@ fn stop_removed(devnet: &Devnet, output: Output) -> Result<(), CliError> {
 fn start_peers(
     devnet: &Devnet,
     program: &Path,
-    wait: (&GlobalArgs, Duration),
+    global: &GlobalArgs,
+    timeout: Duration,
     output: Output,
 ) -> Result<Vec<SpawnedNode>, CliError> {
     let lock = devnet.lock()?;
@@ -324,7 +324,7 @@ fn start_peers(
         }
     }
     drop(lock);
-    peers::wait_for_ring(devnet, &mut children, wait, output)?;
+    peers::wait_for_ring(devnet, &mut children, global, timeout, output)?;
     Ok(children)
 }
 
@@ -343,7 +343,8 @@ fn with_other_engine(devnet: &Devnet, engine: OrderingEngine) -> Result<Vec<Rest
 fn restart(
     devnet: &Devnet,
     outdated: &[Restart],
-    (program, timeout): (&Path, Duration),
+    program: &Path,
+    timeout: Duration,
     global: &GlobalArgs,
     output: Output,
 ) -> Result<(), CliError> {
@@ -356,7 +357,7 @@ fn restart(
         output.note(format_args!("restarting {} with {}", node.name, changes.join(" and ")));
         super::stop(devnet, &node.files(), false)?;
         super::start(devnet, node, global)?;
-        poll(devnet, timeout, (program, &mut []), false, NetworkOverview::has_leader)?;
+        poll(devnet, timeout, program, &mut [], false, NetworkOverview::has_leader)?;
     }
     Ok(())
 }
@@ -366,7 +367,8 @@ fn restart(
 pub(super) fn poll(
     devnet: &Devnet,
     timeout: Duration,
-    (program, children): (&Path, &mut [SpawnedNode]),
+    program: &Path,
+    children: &mut [SpawnedNode],
     follows_changes: bool,
     mut condition: impl FnMut(&NetworkOverview) -> bool,
 ) -> Result<Option<FetchedMembership>, CliError> {
@@ -394,8 +396,8 @@ pub(super) fn poll(
             let mut overview = NetworkOverview::from_devnet(devnet)?;
             overview.add_remote(&devnet.current.membership.nodes);
             overview.query_nodes(&session.client, None).await?;
-            if let Some(source) = overview.most_advanced().filter(|_| follows_changes)
-                && let Some(changed) = roster::fetch_changed(devnet, &session.client, source).await
+            if let Some((executed, slot)) = overview.most_advanced().filter(|_| follows_changes)
+                && let Some(changed) = roster::fetch_changed(devnet, &session.client, executed, slot).await
             {
                 return Ok(Some(changed));
             }

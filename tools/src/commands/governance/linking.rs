@@ -72,8 +72,7 @@ async fn certified_membership(session: &Session, ledger: &Ledger, output: Output
         let text = format!("ledger '{}' has not proven its voters: {what}", ledger.name);
         CliError::verification("false_proof", text).hint("check that its genesis file is the right one")
     };
-    let bytes =
-        request_receipt(session, (MEMBERSHIP_PROOF, true, None), ledger.timeout, "the membership", None).await?;
+    let bytes = request_receipt(session, MEMBERSHIP_PROOF, true, None, ledger.timeout, "the membership", None).await?;
     let proof: Certification = codec::decode(&bytes, MAX_RECEIPT_BYTES).map_err(|error| invalid(&error))?;
     let certified = proof.verify(&ledger.genesis.block(), None);
     let certified = certified.map_err(|error| invalid(&error))?;
@@ -118,8 +117,10 @@ pub(crate) async fn require_verifiable(ledger: &Ledger, other: &Ledger, contact:
 /// What `members` need to be linked with each other, and to have `ring` for `namespace`. If the ring is the first one,
 /// they start with its buckets. Otherwise a new member starts with none.
 pub(crate) async fn plan_ring(
-    (ledgers, members): (&Ledgers, &[NetworkId]),
-    (namespace, ring): (&Namespace, &Ring),
+    ledgers: &Ledgers,
+    members: &[NetworkId],
+    namespace: &Namespace,
+    ring: &Ring,
     mut urls: Urls,
     global: &GlobalArgs,
     output: Output,
@@ -139,7 +140,7 @@ pub(crate) async fn plan_ring(
         let inherits = ring.epoch > 1 && !is_listed;
         policies.extend((!inherits || policy.is_some()).then_some(policy));
         let exists = is_listed || inherits;
-        check_joinable(&ledger, (namespace, exists), ring, current.as_ref(), &policies).await?;
+        check_joinable(&ledger, namespace, exists, ring, current.as_ref(), &policies).await?;
         states.push((ledger, contacts, current));
     }
     let joining = states.iter().map(|(ledger, _, current)| (ledger, current.is_none()));
@@ -227,7 +228,8 @@ pub(crate) async fn plan_urls(plan: &mut ActionPlan, named: &Urls) -> Result<(),
 /// Fails if `ledger` cannot take `ring`. `policies` are those that the namespace has on the ledgers so far.
 async fn check_joinable(
     ledger: &Ledger,
-    (namespace, exists): (&Namespace, bool),
+    namespace: &Namespace,
+    exists: bool,
     ring: &Ring,
     current: Option<&Ring>,
     policies: &[Option<Policy>],

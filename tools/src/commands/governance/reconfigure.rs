@@ -173,7 +173,7 @@ impl ChangeArgs {
             if first.is_some() {
                 return Err(earlier.no_room_error());
             }
-            if !earlier.merge_into(&mut bundle, (&before.membership, after), expires_at)? {
+            if !earlier.merge_into(&mut bundle, &before.membership, after, expires_at)? {
                 return Ok(Vec::new());
             }
         }

@@ -156,7 +156,8 @@ impl RingArgs {
     /// Has `members` approve `ring`. Returns whether it is in force, rather than written to request files.
     async fn approve(
         &self,
-        (ledgers, members): (&Ledgers, &[NetworkId]),
+        ledgers: &Ledgers,
+        members: &[NetworkId],
         ring: &Ring,
         given: &[PathBuf],
         global: &GlobalArgs,
@@ -174,7 +175,7 @@ impl RingArgs {
             urls.entry(network).or_default().push(url.clone());
             named.entry(network).or_default().push(url.clone());
         }
-        let mut plan = plan_ring((ledgers, members), (&self.target.namespace, ring), urls, global, output).await?;
+        let mut plan = plan_ring(ledgers, members, &self.target.namespace, ring, urls, global, output).await?;
         plan_urls(&mut plan, &named).await?;
         let requested = self.approval.request(plan, &dirs, global, output).await?;
         let is_written = self.approval.is_offline() && !requested.json.is_empty();
@@ -187,13 +188,14 @@ impl RingArgs {
     /// Has `members` approve `ring`, and moves the buckets.
     async fn change(
         &self,
-        (ledgers, members): (&Ledgers, &[NetworkId]),
+        ledgers: &Ledgers,
+        members: &[NetworkId],
         ring: &Ring,
         given: &[PathBuf],
         global: &GlobalArgs,
         output: Output,
     ) -> Result<(), CliError> {
-        if !self.approve((ledgers, members), ring, given, global, output).await? {
+        if !self.approve(ledgers, members, ring, given, global, output).await? {
             output.note("once these requests have been sent, run `quipu shard move`");
             return Ok(());
         }
@@ -295,7 +297,7 @@ impl Init {
         let ring = Ring::new(networks.collect::<Result<_, CliError>>()?);
         let opened = self.ring.target.ledgers.clone().with_ledgers(&others);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
-            if self.ring.approve((ledgers, &ring.ledgers), &ring, &others, global, output).await? {
+            if self.ring.approve(ledgers, &ring.ledgers, &ring, &others, global, output).await? {
                 let shards = self.ring.target.open(ledgers).await?;
                 compare_shards(&shards, global, output).await?;
                 shard_list::print(&shards, output).await?;
@@ -331,7 +333,7 @@ impl Add {
                 args.approval =
                     args.approval.inheriting(inheritance, founder.map(|dir| dir.join(ADMINISTRATOR_KEY_FILE)));
             }
-            args.change((ledgers, &ring.ledgers), &ring, &given, global, output).await
+            args.change(ledgers, &ring.ledgers, &ring, &given, global, output).await
         })
     }
 
@@ -386,7 +388,7 @@ impl Remove {
             if !progress.is_down(network) && shards.ledger(network).await.is_ok() {
                 members.push(network);
             } else if let stranded @ 1.. = progress.unserved_without(network) {
-                if !self.ring.approve((ledgers, &members), &ring, &[], global, output).await? {
+                if !self.ring.approve(ledgers, &members, &ring, &[], global, output).await? {
                     return Ok(());
                 }
                 let text = format!(
@@ -395,7 +397,7 @@ impl Remove {
                 return Err(CliError::new(ExitKind::Unavailable, "unreachable", text)
                     .hint("all other keys are available; start or restore that shard, and repeat the command"));
             }
-            self.ring.change((ledgers, &members), &ring, &[], global, output).await
+            self.ring.change(ledgers, &members, &ring, &[], global, output).await
         })
     }
 }

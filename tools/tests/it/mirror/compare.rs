@@ -36,7 +36,8 @@ fn as_mirrored(mut row: Value, positions: &[Value]) -> Option<Value> {
     let position = positions.iter().find(|own| own["network"] == row["ledger"]).unwrap();
     row["ledger"] = position["ledger"].clone();
     if row.get("plain_key").is_some() {
-        (row["key"], row["key_text"]) = (row["plain_key"].clone(), row["plain_key_text"].clone());
+        row["key"] = row["plain_key"].clone();
+        row["key_text"] = row["plain_key_text"].clone();
     }
     for (column, cell) in row.as_object_mut().unwrap() {
         if column.ends_with("_text") && cell.as_str().is_some_and(|text| text.contains('\0')) {

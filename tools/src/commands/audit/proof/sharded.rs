@@ -20,7 +20,9 @@ impl ProofArgs {
     /// them.
     pub(crate) async fn fetch_shard_proof(
         &self,
-        (shards, global, consistency): (&Shards, &GlobalArgs, Consistency),
+        shards: &Shards,
+        global: &GlobalArgs,
+        consistency: Consistency,
         query: &StateQuery,
         at: Option<Height>,
         limit: u32,

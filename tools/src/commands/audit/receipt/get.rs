@@ -69,7 +69,7 @@ impl Get {
                 Err(failure) => return Err(failure),
             };
             let rings = rings?;
-            let Some((shard, _)) = rings.find_transaction(ledgers, (id, None), output).await? else {
+            let Some((shard, _)) = rings.find_transaction(ledgers, id, None, output).await? else {
                 let others = rings.shard_name(given).map(|name| format!(" of {name}, nor on another shard"));
                 let message = failure.message + &others.unwrap_or_default();
                 return Err(CliError { message, ..failure });
@@ -127,14 +127,15 @@ impl Get {
         timeout: Duration,
     ) -> Result<(VerifiedReceipt, Vec<u8>), CliError> {
         let newest = self.newest || self.max_age.is_some();
-        let wanted = (id, newest, self.trust.map(|(height, _)| height));
+        let since = self.trust.map(|(height, _)| height);
         let subject = format!("transaction {id}");
         let absent = |height| {
             let text = format!("{subject} is not in any block up to {height}");
             CliError::not_found(text).hint("`quipu tx show` shows whether it can still be executed")
         };
         let fetch = async |timeout| {
-            let bytes = certification::request_receipt(session, wanted, timeout, &subject, Some(&absent)).await?;
+            let bytes =
+                certification::request_receipt(session, id, newest, since, timeout, &subject, Some(&absent)).await?;
             let policy = certification::verify_policy(self.trust, self.max_age);
             verify(bytes, id, &session.genesis.block(), &policy)
         };

@@ -59,7 +59,7 @@ impl ShowBalance {
                 return Ok(LockHolder::default());
             };
             let key = StateKey::new(&balances, &codec::encode(&record));
-            Ok(LockHolder::read(&session.client, &key, (at, Consistency::Linearizable), timeout).await)
+            Ok(LockHolder::read(&session.client, &key, at, Consistency::Linearizable, timeout).await)
         };
         let (definition, holder) = tokio::try_join!(context.definition(namespace, asset), holder)?;
         let decimals = definition.decimals;

@@ -58,7 +58,7 @@ impl History {
             let text = "--at cannot be used for this key: it has moved between shards, which have their own heights";
             return Err(CliError::usage(text).hint("omit --at; to continue a read, --after is enough"));
         } else {
-            let merged = self.merge(&parts, global, (output, key), !missing.is_empty()).await?;
+            let merged = self.merge(&parts, global, output, key, !missing.is_empty()).await?;
             self.paginate(merged)?
         };
         Ok(Page { missing, ..page })
@@ -71,7 +71,8 @@ impl History {
         &self,
         parts: &[(Ledger, Vec<VersionEntry>)],
         global: &GlobalArgs,
-        (output, key): (Output, &[u8]),
+        output: Output,
+        key: &[u8],
         mut keeps_arrivals: bool,
     ) -> Result<Vec<MergedVersion>, CliError> {
         let mut merged = Vec::new();
@@ -80,7 +81,7 @@ impl History {
                 let is_move = origin.is_some_and(TransactionOrigin::is_move);
                 let is_discard = origin.is_some_and(TransactionOrigin::is_discard);
                 let is_listed = !is_move && !is_discard || version.value.is_some();
-                let row = is_listed.then(|| self.row(output, key, (version, origin), false, Some(&ledger.name)));
+                let row = is_listed.then(|| self.row(output, key, version, origin, false, Some(&ledger.name)));
                 (origin.map(TransactionOrigin::time), version.version, row, is_move, is_discard)
             };
             let session = Session::of_ledger(ledger, global);

@@ -26,13 +26,12 @@ impl Scan {
             if bucket.is_some() && self.at.is_some() {
                 read_on_shard(shards, &range.prefix, self.at, consistency).await?;
             }
-            let context = (shards, global, consistency);
             let query = self.query(range, after);
-            let proven = self.proving.fetch_shard_proof(context, &query, self.at, self.limit);
+            let proven = self.proving.fetch_shard_proof(shards, global, consistency, &query, self.at, self.limit);
             return Ok(ScanPage::proven(range, proven.await?));
         }
         if let Some(bucket) = bucket {
-            return self.read_bucket(shards, global, (bucket, range), after).await;
+            return self.read_bucket(shards, global, bucket, range, after).await;
         }
         if self.at.is_some() {
             return Err(CliError::usage(
@@ -57,7 +56,8 @@ impl Scan {
         &self,
         shards: &Shards,
         global: &GlobalArgs,
-        (bucket, range): (Bucket, &KeyRange),
+        bucket: Bucket,
+        range: &KeyRange,
         after: Option<Vec<u8>>,
     ) -> Result<ScanPage, CliError> {
         let consistency = self.reading.consistency.into();

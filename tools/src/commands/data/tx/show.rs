@@ -88,7 +88,7 @@ impl Show {
         let rings = if is_executed { rings.unwrap_or_default() } else { rings? };
         if signed.is_none()
             && !is_executed
-            && let Some(found) = rings.find_transaction(ledgers, (id, expires_at), output).await?
+            && let Some(found) = rings.find_transaction(ledgers, id, expires_at, output).await?
         {
             (ledger, lookup) = found;
         }

@@ -84,7 +84,8 @@ impl ChangeArgs {
     pub(super) async fn request_closed(
         &self,
         output: Output,
-        (goal, name): (&Goal, &Namespace),
+        goal: &Goal,
+        name: &Namespace,
         session: &Session,
         approvers: &Approvers,
         mut draft: Draft,

@@ -138,7 +138,8 @@ impl EarlierRequest {
     pub(super) fn merge_into(
         &self,
         new: &mut RequestBundle,
-        (before, after): (&Membership, &Membership),
+        before: &Membership,
+        after: &Membership,
         expires_at: TimeMs,
     ) -> Result<bool, CliError> {
         let level = |bundle: &RequestBundle| bundle.upgrade.as_ref().map(|it| it.request.level);

@@ -219,7 +219,7 @@ impl Change<'_> {
                 if closing::has_writers(&before.membership, name)
                     && context.governance().await?.policy(name).is_none() =>
             {
-                args.request_closed(self.output, (goal, name), session, approvers, draft).await?
+                args.request_closed(self.output, goal, name, session, approvers, draft).await?
             }
             goal => args.request_edited(self.output, goal, session, approvers, draft).await?,
         };

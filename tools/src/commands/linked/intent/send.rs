@@ -192,7 +192,7 @@ async fn fetch_receipt(
     let session = Session::of_ledger(&home, global);
     let id = home.deciding_transaction(intent.id()).await?.ok_or_else(invalid)?;
     session.require_certificates()?;
-    let bytes = request_receipt(&session, (id, false, None), home.timeout, "the decision", None).await?;
+    let bytes = request_receipt(&session, id, false, None, home.timeout, "the decision", None).await?;
     let receipt = Receipt::decode(&bytes).map_err(|_| invalid())?;
     let proven = receipt.verify(&home.genesis.block(), &VerifyPolicy::default()).map_err(|_| invalid())?;
     let step = Step::of(&proven.transaction.body().operations).filter(|_| proven.outcome == Outcome::Applied);

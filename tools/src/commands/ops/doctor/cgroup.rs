@@ -45,8 +45,8 @@ mod tests {
 
     use super::*;
 
-    /// `mount` is the root and the type of the mount that has `files`.
-    fn limit(groups: &str, (root, kind): (&str, &str), files: &[(&str, &str)]) -> Option<u64> {
+    /// `root` and `kind` are the root and the type of the mount that has `files`.
+    fn limit(groups: &str, root: &str, kind: &str, files: &[(&str, &str)]) -> Option<u64> {
         let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = dir.path().join(name);
@@ -67,9 +67,9 @@ mod tests {
             ("a/d/memory.high", "300"),
             ("e/memory.max", "max"),
         ];
-        let found = ["0::/a/b/c", "0::/a/d", "0::/e", "0::/"].map(|group| limit(group, ("/", "cgroup2"), &v2));
+        let found = ["0::/a/b/c", "0::/a/d", "0::/e", "0::/"].map(|group| limit(group, "/", "cgroup2", &v2));
         assert_eq!(found, [Some(500), Some(300), None, None]);
-        let container = |group| limit(group, ("/", "cgroup2"), &[("memory.max", "700")]);
+        let container = |group| limit(group, "/", "cgroup2", &[("memory.max", "700")]);
         assert_eq!(["0::/", "0::/../other"].map(container), [Some(700), None]);
 
         let v1 = [
@@ -78,7 +78,7 @@ mod tests {
             ("b/memory.stat", "cache 1\nhierarchical_memory_limit 600"),
         ];
         let groups = ["5:cpu:/pod/b\n4:memory:/pod/a\n0::/", "4:memory:/pod/b", "4:memory:/other"];
-        let found = groups.map(|groups| limit(groups, ("/pod", "cgroup"), &v1));
+        let found = groups.map(|groups| limit(groups, "/pod", "cgroup", &v1));
         assert_eq!(found, [Some(800), Some(600), None]);
     }
 }

@@ -98,7 +98,7 @@ pub(super) fn run_checks(
         None => Diagnosis::passed("trust", tolerance.to_string()),
     });
     if own.iter().chain(&others).any(|probe| probe.result.is_ok()) {
-        diagnoses.extend(shards::check_node(&prepared.dir, (&prepared.genesis, key, contacts), global, identity)?);
+        diagnoses.extend(shards::check_node(&prepared.dir, &prepared.genesis, key, contacts, global, identity)?);
     }
     Ok(diagnoses)
 }

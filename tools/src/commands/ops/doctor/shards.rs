@@ -44,7 +44,9 @@ pub(super) fn check_development_network(
 /// respond, which other checks report.
 pub(super) fn check_node(
     dir: &Path,
-    (genesis, node_key, contacts): (&Genesis, SecretKey, &[SeedNode]),
+    genesis: &Genesis,
+    node_key: SecretKey,
+    contacts: &[SeedNode],
     global: &GlobalArgs,
     identity: &IdentityArgs,
 ) -> Result<Vec<Diagnosis>, CliError> {

@@ -29,8 +29,8 @@ fn name(node: &Node<'_>) -> Result<Name, Problem> {
 
 /// Without a membership, a bare name could be that of a member or of an organisation.
 fn account(node: &Node<'_>) -> Result<Account, Problem> {
-    let name = |text| Name::new(text).map_err(|error| problem(node, error));
     let text = string(node)?;
+    let name = |text| Name::new(text).map_err(|error| problem(node, error));
     let (owner, label) = text.split_once('/').map_or((text.as_str(), None), |(owner, label)| (owner, Some(label)));
     let owner = match owner.split_once(':') {
         Some(("member", owner)) => Owner::Member(name(owner)?),
