@@ -44,16 +44,19 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.log.id(height).unwrap_or(self.log.base())
     }
 
-    /// Whether the disk has space and keeps up. Other voters commit without this node, so nothing else bounds the blocks
-    /// that wait for its disk.
+    /// Whether the disk has space and keeps up. Other voters commit without this node, so nothing else bounds the
+    /// blocks that wait for its disk.
     pub(super) fn has_room(&self) -> bool {
         self.may_append && self.log.bytes_above(self.writes.durable().height) <= self.settings.uncommitted_bytes
     }
 
     /// The branch that `blocks` form, with as much of `prefix` as precedes them. Empty if they form none.
     pub(super) fn branch_of(&self, prefix: &[B], blocks: &[B]) -> Vec<B> {
+        // If `blocks` is empty, the whole prefix is kept. Callers use that to recheck a branch after the log changed.
         let first = blocks.first().map_or(Height::MAX, |first| first.id().height);
         let all = prefix.iter().take_while(|block| block.id().height < first).chain(blocks);
+        // Blocks up to the commit point are dropped without a comparison. If they are on a fork, the rest fails the
+        // parent check below.
         let is_settled = |block: &&B| block.id().height <= self.commit.height || self.has(block.id());
         let mut branch: Vec<B> = all.skip_while(is_settled).cloned().collect();
         let parent = branch.first().and_then(|first| self.log.id(first.id().height.previous()?));
@@ -66,6 +69,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// Applies the certificates that `from` has sent and those in `branch`, and moves what they cover into the log.
     pub(super) fn take_certificates(&mut self, from: Slot, certificates: &[QuorumCertificate], branch: &mut Vec<B>) {
         let carried = branch.iter().filter_map(B::certificate);
+        // A commit certificate covers its block's ancestors, so the highest one is enough.
         let carried = carried.max_by_key(|carried| carried.block.height);
         for certificate in carried.iter().chain(certificates) {
             let block = certificate.block;
@@ -88,6 +92,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let block = certificate.block;
         let position = branch.iter().position(|each| each.id() == block);
         let is_known = position.is_some() || (self.has(block) && block.height >= self.commit.height);
+        // A certificate without signatures is a placeholder (see `uncertified`), and proves nothing.
         if !is_known || certificate.signatures.is_empty() {
             return false;
         }
@@ -95,14 +100,17 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if let Some(position) = position {
             self.switch_to(branch.drain(..=position).collect());
         }
+        // Even a certificate that is no higher replaces a lock that was just truncated, or that is only a placeholder.
         if self.rules.moves_lock(block, self.lock.block)
             || !self.has(self.lock.block)
             || self.lock.signatures.is_empty()
         {
             self.set_lock(certificate.clone());
         }
+        // Compare with `certified`, not `commit`: after a crash, this node may lack the commit point's certificate.
         if self.rules.commits(certificate.phase) && block.height > self.certified.block.height {
             self.commit_with(certificate);
+            // What is left of the branch may fork below the new commit point.
             *branch = self.branch_of(branch, &[]);
         }
         true
@@ -112,6 +120,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.lock = lock;
         self.is_lock_staged = true;
         if !self.is_term_opened() {
+            // In an election, the candidate and the voters must agree on a lock, and learn of higher ones by status.
             self.announce();
         }
     }
@@ -122,6 +131,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if rank(certificate.block) > rank(self.commit) {
             let earlier = std::mem::replace(&mut self.commit, certificate.block);
             self.membership.on_commit(self.commit.height, self.slot);
+            // `on_commit` forgets superseded memberships, so `None` means that a membership block has just committed.
             if self.membership.at(earlier.height).is_none() {
                 self.membership_certified = certificate.clone();
             }
@@ -148,6 +158,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if from > tip.height {
             return;
         }
+        // Terms never decrease along the log, so the tip has the latest term of all the removed blocks.
         if self.rules.stops_signing(tip.term, self.vote.term) {
             self.stop_signing();
         }

@@ -1,10 +1,10 @@
 //! Catching up: downloading blocks and certificates from the peers that claim to be ahead.
 //!
-//! A claim may be false and a peer slow on purpose, so nothing waits for a download, and a slow one is joined by others,
-//! up to `f + 1`. Each has its own buffer. Only certificates and checks move its blocks into the log.
+//! A claim may be false and a peer slow on purpose, so nothing waits for a download, and a slow one is joined by
+//! others, up to `f + 1`. Each has its own buffer. Only certificates and checks move its blocks into the log.
 //!
-//! If this node's own link is the bottleneck, further downloads only repeat the blocks. So a peer that loses the race gets
-//! a *handicap* of twice its response time, and is not asked while new blocks arrive faster than that.
+//! If this node's own link is the bottleneck, further downloads only repeat the blocks. So a peer that loses the race
+//! gets a *handicap* of twice its response time, and is not asked while new blocks arrive faster than that.
 
 use std::mem::take;
 
@@ -103,6 +103,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let full = self.settings.append_bytes;
         // Small blocks fill a response by their number.
         let least = full.div_ceil(u64::try_from(MAX_BRANCH_BLOCKS).unwrap_or(1));
+        // No honest voter signs a block outside the window, so such blocks are not progress.
         for block in branch.iter().take_while(|block| is_in_window(*block)) {
             if block.id().height > inflow.highest {
                 inflow.highest = block.id().height;
@@ -127,6 +128,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             let Some(peer) = self.peers.get(&slot) else { continue };
             let is_ahead = |(_, status): &(Tick, Status)| self.is_ahead(slot, status);
             let ahead = peer.status.map(|status| (self.now, status)).filter(is_ahead);
+            // Time the oldest claim that this node has not reached. Under load a peer is nearly always a little ahead,
+            // and that alone must not start a download.
             let ahead = ahead.map(|newest| peer.download.ahead.filter(is_ahead).unwrap_or(newest));
             if self.is_due(&peer.download, ahead.map(|(since, _)| since)) {
                 sources.push((peer.download.began_at, slot));
@@ -144,6 +147,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     fn is_due(&self, download: &Download<B>, ahead_since: Option<Tick>) -> bool {
         let wait_ms = self.timeout_ms(Timeout::UnderWay).max(self.handicap_ms(download));
+        // There is no wait during an election, because a vote counts only if it names the candidate's lock (S1).
         let has_waited = |since| !self.is_term_opened() || self.now.since(since) >= wait_ms;
         (self.has_missed(download) || ahead_since.is_some_and(has_waited))
             && download.resume_at <= self.now
@@ -152,8 +156,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             && self.has_room()
     }
 
-    /// Whether a download from `slot` may join the running ones. What only this peer can give never waits. Learners take
-    /// no voter's place, so one of `f + 1` voters is honest.
+    /// Whether a download from `slot` may join the running ones. What only this peer can give never waits. Learners
+    /// take no voter's place, so one of `f + 1` voters is honest.
     fn has_place_for(&self, slot: Slot) -> bool {
         let Some(source) = self.peers.get(&slot) else {
             return false;
@@ -165,6 +169,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let rivals = running.clone().filter(|(other, _)| voters.contains(other) == voters.contains(&slot)).count();
         let oldest = running.map(|(_, peer)| peer.download.began_at).min();
         let is_slow = oldest.is_none_or(|at| self.now.since(at) >= self.timeout_ms(Timeout::SlowDownload));
+        // `rivals` does not include the new download, so `<= f` allows `f + 1` in all.
         has_proposal || source.status.is_some_and(has_earlier_lock) || (is_slow && rivals <= tolerated(voters.len()))
     }
 
@@ -179,6 +184,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         };
         self.send(from, BftMessage::Fetch(fetch));
         self.peers.entry(from).and_modify(|peer| {
+            // A response clears `requested_at`, so if it is still set, the previous request has timed out.
             let has_timed_out = peer.download.requested_at.replace(self.now).is_some();
             peer.download.timeouts = peer.download.timeouts.saturating_add(u32::from(has_timed_out));
         });
@@ -195,6 +201,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return;
         };
         let handicap_ms = self.now.since(requested_at).saturating_mul(2).min(limit_ms);
+        // The peer has lost the race if its blocks have already arrived. Check that before `on_branch` counts them.
         let has_lost = last.is_some_and(|last| last.height <= self.inflow.highest);
         download.handicap =
             has_lost.then(|| (handicap_ms, self.now.plus(handicap_ms.saturating_mul(HANDICAP_LIFETIMES))));
@@ -205,6 +212,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let buffer = self.on_branch(from, &earlier, received);
         let shared = last.filter(|last| !self.lacks(*last)).map_or(Height::ZERO, |last| last.height);
         let height = |blocks: &[B]| blocks.last().map(|last| last.id().height);
+        // Blocks that this node already has can be progress too. If it is on a fork, the blocks that both chains share
+        // may fill several responses before the first new one.
         let is_useful = before != (self.commit, self.lock.block, self.last_known())
             || shared > was_shared.max(self.commit.height)
             || height(&buffer) > height(&earlier);
@@ -216,6 +225,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             download.shared = shared;
             self.continue_download(from);
         } else {
+            // Forget the announced proposal, or a single false `Proposed` would make this node ask forever.
             download.proposed = None;
             download.resume_at = self.now.plus(self.settings.heartbeat_ms);
         }

@@ -23,6 +23,7 @@ pub(super) struct Leadership {
 impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// The node that is to open the current term. A node that has voted stays with its choice.
     pub(super) fn candidate(&self) -> Option<Slot> {
+        // A membership block that commits during the election can change whose turn it is, but S1 allows one candidate.
         self.vote.voted_for.or_else(|| {
             let voters = &self.members_at(self.commit).voters;
             let number = self.vote.term.get().checked_rem(u64::try_from(voters.len()).ok()?)?;
@@ -34,8 +35,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if self.is_term_opened() { self.leader } else { self.candidate() }
     }
 
-    /// Whether `lock` passes from the candidate to this node, or from a voter to this node as the candidate. The candidate
-    /// takes one lock from each voter: the one with which that voter has entered the term.
+    /// Whether `lock` passes from the candidate to this node, or from a voter to this node as the candidate. The
+    /// candidate takes one lock from each voter: the one with which that voter has entered the term.
     pub(super) fn is_from_election(&self, from: Slot, lock: BlockId) -> bool {
         let term = self.vote.term;
         if self.candidate() != Some(self.slot) {
@@ -62,6 +63,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if !is_candidate || !is_fit || self.own_vote().filter(counts).is_none() {
             return;
         }
+        // The opening block will follow the lock, so the voters at the lock decide, not those at the tip.
         let members = self.members_at(lock);
         let voters = self.peers.iter().filter(|(slot, _)| members.is_voter(**slot));
         let votes: BTreeMap<_, _> = voters
@@ -74,6 +76,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.pending = Default::default();
         self.leadership =
             Some(Leadership { since: lock.height, signatures: BTreeMap::new(), last_signed: BTreeMap::new() });
+        // Only this function reports a leader, because the host needs the votes. `report_role` must see no change.
         self.reported = self.standing();
         let votes = votes.into_iter().collect();
         self.effects.push(Output::Role(RoleChange::Leader { term, votes }));
@@ -83,6 +86,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.leadership.as_ref()?;
         let parent = self.log.tip();
         let opening = !self.is_term_opened();
+        // `<`, because the new block is one above `parent`, and may be at most `WINDOW` above the certificate.
         let has_room = self.has_room() && parent.height.since(self.certified.block.height) < WINDOW;
         let change = if !self.membership.is_committed() || self.commit.term < self.vote.term {
             AllowedChange::None
@@ -110,6 +114,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             self.halt = Some(Halt::Invariant("a proposed block matches the engine's proposal"));
             return;
         }
+        // The lock is the opening block's parent, and a voter needs its certificate to accept the block (S4 c).
         let parent = (block.is_opening() && !self.lock.signatures.is_empty()).then(|| self.lock.clone());
         let proposal =
             BftMessage::Propose(Branch { blocks: vec![block.clone()], certificates: parent.into_iter().collect() });
@@ -138,7 +143,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return;
         }
         let signatures = collected.values().flatten().copied().collect();
-        // One voter is always too late for a certificate, so only one that lags by a whole window counts as missing.
+        // A certificate does not wait for the slowest voters. So a voter counts as missing only if its signatures lag
+        // by more than a window.
         for voter in members.voters.iter().filter(|_| phase == Phase::Commit) {
             let last_signed = leadership.last_signed.get(voter).unwrap_or(&leadership.since);
             let missing = self.counters.missing_signatures.entry(*voter).or_default();
@@ -146,6 +152,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         }
         let certificate = QuorumCertificate { phase, block, signatures };
         self.take_certificate(&certificate, &mut Vec::new());
+        // Not `followers`: that would leave out a node whose removal this certificate has just committed.
         self.broadcast(self.connected(), &BftMessage::Certified(certificate));
     }
 }

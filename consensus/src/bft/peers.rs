@@ -75,6 +75,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let is_near = self.commit.height.since(status.commit) <= self.settings.near_blocks;
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.near_since = is_near.then(|| peer.near_since.filter(|_| was_active).unwrap_or(self.now));
+            // A peer that is in a term counts as wanting it, whatever its unverified `wanted` says.
             peer.status = Some(Status { wanted: status.wanted.max(status.term), ..status });
         }
     }
@@ -123,6 +124,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
                 wanted: self.wanted_term(),
                 complaint: self.timers.complaint,
                 tip,
+                // Claim only what this node can prove. After a crash, `self.commit` may be higher.
                 commit: self.certified.block.height,
                 lock: self.lock.block,
                 executed: self.executed,

@@ -36,9 +36,11 @@ pub(super) fn is_in_window<B: BftBlock>(block: &B) -> bool {
 }
 
 impl<B: BftBlock, R: BftRules> Bft<B, R> {
-    /// Takes what a peer has sent. `earlier` is what the previous call for the same download returned. Returns the blocks
-    /// that need their successors or a certificate to be of use.
+    /// Takes what a peer has sent. `earlier` is what the previous call for the same download returned. Returns the
+    /// blocks that need their successors or a certificate to be of use.
     pub(super) fn on_branch(&mut self, from: Slot, earlier: &[B], received: &Branch<B>) -> Vec<B> {
+        // The blocks may continue the download's buffer, the queued proposals or the log itself. If the disk has no
+        // room they are dropped, but the certificates still apply to the blocks in the log.
         let mut branch = [earlier, &self.pending.blocks, &[]]
             .into_iter()
             .map(|prefix| self.branch_of(prefix, &received.blocks))
@@ -47,9 +49,11 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.measure_inflow(&branch);
         self.take_certificates(from, &received.certificates, &mut branch);
         self.drop_outdated_pending();
+        // Certificates go first, because the window limits only the blocks that they have not moved into the log.
         branch.truncate(branch.iter().take_while(|block| is_in_window(*block)).count());
         match branch.last().filter(|last| last.leader().is_some()).map(B::id) {
             Some(last) if last.term >= self.vote.term => {
+                // A valid block is or extends its term's opening block, whose votes prove that a quorum is in the term.
                 self.enter_term(last.term);
                 self.queue_proposals(branch, &received.certificates)
             }
@@ -66,12 +70,14 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return branch;
         }
         if let Some(parent) = self.opening_parent(&branch) {
+            // The parent will become the lock (S4 c), so the opening block is useless without its certificate.
             let genesis = (parent.height == Height::ZERO).then(|| uncertified(parent));
             let own = [&self.lock, &self.certified].into_iter().chain(&self.pending.parent);
             let found = own.chain(certificates).find(|known| known.block == parent).cloned();
             let Some(found) = found.or(genesis) else { return branch };
             self.pending.parent = Some(found);
         }
+        // The two do not conflict, so one is a prefix of the other. A late duplicate must not shorten the queue.
         if branch.len() > self.pending.blocks.len() {
             self.pending.blocks = branch;
         }
@@ -94,6 +100,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     fn may_follow(&self, branch: &[B]) -> bool {
         match self.opening_parent(branch) {
             Some(parent) => {
+                // The log alone does not tell: this node may have prepared blocks of the term and truncated them since.
                 let was_opened = self.is_term_opened() || self.signed.term == self.vote.term;
                 self.rules.takes_opening(was_opened, rank(parent) < rank(self.lock.block))
             }
@@ -114,6 +121,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let voters = &self.members_at(self.commit).voters;
         let has_appended = |voter: &&Slot| {
             let tip = self.status_of(**voter).map(|status| status.tip);
+            // `block` is the first queued block of the term, so any queued tip of the term is or extends it.
             tip.is_some_and(|tip| tip.term == self.vote.term && self.is_pending(tip))
         };
         (self.pending.refused != Some(block.id()) && self.has_room()).then(|| UncheckedBlock {
@@ -137,10 +145,13 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return self.complain(Complaint::NoLeader);
         }
         let is_opening = self.opening_parent(&self.pending.blocks).is_some();
+        // An opening block brings its queued ancestors along. They need no check, because a certificate covers them.
         let count = self.pending.blocks.partition_point(|each| each.id().height <= block.height);
         let checked = self.pending.blocks.drain(..count).collect();
         self.switch_to(checked);
         if let Some(parent) = self.pending.parent.take().filter(|_| is_opening) {
+            // This may lower the lock (S4 c). That is safe: a quorum has voted for the parent, so it is or extends
+            // every block that an earlier term has committed.
             self.set_lock(parent);
         }
     }

@@ -48,6 +48,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// Asks a voter for its lock, if the round lacks it.
     pub(super) fn request_lock(&mut self, peer: Slot) {
         let is_lacking = self.reads.round.as_ref().is_some_and(|round| !round.locks.contains_key(&peer));
+        // Ask the voters of uncommitted memberships too, because one of those may commit before the round ends.
         if is_lacking && self.membership.may_still_vote(peer) {
             self.send(peer, BftMessage::ReadRequest(self.reads.number));
         }
@@ -65,6 +66,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
                 locks: self.reported_lock().map(|lock| (self.slot, lock)).into_iter().collect(),
             });
             self.connected().into_iter().for_each(|peer| self.request_lock(peer));
+            // A sole voter is a quorum by itself, and gets no response that would end the round.
             self.end_read_round();
         }
     }
@@ -74,6 +76,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let height = self.commit.height;
         let tickets = round.tickets.iter().copied();
         let agrees = |voter| round.locks.get(&voter).is_some_and(|lock| rank(*lock) <= rank(self.commit));
+        // The voters at the start of the round may have been replaced since, and need not hold the newer locks. So the
+        // membership at the present commit point decides.
         if self.rules.confirms_read(&round.members, self.members_at(self.commit), &agrees) {
             self.effects.extend(tickets.map(|ticket| Output::ReadReady { ticket, height }));
         } else if self.now.since(round.began_at) >= self.timeout_ms(Timeout::Stall) {

@@ -75,7 +75,8 @@ pub trait BftRules {
         phase == Phase::Commit
     }
 
-    /// S6: a node never proposes in the term in which it started, because it may have sent blocks that it did not store.
+    /// S6: a node never proposes in the term in which it started, because it may have sent blocks that it did not
+    /// store.
     fn may_lead(&self, term: Term, started_in: Term) -> bool {
         term > started_in
     }

@@ -44,7 +44,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             }
         }
         for (peer, request) in due {
-            // Below the base, only the store can tell whether the peer is on this chain.
+            // Blocks below the log's base are not in memory. For those, `on_loaded` checks that the chains match.
             let may_have = request.after.height < self.log.base().height || self.has(request.after);
             self.serve_after(peer, if may_have { request.after.height } else { request.commit }, request);
         }
@@ -59,6 +59,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             self.lock.block
         };
         let last = end.height.min(after.plus(u64::try_from(MAX_BRANCH_BLOCKS).unwrap_or(1)));
+        // A response comes from the store or from memory, never both. The peer asks again for the rest.
         if after < last.min(self.log.base().height) {
             let id = self.load(after.next(), last.min(self.log.base().height));
             self.peers.entry(peer).and_modify(|peer| peer.upload.loading = Some((id, Some(request))));
@@ -75,10 +76,13 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             Some((*slot, request?))
         });
         match waiting {
+            // The peer is on a fork, so start again from the height that both share. The second condition keeps that
+            // retry from repeating.
             Some((peer, request)) if previous != request.after && previous.height > request.commit => {
                 self.serve_after(peer, request.commit, request);
             }
             Some((peer, _)) => self.send_blocks(peer, blocks),
+            // The read was for a repair, or for a session that has ended.
             None => {
                 self.try_serve_repair(id, &blocks);
             }
@@ -92,6 +96,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             vec![self.membership_certified.clone()]
         };
         certificates.retain(|certificate| !certificate.signatures.is_empty());
+        // If both name the same block, this keeps the first, which is the commit certificate.
         certificates.dedup_by_key(|certificate| certificate.block);
         self.send(to, BftMessage::Blocks(Branch { blocks, certificates }));
     }

@@ -1,5 +1,5 @@
-//! What this node signs: a vote for its lock (S1), the prepare statement of its tip (S2), and the commit statement of its
-//! lock (S3).
+//! What this node signs: a vote for its lock (S1), the prepare statement of its tip (S2), and the commit statement of
+//! its lock (S3).
 //!
 //! Invariant: a signature leaves this module only once every synced write up to its step is durable.
 
@@ -46,6 +46,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// Gives up signing and leading for the rest of the term.
     pub(super) fn stop_signing(&mut self) {
         self.record_signed(BlockId { height: Height::MAX, term: self.vote.term, hash: Hash::ZERO });
+        // The signatures that wait for a write or are being repeated may name blocks that the log no longer has.
         self.signatures = OwnSignatures::default();
         self.end_leadership(StepDownReason::Behind);
     }
@@ -65,6 +66,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if !self.is_term_opened() {
             self.sign_vote();
         } else if tip != lock {
+            // One signature covers the tip's ancestors too. A tip that is the lock needs none.
             self.sign_block(Phase::Prepare, tip);
         }
         if let Some(block) = self.rules.block_to_commit(lock, tip, self.vote.term) {
@@ -80,6 +82,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if !self.begin_signature(Kind::Vote, last) {
             return;
         }
+        // Only the first vote of a term changes the record. Stage it before `hold`, so that the signature waits for it.
         if self.vote.voted_for.replace(candidate).is_none() {
             self.writes.stage_vote(LogOperation::SetVote(self.vote));
         }
@@ -96,6 +99,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return;
         };
         if phase == Phase::Prepare {
+            // This must precede `hold`, so that the signature waits for the record. For a commit signature, the stored
+            // lock is the record.
             self.record_signed(block);
         }
         let executed = self.executed;
@@ -108,6 +113,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     fn hold(&mut self, kind: Kind, signature: OwnSignature) {
+        // Even if this step writes nothing, the block or the lock may be in an earlier write that is still in flight.
         let write = if self.needs_synced_write() { self.writes.next_seq() } else { self.last_synced_write };
         self.signatures.held.push_back((write, kind, signature));
     }
@@ -123,6 +129,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             match (self.leader_or_candidate(), signature) {
                 (Some(to), signature) if to != self.slot => self.send_signature(to, signature),
                 (_, OwnSignature::Block(signed)) => self.on_signed(self.slot, signed),
+                // `count_votes` reads the candidate's own vote from `released`.
                 (_, OwnSignature::Vote(_)) => {}
             }
         }

@@ -49,6 +49,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             log.append(block);
         }
         let tip = log.tip();
+        // If the store has lost writes, the watermark may show a later term, in which this node may have signed.
         let term = state.vote.term.max(watermark.vote).max(tip.term);
         let mut engine = Self {
             settings,
@@ -94,8 +95,10 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             halt: None,
         };
         engine.enter_term(term);
+        // This must follow `enter_term`, which clears the leader.
         engine.leader = restored.leader.filter(|_| tip.term == term);
         let is_lock_lost = !engine.restore_lock(restored.lock, newest);
+        // If the log lacks the last block that this node prepared in this term, treat that as a truncation (S2).
         if engine.signed.term == term && engine.signed.height > state.base.height && !engine.has(engine.signed) {
             engine.stop_signing();
         }
@@ -104,6 +107,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if state.watermark.is_some() && (is_rolled_back || is_lock_lost || state.recovering.is_some()) {
             engine.lost_in = Some(term);
         }
+        // The first write makes the store agree with the watermark again, so a loss must be recorded in that write.
+        // Without a loss, this clears any earlier record.
         engine.store_recovery();
         engine.reported = engine.standing();
         engine
@@ -117,12 +122,16 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         }
         if let Some(newest) = newest {
             self.take_certificate(&newest, &mut Vec::new());
+            // `take_certificate` ignores a certificate below the commit point, but it is still the newest one.
             self.certified = newest;
         }
+        // The lock may be a commit certificate whose own record, which is not synced, was lost in a crash.
         self.take_certificate(&self.lock.clone(), &mut Vec::new());
+        // Write the lock again: `durable_lock` starts at the base, and only a completed write of the lock raises it.
         self.is_lock_staged = true;
         // The host reads the commit point at once, so the first step must not report an earlier one.
         self.effects.retain(|effect| matches!(effect, Output::Commit { upto } if *upto == self.commit));
+        // `None` is less than any `Some`, so a node that has never stored a lock has lost none.
         stored_rank <= Some(rank(self.lock.block))
     }
 

@@ -27,7 +27,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.act();
         out.extend(self.take_write());
         out.append(&mut self.effects);
-        // The hint goes into a later write, so that the host has stored the certificate first.
+        // This step's write is already taken, so the commit hint goes into a later one, after the certificate.
         if self.commit != committed {
             self.writes.piggyback_commit_hint(self.commit.height, now);
             self.hold_back_new_membership(committed.height);
@@ -40,6 +40,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     fn hold_back_new_membership(&mut self, committed: Height) {
         if self.membership_certified.block.height > committed {
             self.durable_lock = self.durable_lock.min(committed);
+            // The writes in flight precede the certificate, so their completion must not raise `durable_lock`.
             self.lock_writes.clear();
             self.is_lock_staged = true;
         }
@@ -49,15 +50,17 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     fn act(&mut self) {
         self.try_finish_recovery();
         self.drop_outdated_pending();
-        // A new leader's opening block must be the next change of the state.
+        // Do not end a term that this node has just won: its opening block must be the next change of the state.
         if self.leadership.is_none() || self.is_term_opened() {
             self.review_term();
         }
         self.sign();
+        // The leader's own signature can complete a certificate, which raises the lock and calls for another signature.
         while self.release_signatures() {
             self.sign();
         }
         self.count_votes();
+        // Statuses go before the requests below, because a peer ignores a new session until it has a status.
         self.send_heartbeats();
         self.advance_reads();
         self.start_downloads();
@@ -83,6 +86,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             Input::Executed { report } => self.executed = report,
             Input::Read { ticket } => self.reads.waiting.push(ticket),
             Input::Transfer { to } => {
+                // The term number determines the next candidate, so a transfer cannot choose its target.
                 let has_successor = to != Some(self.slot) && !self.membership.other_voters(self.slot).is_empty();
                 if has_successor && self.leader_or_candidate() == Some(self.slot) {
                     self.complain(Complaint::StepDown);
@@ -123,7 +127,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             self.on_status(from, status);
         }
         let is_from_leader = self.leader_or_candidate() == Some(from);
-        // The host checks the peer's incarnation in its status.
+        // Ignore a session until its first status, because that is where the host checks the peer's incarnation.
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.status.is_some()) else {
             return;
         };
@@ -164,10 +168,13 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.is_lock_staged || self.writes.has_staged()
     }
 
-    /// The step's write. Every synced write is counted in the store and in the watermark, so that the loss of any shows.
+    /// The step's write. Every synced write is counted in the store and in the watermark, so that the loss of any
+    /// shows.
     fn take_write(&mut self) -> Option<Output<B>> {
         if self.needs_synced_write() {
             self.synced_writes = self.synced_writes.saturating_add(1);
+            // This engine stores its count of writes in place of the start number. Staging it also ensures that there
+            // is a synced write if only the lock has changed.
             self.last_synced_write = self.writes.stage(LogOperation::Start(self.synced_writes));
         }
         if std::mem::take(&mut self.is_lock_staged) {
@@ -198,12 +205,14 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         } else {
             Role::Follower
         };
+        // The log may name this node as the leader although it no longer leads, for example after a restart (S6).
         (role, self.vote.term, self.leader.filter(|leader| *leader != self.slot))
     }
 
     fn report_role(&mut self) {
         let standing @ (role, term, leader) = self.standing();
         if std::mem::replace(&mut self.reported, standing) != standing {
+            // The role is never `Leader` here, because `count_votes` has already reported that change.
             self.effects.push(Output::Role(match role {
                 Role::Candidate => RoleChange::Candidate { term },
                 _ => RoleChange::Follower { term, leader },

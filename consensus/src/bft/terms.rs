@@ -38,8 +38,8 @@ pub(super) enum Timeout {
 /// The timers of the current term.
 #[derive(Debug, Default)]
 pub(super) struct TermTimers {
-    /// A clock that runs only while this node hears a quorum. A node that was cut off or has just started therefore does
-    /// not blame the leader. The next four fields are readings of it.
+    /// A clock that runs only while this node hears a quorum. A node that was cut off or has just started therefore
+    /// does not blame the leader. The next four fields are readings of it.
     online: Tick,
     entered_at: Tick,
     /// When the leader or candidate was last heard.
@@ -88,6 +88,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// Moves the clocks to `now`.
     pub(super) fn advance_clocks(&mut self, now: Tick) {
         let elapsed_ms = now.since(self.now);
+        // Move `now` first. After a long pause of this process no peer then counts as active, so the pause is not
+        // blamed on the leader.
         self.now = now.max(self.now);
         let voters = &self.members_at(self.commit).voters;
         let heard = voters.iter().filter(|voter| **voter == self.slot || self.is_active(**voter));
@@ -118,6 +120,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let term = self.vote.term;
         let members = self.members_at(self.commit);
         let voters = members.voters.len();
+        // Learners may ask too (T5), because the leader can censor them as well. Only voters count in `wanted_by`.
         let request = self.statuses().find(|(peer, status)| status.wanted > term && members.contains(*peer));
         let request = request.map(|(peer, status)| (peer, status.complaint.unwrap_or(Complaint::Rotation)));
         self.timers.first_complaint = self.timers.first_complaint.or(request);
@@ -125,6 +128,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             self.complain(complaint);
         }
         if request.is_some() || self.wanted_term() > term {
+            // Any `f + 1` voters include an honest one. Join them first, because this node may complete the quorum.
             self.want(self.wanted_by(tolerated(voters).saturating_add(1)), Complaint::Rotation);
             self.enter_term(self.wanted_by(self.rules.requests_to_enter(voters)));
         }
@@ -137,6 +141,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let all = all.chain([(self.slot, self.wanted_term())]).filter(|(slot, _)| voters.contains(slot));
         let mut wanted: Vec<Term> = all.map(|(_, wanted)| wanted).collect();
         wanted.sort_unstable();
+        // A voter that wants a later term counts for the earlier ones too. With too few voters the result is term 0,
+        // which the callers ignore.
         wanted.into_iter().nth_back(count.saturating_sub(1)).unwrap_or_default()
     }
 
@@ -150,6 +156,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if self.status_of(leader).is_some_and(|status| status.wanted > term) {
             return Some(Complaint::NoLeader);
         }
+        // A recovering node needs a commit in any term after `lost_in`. It may not sign in those terms either, but
+        // ending them would only delay that commit.
         let needs_later_term = self.lost_in.map_or(!self.may_sign(), |lost_in| lost_in == term);
         (needs_later_term || (leader == self.slot && self.must_step_down())).then_some(Complaint::StepDown)
     }
@@ -157,7 +165,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     fn must_step_down(&self) -> bool {
         let leads = self.leadership.is_some();
         let has_missed_turn = self.is_term_opened() || !self.rules.may_lead(self.vote.term, self.first_term);
-        // All voters may be unfit at once, so each waits a little. Otherwise terms would pass as fast as messages do.
+        // All voters may be unable to lead at once, so each waits a little before it gives up its turn. Otherwise terms
+        // would pass as fast as messages do.
         let is_unfit = (!self.may_append || !self.may_sign() || !(leads || self.may_campaign))
             && self.timers.online.since(self.timers.entered_at) >= self.settings.election_min_ms
             && !self.membership.other_voters(self.slot).is_empty();
@@ -172,6 +181,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         // On a slow link, the leader's status shows a block long before it arrives.
         let announced = self.status_of(leader).filter(|status| status.tip.term == self.vote.term);
         let tip = self.last_known().height.max(announced.map(|status| status.tip.height).unwrap_or_default());
+        // An idle chain is no stall, but the timer runs until the term's opening block has committed (T4).
         if is_excused || (self.commit.term == self.vote.term && tip <= self.commit.height) {
             self.timers.on_progress();
         }
@@ -206,6 +216,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if term <= self.vote.term {
             return;
         }
+        // These two calls judge the term that ends, so they must run before its leader and timers are reset.
         self.back_off_if_stalled();
         self.end_leadership(self.step_down_reason());
         if let Some((by, complaint)) = self.timers.first_complaint.take() {
@@ -218,6 +229,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         (self.leader, self.pending, self.signatures) = Default::default();
         let timers = &mut self.timers;
         [timers.entered_at, timers.heard_at, timers.progress_at] = [timers.online; 3];
+        // If this node wants a still later term, its status must go on giving the reason.
         timers.complaint.take_if(|_| timers.wanted <= term);
         self.announce();
     }

@@ -75,6 +75,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// Enters recovery, and forfeits this node's vote in every term in which it may have voted.
     pub(super) fn begin_recovery(&mut self, responses: HandshakeResponses, lost_watermarks: BTreeMap<Slot, Watermark>) {
         let votes = lost_watermarks.values().map(|watermark| watermark.vote);
+        // A lost vote may be in no watermark, so forfeit every term that a responding peer has reached too.
         let terms = responses.values().map(|responder| responder.term);
         let highest_term = votes.chain(terms).max().unwrap_or(Term::ZERO);
         self.startup = StartupPhase::Recovering(AmnesiaRecovery {
@@ -149,6 +150,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
                 responses.get(&slot).filter(|responder| slot != own_slot && self.rules.vouches(responder.is_active));
             responder.is_some_and(|responder| self.commit.term > responder.term)
         });
+        // This is true only in a test mutant.
         let watermarks_complete = self.rules.remembers_all();
         let superseded =
             (watermarks_complete || elected_since_start) && lost_blocks().all(|id| self.commit.term > id.term);
@@ -174,6 +176,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             all_responded,
             restored && (watermarks_complete || !quorum_may_be_ahead),
         ) {
+            // Continue above every start number that a peer remembers, or the next start would look like an old copy.
             self.start = self.start.max(recovery.max_lost_watermark().start.saturating_add(1));
             self.writes.stage(LogOperation::Recover(None));
             self.stop_signing_in_term();

@@ -115,6 +115,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         for peer in self.membership.other_voters(self.slot) {
             self.request_vote(peer, request.clone());
         }
+        // The vote was only just staged, so by the production rules it counts later, in `on_persisted`.
         self.count_own_vote();
     }
 
@@ -146,6 +147,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 
     /// Handles a pre-vote response. A grant for an earlier term or round is ignored (V-9).
     pub(super) fn on_pre_vote_response(&mut self, from: Slot, response: &VoteResponse) -> Option<ElectionEvent> {
+        // Only a rejection can advance the term. A grant repeats the proposed term, which may not have begun.
         if !response.granted {
             self.on_vote_rejected(response);
             return None;
@@ -162,6 +164,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         if !response.granted {
             return self.on_vote_rejected(&response);
         }
+        // Even a vote for an earlier campaign belongs in the voter's watermark, so record it before the checks.
         self.record_peer_vote(from, response.term);
         let RoleState::Candidate(tally) = &mut self.role_state else {
             return;
@@ -190,6 +193,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         }
         if let RoleState::Candidate(tally) = &mut self.role_state {
+            // `votes` gets no entry, because the host signs this node's own vote when it builds the opening block.
             tally.granted.insert(self.slot);
             self.count_votes();
         }

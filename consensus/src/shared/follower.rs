@@ -47,6 +47,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         }
         let last = append.blocks.last().map_or(append.previous, Block::id);
         let well_formed = last.term <= append.term && log::is_chain(append.previous, &append.blocks);
+        // The order matters: a malformed or distrusted message must not change the term or reset the election timer.
         if !well_formed || self.is_distrusted(from, append.term) || !self.try_follow_sender(from, append) {
             return;
         }
@@ -172,6 +173,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// Advances the commit height. If the log contains the leader's committed block, by hash, commits up to it.
     /// Otherwise commits no further than `last`, the end of the message.
     fn advance_follower_commit(&mut self, append: &Append<B>, last: BlockId) {
+        // A matching hash proves that all ancestors match too, even those beyond the end of this message.
         if append.commit.height > self.commit.height && self.log.id(append.commit.height) == Some(append.commit) {
             return self.commit_to(append.commit);
         }
@@ -213,6 +215,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             conflict_term,
             conflict_first,
             tip,
+            // The tokens of read rounds start at 1, so 0 confirms none.
             read_token: if echoes { append.read_token } else { 0 },
         };
         self.send(to, StreamClass::Control, Message::Rejected(rejection));

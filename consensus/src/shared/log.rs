@@ -35,6 +35,7 @@ impl<B: Block> MemoryLog<B> {
         for (term, first) in terms.iter().filter(|(_, first)| *first <= base.height) {
             log.record_term(*term, *first);
         }
+        // If `terms` lacks the base's term, the base stands in for that term's first block.
         log.record_term(base.term, base.height);
         log
     }
@@ -56,6 +57,7 @@ impl<B: Block> MemoryLog<B> {
     }
 
     fn entry(&self, height: Height) -> Option<&LogEntry<B>> {
+        // The base has no entry: the first one is at `base + 1`.
         let offset = height.get().checked_sub(self.base.height.get())?.checked_sub(1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
@@ -127,7 +129,9 @@ impl<B: Block> MemoryLog<B> {
     /// The total size of the in-memory blocks above `height`.
     pub(crate) fn bytes_above(&self, height: Height) -> u64 {
         let all = self.entries.back().map_or(0, |entry| entry.bytes_to_here);
+        // The running totals still include evicted blocks, so the total at the base need not be zero.
         let first = self.entries.front().map_or(0, |entry| entry.bytes_to_here.saturating_sub(entry.block.size()));
+        // No caller passes a height above the tip, so a height without an entry is at or below the base.
         let upto = self.entry(height).map_or(first, |entry| entry.bytes_to_here);
         all.saturating_sub(upto)
     }
@@ -166,6 +170,7 @@ impl<B: Block> MemoryLog<B> {
 /// Whether `block` is a valid child of `parent`: it has the next height, the parent's hash and no lower term.
 pub(crate) fn is_child_of<B: Block>(parent: BlockId, block: &B) -> bool {
     let id = block.id();
+    // `next` saturates, so without the first comparison a block at `Height::MAX` could follow one at that height.
     parent.height < id.height
         && parent.height.next() == id.height
         && parent.hash == block.previous()

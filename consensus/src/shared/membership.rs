@@ -49,6 +49,7 @@ impl MembershipTracker {
     pub(crate) fn on_commit(&mut self, height: Height, own_slot: Slot) {
         while self.uncommitted.first().is_some_and(|(first, _)| *first <= height) {
             let next = self.uncommitted.remove(0);
+            // Absence alone is not a removal: a new node also commits the configurations from before it joined.
             if next.1.contains(own_slot) {
                 self.retired = None;
             } else if self.committed.1.contains(own_slot) {
@@ -110,6 +111,7 @@ impl MembershipTracker {
     pub(crate) fn peers(&self, own_slot: Slot) -> Vec<Slot> {
         let mut peers = self.other_voters(own_slot);
         peers.extend(self.configuration().learners.iter().copied().filter(|slot| *slot != own_slot));
+        // In a joint configuration, an outgoing voter can also be a learner.
         peers.sort_unstable();
         peers.dedup();
         peers

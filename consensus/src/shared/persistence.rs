@@ -177,6 +177,7 @@ impl<B> WriteTracker<B> {
         if height <= self.durable.height {
             return None;
         }
+        // A truncation lowers the tips of earlier appends, so this never finds the write of a replaced block.
         self.appends.iter().find(|(_, tip)| tip.height >= height).map(|(write, _)| *write)
     }
 }

@@ -103,6 +103,7 @@ impl PeerProgress {
     /// blocks also keeps the link busy, so without an acknowledgement this lasts at most [`MAX_BUSY_STALLS`] times
     /// `stall_ms`.
     pub(crate) fn on_link_busy(&mut self, now: Tick, stall_ms: u64) {
+        // The host's hints go on briefly after the last acknowledgement. They must not start the clock for that limit.
         if self.mode == ReplicationMode::Stream && self.in_flight.is_empty() {
             self.busy = None;
             return;
@@ -138,6 +139,7 @@ impl PeerProgress {
         match self.mode {
             ReplicationMode::Probe { sent } => (!sent).then_some(window),
             ReplicationMode::Stream if self.in_flight.is_empty() => Some(window),
+            // A single large block can exceed the window, so the subtraction can fail.
             ReplicationMode::Stream => window.checked_sub(self.bytes_in_flight).filter(|free| *free > 0),
         }
     }
@@ -146,12 +148,14 @@ impl PeerProgress {
     pub(crate) fn on_sent(&mut self, last: Height, bytes: u64, now: Tick) {
         match &mut self.mode {
             ReplicationMode::Probe { sent } => {
+                // `next` stays, because a probe is only a guess at where the logs match.
                 *sent = true;
                 if bytes > 0 {
                     self.last_probe = Some(now);
                 }
             }
             ReplicationMode::Stream => {
+                // Only the first message starts the timeout. Otherwise steady proposals would hide a lost one.
                 if self.in_flight.is_empty() {
                     self.last_activity = now;
                 }
@@ -196,6 +200,7 @@ impl PeerProgress {
                 self.last_activity = now;
                 self.next = after;
             }
+            // Later messages may still be in flight, so `next` must not move back.
             ReplicationMode::Stream => self.next = self.next.max(after),
         }
     }
@@ -210,6 +215,7 @@ impl PeerProgress {
         self.mode = ReplicationMode::Probe { sent: false };
         self.in_flight.clear();
         self.bytes_in_flight = 0;
+        // A pending load was for the old `next`. `on_loaded` drops its result.
         self.fetch = None;
         self.next = next;
     }

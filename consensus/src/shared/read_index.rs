@@ -48,6 +48,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         match &mut self.role_state {
             RoleState::Leader(leader) => {
                 match leader.reads.rounds.back_mut() {
+                    // Only a test mutant takes this arm.
                     Some(round) if self.rules.joins_round() => round.tickets.push(ticket),
                     _ => leader.reads.waiting.push(ticket),
                 }
@@ -100,6 +101,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// Releases the reads of all confirmed rounds, and starts a new round if one is needed.
     pub(super) fn confirm_reads(&mut self) {
         loop {
+            // This is inside the loop because releasing the last round lets the waiting reads begin the next.
             self.send_read_heartbeat();
             let RoleState::Leader(leader) = &mut self.role_state else {
                 return;

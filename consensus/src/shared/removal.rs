@@ -49,6 +49,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         };
         let tracked = leader.progress.keys().copied();
+        // The token and the informed peers refer to the previous membership block, so they start afresh.
         leader.removal = RemovalState {
             leaving: tracked.filter(|slot| !members.contains(slot)).collect(),
             ..RemovalState::default()
@@ -58,6 +59,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 
     /// If a vote request comes from a node that is unaware of its removal, replicates to it so that it finds out.
     pub(super) fn notify_removed_candidate(&mut self, from: Slot, request: &VoteRequest) {
+        // A candidate with a later membership may have been added by a block that this node lacks.
         let is_removed =
             request.membership <= self.membership.height() && !self.membership.configuration().contains(from);
         let RoleState::Leader(leader) = &mut self.role_state else {
@@ -79,6 +81,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         let removal = &mut leader.removal;
         if committed && removal.announce_token.is_none() && (leader_removed || !removal.leaving.is_empty()) {
+            // Only messages sent after the commit carry the new token, so an echo proves that the peer got one.
             leader.read_token = leader.read_token.saturating_add(1);
             removal.announce_token = Some(leader.read_token);
             self.broadcast_heartbeat();
@@ -94,6 +97,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         let removal = &mut leader.removal;
         let saw_announcement = removal.announce_token.is_some_and(|first| ack.read_token >= first);
+        // The echo is not enough, because a peer can commit the membership block only if it has that block.
         if saw_announcement && ack.upto.height >= membership_height {
             removal.informed.insert(from);
             if removal.leaving.remove(&from) {

@@ -78,6 +78,7 @@ pub(crate) trait BlockRepair<B: Block> {
     /// Rewrites a corrupt block from memory if possible, and otherwise requests it from peers.
     fn on_corrupt_block(&mut self, height: Height, hash: Hash) {
         let parts = self.repair_parts();
+        // The block may have been truncated or replaced since the host read it.
         if height > parts.log.tip().height || parts.log.id(height).is_some_and(|id| id.hash != hash) {
             return;
         }
@@ -89,6 +90,7 @@ pub(crate) trait BlockRepair<B: Block> {
         if pending.len() < MAX_PENDING_REPAIRS {
             let last_peer = None;
             let due = parts.now;
+            // The host may report a block repeatedly. That must not reset the timeout or the turn of the peers.
             pending.entry(height).or_insert(PendingRepair { hash, last_peer, due });
             self.request_repairs();
         }
@@ -103,6 +105,7 @@ pub(crate) trait BlockRepair<B: Block> {
         let parts = self.repair_parts();
         let mut requests = Vec::new();
         for (height, repair) in &mut parts.repairs.pending {
+            // Round robin in slot order. `None` is less than any `Some`, so a new repair starts with the first peer.
             let after = peers.iter().find(|peer| Some(**peer) > repair.last_peer);
             let Some(next) = after.or(peers.first()).copied().filter(|_| repair.due <= parts.now) else {
                 continue;

@@ -91,6 +91,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         if next.is_some() {
             self.on_membership_appended();
         }
+        // Both calls precede `replicate`, so that the block's `Append` carries the height to sign and the read token.
         self.request_signatures();
         self.begin_read_round();
         for peer in self.replication_targets() {
@@ -180,6 +181,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
                     id
                 }
                 None => {
+                    // The block to probe is no longer in memory. The heartbeat names the base instead, and `replicate`
+                    // loads the real probe from the store.
                     fetch = peer.fetch.is_none() && peer.can_probe_again(self.now, retry_ms);
                     if fetch {
                         peer.mode = ReplicationMode::Probe { sent: false };
@@ -188,6 +191,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
                 }
             },
         };
+        // The follower is sure to commit only as far as the message shows the logs to match.
         peer.sent_commit = self.commit.height.min(previous.height);
         self.send_append(to, StreamClass::Control, previous, Vec::new());
         if fetch {
@@ -223,6 +227,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
                 return;
             };
             let tip = self.log.tip().height;
+            // A probe goes out even without new blocks, because its response shows where the logs match.
             let streamed = peer.mode == ReplicationMode::Stream && peer.next > tip;
             if streamed || peer.fetch.is_some() || !self.sessions.contains_key(&to) {
                 return;
@@ -234,6 +239,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
                 return;
             };
             let (blocks, bytes) = self.log.batch(peer.next, self.settings.append_bytes.min(available_bytes));
+            // `batch` returns one block even if that does not fit. It waits for room, or until it can go alone.
             if peer.mode == ReplicationMode::Stream && !peer.is_idle() && bytes > available_bytes {
                 return;
             }
@@ -282,6 +288,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             // A response changed `next` while the blocks were being loaded.
             return self.replicate(to);
         }
+        // The store may have returned a valid block from the wrong place (D-7).
         if !log::is_chain(previous, &blocks) || !self.log.contains(last) {
             return;
         }
@@ -303,6 +310,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         peer.executed = ack.executed;
         if in_log {
+            // `record_response` has just set this to the current time.
             let now = peer.last_response;
             peer.on_ack(ack.upto, needed, now, retry_ms);
         }
@@ -326,6 +334,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         let matched = peer.matched_height();
         match peer.mode {
+            // Only the response to the current probe counts, or one that shows a later common block. Any other
+            // rejection is stale.
             ReplicationMode::Probe { .. }
                 if Some(rejection.previous) == peer.next.previous() || (has_probed_block && next > peer.next) =>
             {
@@ -362,6 +372,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let Some(peer) = leader.progress.get_mut(&from) else {
             return;
         };
+        // By the production rules this changes nothing. It lets a test mutant break R-2.
         let matched = self.rules.matched_after_rejection(peer.matched_height(), tip.height);
         if matched > peer.matched_height() {
             peer.matched = self.log.id(matched);
@@ -384,9 +395,12 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             // The follower has the probed block, and its reported tip says where to continue.
             return rejection.tip.height.next();
         }
+        // The logs can match at most up to the block before the rejected one, and up to the follower's tip.
         let limit = rejection.previous.min(rejection.tip.height.next()).previous().unwrap_or(Height::ZERO);
         let last =
             self.log.last_height_up_to_term(rejection.conflict_term, rejection.previous.min(rejection.tip.height));
+        // If both logs have blocks of `conflict_term`, they match as far as both have that term. Otherwise none of
+        // the follower's blocks of that term can match, so skip them all.
         let same_term = self.log.term(last) == Some(rejection.conflict_term);
         let previous = if same_term { last } else { rejection.conflict_first.previous().unwrap_or(Height::ZERO) };
         let tip_may_fit = rejection.tip.height < rejection.previous && same_term;
@@ -404,6 +418,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         }
         let peer = leader.progress.get_mut(&from)?;
         peer.last_response = self.now;
+        // Cap the echo, so that a false token cannot confirm rounds that have not begun yet.
         peer.read_token = peer.read_token.max(token.min(leader.read_token));
         Some(peer)
     }
@@ -461,6 +476,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         };
         let Some(peer) = leader.progress.get(&to) else { return };
+        // A heartbeat ends at the matched block, so it cannot be relied on to commit anything higher.
         let committable = self.commit.height.min(peer.matched_height());
         if peer.mode == ReplicationMode::Stream && peer.is_idle() && peer.sent_commit < committable {
             self.send_heartbeat(to);
@@ -475,6 +491,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let Some(peer) = leader.progress.get_mut(&to) else {
             return;
         };
+        // If nothing is known of the peer's log, probe from the tip. Starting at 0 would resend the whole chain.
         let next = if peer.matched.is_some() { peer.matched_height() } else { self.log.tip().height };
         peer.become_probe(next.next());
         self.replicate(to);
@@ -486,6 +503,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         };
         if let Some(peer) = leader.progress.get_mut(&slot).filter(|_| self.rules.asks_again_after_restart()) {
+            // Keep `last_response`: a restart is not a response, and must not count for check-quorum.
             let fresh = PeerProgress::new(self.log.tip().height.next(), peer.last_response);
             *peer = fresh;
         }

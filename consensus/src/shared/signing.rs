@@ -45,6 +45,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     pub(super) fn on_certify(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
         if let RoleState::Leader(leader) = &mut self.role_state {
+            // Repeated requests must not postpone the deadline.
             leader.signature_request.next_due.get_or_insert(due);
         }
     }
@@ -87,6 +88,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// Outputs a request to sign the block at `height`, if it is in the log and may be signed. A block that has not
     /// arrived yet is ignored, because the leader repeats its request.
     pub(super) fn sign_block(&mut self, height: Height) {
+        // Height 0 means that the leader requests no signature.
         let requested = height > Height::ZERO && self.is_active();
         let Some(block) = self.log.id(height).filter(|_| requested) else {
             return;
@@ -98,11 +100,14 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let membership = *membership;
         let term = self.vote.term;
         let last = self.signatures.last;
+        // The leader still asks for the block that was signed last, so the signature may have been lost. Repeating it
+        // is safe and needs no new record (H-5).
         let record_write = if last == Some((term, block)) {
             let resend_ms = self.settings.election_max_ms;
             match self.signatures.last_output {
                 Some((at, _)) if self.now.since(at) < resend_ms => return,
                 Some((_, record_write)) => record_write,
+                // An earlier process wrote the record, so it is durable. Write 0 always counts as done.
                 None => PersistSeq(0),
             }
         } else {

@@ -69,6 +69,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         if self.rules.gives_way(waited, stall_ms, self.is_quorum_progressing()) {
             self.resign(StepDownReason::Stall);
+            // This must follow `resign`, which selects the normal timeout.
             self.timer_reset = TimerReset::Long;
             return false;
         }

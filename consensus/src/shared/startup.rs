@@ -72,6 +72,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     ) {
         let stored = watermark.unwrap_or_default();
         let (lacks_vote, lacks_block) = self.missing_vote_and_block(&stored);
+        // `self.start` is one above the number in the store, so an intact node's watermark is strictly lower.
         let covered = !lacks_vote && !lacks_block && stored.start < self.start;
         let lost = self.rules.has_lost_its_end(covered).then_some(stored);
         let unfinished = unfinished
@@ -87,6 +88,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             // would contradict its own votes and acknowledgements.
             return self.begin_recovery(HandshakeResponses::new(), lost_watermarks);
         }
+        // Only test mutants take this branch or the next.
         if self.rules.takes_part(true, false) {
             self.startup = StartupPhase::Active;
             return self.reset_election_timer(TimerReset::Short, entropy);
@@ -107,6 +109,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     pub(crate) fn is_active(&self) -> bool {
         let recovering = matches!(self.startup, StartupPhase::Recovering(_));
         let active = matches!(self.startup, StartupPhase::Active);
+        // By the production rules, the second operand is always false.
         active || self.rules.takes_part(!recovering, recovering)
     }
 
@@ -157,6 +160,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         }
         self.startup = StartupPhase::Active;
         if self.membership.other_voters(self.slot).is_empty() {
+            // There is no other voter whose heartbeat could arrive, so campaign on the next tick.
             self.election_deadline = self.now;
         } else {
             self.timer_reset = if recovered { TimerReset::Normal } else { TimerReset::Short };

@@ -21,6 +21,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     /// Sends a `Hello`: a handshake request while this node waits or recovers, or an announcement of its start number
     /// once it is active.
     pub(super) fn send_hello(&mut self, peer: Slot) {
+        // The handshake is over, but the start number is not durable yet. `try_activate` announces it once it is.
         if matches!(self.startup, StartupPhase::RecordingStart { .. }) {
             return;
         }
@@ -111,6 +112,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             }
             StartupPhase::Recovering(_) => self.on_recovery_response(from, responder, lost),
             StartupPhase::RecordingStart { .. } => {
+                // The handshake can end without this peer. Its late report still counts until the node is active.
                 if let Some(watermark) = lost {
                     self.begin_recovery(HandshakeResponses::from([(from, responder)]), [(from, watermark)].into());
                 }
@@ -137,6 +139,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             }
             StartupPhase::Recovering(recovery) if now >= recovery.resend_at => {
                 recovery.resend_at = now.plus(settings.election_max_ms);
+                // Ask inactive peers again, because the recovery can rely only on the log of an active one.
                 let active = recovery.responses.iter().filter(|(_, responder)| responder.is_active);
                 active.map(|(slot, _)| *slot).collect()
             }

@@ -196,6 +196,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         } = restored;
         let mut log = MemoryLog::new(base, &terms);
         let mut membership = MembershipTracker::new(configuration, retired);
+        // A constructor has no outputs, so the first step reports the halt.
         let mut pending_halt = restore_blocks(&mut log, &mut membership, blocks).err();
         let committed = rules.restored_commit(commit_hint, log.tip().height);
         let commit = log.id(committed).unwrap_or_else(|| {
@@ -222,6 +223,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             membership,
             role_state: RoleState::Follower,
             step_downs: StepDownRecord::default(),
+            // A placeholder: `begin_startup` sets the real phase below.
             startup: StartupPhase::Active,
             peer_watermarks: PeerWatermarks::new(peer_watermarks),
             signatures: SigningState::new(signed),
@@ -310,6 +312,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             return;
         };
         let term = self.vote.term;
+        // After `TimeoutNow`, a higher term is the expected result of the transfer.
         let is_intended = next_term == term || leader.transfer.is_some_and(|transfer| transfer.timeout_now_sent);
         let reason = if is_intended { self.step_downs.intended } else { StepDownReason::HigherTerm };
         let silent = self.peers().into_iter().filter(|(_, peer)| !peer.active);
@@ -319,6 +322,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 
     /// Becomes a follower in `term`, which may be the current term. `leader` is `None` if no leader is known.
     pub(crate) fn become_follower(&mut self, term: Term, leader: Option<Slot>) {
+        // This comes first, because it reads the old term and the leader's state.
         self.record_step_down(term);
         let record = self.rules.step_down(self.vote, term);
         if record != self.vote {

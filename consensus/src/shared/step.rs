@@ -38,6 +38,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         }
         if let Some(halt) = self.pending_halt.take() {
             self.halted = true;
+            // The step may have stopped halfway, so neither its write nor its messages may leave.
             self.effects.clear();
             out.push(Output::Halt(halt));
             return;
@@ -85,6 +86,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let paused = self.rules.is_full(uncommitted, self.settings.uncommitted_bytes) || leader.transfer.is_some();
         let can_propose =
             self.rules.takes_blocks(self.may_append) && self.rules.proposes(self.membership.is_voter(self.slot));
+        // The opening block is exempt from the pause. Inherited blocks may fill the limit, and cannot commit without it
+        //
         if self.halted || !can_propose || (leader.opened && paused) {
             return None;
         }
@@ -175,6 +178,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             Message::Welcome(welcome) => self.on_welcome(from, &welcome),
             Message::Want(repair_request) => self.on_repair_request(from, repair_request),
             Message::Found(repair_response) => self.on_repair_response(repair_response),
+            // A waiting node handles only the messages above. It must answer `Hello`, or nodes that start together
+            // would wait for each other forever.
             _ if self.ignores_peers() => {}
             Message::Append(append) => self.on_append(from, &append),
             Message::Accepted(ack) => self.on_append_ack(from, &ack),
@@ -213,6 +218,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     }
 
     fn on_peer_down(&mut self, peer: Slot, session: SessionId) {
+        // The end of an old session may be reported after its replacement has begun (H-9).
         if self.sessions.get(&peer) == Some(&session) {
             self.sessions.remove(&peer);
         }
@@ -225,6 +231,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         self.try_activate();
         self.count_own_vote();
         self.try_finish_recovery();
+        // The leader counts itself only once its write is durable (P3), so this write may complete a quorum.
         self.try_commit();
         self.trim_log_cache();
     }

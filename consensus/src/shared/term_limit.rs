@@ -64,6 +64,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             |slot: Slot| self.term_limiter.terms.get(&slot).is_some_and(|reported| *reported >= highest_term);
         let reported_by_majority = quorum::is_majority(&others, reported_as_high);
         let is_plausible = self.rules.hears_term(highest_term, limit, reported_by_majority);
+        // The message is still dropped, but a node without a leader moves towards a voter's term (see `MAX_CATCH_UP`).
         if !is_plausible && sender_term > limit && self.membership.is_voter(from) && self.is_jump_due() {
             self.term_limiter.jumped_at = Some(self.now);
             self.become_follower(sender_term.min(self.vote.term.plus(MAX_CATCH_UP)), None);
@@ -103,6 +104,7 @@ fn message_terms<B: Block>(message: &Message<B>) -> (Term, Term) {
         Message::Rejected(rejection) => rejection.term,
         Message::PreVote(request) | Message::RequestVote(request) => request.term,
         Message::PreVoteAnswer(response) | Message::VoteAnswer(response) => response.term,
+        // A `Hello` never moves the receiver's term, but the sender's term still counts towards the majority.
         Message::Hello(hello) => return (hello.term, Term::ZERO),
         Message::Welcome(welcome) => return (welcome.term, welcome.remembered.vote.max(welcome.term)),
         Message::TimeoutNow(timeout_now) => timeout_now.term,

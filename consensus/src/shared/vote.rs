@@ -29,6 +29,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
 
     /// Responds to a vote request, and records the vote if it is granted.
     pub(crate) fn on_vote_request(&mut self, from: Slot, request: &VoteRequest) {
+        // The candidate has voted for itself in that term, whether or not this node grants the request.
         self.record_peer_vote(from, request.term);
         if self.has_live_leader(from, request.transfer) || !self.is_active() {
             // Keep the term, so that a node that was partitioned cannot depose a working leader (V-10).
@@ -40,6 +41,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         }
         if granted {
             let record = VoteRecord { term: request.term, voted_for: Some(from) };
+            // A repeated request is granted again without another write.
             if record != self.vote {
                 self.set_vote(record);
             }
@@ -57,7 +59,10 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     fn would_grant(&mut self, from: Slot, request: &VoteRequest) -> bool {
         let own_tip = self.rules.weighed(self.log.tip(), self.writes.durable());
         let last = request.last;
+        // This comes first, so that a penalty for the conflict already applies to this request.
         self.detect_conflict(from, last);
+        // There is deliberately no check that this node is a voter: it may not know of its promotion yet (M-11). Term 0
+        // is that of block 0 and has no leader, but a new node's vote in it would look unused.
         self.is_active()
             && request.term > Term::ZERO
             && self.rules.vote_is_free(self.vote, request.term, from)
