@@ -48,7 +48,8 @@ impl History {
     /// A step led from `before` to `node`, which stands among `nodes` already, and sent and told this.
     pub(super) fn after<R: Decides>(
         &mut self,
-        (before, node): (&Node<R>, &Node<R>),
+        before: &Node<R>,
+        node: &Node<R>,
         sent: &[&'static Letter],
         told: &[Told],
         nodes: &[&Node<R>],

@@ -40,7 +40,7 @@ enum Progress {
 
 impl Downloads {
     /// Records the step by which `stimulus` turned `before` into `node`.
-    pub(super) fn after<R: Decides>(&mut self, (before, node): (&Node<R>, &Node<R>), stimulus: &Stimulus) {
+    pub(super) fn after<R: Decides>(&mut self, before: &Node<R>, node: &Node<R>, stimulus: &Stimulus) {
         let ballot = (before.status.term, before.slot);
         let is_candidate = before.status.role == Role::Candidate;
         let place = self.adoptions.binary_search_by_key(&ballot, |adoption| adoption.ballot);

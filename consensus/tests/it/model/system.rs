@@ -324,13 +324,14 @@ impl<R: Decides> Network<R> {
         if changed {
             let mut history = History::clone(&state.history);
             history.after(
-                (before, outcome.node),
+                before,
+                outcome.node,
                 &outcome.sent,
                 &outcome.told,
                 &state.nodes,
                 &self.setup.host.configuration,
             );
-            history.downloads.after((before, outcome.node), stimulus);
+            history.downloads.after(before, outcome.node, stimulus);
             if history != *state.history {
                 state.history = Arc::new(history);
             }

@@ -277,7 +277,10 @@ impl<R: BallotRules + Clone> Script<R> {
                 self.now += SETTINGS.election_max_ms + 1;
                 self.event(arguments.slot(0), ProcessEvent::Tick);
             }
-            "reconnect" => self.reconnect(arguments.way(0)),
+            "reconnect" => {
+                let (left, right) = arguments.way(0);
+                self.reconnect(left, right);
+            }
             // propose N count=K: clients submit K requests to N, or one.
             "propose" => {
                 for _ in 0..arguments.number("count").unwrap_or(1) {
@@ -420,12 +423,12 @@ impl<R: BallotRules + Clone> Script<R> {
         let others: Vec<Slot> = self.nodes.keys().copied().filter(|other| *other != slot).collect();
         for other in others {
             if self.nodes[&other].process.is_some() {
-                self.reconnect((slot, other));
+                self.reconnect(slot, other);
             }
         }
     }
 
-    fn reconnect(&mut self, (left, right): (Slot, Slot)) {
+    fn reconnect(&mut self, left: Slot, right: Slot) {
         self.given += 1;
         let session = SessionId(self.given);
         for (slot, peer) in [(left, right), (right, left)] {
