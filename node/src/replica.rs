@@ -283,6 +283,7 @@ impl Replica {
 
     /// Searches the unexecuted blocks in memory for a transaction, and returns the height of the first that has it.
     pub(crate) fn find_unexecuted(&self, id: TransactionId) -> Option<Height> {
+        // The search runs downwards from the tip, so the last match is the transaction's first occurrence.
         iter::successors(Some(self.chain.tip().id().height), |height| height.previous())
             .take_while(|height| *height > self.execution_quorum.executed_height())
             .map_while(|height| self.engine.block(height).map(ChainBlock::block))
@@ -308,11 +309,13 @@ impl Replica {
             Event::PeerDown { peer, session } => self.on_peer_down(context, peer, session, out),
             Event::Engine { from, session, message } => self.on_message(context, from, session, message, out),
             Event::Faulty { from } => {
+                // `from` may be any peer. The engine checks whether it is the leader.
                 self.step_engine(context, Input::Distrust { leader: from }, out);
                 self.refuse_download_from(context, from, out);
             }
             Event::Signed(signed) => self.on_commit_signature(context, signed, out),
-            // On a BFT chain these only let the validator notice forks. The engine gets its own.
+            // On a BFT chain, these frames only let the message validator detect forks. The engine receives its
+            // certificates in BFT messages.
             Event::Certified(_) if self.is_bft() => {}
             Event::Certified(certificate) => self.on_peer_certificate(&certificate, out),
             Event::Contradicted(fork) => self.on_certified_fork(fork, out),
@@ -340,6 +343,7 @@ impl Replica {
             Event::Clock { from, time, .. } => self.on_peer_clock(from, time, context.now),
             Event::Expire { time } => self.request_block_at(time, out),
             Event::Persisted { seq } => {
+                // The log writer reports every write separately, even if one fsync covered several.
                 self.unsynced = self.unsynced.saturating_sub(1);
                 self.certificates.on_persisted(seq);
                 self.step_engine(context, Input::Persisted { seq }, out);
@@ -382,8 +386,10 @@ impl Replica {
     pub fn advance(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         self.clocks.observe(context.now, context.wall, self.executed_time);
         self.check_proposals(context, out);
+        // The leader's own signature may complete the certificate that `finish_change` is waiting for.
         self.count_own_signature(context, out);
         self.finish_change(context, out);
+        // This may return an upgrade to the mempool, in time for the blocks that are built next.
         self.review_held_upgrades(context.now, out);
         self.propose_due_blocks(context, out);
         self.publish_membership(out);
@@ -399,6 +405,7 @@ impl Replica {
     }
 
     fn on_tick(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        // The engine may start an election on this tick, so it must first learn whether it may campaign.
         self.check_clock(context, out);
         if self.is_bft() {
             self.report_waiting_work(context, out);
@@ -406,6 +413,7 @@ impl Replica {
         self.step_engine(context, Input::Tick, out);
         self.serve_suffix_requests(context, out);
         self.certify_tip(context, out);
+        // The engine abandons a transfer that times out, so a node that is shutting down keeps asking.
         if self.stopping {
             self.transfer_leadership(context, TransferCause::Shutdown, out);
         }
@@ -421,14 +429,16 @@ impl Replica {
         message: Message<ChainBlock>,
         out: &mut Vec<Action>,
     ) {
+        // The term does not matter here: an execution report is about a committed block, so it holds in every term.
         if let Message::Accepted(accepted) = &message {
             self.execution_quorum.record_report(from, accepted.executed);
         }
         match message {
             Message::Append(append) => self.on_append(context, from, session, append, out),
-            // The peer asks again after its timeout.
+            // Drop a repair request that is over the rate limit. The peer asks again after its timeout.
             Message::Want(_) if !self.block_requests.try_admit(from, context.now) => {}
-            // A block for repair is one that the engine has accepted before, and it compares the hash.
+            // The block in a `Found` replaces a corrupt copy, so it needs none of an append's checks. The engine
+            // accepted that block earlier, and compares the hash.
             Message::Found(_)
             | Message::Want(_)
             | Message::Accepted(_)
@@ -450,6 +460,7 @@ impl Replica {
     }
 
     fn drain_engine_inputs(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        // Handling an output can queue further inputs: a new leader, for example, proposes its opening block.
         while let Some(input) = self.engine_inputs.pop_front() {
             let mut outputs = Vec::new();
             self.engine.step(context.now, context.entropy, input, &mut outputs);
@@ -477,6 +488,7 @@ impl Replica {
                 self.unsynced = self.unsynced.saturating_add(1);
                 let certificate = self.track_log_operations(&operations);
                 out.push(Action::Persist { seq, operations, sync });
+                // The certified block may be in this same write, so the certificate must be stored after it.
                 if let Some(certificate) = certificate {
                     self.on_carried_certificate(&certificate, out);
                 }
@@ -487,6 +499,7 @@ impl Replica {
                 out.push(Action::Send { to, session, class, frame, after });
             }
             Output::Commit { upto } => {
+                // `on_work_committed` starts from the previous commit height, so it must run before that is updated.
                 if self.is_bft() && !self.waiting.is_empty() {
                     self.on_work_committed(upto.height);
                 }
@@ -514,6 +527,7 @@ impl Replica {
 
     fn on_role_change(&mut self, context: &StepContext<'_>, change: RoleChange, out: &mut Vec<Action>) {
         let previous_role = self.role;
+        // `RoleChange::Follower` also stands for roles such as `Recovering`, so ask the engine for the exact one.
         self.role = self.engine.status().role;
         match change {
             RoleChange::Follower { leader, .. } => {
@@ -534,6 +548,8 @@ impl Replica {
             self.held_upgrades.clear();
             self.proposer.stop();
         }
+        // A leader discards its mempool when it steps down, and its uncommitted blocks may be truncated. Each node
+        // therefore submits its own clients' transactions again.
         self.waiting.resend_all();
     }
 }

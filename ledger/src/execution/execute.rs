@@ -137,6 +137,8 @@ impl ExecutionProgress {
     pub fn after(&self, effects: &Effects<'_>, state_root: Hash) -> Self {
         let mut state_hash = self.lattice.clone();
         state_hash.combine(&effects.difference);
+        // `changes` omits the keys that policies write, but a policy writes only along with a put. So if it is empty,
+        // the state is unchanged.
         let state_digest = if effects.changes.is_empty() { self.executed.state_digest } else { state_hash.digest() };
         let executed = ExecutionCommitment {
             height: self.executed.height.next(),
@@ -204,6 +206,7 @@ where
             (view.values(&keys, digest_mode)?, view.seen(&ids)?)
         };
         let mut cells = KeyCell::from_loaded(keys, values);
+        // `values` may hold only hashes. Those suffice for conditions, but policies compute with the values themselves.
         if !rules.operations.is_empty() {
             load(&mut cells, &operands.read_by_rules(rules))?;
         }
@@ -220,6 +223,7 @@ fn run_sequentially<'b>(plan: &ExecutionPlan<'b, '_>, mut cells: Vec<KeyCell<'b>
     let mut buffer = WriteBuffer::default();
     let execute = |planned| plan.execute_transaction(planned, &mut cells, &mut buffer);
     let outputs = plan.transactions.iter().map(execute).collect();
+    // Hash after all transactions, so that a key is hashed once however often the block writes it.
     let mut difference = LtHash::new();
     for batch in cells.chunks(HASH_BATCH_SIZE).filter(|_| plan.hashes_state()) {
         update_state_hash(batch.iter(), plan.digest_mode, &mut difference);

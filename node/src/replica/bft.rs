@@ -45,6 +45,7 @@ impl Signer<ChainBlock> for NodeSigner {
     }
 
     fn sign_vote(&self, term: Term, candidate: Slot, last: BlockId) -> VoteSignature {
+        // Votes name Raft under every engine (`ledger/FORMAT.md`, "Votes and certificates").
         let statement =
             VoteStatement { network: self.network, engine: EngineId::Raft, term, candidate, voter: self.slot, last };
         VoteSignature(quipu_ledger::codec::encode(&self.keys.sign_all(self.slot, &statement.hash())))
@@ -104,6 +105,7 @@ impl Replica {
         input: BftInput<ChainBlock>,
         out: &mut Vec<Action>,
     ) {
+        // This input bypasses the queue, so drain the queue first to keep the inputs in order.
         self.drain_engine_inputs(context, out);
         let mut outputs = Vec::new();
         self.engine.receive_bft(context.now, input, &mut outputs);
@@ -136,6 +138,7 @@ impl Replica {
                     let asked_first = node.map_or_else(|| by.to_string(), |node| node.name.clone());
                     tracing::info!(%term, reason = complaint.name(), asked_first, "the term has ended");
                 }
+                // `BftOutput` is non-exhaustive. Ignoring an output could be unsafe, so the node stops.
                 _ => {
                     out.push(Action::Halt("the BFT engine asked for an action that this node does not know".to_owned()))
                 }
@@ -178,18 +181,24 @@ impl Replica {
             return Some(Verdict::Refuse);
         }
         if header.executed != parent.executed {
+            // A node executes only blocks that a commit certificate covers. Unless the block carries one for the height
+            // of its results, this node might never be able to check them.
             if block.certificate().is_none_or(|carried| carried.block.height < header.executed.height) {
                 return Some(Verdict::Refuse);
             }
             match self.execution_quorum.commitment_at(header.executed.height) {
                 Some(own) if *own != header.executed => return Some(Verdict::WrongResults),
+                // This node has not executed that height. It waits, unless enough voters have appended the block that
+                // an honest one must have checked the results.
                 None if !unchecked.is_vouched_for => return None,
                 _ => {}
             }
         }
         let time = self.time(context.now);
+        // A block that repeats its parent's time does not move the chain's time, so a chain that is ahead can grow.
         let is_ahead = header.time != parent.time && header.time.since(time) > MAX_TIME_AHEAD_MS;
-        // An earlier time would make a transaction with a long lifetime fail permanently, so that gets less slack.
+        // A transaction fails permanently if it expires more than the maximum lifetime after its block's time. A leader
+        // could cause that by backdating the block, so a block with such a transaction gets the tighter limit.
         let latest = block.tip()?.membership().parameters.end_of_lifetime(header.time);
         let outlives = block.block().transactions().iter().any(|each| each.body().expires_at > latest);
         let max_behind_ms = self.timing.scaled(if outlives { MAX_TIME_AHEAD_MS } else { MAX_TIME_BEHIND_MS });

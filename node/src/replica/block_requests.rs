@@ -23,8 +23,10 @@ impl BlockRequests {
     /// Counts a request and returns true, unless the peer is over its limit.
     pub(super) fn try_admit(&mut self, peer: Slot, now: Tick) -> bool {
         let busy_until = self.busy_until.entry(peer).or_insert(now);
+        // Counting from `now` at the earliest keeps an idle peer from saving up more than one burst.
         let next = now.max(*busy_until).plus(BLOCK_REQUEST_INTERVAL_MS);
         let is_admitted = next.since(now) <= BLOCK_REQUEST_BURST * BLOCK_REQUEST_INTERVAL_MS;
+        // A refused request is not charged, because `take_due` tries a delayed one again at every tick.
         if is_admitted {
             *busy_until = next;
         }

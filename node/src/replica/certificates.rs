@@ -82,6 +82,8 @@ impl CertificateCollector {
     /// invalid.
     pub(super) fn on_truncate(&mut self, from: Height) {
         self.newest.take_if(|newest| newest.height >= from);
+        // What the remaining blocks carry is not recorded. Assuming nothing is safe, because a certificate may be
+        // carried twice.
         self.carried = Height::ZERO;
     }
 
@@ -147,6 +149,7 @@ impl Replica {
 
     /// On the leader: counts its own signatures once the signed block is locally durable.
     pub(super) fn count_own_signature(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        // Writes are numbered from 1, so 0 stands for "no write", here and in `sign`.
         let durable = self.certificates.durable.unwrap_or(PersistSeq(0));
         if let Some((_, own)) = self.certificates.own_signatures.take_if(|(after, _)| *after <= durable) {
             own.into_iter().for_each(|signed| self.on_commit_signature(context, signed, out));
@@ -177,6 +180,8 @@ impl Replica {
             signature: *signature,
         };
         let certificate = CommitSignature::statement(&tip).certified_by(of_block.map(entry).collect());
+        // The signatures are already verified, so this only checks that they form a quorum. `NoMajority` is the normal
+        // result until enough have arrived.
         match certificate::verify_with_voter_set(&certificate, tip.header(), &tip.membership().electorate(), true) {
             Ok(()) => self.on_certificate_formed(context, &certificate, out),
             Err(CertificateError::Quorum(QuorumError::NoMajority { .. })) => {}
@@ -215,10 +220,13 @@ impl Replica {
     /// Handles a valid certificate from a peer. It is for a block of the local chain, or for one that this node
     /// rejected.
     pub(super) fn on_peer_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
+        // The certificate may be for a block that this node refused for its time, and that is not in the local chain.
         self.future.on_certificate(certificate);
-        // The validator also knows blocks that were replaced, so the hash matters even below the commit height.
+        // The message validator also accepts certificates for blocks that this node has since replaced. So compare the
+        // hash even below the commit height, where `has_block` assumes a match.
         let local = self.engine.block(certificate.height).map(ChainBlock::id);
         let is_local = local.unwrap_or(self.committed).hash == certificate.hash;
+        // `halt_if_diverged` must come first: it looks for rejected blocks, for which `is_local` is false.
         if !self.halt_if_diverged(certificate, out) && is_local {
             self.store_certificate(certificate, out);
         }
@@ -265,6 +273,8 @@ impl Replica {
     /// is certified as soon as it is committed.
     pub(super) fn request_signatures_if_due(&mut self, now: Tick) {
         let collector = &self.certificates;
+        // A new request selects a newer block, and only each voter's latest signature is kept. So an unfinished request
+        // gets much more time. Otherwise slow voters might never have signed the same block as the others.
         let interval_ms =
             if collector.is_collecting { self.timing.scaled(CERTIFY_AGAIN_MS) } else { CERTIFY_INTERVAL_MS };
         let has_requested = collector.requested_at != Tick(0);
@@ -275,6 +285,7 @@ impl Replica {
 
     /// On the leader: requests signatures for the block being proposed, if the network has certificates.
     pub(super) fn request_signatures(&mut self, now: Tick) {
+        // The BFT engine collects its own certificates.
         if self.has_certificates() && !self.is_bft() {
             self.certificates.requested_at = now;
             self.certificates.is_collecting = true;

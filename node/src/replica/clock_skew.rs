@@ -68,6 +68,8 @@ impl ClockTracker {
         self.wall = offset(wall, now);
         self.chain = offset(chain_time, now);
         let lasted_ms = std::mem::replace(&mut self.now, now).since(self.steady_since);
+        // The wall clock has stepped back. If it soon returns, that is not treated as a forward jump, provided that the
+        // old time had lasted. Otherwise a wrong time from boot could come back without the wait.
         if let Some(steady) = self.steady.filter(|steady| is_far_ahead(*steady, self.wall)) {
             self.before_step_back = (lasted_ms >= JUMP_HOLD_MS).then_some((steady, now));
         }
@@ -75,6 +77,7 @@ impl ClockTracker {
             .before_step_back
             .is_some_and(|(before, at)| now.since(at) < JUMP_HOLD_MS && !are_far_apart(before, self.wall));
         let has_jumped = is_far_ahead(self.wall, self.own()) && !has_returned;
+        // The first reading after a jump starts the wait. Any reading without the jump cancels it.
         if !has_jumped || now.since(*self.jumped_at.get_or_insert(now)) >= JUMP_HOLD_MS {
             self.accept_wall_clock();
         }
@@ -98,11 +101,13 @@ impl ClockTracker {
     /// Records the time that another voter reported.
     pub(super) fn record_peer(&mut self, peer: Slot, theirs: TimeMs, now: Tick) {
         let theirs = offset(theirs, now);
-        // A jump to the time that a peer still has afterwards is a correction. Peers do not report their recent jumps.
+        // If a peer reports the time to which the wall clock has jumped, the jump was a correction. Peers leave their
+        // own recent jumps out of their reports, so two clocks that jump together do not confirm each other.
         if self.jumped_at.is_some() && !are_far_apart(theirs, self.wall) {
             self.accept_wall_clock();
         }
         let agreed = (!are_far_apart(theirs, self.own())).then(|| theirs.min(self.own()));
+        // If the two clocks disagree now, keep their last agreement. `median` uses it to tell which one has moved.
         let clock =
             PeerClock { offset: theirs, received_at: now, agreed: agreed.or_else(|| self.peers.get(&peer)?.agreed) };
         self.peers.insert(peer, clock);
@@ -135,14 +140,17 @@ impl ClockTracker {
     /// elect it must have reported theirs, because a node that has just started and has no reports may be far off.
     pub(super) fn can_lead(&self, voters: usize) -> bool {
         let others = quorum::majority(voters).saturating_sub(1);
+        // With this node's own clock, `2 * liars` reports give the honest majority that `median` needs.
         self.reports().count() >= others.max(self.liars.saturating_mul(2)) && !self.status().wrong
     }
 
     /// Whether a leader should try to transfer leadership now, because its clock stays wrong. Call it at every tick.
     pub(super) fn is_transfer_due(&mut self, now: Tick) -> bool {
+        // This uses `own` and not `wall`: a forward jump that is not accepted yet affects no block.
         let is_wrong = are_far_apart(self.own(), self.median(self.own()));
         self.wrong_since = is_wrong.then(|| self.wrong_since.unwrap_or(now));
         let is_due = |since: &mut Tick| now.since(*since) >= TRANSFER_AFTER_MS;
+        // Taking the value restarts the delay, which spaces out the attempts.
         self.wrong_since.take_if(is_due).is_some()
     }
 
@@ -168,6 +176,7 @@ impl ClockTracker {
         }
         all.sort_unstable();
         let middle = |count: usize| all.get(count / 2).copied().unwrap_or(own);
+        // For an odd number of clocks, `earlier` and `later` are the same element.
         let earlier = middle(all.len().saturating_sub(1));
         let later = middle(all.len());
         let is_behind_chain = earlier.saturating_add_unsigned(MAX_TIME_AHEAD_MS) < self.chain;

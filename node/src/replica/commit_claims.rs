@@ -27,6 +27,8 @@ impl Replica {
         // the blocks on which the withheld ones depend.
         let last = withheld.last().or(passed.last());
         let executed = last.map(|block| block.block().header().executed.height);
+        // This node's certificate is for its own chain. It proves nothing about a branch that replaces certified
+        // blocks.
         let mut covered = passed.iter().take_while(|block| block.id().height <= self.certified());
         let keeps_certified = covered.all(|block| self.has_block(block.id()));
         let proven = executed.max(keeps_certified.then(|| self.certified()));

@@ -23,6 +23,8 @@ impl Replica {
     /// slows the chain but never stops it, because a lying leader can give the slowest voter any backlog.
     pub(super) fn must_pace(&self, height: Height) -> bool {
         let executed = self.execution_quorum.executed_height();
+        // The last condition ends the wait when no committed block is left to execute, because execution could then not
+        // advance.
         self.is_bft()
             && height.since(executed) > MAX_BACKLOG_BLOCKS
             && executed.since(self.paced_from) < EXECUTED_PER_PACED_BLOCK
@@ -37,6 +39,7 @@ impl Replica {
     /// Dispatches the blocks that are committed and locally durable, up to [`EXECUTION_QUEUE_BLOCKS`] ahead of
     /// execution.
     pub(super) fn dispatch_execution(&mut self, out: &mut Vec<Action>) {
+        // A block can commit before it is durable here, because other voters may have formed the quorum.
         let durable = self.engine.status().durable.height;
         let queue_end = self.execution_quorum.executed_height().plus(EXECUTION_QUEUE_BLOCKS);
         let end = self.committed.height.min(durable).min(queue_end);
@@ -63,6 +66,7 @@ impl Replica {
         }
         self.proposer.executed(&block.results);
         let report = ExecutionReport { height, digest: block.executed.hash() };
+        // Tell the engine before retrying the deferred appends, so that their acknowledgements carry this report.
         self.step_engine(context, Input::Executed { report }, out);
         self.respond_to_executed(block, out);
         self.release_reads(height, out);

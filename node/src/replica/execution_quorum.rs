@@ -55,6 +55,7 @@ impl ExecutionQuorum {
         for (slot, oldest, newest) in due {
             self.ahead.remove(&slot);
             self.record_report(slot, oldest);
+            // If `newest` is still ahead of this node, it goes back into `ahead` as the peer's oldest report.
             if newest != oldest {
                 self.record_report(slot, newest);
             }
@@ -63,13 +64,14 @@ impl ExecutionQuorum {
 
     /// Discards the execution commitments below `height`, because no later block can contain them.
     pub(super) fn discard_below(&mut self, height: Height) {
+        // Always keep the last commitment, because `executed_height` is read from it.
         let keep = height.min(self.executed_height());
         self.own = self.own.split_off(&keep);
     }
 
     /// Records a peer's report of its execution result.
     pub(super) fn record_report(&mut self, slot: Slot, report: ExecutionReport) {
-        // A peer sends this until it has executed its first block.
+        // A peer sends the default report until it has executed its first block. That is no disagreement.
         if report == ExecutionReport::default() {
             return;
         }
@@ -80,6 +82,7 @@ impl ExecutionQuorum {
         }
         match self.own.get(&report.height) {
             Some(own) if own.hash() == report.digest => {
+                // A commitment includes a hash chain over all earlier results, so one height stands for all below it.
                 let agreed = self.agreed.entry(slot).or_default();
                 *agreed = report.height.max(*agreed);
                 self.differing.remove(&slot);
@@ -87,6 +90,7 @@ impl ExecutionQuorum {
             Some(_) => {
                 self.differing.insert(slot);
             }
+            // The local commitment for that height has been discarded, so there is nothing to compare.
             None => {}
         }
     }
@@ -112,6 +116,7 @@ impl ExecutionQuorum {
             .map(|slot| if *slot == own_slot { own_height } else { self.agreed.get(slot).copied().unwrap_or_default() })
             .collect();
         heights.sort_unstable_by(|a, b| b.cmp(a));
+        // In descending order, the last member of a quorum has the highest height that the whole quorum has reached.
         let last_of_quorum = rule.size(voters.len()).saturating_sub(1);
         heights.get(last_of_quorum).copied().unwrap_or_default().min(own_height)
     }

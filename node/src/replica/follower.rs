@@ -119,6 +119,7 @@ impl Replica {
     /// the block at which the two chains match, so it is sent that tip to validate the leader's next append. Every
     /// leader has all committed blocks, so a match point below the commit height is raised to it.
     fn resolve_match_point(&self, mut append: Append<ChainBlock>, out: &mut Vec<Action>) -> Append<ChainBlock> {
+        // The term matters: a leader of an earlier term may lack blocks that were committed since.
         if append.previous.height < self.committed.height && append.term == self.engine.status().term {
             append.previous = self.committed;
             append.commit = append.commit.max(self.committed);
@@ -139,7 +140,8 @@ impl Replica {
                     // The preceding blocks were lost. Drop this append, or it would block the queue forever.
                     continue;
                 }
-                // Execution may be waiting for a commit that only these blocks prove.
+                // Execution may be waiting for a commit that only these blocks prove. If so, go on to `pass_prefix`,
+                // which gives the engine that commit height. Otherwise the append keeps waiting.
                 let proven = self.proven_commit(append.commit, &[], &append.blocks);
                 if proven.height.min(append.previous.height) <= self.committed.height {
                     self.deferred.push_front(append);
@@ -147,6 +149,7 @@ impl Replica {
                 }
             }
             if let Some(rest) = self.pass_prefix(context, from, session, append, out) {
+                // If the engine changed its role or leader in that step, the queue was cleared and `rest` is stale.
                 if self.deferred.from == Some((from, session)) {
                     self.deferred.push_front(rest);
                 }
@@ -180,10 +183,14 @@ impl Replica {
         } else if !rest.is_empty() {
             prefix.commit = clamp_commit(append.commit, last);
         }
+        // Pass the prefix even if it is empty. It serves as a heartbeat, and makes the engine follow the sender. The
+        // `Distrust` below depends on that, because the engine distrusts only its current leader.
         self.pass_append_to_engine(context, from, session, prefix, out);
         if matches!(stopped_by, BlockDisposition::Mismatch) {
             self.track_mismatch(&rest);
         }
+        // Do this whatever stopped the blocks. Descendants of a rejected block may merely be deferred, and may carry
+        // the certificate that proves this node wrong.
         self.extend_mismatched_branch(&rest, out);
         match stopped_by {
             BlockDisposition::Pass | BlockDisposition::TooFarAhead => None,
@@ -212,6 +219,7 @@ impl Replica {
         blocks: &[ChainBlock],
         commit: BlockId,
     ) -> (usize, BlockDisposition) {
+        // Track all blocks first, because a later one may carry the certificate that lets an earlier one pass.
         self.track_future_blocks(context, previous, blocks);
         let mut parent = self.local_header(previous);
         for (index, block) in blocks.iter().enumerate() {
@@ -239,6 +247,7 @@ impl Replica {
                 "block time is too far ahead of this node's clock; ignoring the block for now");
             return BlockDisposition::TooFarAhead;
         }
+        // The parent is in the local chain or has just passed, so its commitment needs no second check.
         if parent.is_some_and(|parent| parent.executed == header.executed) {
             return BlockDisposition::Pass;
         }

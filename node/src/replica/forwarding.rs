@@ -33,6 +33,7 @@ impl Replica {
         let (key, ticket) = match origin {
             Origin::Client { key, ticket } => (key, ticket),
             Origin::Peer { slot, session } => {
+                // Dropping the transaction is safe: the peer sends it again after a timeout or a change of leader.
                 if self.role != Role::Leader {
                     return;
                 }
@@ -43,11 +44,14 @@ impl Replica {
                 return;
             }
         };
+        // The transaction may have been executed since admission checked its id. The leader would not propose it again,
+        // so the client would wait in vain.
         if self.proposer.was_recently_executed(&id) {
             out.push(Action::AnswerFromIndex { ticket, id });
             return;
         }
         let busy = Rejection::Busy { retry_after_ms: RETRY_AFTER_MS };
+        // This precedes `join`, because a further request for a pending transaction also uses quota.
         if !self.waiting.has_capacity(&transaction, &key) {
             out.push(Action::Reject { ticket, rejection: busy });
             return;
@@ -62,7 +66,7 @@ impl Replica {
             return;
         }
         let (seq, pending) = self.waiting.insert(transaction, ticket);
-        // An honest leader may hold an upgrade back.
+        // An honest leader may hold an upgrade back, so on a BFT chain its delay must not count as censorship.
         pending.unordered_since = (!may_be_upgrade(pending.transaction.body())).then_some(now);
         if is_leader {
             pending.mark_sent(now);
@@ -93,6 +97,7 @@ impl Replica {
             out.push(Action::Send { to: leader, session, class: StreamClass::Log, frame, after: None });
         };
         for seq in std::mem::take(&mut self.waiting.outbox) {
+            // The transaction may have been executed or rejected since it entered the outbox.
             let Some(pending) = self.waiting.get_mut(seq) else {
                 continue;
             };
@@ -166,6 +171,7 @@ impl Replica {
                 continue;
             };
             for ticket in pending.tickets() {
+                // `Duplicate` means that an earlier copy was executed, and the client must get the result of that copy.
                 out.push(if result.outcome == Outcome::Failed(Reason::Duplicate) {
                     Action::AnswerFromIndex { ticket, id: result.id }
                 } else {
@@ -196,9 +202,12 @@ impl Replica {
         let mut timed_out = Vec::new();
         for (seq, pending) in self.waiting.iter() {
             let expires_at = pending.transaction.body().expires_at;
+            // Only executed block time proves an expiry. If just the clock has passed it, a block that this node has
+            // not executed yet may still contain the transaction.
             if expires_at <= executed_time {
                 expired.push(pending.transaction.id());
             } else if expires_at <= time {
+                // A block that reaches the latest of these expiries also settles the earlier ones.
                 overdue = Some(overdue.map_or(expires_at, |later| later.max(expires_at)));
             } else if nothing_to_send && is_link_idle && pending.is_due(context.now) {
                 timed_out.push(seq);

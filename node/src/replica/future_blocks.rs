@@ -56,6 +56,7 @@ impl FutureBranch {
         if self.has(id) {
             return;
         } else if self.contains(parent, block.block().header().previous) {
+            // Drop the blocks that this one replaces. A certificate for one of them does not cover the new block.
             self.hashes.split_off(&id.height);
             self.certified = self.certified.min(parent);
         } else if may_start {
@@ -77,6 +78,7 @@ impl Replica {
             return;
         }
         let first = self.committed.height.next();
+        // Only the first uncommitted block may start a new branch, and only if the blocks connect to the local chain.
         let mut may_start = self.has_block(previous);
         self.future.hashes = self.future.hashes.split_off(&first);
         for block in blocks.iter().filter(|block| block.id().height >= first) {

@@ -69,6 +69,7 @@ impl Replica {
     /// Records the highest level that `peer` has reported on `session`. It counts while that session is up.
     pub fn set_peer_level(&mut self, peer: Slot, session: SessionId, level: Level) {
         let known = self.peer_levels.entry(peer).or_insert((session, level));
+        // The session is compared first, so a later session wins even with a lower level, as after a downgrade.
         *known = (*known).max((session, level));
     }
 

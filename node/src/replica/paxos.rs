@@ -61,6 +61,7 @@ impl Replica {
     ) {
         self.clocks.observe(context.now, context.wall, self.executed_time);
         match frame {
+            // The network layer consumes link reports (`network/session.rs`).
             PeerFrameV3::Links(_) => {}
             PeerFrameV3::Bft(message) => self.on_bft_message(context, from, session, message, out),
             PeerFrameV3::Paxos(PaxosMessage::Suffix(suffix)) => self.on_suffix(context, from, session, suffix, out),
@@ -144,17 +145,21 @@ impl Replica {
     ) {
         let target = suffix.target;
         let source = DownloadSource { peer, session, target };
+        // `follow_mismatched_branch` requests such pieces without the engine, so they need not be of its download.
         if self.is_mismatched_tip(suffix.previous) {
             self.follow_mismatched_branch(source, &suffix.blocks, out);
         } else if self.download.source == Some(source) {
             let last = suffix.blocks.last().map(ChainBlock::id);
             if self.future.has(suffix.previous) && !self.has_block(suffix.previous) {
+                // This piece follows blocks that were refused for their time, so the engine cannot take it. It may
+                // carry the certificate that releases them.
                 self.track_future_blocks(context, suffix.previous, &suffix.blocks);
                 self.retry_held_suffix(context, out);
             } else {
                 self.pass_suffix(context, source, suffix, out);
             }
-            // A later block carries the certificate that held blocks from the future need, and no leader sends it.
+            // Held blocks that are too far ahead of the clock need a certificate. A later block carries it, and no
+            // leader sends that block during a download, so request the next piece.
             let held = self.download.held.as_ref().and_then(|held| held.blocks.last());
             if held.is_some_and(|held| self.future.awaits_certificate(held.id()))
                 && let Some(last) = last.filter(|last| self.future.has(*last))
@@ -175,6 +180,7 @@ impl Replica {
         let (passed, stopped_by) = self.check_blocks(context, suffix.previous, &suffix.blocks, suffix.commit);
         let blocks: Vec<ChainBlock> = suffix.blocks.drain(..passed).collect();
         let last = blocks.last().map_or(suffix.previous, ChainBlock::id);
+        // The source need not be an elected leader, so its commit height counts only as far as it is proven.
         let commit = self.proven_commit(suffix.commit, &blocks, &suffix.blocks);
         self.pass_part(context, source, Suffix { blocks, commit, ..suffix }, out);
         suffix.previous = last;

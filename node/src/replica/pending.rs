@@ -119,6 +119,7 @@ impl PendingTransactions {
 
     /// Since when the oldest transaction has waited to be committed.
     pub(super) fn unordered_since(&self) -> Option<Tick> {
+        // `all` is in arrival order, so the first time found is the earliest.
         self.all.values().find_map(|pending| pending.unordered_since)
     }
 
@@ -170,6 +171,7 @@ impl PendingTransactions {
         let mut bytes = pending.transaction.bytes().len();
         for request in &pending.requests {
             self.quotas.release(&request.charged_to, bytes);
+            // Only the first request was charged for the transaction's bytes.
             bytes = 0;
         }
         Some(pending)
@@ -186,6 +188,8 @@ impl PendingTransactions {
 
     /// Queues every pending transaction to be sent again, after a change of leader.
     pub(super) fn resend_all(&mut self) {
+        // `send_count` stays: the previous leader may have put the transaction in a block, and `remove_if_sent_once`
+        // must know that.
         self.all.values_mut().for_each(|pending| pending.sent = None);
         self.outbox = self.all.keys().copied().collect();
     }

@@ -78,6 +78,7 @@ impl ProposerState {
     }
 
     pub(super) fn on_truncate(&mut self, from: Height) {
+        // The last remaining block with transactions is not known, so `from` serves as an upper bound.
         self.last_transactions = self.last_transactions.min(from);
         self.in_chain.clear();
     }
@@ -114,6 +115,7 @@ impl ProposerState {
     pub(super) fn executed(&mut self, results: &[TransactionResult]) {
         for result in results {
             self.in_chain.remove(&result.id);
+            // A duplicate has the id of an earlier result, and must not enter `executed_order` twice.
             if self.executed.insert(result.id) {
                 self.executed_order.push_back(result.id);
             }
@@ -164,6 +166,7 @@ impl Replica {
             }
             return;
         };
+        // The engine supplies only the other voters' votes. A valid opening block also needs the proposer's own.
         let own_vote = VoteStatement {
             network: self.network,
             engine: EngineId::Raft,
@@ -189,6 +192,8 @@ impl Replica {
         self.proposer.in_chain.clear();
         let mut height = self.execution_quorum.executed_height().next();
         while height <= self.chain.tip().id().height {
+            // A block that is no longer in memory is skipped. If one of its transactions is proposed again, that copy
+            // fails in execution.
             if let Some(block) = self.engine.block(height) {
                 self.proposer.in_chain.extend(block.block().transactions().iter().map(SignedTransaction::id));
             }
@@ -220,12 +225,15 @@ impl Replica {
     pub(super) fn propose_due_blocks(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while self.role == Role::Leader && !self.stopping {
             let Some(proposal) = self.engine.proposal() else { return };
+            // Only `on_elected` proposes the opening block, because only it has the votes.
             if proposal.opening || self.must_pace(proposal.parent.height.next()) || !self.is_block_due(context) {
                 return;
             }
             let time = self.block_time(context);
             let latest = self.chain.tip().membership().parameters.latest_expiry(time);
             let proposer = &self.proposer;
+            // A transaction that expires exactly at `time` has already expired, and one that expires after `latest`
+            // would make the block invalid. `take` discards both.
             let expiries = time.next()..=latest;
             let mut taken =
                 self.mempool.take(&expiries, MAX_BLOCK_TRANSACTIONS, BLOCK_CUT_BYTES, |id| proposer.in_chain(id));
@@ -246,6 +254,7 @@ impl Replica {
                 self.proposer.expiry_served_at = Some(context.now);
             }
             self.drain_engine_inputs(context, out);
+            // The tip stays only if the block could not be built or the engine refused it. Do not loop on that.
             if self.chain.tip().id().height == previous_height {
                 return;
             }
@@ -284,7 +293,9 @@ impl Replica {
         }
         let idle = context.now.0.saturating_sub(self.proposer.last_built_at.0) >= IDLE_COMMITMENT_DELAY_MS;
         let lacks_commitment = self.proposer.last_transactions > tip.executed.height;
+        // Another ledger is waiting for the proof of a step (a cross-ledger transaction), so that skips the idle delay.
         let is_awaited = self.proposer.last_step > tip.executed.height;
+        // Wait until one empty block can commit to the results of all transactions so far.
         (idle || is_awaited) && lacks_commitment && self.next_commitment().height >= self.proposer.last_transactions
     }
 
@@ -295,6 +306,7 @@ impl Replica {
         self.execution_quorum
             .quorum_commitment(self.slot, &to_configuration(self.chain.tip().membership()), self.quorum_rule())
             .filter(|executed| executed.height > parent.height)
+            // BFT voters refuse a block whose results are above the certificate that it carries.
             .filter(|executed| !self.is_bft() || executed.height <= self.certified())
             .copied()
             .unwrap_or(parent)
@@ -312,6 +324,8 @@ impl Replica {
     pub(super) fn queue_proposal(&mut self, context: &StepContext<'_>, block: ChainBlock) {
         let step = self.proposer.last_step;
         let executed = block.block().header().executed.height;
+        // The first block that commits to a step's result is certified without waiting for the interval, because
+        // another ledger needs the proof. Either request must precede `Propose`: it applies to the next block.
         if self.chain.tip().header().executed.height < step && step <= executed {
             self.request_signatures(context.now);
         } else {
@@ -319,6 +333,7 @@ impl Replica {
         }
         self.restart_pacing();
         let awaited_by = self.proposer.awaiting.clone();
+        // While the mempool has transactions left, these peers may also be waiting for the next block.
         if self.mempool.is_empty() {
             self.proposer.awaiting.clear();
         }

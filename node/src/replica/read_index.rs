@@ -79,6 +79,7 @@ impl Replica {
     /// all of them, and reads that arrive in the meantime share the next request.
     fn confirm_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader || self.is_bft() {
+            // A new leader also takes over the reads that it sent to the previous leader as a follower.
             let requested = std::mem::take(&mut self.reads.requests);
             let requested = requested.into_values().flat_map(|request| request.readers);
             let readers: Vec<PendingRead> = requested.chain(std::mem::take(&mut self.reads.waiting)).collect();
@@ -93,6 +94,8 @@ impl Replica {
         let is_outstanding = |request: &ReadIndexRequest| {
             request.leader == leader && now.0.saturating_sub(request.sent_at.0) < READ_INDEX_RETRY_MS
         };
+        // A new read must not join a request that is already sent, because the leader may have chosen the height before
+        // the read arrived. A retry may have no reads of its own: its response answers the earlier requests too.
         if last.is_some_and(is_outstanding) || (last.is_none() && self.reads.waiting.is_empty()) {
             return;
         }
@@ -111,6 +114,7 @@ impl Replica {
         out: &mut Vec<Action>,
     ) {
         let number = self.reads.next_number();
+        // Record the read first, because the engine may respond within this step.
         self.reads.confirming.insert(number, (origin, since));
         let ticket = ReadTicket(number);
         self.step_engine(context, Input::Read { ticket }, out);
@@ -134,6 +138,7 @@ impl Replica {
 
     /// Handles the engine's result for a read: its height, or `None` if leadership could not be confirmed.
     pub(super) fn on_read_ready(&mut self, ticket: ReadTicket, height: Option<Height>, out: &mut Vec<Action>) {
+        // The read may have timed out in the meantime.
         let Some((origin, since)) = self.reads.confirming.remove(&ticket.0) else {
             return;
         };
@@ -156,6 +161,7 @@ impl Replica {
         if !self.reads.requests.contains_key(&number) {
             return;
         }
+        // The reads of earlier requests also arrived before this request was sent, so the height is valid for them.
         let later = self.reads.requests.split_off(&number.saturating_add(1));
         let answered = std::mem::replace(&mut self.reads.requests, later);
         for reader in answered.into_values().flat_map(|request| request.readers) {
@@ -176,6 +182,7 @@ impl Replica {
                 let number = self.reads.next_number();
                 self.reads.confirmed.insert((height, number), reader);
             }
+            // The read is tried again. It keeps its arrival time, so retries do not extend its timeout.
             None => self.reads.waiting.push(reader),
         }
     }
@@ -201,10 +208,12 @@ impl Replica {
         };
         expire(&mut reads.waiting);
         reads.requests.values_mut().for_each(|request| expire(&mut request.readers));
+        // This loses no read. A request's reads arrived before it was sent, so those of a late one have just expired.
         reads.requests.retain(|_, request| !late(&request.sent_at));
         let confirming = reads.confirming.extract_if(.., |_, (_, since)| late(since));
         expired.extend(confirming.filter_map(|(_, (origin, _))| match origin {
             ReadOrigin::Client(ticket) => Some(ticket),
+            // The follower applies its own timeout, and needs no response.
             ReadOrigin::Peer { .. } => None,
         }));
         let unexecuted = reads.confirmed.extract_if(.., |_, (_, since)| late(since));

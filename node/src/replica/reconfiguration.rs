@@ -49,12 +49,14 @@ impl Replica {
         let items = Items::Membership(Box::new(tip.begin_change(request)));
         let block = self.build_block(context, proposal.term, items);
         let block = block.map_err(|error| ChangeRejection::Invalid(error.to_string()))?;
+        // `build_block` does not apply the chain's validity rules. The request comes from a client, so check them here.
         tip.check_stored(block.block()).map_err(|invalid| ChangeRejection::Invalid(invalid.to_string()))?;
         addresses::check_distinct(tip.membership(), &requested)
             .map_err(|duplicate| ChangeRejection::Invalid(duplicate.to_string()))?;
         let peers = self.engine.status().peers;
         let liveness = PeerLiveness { own: self.slot, peers: &peers, now: context.now, rule: self.quorum_rule() };
         liveness.check_change(tip.membership(), &requested)?;
+        // The engine allows a change only once a block of this term and the previous change are committed.
         if proposal.change != AllowedChange::Joint {
             return Err(ChangeRejection::NotYet);
         }
@@ -70,11 +72,14 @@ impl Replica {
         let tip = self.chain.committed_tip();
         let is_behind =
             request.request.expected_height > tip.membership_height() || tip.id().term < self.engine.status().term;
+        // In these cases this node cannot tell whether the leader should accept the request now. It neither counts the
+        // request as work nor calls it invalid.
         if is_behind || self.leader.is_none() || tip.pending_change().is_some() {
             return Ok(());
         }
         let invalid = |error: &dyn std::error::Error| ChangeRejection::Invalid(error.to_string());
         addresses::check_distinct(tip.membership(), &request.request.membership).map_err(|error| invalid(&error))?;
+        // The validity rules apply to blocks, so build an unsigned block just to check the request.
         let body = Body { items: Items::Membership(Box::new(tip.begin_change(request))), certificate: None };
         let parent = tip.header();
         let header = tip.next(parent.term, self.block_time(context), parent.proposer, parent.executed, &body);
@@ -98,6 +103,7 @@ impl Replica {
         {
             return;
         }
+        // There is no record until the joint block or a later one is certified, and so signed by both voter sets.
         let record = self.newest_certificate().and_then(|newest| self.chain.tip().end_change(newest));
         if let Some(record) = record {
             self.propose(context, Items::Membership(Box::new(record)), out);

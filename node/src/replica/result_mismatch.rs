@@ -53,6 +53,7 @@ impl MismatchedBranch {
     /// must already be verified.
     fn to_divergence(&self, certificate: &Certificate) -> Option<Divergence> {
         let certified = self.headers.iter().position(|(hash, _)| *hash == certificate.hash)?;
+        // The certificate may be for a descendant. The headers up to it link it by hash to the mismatching header.
         let mut branch = self.headers.iter().take(certified.saturating_add(1));
         let (_, named) = branch.next()?;
         Some(Divergence {

@@ -38,6 +38,7 @@ impl Replica {
         let Some(step_down) = self.engine.last_step_down() else {
             return;
         };
+        // The cause may be left over from a transfer that failed, so it counts only if a transfer ended the leadership.
         let reason = match (step_down.reason, self.transfer_cause.take()) {
             (StepDownReason::Transfer, Some(TransferCause::Shutdown)) => "shutdown",
             (StepDownReason::Transfer, Some(TransferCause::WrongClock)) => "wrong_clock",

@@ -48,6 +48,7 @@ impl Replica {
         if voters.any(|voter| voter.slot == peer) {
             self.clocks.record_peer(peer, time, now);
         } else {
+            // The peer may have been a voter when it last reported.
             self.clocks.remove_peer(peer);
         }
     }
@@ -64,6 +65,7 @@ impl Replica {
             self.may_campaign = may_campaign;
             self.step_engine(context, Input::MayCampaign(may_campaign), out);
         }
+        // `is_transfer_due` comes first because it must run on followers too: it tracks how long the clock is wrong.
         if self.clocks.is_transfer_due(context.now) && self.leads() {
             self.transfer_leadership(context, TransferCause::WrongClock, out);
         }
@@ -90,6 +92,7 @@ impl Replica {
 
     /// Returns the time for a block with transactions that is built now.
     pub(super) fn block_time(&self, context: &StepContext<'_>) -> TimeMs {
+        // A block is invalid if its time is before its parent's, which another node's clock may have set.
         self.clocks.for_block(context.now).max(self.chain.tip().header().time)
     }
 

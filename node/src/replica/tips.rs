@@ -46,6 +46,7 @@ impl ChainTips {
     pub(super) fn at_height(&self, height: Height) -> Option<&Arc<ChainTip>> {
         let first = self.committed_tip().header().height;
         let index = usize::try_from(height.get().checked_sub(first.get())?).ok()?;
+        // Every index past `below` yields the last tip, so the height must be compared afterwards.
         let tip = self.below.get(index).unwrap_or(&self.tip);
         (tip.id().height == height).then_some(tip)
     }

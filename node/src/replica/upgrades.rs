@@ -42,7 +42,7 @@ impl Replica {
         for transaction in std::mem::take(taken) {
             match levels.next().flatten().filter(|level| self.blockers(*level).is_some()) {
                 None => taken.push(transaction),
-                // If there is no room, its node submits it again after a timeout.
+                // Drop the upgrade. The node whose client sent it submits it again after a timeout.
                 Some(_) if self.held_upgrades.len() >= MAX_HELD_UPGRADES => {}
                 Some(level) => {
                     self.held_upgrades.entry(transaction.id()).or_insert(HeldUpgrade {
@@ -61,10 +61,13 @@ impl Replica {
             let has_waited = now.since(held.since) >= UPGRADE_WAIT_MS;
             match self.blockers(held.level) {
                 None => {
+                    // If the mempool is full, the node whose client sent the upgrade submits it again later.
                     self.mempool.add(held.transaction);
                 }
+                // A disconnected node gets some time to reconnect. A node that is too old is not waited for.
                 Some(blockers) if (has_waited || !blockers.too_old.is_empty()) && self.has_committed_in_term() => {
                     self.refuse_upgrade(id, &blockers, out);
+                    // The leader does not record which peers forwarded the upgrade, so it tells them all.
                     self.broadcast(&ExtendedPeerFrame::UpgradeRefused(id, blockers), out);
                 }
                 Some(_) => {
@@ -106,6 +109,7 @@ impl Replica {
                 [only] if only.namespace().as_str() == SYSTEM_NAMESPACE => Some(only.namespace()),
                 _ => None,
             };
+            // `check_rights` is the check of level 0, so it predicts what that leader's admission would do.
             let forbidden = namespace.filter(|_| check_rights(body, self.chain.tip().membership()).is_err());
             let Some(namespace) = forbidden.cloned() else {
                 self.waiting.outbox.push(seq);
@@ -164,6 +168,7 @@ impl Replica {
         };
         let reason = describe(blockers, self.chain.tip().membership());
         tracing::warn!(transaction = %id, reason, "refused an upgrade");
+        // This is no membership change, but `Action::Changed` is what produces the response `Refused`.
         out.extend(
             pending
                 .tickets()

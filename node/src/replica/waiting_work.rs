@@ -24,6 +24,7 @@ pub(super) struct WaitingWork {
 impl WaitingWork {
     pub(super) fn await_block_time(&mut self, time: TimeMs) {
         if self.block_time.is_none_or(|(earliest, _)| time < earliest) {
+            // If a later time was already due, so is this one. Keep the start of the wait.
             self.block_time = Some((time, self.block_time.and_then(|(_, since)| since)));
         }
     }
@@ -45,8 +46,8 @@ impl Replica {
         (self.engine.status().term, self.chain.committed_tip().membership_height())
     }
 
-    /// Stops counting the transactions that are committed with the block at `height`. This node's own execution is not the
-    /// leader's fault.
+    /// Stops counting the transactions up to the block at `height` as waiting work. They stop at commit and not at
+    /// execution, because the leader is not to blame if this node executes slowly.
     pub(super) fn on_work_committed(&mut self, height: Height) {
         let heights = (self.committed.height.next().get()..=height.get()).map(Height);
         for block in heights.filter_map(|height| self.engine.block(height)) {
@@ -66,9 +67,12 @@ impl Replica {
         if let Some((_, since)) = work.block_time.as_mut().filter(|(awaited, _)| *awaited <= time) {
             since.get_or_insert(now);
         }
+        // The request stops counting once a membership block has committed or the term has changed.
         work.change.take_if(|(arrived_under, _)| *arrived_under != position);
         work.final_block = committed.pending_change().map(|_| work.final_block.unwrap_or(now));
         let latest = (self.proposer.last_transactions().min(self.execution_quorum.executed_height()), now);
+        // Keep the older height until a committed header covers it. Otherwise every new block with transactions would
+        // restart the wait, and a leader could withhold the results forever.
         work.results = work.results.into_iter().chain([latest]).find(|(height, _)| header.executed.height < *height);
         let all = [
             self.waiting.unordered_since(),

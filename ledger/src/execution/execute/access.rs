@@ -64,6 +64,7 @@ impl<'b> BlockAccesses<'b> {
         membership: &Membership,
         governance: &Governance,
     ) -> Result<Self, ExecuteError<Infallible>> {
+        // Planning asks about the same prefixes whatever the answers are, so an empty state reveals them all.
         let probe = EmptinessProbe::default();
         let (rules, _) = plan_rules(&probe, recorded.block(), membership, governance)?;
         let mut accesses = Self::default();
@@ -84,6 +85,8 @@ impl<'b> BlockAccesses<'b> {
                 let key = StateKey::new(operation.namespace(), operation.key());
                 let rule = rules.next_if(|ruled| (ruled.transaction, ruled.operation) == (index, number));
                 let rule = rule.map(|ruled| &ruled.rule);
+                // A write without a rule does not depend on the key's value, except through application rules, whose
+                // reads were added above. A failed transaction's reads count too, because they explain its failure.
                 if rule.is_some() || !operation.writes() {
                     accesses.reads.push(key.clone());
                     accesses.reads.extend(rule.iter().flat_map(|rule| rule.keys.clone()));

@@ -220,12 +220,14 @@ impl<'b> WriteBuffer<'b> {
     }
 
     pub(super) fn write(&mut self, cell: usize, operation: u32, value: NewValue<'b>) {
+        // A transaction leaves one write for each key: its last.
         if let Some(earlier) = self.position(cell).and_then(|at| self.writes.get_mut(at)) {
             *earlier = (cell, operation, value);
             return;
         }
         match self.positions.get_mut(cell) {
             Some(position) => *position = self.writes.len(),
+            // This also gives the cells in between a wrong position, which `position` detects.
             None => self.positions.resize(cell.saturating_add(1), self.writes.len()),
         }
         self.writes.push((cell, operation, value));

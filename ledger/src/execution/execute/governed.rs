@@ -126,6 +126,7 @@ where
     let requests: Vec<usize> = requests.map(|ruled| ruled.transaction).collect();
     let mut output = run_governed(pool, view, block, membership, rules)?;
 
+    // The whole block has run under the old governance. Its changes apply from the next block on.
     let mut next = None;
     if block.membership().is_some() {
         next.get_or_insert_with(|| governance.clone()).on_membership(membership);
@@ -142,6 +143,7 @@ where
         }
     }
 
+    // Remove these cells before `collect_effects`. Their values are not in `after`, so it would report deletions.
     let computed = output.cells.extract_if(.., |cell| !cell.computed.is_empty());
     let computed = computed.map(|cell| ComputedChange {
         key: cell.key,
@@ -202,6 +204,7 @@ where
     let own_cache = RuleCache::default();
     let cache = view.rule_cache().unwrap_or(&own_cache);
     let mut lists = BTreeMap::new();
+    // The lists come from the state before the block, so a list that this block sets applies from the next one on.
     for namespace in rules.checked_namespaces(block) {
         lists.insert(namespace.clone(), load_list(view, cache, digest_mode, namespace)?);
     }
@@ -288,6 +291,7 @@ fn load_whole_values<V: GovernedView>(
     let keys: Vec<StateKey> = wanted.iter().map(|(_, cell)| cell.key.clone()).collect();
     let mut values = view.whole_values(&keys)?.into_iter();
     for (_, cell) in wanted {
+        // These keys all exist, so a missing value fails the comparison below like a wrong one.
         cell.prior_bytes = values.next().flatten().map(Into::into);
         let stand_in = cell.prior_bytes.as_deref().map(|value| digest_mode.stand_in(value));
         if stand_in.as_deref() != cell.before.as_ref().map(|before| before.stand_in.as_slice()) {

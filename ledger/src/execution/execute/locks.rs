@@ -72,6 +72,7 @@ impl Locks {
         for lock in 0..locks {
             let rest = queued.get(start..).unwrap_or_default();
             let end = start.saturating_add(rest.iter().take_while(|request| request.lock == lock).count());
+            // Grant each lock to the front of its queue from the start.
             let group = front(queued.get(start..end).unwrap_or_default());
             for request in group {
                 if let Some(count) = waiting.get_mut(request.transaction) {
@@ -112,6 +113,7 @@ impl Locks {
 
     /// Claims one of the transactions that were runnable from the start.
     fn claim_runnable(&self) -> Option<usize> {
+        // `Relaxed` suffices: the counter only hands out distinct indexes, and these transactions wait for no other.
         self.initially_runnable.get(self.taken.fetch_add(1, Ordering::Relaxed)).copied()
     }
 
@@ -132,6 +134,8 @@ impl Locks {
                 on_final_release(request.lock);
                 continue;
             }
+            // Both stores must precede the decrements below. Once a transaction's count is zero, another thread may run
+            // it and release this lock. The `AcqRel` decrement makes the stores visible to that thread.
             queue.next.store(start.saturating_add(group.len()), Ordering::Relaxed);
             queue.holders.store(group.len(), Ordering::Relaxed);
             for next in group {
@@ -154,5 +158,6 @@ impl Locks {
 /// The requests at the front of a queue that are granted together: one writer, or all readers before the next writer.
 fn front(queue: &[LockRequest]) -> &[LockRequest] {
     let shared = queue.iter().take_while(|request| request.mode == Mode::Shared).count();
+    // Without a reader at the front, the queue is empty or starts with a writer, which gets the lock alone.
     queue.get(..shared.max(1)).unwrap_or_default()
 }

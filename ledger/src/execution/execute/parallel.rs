@@ -138,6 +138,8 @@ pub(super) fn run_parallel<'b>(
                 finished.clear();
             }
         };
+        // A key that only expired or duplicate transactions name is never locked or released. It is not written either,
+        // so the state hash does not need it.
         locks.work(run, on_final_release);
         update_state_hash(finished.iter().map(|cell| &**cell), plan.digest_mode, &mut difference);
         let mut done = done.lock();

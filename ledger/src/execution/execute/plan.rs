@@ -76,8 +76,9 @@ impl BlockKeys {
         let given = operations.map(|operation| (operation.namespace().as_str().as_bytes(), operation.key()));
         let derived = rules.operations.iter().flat_map(|ruled| &ruled.rule.keys);
         let mut namespaces = BTreeMap::<_, Vec<_>>::new();
+        // `at` numbers every use of a key: first those of all operations, and then those of all rules.
         for (at, (namespace, key)) in given.chain(derived.map(StateKey::parts)).enumerate() {
-            // The length first, as in the order of `StateKey`.
+            // Namespaces sort by length first, as they do in `StateKey`.
             let uses = namespaces.entry((namespace.len(), namespace)).or_default();
             uses.push(((head(key), key), at));
         }
@@ -95,6 +96,7 @@ impl BlockKeys {
                 }
             }
         }
+        // The rules' entries are at the end of `operands`. Splitting them off, last rule first, leaves the operations'.
         let split = |ruled: &RuledOperation| operands.split_off(operands.len().saturating_sub(ruled.rule.keys.len()));
         let mut rule_operands: Vec<Vec<usize>> = rules.operations.iter().rev().map(split).collect();
         rule_operands.reverse();
@@ -203,6 +205,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             plan.transactions.push(PlannedTransaction {
                 transaction,
                 position,
+                // An upgrade that raises the level is applied even as a duplicate. See `UpgradeOutcome::Applied`.
                 early_failure: early_failure.filter(|_| !matches!(upgrade, Some(UpgradeOutcome::Applied))),
                 operands: start..end,
                 rules: first_rule..end_of_rules,
@@ -220,15 +223,18 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         seen: bool,
         repeated: bool,
     ) -> Option<Reason> {
+        // Expiry comes first. Expired ids are pruned from the replay-protection set, so `seen` is unreliable for them.
         if self.time >= entry.expires_at {
             if !repeated {
                 self.expired.push(position);
             }
             return Some(Reason::Expired);
         }
+        // `seen` describes the state before the block, and `repeated` covers earlier copies within the block.
         if seen || repeated {
             return Some(Reason::Duplicate);
         }
+        // The id is used up even if the transaction goes on to fail, so a replay cannot succeed later.
         self.first.push(position);
         None
     }
@@ -250,6 +256,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
                 lock: *lock,
                 mode: if writes { Mode::Exclusive } else { Mode::Shared },
             }));
+            // A transaction that requested a lock twice could wait for itself.
             dedup_requests(&mut requests, from);
         }
         requests
@@ -287,7 +294,8 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             outcome: failure.map_or(Outcome::Applied, |failure| Outcome::Failed(failure.reason)),
         };
         let detail = failure.and_then(|failure| failure.detail);
-        // A step that gives another cause for refusing an intent fails for that mistake, and not by the rule.
+        // A step that refuses an intent must state the cause. If it states a wrong one, it fails with `NotRefused`, and
+        // the application rule is not why it failed.
         let refusal = checks.and_then(|checks| checks.refusal).filter(|_| detail != Some(Detail::NotRefused));
         TransactionOutput { result, detail, rule_detail: refusal.map(Box::new) }
     }
@@ -300,6 +308,8 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
     ) -> Option<TransactionChecks<'a>> {
         let declaring = self.rules.declaring(self.block, usize::try_from(planned.position).ok()?)?;
         let step = self.rules_of(planned).next().filter(|(ruled, _)| ruled.rule.as_system().is_some());
+        // In a step, application rules check the intent's legs. Their keys are among those of the step's system rule,
+        // and need not be among the step's own operations.
         let operands = match step {
             Some((ruled, cells)) => {
                 let cell =
@@ -333,6 +343,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         }
         let mut rules = self.rules_of(planned).peekable();
         let system = rules.next_if(|(ruled, _)| ruled.rule.as_system().is_some());
+        // System transactions and upgrades need no grant. Their approvals, signatures or proofs authorise them.
         let sender = match planned.upgrade {
             None if system.is_some() => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
             None => permitted_sender(body, self.membership, self.rules.governance)?,
@@ -346,8 +357,11 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             let checked = self.check_system_rule(rule, checks.take(), cells, buffer);
             checked.map_err(|detail| Failure::by_policy(detail, 0))?;
         }
+        // This discards the writes of the trial run above, or those that a failed transaction left in the buffer.
         buffer.reset(version);
         for ((operation, cell), index) in body.operations.iter().zip(self.operands_of(planned)).zip(0_u32..) {
+            // The order is fixed: the policy, then the application rules, then the writes. Application rules must see
+            // neither this operation's write nor the records that its policy computes.
             let computed = match rules.next_if(|(ruled, _)| ruled.operation == index) {
                 Some(rule) => Some((rule, self.apply_rule(rule, sender, *cell, cells, buffer)?)),
                 None => None,
@@ -382,6 +396,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             let checked = checks.finish(std::iter::repeat(sender), cells, buffer);
             checked.map_err(|(detail, index)| Failure::by_policy(detail, index))?;
         }
+        // No write has reached a cell before this point, so every early return leaves the state unchanged.
         buffer.commit(cells);
         Ok(())
     }
@@ -415,6 +430,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         buffer: &WriteBuffer<'b>,
     ) -> Result<Vec<Option<Vec<u8>>>, Failure> {
         let mut exists = |cell: &usize| buffer.read(cells, *cell, |current| current.is_some());
+        // These locks are not those of the lock table. They are keys in the state, which a prepared intent has written.
         let (rule_cells, locks) = rule_cells.split_at(ruled.rule.record_count().min(rule_cells.len()));
         if locks.iter().any(&mut exists) {
             return Err(Failure::by_policy(Detail::Locked, ruled.operation));
@@ -450,6 +466,7 @@ fn head(bytes: &[u8]) -> u128 {
 /// Returns, for each id, whether it also occurs earlier in the block, with any outcome.
 fn mark_duplicates(ids: &[ReplayKey]) -> Vec<bool> {
     let mut sorted: Vec<(&ReplayKey, usize)> = ids.iter().zip(0..).collect();
+    // The position sorts last, so the earliest copy of an id comes first and stays unmarked.
     sorted.sort_unstable_by_key(|(entry, at)| (head(entry.id.0.as_bytes()), &entry.id, *at));
     let mut repeated = vec![false; ids.len()];
     for pair in sorted.windows(2) {
@@ -469,6 +486,7 @@ fn dedup_requests(requests: &mut Vec<LockRequest>, from: usize) {
         return;
     }
     let mut tail = requests.split_off(from);
+    // `dedup_by_key` keeps the first request for each lock, so `Exclusive` must sort before `Shared`.
     tail.sort_unstable_by_key(|request| (request.lock, std::cmp::Reverse(request.mode)));
     tail.dedup_by_key(|request| request.lock);
     requests.append(&mut tail);

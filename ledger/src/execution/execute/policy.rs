@@ -93,6 +93,7 @@ impl Rule {
     }
 
     pub(super) fn system(rule: SystemRule, KeySet { records, probes }: KeySet) -> Self {
+        // `cell_of` finds a key by binary search in each of the two parts, so both must stay sorted.
         let probes: Vec<StateKey> = probes.difference(&records).cloned().collect();
         Self {
             check: Check::System(Box::new(rule)),
@@ -129,6 +130,7 @@ impl Rule {
             if !governance.is_linked() || !operation.writes() {
                 return Ok(rule);
             }
+            // On a linked ledger an intent may have locked any key, so even a write without a policy needs a rule.
             let rule = rule.unwrap_or_else(|| Self::reading(Check::None, Vec::new()));
             return Ok(Some(rule.with_locks(operation)));
         };
@@ -159,6 +161,7 @@ impl Rule {
     /// The rule for an operation of an intent's leg.
     pub(super) fn of_leg(operation: &Operation, governance: &Governance) -> Option<Self> {
         let rule = Self::of_namespace(operation, governance)?;
+        // Actions of level 4 and above, such as freezes and allowances, cannot be part of an intent.
         Some(match &rule.check {
             Check::Instruction(_, instruction) if instruction.action.needs_level_4() => Self::refuse(Detail::Malformed),
             _ => rule,
@@ -225,6 +228,7 @@ impl Rule {
         context: RuleContext<'_>,
         view: &V,
     ) -> Result<Self, V::Error> {
+        // The caller passes only requests of level 1, and that level has no other action.
         let GovernanceAction::SetPolicy(namespace, policy) = request.action else {
             return Ok(Self::refuse(Detail::Malformed));
         };
@@ -235,7 +239,8 @@ impl Rule {
         let mut is_in_use = false;
         for name in [&namespace].into_iter().chain(&policy.companion(&namespace)) {
             let has_writers = context.membership.rights(name).is_some_and(|rights| !rights.writers.is_empty());
-            // Planning asks for every prefix, so that the audit knows them all. A prepared intent may still add keys.
+            // Ask about every prefix even if the result is already known, because `BlockAccesses` records these calls
+            // for the audit. Locks count because a prepared intent may still add keys.
             let has_keys = view.has_prefix(&StateKey::new(name, &[]))?;
             let has_locks = context.governance.is_linked() && view.has_prefix(&system_key(&lock_prefix(name)))?;
             is_in_use = is_in_use || has_writers || has_keys || has_locks;
@@ -243,6 +248,7 @@ impl Rule {
         // Owners' names are local to a ledger, so a sharded namespace can have no owners.
         let has_owners = policy.companion(&namespace).is_some();
         is_in_use |= has_owners && context.governance.is_sharded(&namespace);
+        // `is_sharded` describes the start of the block, so also look for a request in this block that shards it.
         is_in_use |= has_owners
             && context.governance.level() >= Level::SHARDS
             && context.is_put(&system_key(&ShardRecord::key(&namespace)));
@@ -306,6 +312,7 @@ impl Rule {
         };
         match (&self.check, records) {
             (Check::None, _) => Ok(()),
+            // This cannot happen: a system rule is checked by `SystemRule::check`, before the operations run.
             (Check::System(_), _) => Err(Detail::Malformed),
             (Check::Settle(id, instruction), records) => instruction.settle(id, records),
             (Check::Refuse(detail), _) => Err(*detail),
@@ -327,7 +334,7 @@ impl Rule {
                 ensure(is_own_id && id.owner.is_represented_by(sender), Detail::NotOwner)?;
                 // Before the balances, so that a client that repeats a payment learns that it was made.
                 ensure(!key_exists, Detail::IdUsed)?;
-                // A revoked owner could not revoke its allowances.
+                // An owner that has left the membership cannot revoke its allowances, so they must stop working.
                 if let AssetAction::Draw(payment) = &instruction.action {
                     ensure(payment.from.owner.is_listed_in(membership), Detail::UnknownOwner)?;
                 }
@@ -339,6 +346,7 @@ impl Rule {
                 ensure(record.replace(codec::encode(policy)).is_none(), Detail::PolicyExists)?;
                 ensure(!is_in_use, Detail::NamespaceInUse)
             }
+            // This cannot happen: the rule's first key is always that of the policy record.
             (Check::SetPolicy { .. }, []) => Err(Detail::Malformed),
         }
     }

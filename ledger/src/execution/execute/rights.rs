@@ -49,7 +49,7 @@ pub fn check_admissible(body: &TransactionBody, membership: &Membership, is_upgr
     if is_upgraded && governance::is_unapproved_upgrade(body, membership) {
         return Err(Reason::NotPermitted { operation: 0 });
     }
-    // A step applies operations for other members.
+    // A step applies operations on behalf of other members, so its sender's grants do not matter.
     if is_upgraded && is_step(&body.operations) {
         return Ok(());
     }
@@ -72,6 +72,7 @@ pub fn check_admissible(body: &TransactionBody, membership: &Membership, is_upgr
 
 /// Whether the grants of `namespace` allow `member` to perform `operation`.
 fn is_granted(operation: &Operation, namespace: &Namespace, member: &Member, membership: &Membership) -> bool {
+    // A `require` needs no grant. Every member may use it in any namespace that the membership lists.
     if operation.writes() { membership.may_write(member, namespace) } else { membership.rights(namespace).is_some() }
 }
 
@@ -106,6 +107,7 @@ pub(super) fn check_operation(
     if granting.is_some_and(|namespace| !is_granted(operation, namespace, member, membership)) {
         return Err(Reason::NotPermitted { operation: index }.into());
     }
+    // Only policies write balances. Keys can be deleted only in ordinary and in owned namespaces.
     let is_read_only = match (kind, operation) {
         (None | Some(NamespaceKind::Owned { .. }), _) | (_, Operation::Require { .. }) => false,
         (Some(NamespaceKind::Balances { .. }), _) | (_, Operation::Delete { .. }) => true,

@@ -78,6 +78,7 @@ impl BlockRules<'_> {
     pub(super) fn declaring<'a>(&'a self, block: &'a Block, index: usize) -> Option<Vec<&'a Operation>> {
         let governance = self.governance.filter(|governance| !governance.with_rules.is_empty())?;
         let is_checked = |operation| checking_namespace(operation, governance).is_some();
+        // A system rule is always the first rule of its transaction.
         let first = self.operations.get(self.operations.partition_point(|ruled| ruled.transaction < index));
         if let Some(system) = first.filter(|ruled| ruled.transaction == index).and_then(|ruled| ruled.rule.as_system())
         {
@@ -109,6 +110,7 @@ pub(super) fn load_list<V: GovernedView>(
     let key = system_key(&RuleList::key(namespace));
     let corrupt = || ExecuteError::CorruptValue(key.clone());
     let prior = view.values(std::slice::from_ref(&key), mode)?.pop().flatten().ok_or_else(corrupt)?;
+    // A list is compiled before it is stored, so one that fails to compile now is corrupt.
     match cache.list(namespace, &prior.stand_in) {
         Some(rules) => Ok(rules),
         None => cache.compile(namespace, &load_value(view, mode, &key, &prior)?, mode).ok_or_else(corrupt),
@@ -254,6 +256,7 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
                 let namespace = operation.namespace();
                 let mut key = operation.key();
                 if block.governance.is_sharded(namespace) {
+                    // A stored key begins with its bucket, but a rule names the key without it.
                     key = Bucket::of_stored(key).map(|_| plain_key(key))?;
                 }
                 Some((key, namespace.as_str(), cell))
@@ -279,10 +282,12 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
             }
         };
         let present = self.buffer.read_at(self.cells, cell, moment, |current| current.map(without_loading));
+        // An unknown length is loaded only now, because `read_at` may hold the cell's mutex and `prior_value` takes it.
         present.map(|known| known.map_or_else(|| self.prior_value(cell).map(<[u8]>::len), Ok)).transpose()
     }
 
     fn value(&mut self, cell: usize, moment: Moment) -> Result<&[u8], ReadError> {
+        // The key is present, so `None` means that its value is from before the block and the cell lacks the bytes.
         let Some(copy) = self.buffer.read_at(self.cells, cell, moment, |current| current?.to_bytes()) else {
             return self.prior_value(cell);
         };

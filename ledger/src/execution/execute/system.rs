@@ -119,6 +119,7 @@ impl SystemRule {
             Step::Discard(step) => Self::Discard(DiscardRule::new(&step, view)?),
             _ => Self::Intent(Box::new(IntentRule::new(step, context))),
         };
+        // The system rule must come first. Execution looks for it only there.
         Ok(Some([(0, rule.into_rule())].into_iter().chain(effects).collect()))
     }
 
@@ -149,6 +150,7 @@ impl SystemRule {
             Self::Refuse(detail) => Err(*detail),
             Self::Request(rule) => rule.check(state),
             Self::Advance(link, header) => {
+                // The sender supplies the new link, so derive it again from the stored link and the certified header.
                 let advanced = state.link(link.network)?.advanced_at(context.governance.level(), header);
                 ensure(advanced.as_ref() == Some(link), Detail::NotProven)
             }
@@ -164,6 +166,7 @@ impl SystemRule {
 fn read_step(operations: &[Operation], context: RuleContext<'_>) -> Option<(Step, Batch)> {
     let step = Step::of(operations).filter(|step| step.intent().is_none_or(|intent| intent.check().is_ok()))?;
     let expected = step.operations(context.header.network, &|namespace| context.governance.policy(namespace));
+    // This comparison is what makes it safe to apply the operations without checking the sender's grants.
     let rest = operations.strip_prefix(expected.as_slice())?;
     let batch = match &step {
         Step::Move(step) if context.governance.level() >= Level::SHARDS => step.batch_in(rest)?,

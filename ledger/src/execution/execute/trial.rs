@@ -62,6 +62,7 @@ impl<'b, C: KeyCells<'b>> TrialState for Trial<'_, '_, 'b, C> {
 
     fn write(&mut self, key: &StateKey, value: Option<Vec<u8>>) {
         if let Some(cell) = self.cell(key) {
+            // The operation's index does not matter, because a trial's writes are never committed.
             self.buffer.write(cell, 0, NewValue::Computed(value));
         }
     }

@@ -59,12 +59,15 @@ impl IntentRule {
         let here = context.header.network;
         match (&self.step, &self.legs) {
             (Step::Execute(signed) | Step::Prepare(signed), Some(legs)) => {
+                // An intent on one ledger is executed in a single step. One that spans ledgers must be prepared.
                 ensure(signed.intent.is_local() == self.step.applies_legs(), Detail::Malformed)?;
                 check_new(signed, here, state)?;
                 check_acceptable(&signed.intent, legs, context, state)
             }
             (Step::Refuse(signed, code), Some(legs)) => {
                 check_new(signed, here, state)?;
+                // Any member may send this step, so it applies only if the intent really fails, and for the stated
+                // cause.
                 let cause = check_acceptable(&signed.intent, legs, context, state).err();
                 ensure(cause.is_some_and(|cause| cause.code() == code.as_str()), Detail::NotRefused)
             }
@@ -102,6 +105,7 @@ fn check_acceptable(
     if !intent.is_local() {
         // Writes check for locks only from the block after the first link on.
         ensure(context.governance.is_linked(), Detail::NotLinked)?;
+        // The home ledger must verify every other ledger's status. The others verify only the home ledger's decision.
         let needed = if here == intent.home { intent.ledgers() } else { [intent.home].into() };
         let mut others = needed.into_iter().filter(|network| *network != here);
         ensure(others.all(|network| state.exists(&link_key(network))), Detail::NotLinked)?;
@@ -121,6 +125,7 @@ fn check_decision(
     let mut others = intent.ledgers();
     ensure(intent.home == here, Detail::WrongNetwork)?;
     ensure(!state.exists(&decision_key(id)), Detail::AlreadyDecided)?;
+    // The home ledger need not have a leg. If it has one, it reads its own status and needs no proof of it.
     let has_leg = others.remove(&here);
     let own = own_status(id, state);
     let is_expired = context.header.time >= intent.deadline;
@@ -161,6 +166,7 @@ fn learn_decision(
         (Authority::Proof(proof), false) => {
             Some(state.proven(context, intent.home, proof, &DecisionRecord::key(id))?)
         }
+        // Administrators can force the end only on another ledger. The home ledger can always decide by itself.
         (Authority::Request(sequence), false) => {
             let record = state.record(&request_key(*sequence)).unwrap_or_default();
             let action = Approved::<GovernanceRequest>::decode(&record).map(|found| found.request.action);

@@ -64,12 +64,14 @@ impl LegsRule {
         for leg in intent.legs_on(context.header.network) {
             let signer = membership.member(&leg.signer).ok_or(Detail::UnknownSigner)?;
             for operation in &leg.operations {
+                // The index does not matter, because only the failure's detail is kept.
                 let permitted = check_operation(operation, 0, signer, membership, Some(governance));
                 permitted.map_err(|failure| failure.detail.unwrap_or(Detail::NoGrant))?;
                 operations.push((signer, operation));
             }
         }
         let signers = intent.signers();
+        // The signers of other ledgers' legs count too, if they are members here.
         let signers: Vec<&Member> = signers.iter().filter_map(|key| membership.member(key)).collect();
         for key in &self.locked {
             // A local intent takes no locks, so it needs no more rights than a transaction.
@@ -80,6 +82,7 @@ impl LegsRule {
             )?;
             ensure(!state.exists(&system_key(&lock_key(key))), Detail::Locked)?;
         }
+        // The order is that of an ordinary transaction: the policy, then the application rules, then the writes.
         for ((signer, operation), (key, rule)) in operations.iter().copied().zip(&self.operations) {
             let (keys, written) = rule.as_ref().map(|rule| (rule.keys.as_slice(), rule.written)).unwrap_or_default();
             let mut records: Vec<_> = keys.iter().map(|key| state.record(key)).collect();

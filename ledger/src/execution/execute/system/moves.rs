@@ -63,6 +63,7 @@ impl MoveRule {
             let theirs = state.proven(context, *peer, &self.step.proof, &own_key)?;
             let theirs = ShardRecord::decode(&theirs).map_err(|_| Detail::NotProven)?;
             let is_target = own.outgoing.as_ref().is_some_and(|outgoing| outgoing.target == *peer);
+            // The target has confirmed once its proven record shows that it has received every message sent so far.
             let is_confirmed = is_target && theirs.received_from(here) == own.sent;
             match self.step.kind {
                 MoveKind::Receive => {
@@ -70,9 +71,11 @@ impl MoveRule {
                     own.after_receive(here, *peer, &theirs, &self.batch)
                 }
                 MoveKind::Ship => own.after_ship(&self.batch).filter(|_| is_confirmed),
+                // `Freeze` cannot reach this arm. It was handled above.
                 MoveKind::Close | MoveKind::Freeze => own.after_close().filter(|_| is_confirmed),
             }
         };
+        // The step's operations put the record that its sender supplied, so that must be the one derived here.
         ensure(next.as_ref() == Some(&self.step.record), Detail::OutOfTurn)?;
         for (key, value) in self.shipped() {
             ensure(!state.exists(&system_key(&lock_key(&key))), Detail::Locked)?;

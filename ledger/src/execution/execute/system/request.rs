@@ -85,12 +85,14 @@ impl RequestRule {
             GovernanceAction::GiveUp(request) => {
                 let [record, discard] =
                     [ShardRecord::key, DiscardStep::key].map(|key| system_key(&key(&request.namespace)));
-                // A discard step of this block would take an earlier record for proof that the buckets were closed.
+                // `DiscardRule` takes a discard record from before the block as proof that its buckets were given up
+                // before the block. So a new record must not follow an old one within one block.
                 let was_discarding = view.has_prefix(&discard)?;
                 required.push((record, Condition::Value(codec::encode(&request.before)), Detail::OutOfTurn));
                 required.push((discard, Condition::Absent, Detail::OutOfTurn));
                 ensure(!was_discarding, Detail::OutOfTurn).and(ensure(request.is_valid(), Detail::Malformed))
             }
+            // This cannot happen: `plan` passes only actions of level 2 and above.
             GovernanceAction::SetPolicy(..) => Err(Detail::Malformed),
         };
         Ok(Self { sequence: request.sequence, required, verdict })
