@@ -228,7 +228,7 @@ fn run_sequentially<'b>(plan: &ExecutionPlan<'b, '_>, mut cells: Vec<KeyCell<'b>
     for batch in cells.chunks(HASH_BATCH_SIZE).filter(|_| plan.hashes_state()) {
         update_state_hash(batch.iter(), plan.digest_mode, &mut difference);
     }
-    (outputs, cells, difference)
+    RunOutput { outputs, cells, difference }
 }
 
 fn collect_effects(output: BlockOutput<'_>) -> Effects<'_> {

@@ -149,7 +149,7 @@ pub(super) fn run_parallel<'b>(
     let (mut outputs, difference) = done.into_inner();
     outputs.sort_unstable_by_key(|(number, _)| *number);
     let cells = cells.into_iter().map(Mutex::into_inner);
-    (outputs.into_iter().map(|(_, output)| output).collect(), cells.collect(), difference)
+    RunOutput { outputs: outputs.into_iter().map(|(_, output)| output).collect(), cells: cells.collect(), difference }
 }
 
 /// Cells shared between threads. The lock table already excludes writers, so only concurrent readers contend for a

@@ -138,8 +138,14 @@ pub(super) struct TransactionOutput {
     pub(super) rule_detail: Option<Box<DetailText>>,
 }
 
-/// The transactions' outputs in block order, the cells, and the difference of the state hash.
-pub(super) type RunOutput<'b> = (Vec<TransactionOutput>, Vec<KeyCell<'b>>, LtHash);
+/// What running a plan produces, sequentially or in parallel.
+pub(super) struct RunOutput<'b> {
+    /// The transactions' outputs, in block order.
+    pub(super) outputs: Vec<TransactionOutput>,
+    pub(super) cells: Vec<KeyCell<'b>>,
+    /// The amount to add to the state hash.
+    pub(super) difference: LtHash,
+}
 
 /// The output of running all transactions of a block.
 pub(super) struct BlockOutput<'b> {
@@ -372,7 +378,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
                 return Err(Failure::by_policy(Detail::AllowancesOff, index));
             }
             if let Some(checks) = &mut checks {
-                let checked = checks.check((operation, *cell), sender, cells, buffer);
+                let checked = checks.check(operation, *cell, sender, cells, buffer);
                 checked.map_err(|detail| Failure::by_policy(detail, index))?;
             }
             if let Some(((ruled, rule_cells), records)) = computed {
@@ -438,13 +444,14 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         let key_exists = exists(&own_cell);
         let read = |cell: &usize| buffer.read(cells, *cell, |current| current?.to_bytes());
         let mut records: Vec<Option<Vec<u8>>> = rule_cells.iter().map(read).collect();
-        let applied = ruled.rule.apply((sender, self.membership), self.time, key_exists, &mut records);
+        let applied = ruled.rule.apply(sender, self.membership, self.time, key_exists, &mut records);
         applied.map_err(|detail| Failure::by_policy(detail, ruled.operation))?;
         Ok(records)
     }
 
     /// Joins the plan with what running it produced.
-    pub(super) fn into_output(self, (outputs, cells, difference): RunOutput<'b>) -> BlockOutput<'b> {
+    pub(super) fn into_output(self, output: RunOutput<'b>) -> BlockOutput<'b> {
+        let RunOutput { outputs, cells, difference } = output;
         BlockOutput { outputs, cells, difference, first: self.first, expired: self.expired }
     }
 }

@@ -301,7 +301,8 @@ impl Rule {
     /// `key_exists` is about the operation's own key.
     pub(super) fn apply(
         &self,
-        (sender, membership): (&Member, &Membership),
+        sender: &Member,
+        membership: &Membership,
         time: TimeMs,
         key_exists: bool,
         records: &mut [Option<Vec<u8>>],

@@ -181,7 +181,8 @@ impl<'a> TransactionChecks<'a> {
     /// Evaluates the rules for `operation`, whose key is in `cell`. `buffer` must not have its effects yet.
     pub(super) fn check<'b>(
         &mut self,
-        (operation, cell): (&Operation, usize),
+        operation: &Operation,
+        cell: usize,
         sender: &Member,
         cells: &mut impl KeyCells<'b>,
         buffer: &WriteBuffer<'b>,

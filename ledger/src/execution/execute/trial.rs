@@ -51,7 +51,7 @@ impl<'b, C: KeyCells<'b>> TrialState for Trial<'_, '_, 'b, C> {
     fn check_rules(&mut self, key: &StateKey, operation: &Operation, signer: &Member) -> Result<(), Detail> {
         let Some(checks) = &mut self.checks else { return Ok(()) };
         let cell = cell_of(self.rule, self.rule_cells, key).ok_or(Detail::Malformed)?;
-        checks.check((operation, cell), signer, self.cells, self.buffer)
+        checks.check(operation, cell, signer, self.cells, self.buffer)
     }
 
     fn check_final_rules(&mut self, operations: &[(&Member, &Operation)]) -> Result<(), Detail> {

@@ -87,7 +87,7 @@ impl LegsRule {
             let (keys, written) = rule.as_ref().map(|rule| (rule.keys.as_slice(), rule.written)).unwrap_or_default();
             let mut records: Vec<_> = keys.iter().map(|key| state.record(key)).collect();
             if let Some(rule) = rule {
-                rule.apply((signer, membership), context.header.time, state.exists(key), &mut records)?;
+                rule.apply(signer, membership, context.header.time, state.exists(key), &mut records)?;
             }
             state.check_rules(key, operation, signer)?;
             for (key, record) in keys.iter().zip(records).take(written) {
