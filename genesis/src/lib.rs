@@ -30,7 +30,8 @@
 //! use quipu_genesis::{GenesisDocument, NodeFile, OrganisationFile, ceremony};
 //! use quipu_ledger::membership::NodeRole;
 //!
-//! let (acme, bank) = (SecretKey::generate()?, SecretKey::generate()?);
+//! let acme = SecretKey::generate()?;
+//! let bank = SecretKey::generate()?;
 //! let node = NodeFile {
 //!     name: "acme1".to_owned(),
 //!     key: SecretKey::generate()?.public(),
@@ -41,7 +42,8 @@
 //!     OrganisationFile::new("acme", acme.public()).with_node(node, NodeRole::Voter),
 //!     OrganisationFile::new("bank", bank.public()),
 //! ];
-//! let (time, parameters) = (TimeMs(1_700_000_000_000), ceremony::default_parameters(2));
+//! let time = TimeMs(1_700_000_000_000);
+//! let parameters = ceremony::default_parameters(2);
 //! let mut document = ceremony::assemble("trade", time, &organisations, Vec::new(), parameters);
 //!
 //! ceremony::sign(&mut document, "acme", &acme)?;
