@@ -7,6 +7,7 @@ mod features;
 mod full_tier;
 mod layers;
 mod machine_paths;
+mod packed_tuples;
 mod views;
 
 use std::path::Path;
@@ -16,8 +17,15 @@ use anyhow::ensure;
 /// Checks the checkout at the given path, and returns one message for each problem.
 type Check = fn(&Path) -> anyhow::Result<Vec<String>>;
 
-const CHECKS: &[Check] =
-    &[machine_paths::check, features::check, dependencies::check, layers::check, views::check, full_tier::check];
+const CHECKS: &[Check] = &[
+    machine_paths::check,
+    features::check,
+    dependencies::check,
+    layers::check,
+    views::check,
+    full_tier::check,
+    packed_tuples::check,
+];
 
 /// Runs every check and prints the problems. Fails if there are any.
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {

@@ -51,7 +51,7 @@ impl Etcd {
         read_keys: Option<u32>,
     ) -> anyhow::Result<Value> {
         let members = MEMBERS.iter().zip(self.addresses);
-        let members = Vec::from_iter(members.map(|(name, addresses)| self.start(folder, name, addresses)));
+        let members = Vec::from_iter(members.map(|(name, (client, peer))| self.start(folder, name, client, peer)));
         let mut load = Command::new(&self.load_generator);
         load.args(["--clients", &clients.to_string(), "--seconds", &seconds.to_string()]);
         load.args(read_keys.map(|keys| format!("--read-keys={keys}")));
@@ -69,7 +69,7 @@ impl Etcd {
         serde_json::from_slice(&output.stdout).context("etcd_load printed no JSON")
     }
 
-    fn start(&self, folder: &Path, name: &str, (client, peer): (SocketAddr, SocketAddr)) -> Process {
+    fn start(&self, folder: &Path, name: &str, client: SocketAddr, peer: SocketAddr) -> Process {
         let cluster = MEMBERS.iter().zip(self.addresses);
         let cluster = Vec::from_iter(cluster.map(|(name, (_, peer))| format!("{name}=http://{peer}")));
         let client = format!("http://{client}");

@@ -18,11 +18,11 @@ pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut again = BTreeMap::new();
     for (programs, with_tests) in EDGES {
         let pairs = [
-            ("the tests", ("--workspace", programs), ("--workspace", with_tests)),
-            ("an install", ("-pquipu-node", programs), ("-pquipu-tools", programs)),
+            ("the tests", built(root, "--workspace", programs)?, built(root, "--workspace", with_tests)?),
+            ("an install", built(root, "-pquipu-node", programs)?, built(root, "-pquipu-tools", programs)?),
         ];
         for (who, first, second) in pairs {
-            let twice = built_twice(&built(root, first)?, &built(root, second)?);
+            let twice = built_twice(&first, &second);
             again.extend(twice.into_iter().map(|(package, more)| ((who, package), more)));
         }
     }
@@ -38,7 +38,7 @@ pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// Lists every package that cargo would build, as `NAME VERSION|FEATURES|`.
-fn built(root: &Path, (packages, edges): (&str, &str)) -> anyhow::Result<String> {
+fn built(root: &Path, packages: &str, edges: &str) -> anyhow::Result<String> {
     command::cargo_tree(root, &[packages, "--edges", edges, "--format", "{p}|{f}|"])
 }
 
