@@ -33,6 +33,16 @@ fn assert_holds_on(on: &str, check: &str, fields: &str) {
     assert!(results[0].ok, "{}", results[0].text);
 }
 
+/// The demo sets these rules, and would print their warnings.
+#[test]
+fn the_example_passes_its_tests_and_draws_no_warning() {
+    let example = parse(EXAMPLE).unwrap();
+    assert_eq!(example.warnings(None, Level::HIGHEST), Vec::<String>::new());
+    for result in run_tests(&example, Level::HIGHEST) {
+        assert!(result.ok, "{}", result.text);
+    }
+}
+
 #[test]
 fn every_encoding_and_line_ending_gives_the_same_rules() {
     let windows = format!("\u{feff}{}", EXAMPLE.replace('\n', "\r\n"));
