@@ -1,5 +1,5 @@
-//! Build script of the daemon: embeds the explorer's files, links the CPU feature check, and makes RocksDB use
-//! mimalloc.
+//! Build script of the daemon: embeds the explorer's files, links the CPU feature check, makes RocksDB use mimalloc,
+//! and marks an unoptimised build.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -12,11 +12,20 @@ fn main() -> io::Result<()> {
     }
     link_cpu_check();
     share_allocator();
+    mark_unoptimised_build();
     embed_explorer_files()
 }
 
 fn target_is(what: &str, value: &str) -> bool {
     env::var(format!("CARGO_CFG_TARGET_{what}")).is_ok_and(|is| is == value)
+}
+
+/// Sets `cfg(unoptimised)` for `src/version.rs`. `cfg(debug_assertions)` cannot tell, because the demo's profile has none.
+fn mark_unoptimised_build() {
+    println!("cargo::rustc-check-cfg=cfg(unoptimised)");
+    if env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
+        println!("cargo::rustc-cfg=unoptimised");
+    }
 }
 
 /// Links `cpu_check.c` into every program that uses this crate.

@@ -30,6 +30,7 @@ use quipu_node::start;
 use quipu_node::start::reload::Reloader;
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
+use quipu_node::version::VERSION;
 
 use self::archive_peer::ArchivePeerArgs;
 use self::docs::{Completions, Man};
@@ -44,7 +45,7 @@ const OPEN_FILE_LIMIT: u64 = 65_536;
 /// A node keeps its key, its configuration and its copy of the chain in one directory. Create the directory with
 /// `init`, and start the node with `run`. To send transactions or manage the network, use the `quipu` client.
 #[derive(Debug, Parser)]
-#[command(name = "quipu-node", version, max_term_width = 100, with_examples(include_str!("cli/examples.txt")))]
+#[command(name = "quipu-node", version = VERSION, max_term_width = 100, with_examples(include_str!("cli/examples.txt")))]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,

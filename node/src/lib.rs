@@ -152,6 +152,8 @@ pub mod sync;
 pub mod telemetry;
 pub mod validation;
 #[doc(hidden)]
+pub mod version;
+#[doc(hidden)]
 pub mod witness;
 
 #[doc(hidden)]

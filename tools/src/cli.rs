@@ -17,6 +17,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use quipu_crypto::key_file::redact;
 use quipu_node::help_examples::WithExamples as _;
+use quipu_node::version::VERSION;
 
 use crate::args::GlobalArgs;
 use crate::commands::audit::{evidence, mapreduce, proof, receipt, verify};
@@ -38,7 +39,7 @@ const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification f
 /// Sends transactions, reads the state, manages a network's membership, and verifies chains, receipts and proofs
 /// offline. Commands that contact a network need --network and, except on a development network, a key file.
 #[derive(Debug, Parser)]
-#[command(name = "quipu", version, propagate_version = true, after_help = EXIT_CODES, max_term_width = 100)]
+#[command(name = "quipu", version = VERSION, propagate_version = true, after_help = EXIT_CODES, max_term_width = 100)]
 #[command(with_examples(include_str!("cli/examples.txt")))]
 pub(crate) struct Cli {
     #[command(flatten)]

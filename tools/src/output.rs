@@ -15,6 +15,7 @@ pub(crate) mod rules;
 pub(crate) mod table;
 pub(crate) mod text;
 pub(crate) mod tolerance;
+pub(crate) mod unoptimised;
 mod warnings;
 
 use std::fmt::Display;

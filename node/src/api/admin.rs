@@ -41,6 +41,7 @@ use crate::server::metrics::{CONTENT_TYPE, MAX_CONNECTIONS};
 use crate::server::problem::{INTERNAL, Problem, ProblemType};
 use crate::server::{HttpError, body, listener};
 use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
+use crate::version::VERSION;
 
 /// Maximum number of requests per second from one client address.
 const MAX_REQUESTS_PER_SECOND: u32 = 100;
@@ -179,7 +180,7 @@ async fn version(State(state): State<AdminState>) -> Response {
     let running = state.health.running();
     let version = json!({
         "program": "quipu-node",
-        "version": env!("CARGO_PKG_VERSION"),
+        "version": VERSION,
         "engine": running.map(|node| node.status.engine().name()),
         "store_format": state.health.store_format(),
         "chain_level": running.map(|node| node.chain_level().0),

@@ -17,6 +17,7 @@ use super::rollback_check::LoadedWatermark;
 use crate::evidence::EvidenceFiles;
 use crate::sync::backfill;
 use crate::telemetry::status::SharedStatus;
+use crate::version::VERSION;
 
 /// The status of a node that begins state sync, with the role `joining`.
 pub(super) fn joining(prepared: &PreparedNode, node: &Node, store: &Store) -> SharedStatus {
@@ -71,7 +72,7 @@ pub(super) fn from_disk(node: &Node, store: &Store, evidence: &EvidenceFiles, mi
         certified: Height::ZERO,
         executed: ExecutionCommitment::default(),
         waiting: 0,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: VERSION.to_owned(),
         disk: DiskStatus {
             // If the query fails, the free-space monitor halts the node with the reason once it runs.
             free: store.free_space().unwrap_or_default(),

@@ -16,6 +16,7 @@ use tracing_subscriber::reload::{self, Handle};
 pub(crate) use self::queue::dropped_lines;
 pub use self::queue::{flush, print_line};
 use crate::config::{ConfigFile, LogFormat};
+use crate::version::{VERSION, is_unoptimised};
 
 /// Maximum length of a log filter, in bytes.
 pub const MAX_FILTER_BYTES: usize = 1024;
@@ -76,6 +77,13 @@ impl LogFilter {
         queue::start().map_err(|error| LogError::SetUp(error.to_string()))?;
         let handle = Self::install(config, filter, || queue::LineWriter)?;
         queue::capture_panics();
+        // Every daemon starts its log here.
+        if is_unoptimised(VERSION) {
+            tracing::warn!(
+                "this is an unoptimised build, which is many times slower; for production, use the programs of \
+                 `cargo xtask install`"
+            );
+        }
         Ok(handle)
     }
 

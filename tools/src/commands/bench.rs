@@ -50,7 +50,7 @@ use shipments::Shipments;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::format::{read_namespace, with_fields};
-use crate::output::{Output, atomic_file};
+use crate::output::{Output, atomic_file, unoptimised};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::write::long_lifetime;
 use crate::session::keys::refuse_agent;
@@ -247,6 +247,7 @@ impl Bench {
         }
         let session = Session::open(global, &self.identity)?;
         self.check_options()?;
+        unoptimised::warn(output, unoptimised::this_program());
         let membership = current_membership(&session)?;
         let mut plan = self.plan(presigner(&session, &membership, output))?;
         // Check the transactions and --through before the network is changed.
@@ -270,7 +271,7 @@ impl Bench {
         let limits = calibration::measure(&directory, voters, &sample(&plan)?)?;
         let load = self.load(&session, &plan, queue, timeout)?;
         let nodes = &membership.nodes;
-        let (measured, before, after) = session.run(async {
+        let (measured, before, after, unoptimised_nodes) = session.run(async {
             // This connects, and tells the client which node is the leader.
             session.client.reader(READ_TIMEOUT).status().await?;
             let length = match self.transactions {
@@ -288,8 +289,12 @@ impl Bench {
                 let paid = (measured.stats.unresolved == 0).then_some(&measured.paid);
                 asset.check_balances(&session.client, paid, timeout).await?;
             }
-            Ok((measured, before, after))
+            let versions = after.node_versions(&session.client).await;
+            let unoptimised_nodes =
+                unoptimised::nodes(versions.iter().map(|(name, version)| (*name, version.as_str())));
+            Ok((measured, before, after, unoptimised_nodes))
         })?;
+        unoptimised::warn(output, unoptimised_nodes.as_deref());
         if measured.ran_out_of_steps {
             output.warn("the run ended early because all prepared operations were sent");
         }
@@ -297,7 +302,8 @@ impl Bench {
         let puts = self.puts_in(transactions);
         let processes = resources::report(&before, &after, Executed { transactions, puts }, measured.elapsed);
         let report = self.report(&measured, &limits, nodes.len())?;
-        let mut report = with_fields(report, [("processes", processes)]);
+        let is_unoptimised = unoptimised::this_program().is_some() || unoptimised_nodes.is_some();
+        let mut report = with_fields(report, [("processes", processes), ("unoptimised", is_unoptimised.into())]);
         if let Some(asset) = &plan.asset {
             let payments = report::payments_report(asset, changes, &measured.stats, &membership)?;
             report = with_fields(report, [("payments", payments)]);

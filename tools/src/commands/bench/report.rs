@@ -147,6 +147,7 @@ pub(super) fn describe_workload(report: &Value, field: impl Fn(&str) -> String) 
         line.extend(is_several(report, pointer).then(|| format!(", {} {unit}", field(pointer))));
     }
     line.extend((field("/payments/ids") == "random").then_some(", random ids"));
+    line.extend((field("/unoptimised") == "true").then_some(", UNOPTIMISED BUILD"));
     line
 }
 

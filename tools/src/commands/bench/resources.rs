@@ -29,6 +29,19 @@ pub(super) struct ResourceSample {
     nodes: Vec<(String, NodeMetrics)>,
 }
 
+impl ResourceSample {
+    /// Asks each node of the sample for its program's version, and returns it with the node's name.
+    pub(super) async fn node_versions(&self, client: &Client) -> Vec<(&str, String)> {
+        let mut versions = Vec::new();
+        for (name, metrics) in &self.nodes {
+            if let Ok(status) = client.reader(METRICS_TIMEOUT).node(metrics.slot).status().await {
+                versions.push((name.as_str(), status.version));
+            }
+        }
+        versions
+    }
+}
+
 /// What was executed between two samples.
 #[derive(Clone, Copy)]
 pub(super) struct Executed {

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, IdentityArgs, path_parser};
 use crate::error::{CliError, UPGRADE_HINT};
-use crate::output::Output;
+use crate::output::{Output, unoptimised};
 use crate::session::ledgers::shard_dirs;
 
 /// Check a node's configuration, disk, archive, limits, clock, peers and links, and suggest fixes.
@@ -72,6 +72,10 @@ impl Diagnosis {
         Self::new(check, DiagnosisStatus::Failed, detail, advice)
     }
 
+    fn unoptimised(detail: impl Into<String>) -> Self {
+        Self::warning("build", detail, unoptimised::ADVICE)
+    }
+
     fn new(check: &'static str, status: DiagnosisStatus, detail: impl Into<String>, advice: impl Into<String>) -> Self {
         let detail: String = detail.into();
         let advice: String = advice.into();
@@ -112,7 +116,8 @@ impl DiagnosisStatus {
 impl Doctor {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         output.warn_all(self.passphrase.warning());
-        let diagnoses = self.run_checks(global, self.passphrase.read(false)?.as_deref())?;
+        let mut diagnoses = self.run_checks(global, self.passphrase.read(false)?.as_deref())?;
+        diagnoses.extend(unoptimised::this_program().map(Diagnosis::unoptimised));
         let failed = diagnoses.iter().filter(|diagnosis| diagnosis.status == DiagnosisStatus::Failed).count();
         let lines: Vec<String> = diagnoses.iter().map(Diagnosis::text).collect();
         let checks: Vec<Value> = diagnoses.iter().map(Diagnosis::json).collect();

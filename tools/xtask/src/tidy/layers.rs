@@ -46,7 +46,7 @@ const LAYERS: &[Layers] = &[
             "limits",
             "protocol queue clock priority help_examples passphrase",
             "diagnostics",
-            "id_map rate_limiter",
+            "id_map rate_limiter version",
         ],
     },
     Layers { source: "node/src", parent: &["api"], order: &["admin", "http", "service"] },

@@ -17,13 +17,14 @@ use super::{Metric, MetricKind, MetricSample, MetricValue, histogram_value, seco
 use crate::network::SessionStats;
 use crate::telemetry::archive::ArchiveStats;
 use crate::telemetry::logging::dropped_lines;
+use crate::version::VERSION;
 
 /// All metrics of a node, grouped by subject.
 pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_build_info",
         "Always 1; the label gives the program's version.",
-        |_| by_label([(env!("CARGO_PKG_VERSION"), 1_u64)]),
+        |_| by_label([(VERSION, 1_u64)]),
     )
     .labelled(&["version"]),
     gauge(
