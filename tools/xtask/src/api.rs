@@ -91,7 +91,7 @@ fn generate_listing(root: &Path, environment: &Environment) -> anyhow::Result<Pa
     let libraries = rustdoc_json(&mut cargo_doc(root, environment)?, &folder)?;
     let listing = folder.join("listing.txt");
     let mut list = command::cargo(root, environment);
-    list.args("run --quiet --profile xtask --package xtask --features public-api --example list_api".split(' '));
+    list.args("run --quiet --profile unoptimised --package xtask --features public-api --example list_api".split(' '));
     command::run(list.args(libraries).stdout(Stdio::from(fs::File::create(&listing)?)))?;
     Ok(listing)
 }

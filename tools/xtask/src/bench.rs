@@ -26,7 +26,7 @@ mod witness;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
-use crate::{command, setup};
+use crate::{command, programs, setup};
 
 /// The arguments to `quipu bench` of the headline workload.
 const HEADLINE: &str = "--senders 200 --keys random --value-bytes 200 --clients 1024";
@@ -105,7 +105,7 @@ fn node_count<'a>(engine: Option<&str>, usual: &'a str) -> &'a str {
 impl Programs {
     /// Returns the path of `quipu`, after building both programs unless a folder was given.
     fn quipu(&self, root: &Path) -> anyhow::Result<PathBuf> {
-        Ok(setup::programs(root, self.programs.as_deref())?.join("quipu"))
+        Ok(programs::optimised(root, self.programs.as_deref())?.join("quipu"))
     }
 }
 

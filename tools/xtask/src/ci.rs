@@ -264,6 +264,7 @@ impl<'a> Suite<'a> {
     fn installation_and_upgrade(&mut self) -> anyhow::Result<()> {
         let root = self.root;
         let programs = self.output_folder().join("release");
+        self.check("unoptimised programs of the demo", |_| demo::unoptimised_test::check(root));
         self.check("Debian package", |_| {
             setup::prepare(root, Purpose::Package, false)?;
             package::check(root, &programs)

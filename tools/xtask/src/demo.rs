@@ -11,8 +11,9 @@ pub(crate) mod payments;
 mod rules;
 pub(crate) mod runner;
 mod sql;
+pub(crate) mod unoptimised_test;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
@@ -22,6 +23,7 @@ use serde_json::Value;
 
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
+use crate::programs::{self, Profile};
 use crate::{command, setup};
 
 /// A package that appears once in [`PACKAGES`] and twice in [`UPDATES`].
@@ -33,20 +35,37 @@ const NODES: [&str; 3] = ["node1", "node2", "node3"];
 /// The exit code of `quipu verify` if it finds a problem.
 const VERIFICATION_FAILED: i32 = 3;
 
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Leave the network running, and print its explorer's address and commands to try.
+    #[arg(long)]
+    keep: bool,
+    /// Build the programs as released. The first such build takes much longer.
+    #[arg(long, conflicts_with = "programs")]
+    release: bool,
+    /// Use the programs in this folder instead of building them.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
 /// `cargo xtask demo`.
-pub(crate) fn run(root: &Path, built: Option<&Path>, keep: bool) -> anyhow::Result<()> {
-    let programs = setup::programs(root, built)?;
+pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
+    let programs = if options.release || options.programs.is_some() {
+        programs::given_or_built(root, options.programs.as_deref())?
+    } else {
+        programs::build(root, Profile::for_demo(&setup::target_directory(root)?))?
+    };
     let guard = CleanupGuard::new("demo", &programs.join("quipu"))?;
     let folder = guard.folder().to_owned();
     let runner = Runner::new(root, &programs, &folder);
     let started = Instant::now();
     let result = run_steps(&runner);
-    let cleaned = guard.finish(keep || result.is_err());
+    let cleaned = guard.finish(options.keep || result.is_err());
     result.with_context(|| {
         format!("the demo failed; its nodes are stopped, and its files are in {}", folder.display())
     })?;
     cleaned?;
-    if keep {
+    if options.keep {
         keep::restart(&runner)?.print();
     } else {
         println!(
@@ -54,6 +73,10 @@ pub(crate) fn run(root: &Path, built: Option<&Path>, keep: bool) -> anyhow::Resu
             started.elapsed().as_secs()
         );
     }
+    if programs::are_unoptimised(&programs) {
+        println!("\nThe demo's programs are unoptimised. Do not run them in production, and do not measure them.");
+    }
+    println!("\nTo build and install the optimised programs, run:\n\n    cargo xtask install");
     Ok(())
 }
 

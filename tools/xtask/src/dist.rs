@@ -12,6 +12,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 
 use crate::check::Outcome;
+use crate::programs::{self, PROGRAMS};
 use crate::setup::{Environment, Purpose};
 use crate::third_party::Inventory;
 use crate::{book, command, package, setup};
@@ -53,7 +54,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     }
     println!("== What the release needs");
     let environment = setup::prepare(root, Purpose::Dist, false)?;
-    let programs = setup::programs(root, options.programs.as_deref())?;
+    let programs = programs::optimised(root, options.programs.as_deref())?;
     let target = setup::target_directory(root)?;
     let scratch = tempfile::Builder::new().prefix("dist-").tempdir_in(&target)?;
     let release = Release::make(root, &environment, &programs, scratch.path())?;
@@ -142,7 +143,7 @@ struct Release<'a> {
 
 impl<'a> Release<'a> {
     fn make(root: &'a Path, environment: &'a Environment, programs: &Path, scratch: &'a Path) -> anyhow::Result<Self> {
-        for name in package::PROGRAMS {
+        for name in PROGRAMS {
             let version = command::stdout(Command::new(programs.join(name)).arg("--version"))
                 .with_context(|| format!("{} has no working {name}", programs.display()))?;
             ensure!(
@@ -197,7 +198,7 @@ impl<'a> Release<'a> {
         self.copy_from_checkout(&SHIPPED, &top)?;
         book::build(self.root, &top.join("manual"))?;
         for (names, folder) in [
-            (&package::PROGRAMS[..], "bin"),
+            (&PROGRAMS[..], "bin"),
             (&["bash", "fish", "zsh"], "share/completions"),
             (&["man/."], "share/man/man1"),
             (&["licenses"], "."),

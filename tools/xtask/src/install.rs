@@ -1,4 +1,4 @@
-//! `cargo xtask install`: copies both programs from the build that the demo uses too.
+//! `cargo xtask install`: builds both programs as released, and copies them to a folder of the `PATH`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use tempfile::NamedTempFile;
 
-use crate::package::PROGRAMS;
-use crate::setup;
+use crate::programs::{self, PROGRAMS};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -30,7 +29,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         .and_then(|()| tempfile::tempfile_in(&folder))
         .with_context(|| format!("cannot write to {}; choose another folder with --root", folder.display()))?;
 
-    replace(&setup::programs(root, options.programs.as_deref())?, &folder)?;
+    replace(&programs::optimised(root, options.programs.as_deref())?, &folder)?;
     println!("\nInstalled quipu and quipu-node in {}.", folder.display());
     let is_found = |name: &&str| {
         let found = quipu_testkit::find_program(name).and_then(|path| path.canonicalize().ok());

@@ -6,6 +6,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | [`setup`] | finds or installs what the build and the tests need |
+//! | [`programs`] | builds both programs, as released or without optimisation |
 //! | [`ci`] | `cargo xtask test`: the checks of both tiers, in order; `cargo xtask soak` |
 //! | [`check`] | the outcome of a check that may be skipped |
 //! | [`tidy`] | checks of the repository that no standard tool does |
@@ -13,7 +14,7 @@
 //! | [`demo`] | the demo: a network whose leader is killed and whose copies are verified |
 //! | [`manual_test`] | runs the manual's commands and compares their output |
 //! | [`book`] | builds the manual as a site |
-//! | [`install`] | installs both programs from the demo's build |
+//! | [`install`] | installs both programs |
 //! | [`install_test`] | tests the README's `cargo install` command |
 //! | [`released`] | builds the released commits for the compatibility tests |
 //! | [`api`] | checks the public Rust API against its listing and the latest release |
@@ -46,6 +47,7 @@ mod manual_test;
 mod monitoring_test;
 mod mutants;
 mod package;
+mod programs;
 mod released;
 mod setup;
 mod simulate;
@@ -103,16 +105,10 @@ enum Task {
     },
     /// Run the demo: start three nodes, import data, kill the leader, verify each copy, and detect tampering.
     ///
-    /// Installs only what the build needs, and says so first.
-    Demo {
-        /// Leave the network running, and print its explorer's address and commands to try.
-        #[arg(long)]
-        keep: bool,
-        /// Use the programs in this folder instead of building them.
-        #[arg(long, value_name = "DIR")]
-        programs: Option<PathBuf>,
-    },
-    /// Install quipu and quipu-node. Reuses the demo's build.
+    /// Installs only what the build needs, and says so first. To start sooner, it builds the programs without
+    /// optimisation, unless the target folder already has an optimised build to continue.
+    Demo(demo::Options),
+    /// Build quipu and quipu-node as released, and install them.
     Install(install::Options),
     /// Build the manual as a site with search, in target/book.
     Book,
@@ -191,7 +187,7 @@ fn run(task: &Task) -> anyhow::Result<()> {
             None => ci::run(&root, *full),
         },
         Task::Soak { minutes } => ci::soak(&root, *minutes),
-        Task::Demo { programs, keep } => demo::run(&root, programs.as_deref(), *keep),
+        Task::Demo(options) => demo::run(&root, options),
         Task::Install(options) => install::run(&root, options),
         Task::Book => book::run(&root),
         Task::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),

@@ -26,7 +26,7 @@ use quipu_testkit::{PostgresServer, SshAgent};
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
 use crate::setup::Purpose;
-use crate::{command, setup};
+use crate::{command, programs, setup};
 use pattern::Bindings;
 use shell::Shell;
 
@@ -55,7 +55,7 @@ pub(crate) fn run(root: &Path, chosen: &[String], built: Option<&Path>) -> anyho
     if built.is_none() {
         setup::prepare(root, Purpose::Tests, false)?;
     }
-    let programs = setup::programs(root, built)?;
+    let programs = programs::given_or_built(root, built)?;
     let all = pages(root)?;
     for page in if chosen.is_empty() { &all } else { chosen } {
         check_on(root, page, &programs, quipu_testkit::is_bft())?.report(quipu_testkit::is_ci()).map(drop)?;

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
-use crate::{command, setup};
+use crate::{command, programs, setup};
 
 const ALERTS: &str = "node/packaging/prometheus/alerts.yml";
 const ALERT_TESTS: &str = "node/packaging/prometheus/alerts.test.yml";
@@ -32,7 +32,7 @@ pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
     if built.is_none() {
         setup::prepare(root, setup::Purpose::Tests, false)?;
     }
-    check(root, &setup::programs(root, built)?)?.report(quipu_testkit::is_ci()).map(drop)
+    check(root, &programs::given_or_built(root, built)?)?.report(quipu_testkit::is_ci()).map(drop)
 }
 
 /// Runs the test with the programs in `programs`. Skipped if Prometheus is not installed.

@@ -10,11 +10,11 @@ use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
 use crate::check::Outcome;
+use crate::programs::{self, PROGRAMS};
 use crate::setup::Purpose;
 use crate::third_party::Inventory;
 use crate::{command, demo, setup};
 
-pub(crate) const PROGRAMS: [&str; 2] = ["quipu", "quipu-node"];
 /// The script that creates the chroot.
 const CREATE_CHROOT: &str = include_str!("package/create_chroot.sh");
 /// The script that runs inside the chroot.
@@ -36,7 +36,7 @@ const UNITS: [&str; 7] = [
 /// `cargo xtask package`.
 pub(crate) fn run(root: &Path, built: Option<&Path>, test: bool) -> anyhow::Result<()> {
     setup::prepare(root, Purpose::Package, false)?;
-    let programs = setup::programs(root, built)?;
+    let programs = programs::optimised(root, built)?;
     if test {
         return check(root, &programs)?.report(quipu_testkit::is_ci()).map(drop);
     }

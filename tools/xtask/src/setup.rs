@@ -149,19 +149,6 @@ fn huge_pages() -> Option<(String, String)> {
     (offered && std::env::var_os("MALLOC_CONF").is_none()).then(|| ("MALLOC_CONF".into(), "thp:always".into()))
 }
 
-/// Returns the folder with both programs: `built` if it is given, or else the target folder, after building them.
-pub(crate) fn programs(root: &Path, built: Option<&Path>) -> anyhow::Result<PathBuf> {
-    if let Some(folder) = built {
-        return folder.canonicalize().with_context(|| format!("no folder {}", folder.display()));
-    }
-    println!("== What the build needs");
-    let environment = prepare(root, Purpose::Build, false)?;
-    println!("\n== Building the programs. The first build compiles RocksDB, and prints nothing for some minutes.");
-    let mut cargo = command::cargo(root, &environment);
-    command::run(cargo.args(["build", "--release", "--timings", "--bin", "quipu", "--bin", "quipu-node"]))?;
-    Ok(target_directory(root)?.join("release"))
-}
-
 /// The environment in which Python and Node.js find what was installed for them. Installs nothing. Call it after
 /// [`prepare`]: finding the interpreters takes about a second, so it is done once in a process.
 pub(crate) fn interpreter_environment(target: &Path) -> Environment {

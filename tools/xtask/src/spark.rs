@@ -12,7 +12,7 @@ use crate::cleanup::CleanupGuard;
 use crate::demo::payments;
 use crate::demo::runner::Runner;
 use crate::setup::Purpose;
-use crate::{command, demo, setup};
+use crate::{command, demo, programs, setup};
 
 /// A row that the query must print, without its spaces: the demo's bakery has received 100.00 and paid 12.50.
 const EXPECTED_ROW: &str = "|cash|EUR|bakery|2|8750|";
@@ -21,7 +21,7 @@ const EXPECTED_ROW: &str = "|cash|EUR|bakery|2|8750|";
 pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
     println!("== What Spark needs");
     setup::prepare(root, Purpose::Spark, false)?;
-    let programs = setup::programs(root, built)?;
+    let programs = programs::given_or_built(root, built)?;
     let started = Instant::now();
     example(root, &programs)?;
     println!(

@@ -20,6 +20,7 @@ use super::testbed::Testbed;
 use super::{HEADLINE, Programs, archive, failover, gateway, host, import, mirror, rules, witness};
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
+use crate::programs::{self, PROGRAMS};
 use crate::setup::{self, Purpose};
 
 /// The puts in a transaction of the batched workload, and of filling a state.
@@ -392,7 +393,7 @@ fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<Vec<Turn>> {
 
 /// The `quipu` in the folder of `--against`, which starts the `quipu-node` next to it.
 fn checked_other_quipu(root: &Path, folder: &Path, builds_ours: bool) -> anyhow::Result<PathBuf> {
-    for program in ["quipu", "quipu-node"] {
+    for program in PROGRAMS {
         ensure!(
             folder.join(program).is_file(),
             "--against: {} has no {program}; give a folder with both programs, such as another target/release",
@@ -403,6 +404,7 @@ fn checked_other_quipu(root: &Path, folder: &Path, builds_ours: bool) -> anyhow:
         std::env::var_os("QUIPU_NODE_BIN").is_none(),
         "QUIPU_NODE_BIN would make both builds start the same nodes; unset it"
     );
+    programs::ensure_optimised(folder)?;
     let other = folder.canonicalize()?.join("quipu");
     if builds_ours {
         let output = setup::target_directory(root)?.join("release").canonicalize();

@@ -8,7 +8,7 @@ use clap::{Args, Command, FromArgMatches};
 
 use super::{RatiosOptions, checked_other_quipu};
 use crate::bench::host;
-use crate::setup;
+use crate::programs;
 
 /// The arguments to `ratios` of each part. `OTHER` and `OURS` stand for the folders of the two builds.
 /// Turns of 7 seconds are long enough for the nodes to flush.
@@ -34,7 +34,7 @@ pub(crate) struct FiguresOptions {
 /// Runs every part, even after one has failed, because the parts are independent and take minutes.
 pub(crate) fn run(root: &Path, options: &FiguresOptions) -> anyhow::Result<()> {
     checked_other_quipu(root, &options.against, options.programs.is_none())?;
-    let ours = setup::programs(root, options.programs.as_deref())?;
+    let ours = programs::optimised(root, options.programs.as_deref())?;
     println!("{:#}", host::describe(root));
     let started = Instant::now();
     let mut failed = Vec::new();
