@@ -309,7 +309,7 @@ impl Replica {
             Event::PeerDown { peer, session } => self.on_peer_down(context, peer, session, out),
             Event::Engine { from, session, message } => self.on_message(context, from, session, message, out),
             Event::Faulty { from } => {
-                // `from` may be any peer. The engine checks whether it is the leader.
+                // `from` may be any peer. The engine checks whether that peer is the leader.
                 self.step_engine(context, Input::Distrust { leader: from }, out);
                 self.refuse_download_from(context, from, out);
             }

@@ -44,7 +44,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.log.id(height).unwrap_or(self.log.base())
     }
 
-    /// Whether the disk has space and keeps up. Other voters commit without this node, so nothing else bounds the
+    /// Whether the disk has space and keeps up. Other voters can commit without this node, so nothing else bounds the
     /// blocks that wait for its disk.
     pub(super) fn has_room(&self) -> bool {
         self.may_append && self.log.bytes_above(self.writes.durable().height) <= self.settings.uncommitted_bytes
@@ -120,7 +120,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.lock = lock;
         self.is_lock_staged = true;
         if !self.is_term_opened() {
-            // In an election, the candidate and the voters must agree on a lock, and learn of higher ones by status.
+            // In an election, the candidate and the voters must agree on a lock, so send the new one in a status at
+            // once.
             self.announce();
         }
     }

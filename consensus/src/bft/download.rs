@@ -156,8 +156,9 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             && self.has_room()
     }
 
-    /// Whether a download from `slot` may join the running ones. What only this peer can give never waits. Learners
-    /// take no voter's place, so one of `f + 1` voters is honest.
+    /// Whether a download from `slot` may join the running ones. A download of a missed proposal from the leader, or of
+    /// an earlier term's lock in an election, never waits. Voters and learners are counted separately, so learners
+    /// cannot keep this node from asking `f + 1` voters, of which one is honest.
     fn has_place_for(&self, slot: Slot) -> bool {
         let Some(source) = self.peers.get(&slot) else {
             return false;

@@ -36,7 +36,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     /// Whether `lock` passes from the candidate to this node, or from a voter to this node as the candidate. The
-    /// candidate takes one lock from each voter: the one with which that voter has entered the term.
+    /// candidate takes one lock from each voter: one that the voter's status names in the current term.
     pub(super) fn is_from_election(&self, from: Slot, lock: BlockId) -> bool {
         let term = self.vote.term;
         if self.candidate() != Some(self.slot) {

@@ -75,7 +75,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let is_near = self.commit.height.since(status.commit) <= self.settings.near_blocks;
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.near_since = is_near.then(|| peer.near_since.filter(|_| was_active).unwrap_or(self.now));
-            // A peer that is in a term counts as wanting it, whatever its unverified `wanted` says.
+            // A peer that is in a term counts as wanting it, even if its `wanted` is lower.
             peer.status = Some(Status { wanted: status.wanted.max(status.term), ..status });
         }
     }

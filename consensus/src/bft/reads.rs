@@ -76,7 +76,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let height = self.commit.height;
         let tickets = round.tickets.iter().copied();
         let agrees = |voter| round.locks.get(&voter).is_some_and(|lock| rank(*lock) <= rank(self.commit));
-        // The voters at the start of the round may have been replaced since, and need not hold the newer locks. So the
+        // The voters at the start of the round may have been replaced since, and might not hold the newer locks. So the
         // membership at the present commit point decides.
         if self.rules.confirms_read(&round.members, self.members_at(self.commit), &agrees) {
             self.effects.extend(tickets.map(|ticket| Output::ReadReady { ticket, height }));

@@ -156,8 +156,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         if self.status_of(leader).is_some_and(|status| status.wanted > term) {
             return Some(Complaint::NoLeader);
         }
-        // A recovering node needs a commit in any term after `lost_in`. It may not sign in those terms either, but
-        // ending them would only delay that commit.
+        // A recovering node waits for a block of a term after `lost_in` to commit, so it wants to end only `lost_in`
+        // itself. Ending the later terms, in which it cannot sign either, would delay that commit.
         let needs_later_term = self.lost_in.map_or(!self.may_sign(), |lost_in| lost_in == term);
         (needs_later_term || (leader == self.slot && self.must_step_down())).then_some(Complaint::StepDown)
     }

@@ -115,7 +115,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         for peer in self.membership.other_voters(self.slot) {
             self.request_vote(peer, request.clone());
         }
-        // The vote was only just staged, so by the production rules it counts later, in `on_persisted`.
+        // The vote was only just staged, so it counts later, in `on_persisted`. Only a test mutant counts it here.
         self.count_own_vote();
     }
 

@@ -103,7 +103,8 @@ impl PeerProgress {
     /// blocks also keeps the link busy, so without an acknowledgement this lasts at most [`MAX_BUSY_STALLS`] times
     /// `stall_ms`.
     pub(crate) fn on_link_busy(&mut self, now: Tick, stall_ms: u64) {
-        // The host's hints go on briefly after the last acknowledgement. They must not start the clock for that limit.
+        // The host still reports a busy link briefly after the last acknowledgement. Those reports must not start the
+        // clock for `MAX_BUSY_STALLS`.
         if self.mode == ReplicationMode::Stream && self.in_flight.is_empty() {
             self.busy = None;
             return;

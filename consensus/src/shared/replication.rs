@@ -191,7 +191,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
                 }
             },
         };
-        // The follower is sure to commit only as far as the message shows the logs to match.
+        // The follower might not commit beyond `previous`, so a higher commit height does not count as sent.
         peer.sent_commit = self.commit.height.min(previous.height);
         self.send_append(to, StreamClass::Control, previous, Vec::new());
         if fetch {
@@ -334,8 +334,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         };
         let matched = peer.matched_height();
         match peer.mode {
-            // Only the response to the current probe counts, or one that shows a later common block. Any other
-            // rejection is stale.
+            // While probing, act only on the response to the current probe, or on one that shows a later common block.
+            // The others answer earlier messages.
             ReplicationMode::Probe { .. }
                 if Some(rejection.previous) == peer.next.previous() || (has_probed_block && next > peer.next) =>
             {
@@ -372,7 +372,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let Some(peer) = leader.progress.get_mut(&from) else {
             return;
         };
-        // By the production rules this changes nothing. It lets a test mutant break R-2.
+        // A rejection never raises the match index. Only a test mutant takes the branch below.
         let matched = self.rules.matched_after_rejection(peer.matched_height(), tip.height);
         if matched > peer.matched_height() {
             peer.matched = self.log.id(matched);

@@ -109,7 +109,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     pub(crate) fn is_active(&self) -> bool {
         let recovering = matches!(self.startup, StartupPhase::Recovering(_));
         let active = matches!(self.startup, StartupPhase::Active);
-        // By the production rules, the second operand is always false.
+        // The second operand is true only in a test mutant.
         active || self.rules.takes_part(!recovering, recovering)
     }
 

@@ -39,7 +39,8 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         if responsive.iter().all(|(slot, _)| failed.contains(slot)) {
             failed.clear();
         }
-        // A voter that has not failed beats a more up-to-date one, or the leader could retry one target forever (V-12).
+        // Prefer a voter to which no transfer has failed, even over a more up-to-date one. Otherwise the leader could
+        // retry one target forever (V-12).
         let best = responsive
             .into_iter()
             .max_by_key(|(slot, matched)| (!failed.contains(slot), *matched, std::cmp::Reverse(*slot)))

@@ -63,8 +63,8 @@ enum Verdict {
 }
 
 impl Replica {
-    /// Removes and returns the locks to store. Call it before performing the actions, and write each lock atomically with
-    /// the [`Action::Persist`] of its number.
+    /// Removes and returns the locks to store. Call it before performing the actions, and write each lock atomically
+    /// with the [`Action::Persist`] of its number.
     pub fn take_locks(&mut self) -> Vec<(PersistSeq, QuorumCertificate)> {
         std::mem::take(&mut self.locks)
     }
@@ -113,7 +113,8 @@ impl Replica {
         self.drain_engine_inputs(context, out);
     }
 
-    /// These follow the step's other actions, so the validator learns a proposed block before its signatures can arrive.
+    /// These follow the step's other actions, so the validator learns a proposed block before its signatures can
+    /// arrive.
     pub(super) fn perform_bft_outputs(&mut self, out: &mut Vec<Action>) {
         for output in self.engine.take_bft_outputs() {
             match output {

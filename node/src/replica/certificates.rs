@@ -180,8 +180,8 @@ impl Replica {
             signature: *signature,
         };
         let certificate = CommitSignature::statement(&tip).certified_by(of_block.map(entry).collect());
-        // The signatures are already verified, so this only checks that they form a quorum. `NoMajority` is the normal
-        // result until enough have arrived.
+        // The signatures are already verified, so `true` skips that step. `NoMajority` is the normal result until
+        // enough have arrived.
         match certificate::verify_with_voter_set(&certificate, tip.header(), &tip.membership().electorate(), true) {
             Ok(()) => self.on_certificate_formed(context, &certificate, out),
             Err(CertificateError::Quorum(QuorumError::NoMajority { .. })) => {}

@@ -14,13 +14,13 @@ use crate::protocol::block::to_configuration;
 
 /// On a BFT chain, blocks that are further than this above a node's execution are paced.
 const MAX_BACKLOG_BLOCKS: u64 = 32;
-/// A node executes this many blocks for each paced one. With one, a leader could still outrun all honest voters by asking
-/// them in turn, because it needs only `f + 1` of their `2f + 1` signatures.
+/// A node executes this many blocks for each paced one. With one, a leader could still outrun all honest voters by
+/// asking them in turn, because it needs only `f + 1` of their `2f + 1` signatures.
 const EXECUTED_PER_PACED_BLOCK: u64 = 2;
 
 impl Replica {
-    /// Whether a block at `height` must wait for this node's execution before the node proposes or prepares it. A backlog
-    /// slows the chain but never stops it, because a lying leader can give the slowest voter any backlog.
+    /// Whether a block at `height` must wait for this node's execution before the node proposes or prepares it. A
+    /// backlog slows the chain but never stops it, because a lying leader can give the slowest voter any backlog.
     pub(super) fn must_pace(&self, height: Height) -> bool {
         let executed = self.execution_quorum.executed_height();
         // The last condition ends the wait when no committed block is left to execute, because execution could then not

@@ -71,7 +71,7 @@ impl ExecutionQuorum {
 
     /// Records a peer's report of its execution result.
     pub(super) fn record_report(&mut self, slot: Slot, report: ExecutionReport) {
-        // A peer sends the default report until it has executed its first block. That is no disagreement.
+        // A peer sends the default report until it has executed a block since it started. That is no disagreement.
         if report == ExecutionReport::default() {
             return;
         }

@@ -266,7 +266,8 @@ impl Replica {
         id.height <= self.committed.height || self.chain.at(id).is_some()
     }
 
-    /// Returns the header of a local block, or `None` if it is not in memory. The checks of its child are then stricter.
+    /// Returns the header of a local block, or `None` if it is not in memory. The checks of its child are then
+    /// stricter.
     fn local_header(&self, id: BlockId) -> Option<&Header> {
         Some(self.chain.at(id)?.header())
     }

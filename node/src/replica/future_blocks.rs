@@ -78,7 +78,6 @@ impl Replica {
             return;
         }
         let first = self.committed.height.next();
-        // Only the first uncommitted block may start a new branch, and only if the blocks connect to the local chain.
         let mut may_start = self.has_block(previous);
         self.future.hashes = self.future.hashes.split_off(&first);
         for block in blocks.iter().filter(|block| block.id().height >= first) {

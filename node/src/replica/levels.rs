@@ -58,8 +58,8 @@ impl Replica {
     /// The level of the last valid upgrade in the log, committed or not. The caller must disconnect the peers below it
     /// before it carries out the replica's actions.
     ///
-    /// On a BFT chain only a committed upgrade counts. Otherwise a leader could split the voters with one that they could
-    /// then neither commit nor truncate.
+    /// On a BFT chain only a committed upgrade counts. Otherwise a leader could split the voters with one that they
+    /// could then neither commit nor truncate.
     #[must_use]
     pub fn required_level(&self) -> Level {
         let height = if self.is_bft() { self.committed.height } else { Height::MAX };

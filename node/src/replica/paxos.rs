@@ -145,7 +145,8 @@ impl Replica {
     ) {
         let target = suffix.target;
         let source = DownloadSource { peer, session, target };
-        // `follow_mismatched_branch` requests such pieces without the engine, so they need not be of its download.
+        // `follow_mismatched_branch` requests such pieces on its own, so they might not belong to the engine's
+        // download.
         if self.is_mismatched_tip(suffix.previous) {
             self.follow_mismatched_branch(source, &suffix.blocks, out);
         } else if self.download.source == Some(source) {
@@ -158,8 +159,8 @@ impl Replica {
             } else {
                 self.pass_suffix(context, source, suffix, out);
             }
-            // Held blocks that are too far ahead of the clock need a certificate. A later block carries it, and no
-            // leader sends that block during a download, so request the next piece.
+            // Held blocks that are too far ahead of the clock need a certificate. A later block carries it, and there
+            // may be no leader to send that block, so request the next piece.
             let held = self.download.held.as_ref().and_then(|held| held.blocks.last());
             if held.is_some_and(|held| self.future.awaits_certificate(held.id()))
                 && let Some(last) = last.filter(|last| self.future.has(*last))

@@ -66,8 +66,8 @@ impl Replica {
         Ok(height)
     }
 
-    /// On another node of a BFT chain: counts a valid request as waiting work, so that the leader cannot prevent its own
-    /// removal.
+    /// On another node of a BFT chain: counts a valid request as waiting work, so that the leader cannot prevent its
+    /// own removal.
     fn expect_change(&mut self, context: &StepContext<'_>, request: SignedRequest) -> Result<(), ChangeRejection> {
         let tip = self.chain.committed_tip();
         let is_behind =

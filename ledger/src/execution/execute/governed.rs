@@ -167,8 +167,8 @@ where
 /// An outcome, and the precise cause if a policy refused the transaction.
 pub type DetailedOutcome = (Outcome, Option<Detail>);
 
-/// Like [`execute_governed`] on the calling thread, but returns only each transaction's outcome and detail. `view` needs
-/// only the keys in [`BlockAccesses::reads`](super::BlockAccesses::reads), and may report all others as absent.
+/// Like [`execute_governed`] on the calling thread, but returns only each transaction's outcome and detail. `view`
+/// needs only the keys in [`BlockAccesses::reads`](super::BlockAccesses::reads), and may report all others as absent.
 ///
 /// # Errors
 /// Like [`execute_governed`].

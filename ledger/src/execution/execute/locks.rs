@@ -72,7 +72,6 @@ impl Locks {
         for lock in 0..locks {
             let rest = queued.get(start..).unwrap_or_default();
             let end = start.saturating_add(rest.iter().take_while(|request| request.lock == lock).count());
-            // Grant each lock to the front of its queue from the start.
             let group = front(queued.get(start..end).unwrap_or_default());
             for request in group {
                 if let Some(count) = waiting.get_mut(request.transaction) {
@@ -158,6 +157,5 @@ impl Locks {
 /// The requests at the front of a queue that are granted together: one writer, or all readers before the next writer.
 fn front(queue: &[LockRequest]) -> &[LockRequest] {
     let shared = queue.iter().take_while(|request| request.mode == Mode::Shared).count();
-    // Without a reader at the front, the queue is empty or starts with a writer, which gets the lock alone.
     queue.get(..shared.max(1)).unwrap_or_default()
 }

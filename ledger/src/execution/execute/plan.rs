@@ -240,7 +240,8 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         if seen || repeated {
             return Some(Reason::Duplicate);
         }
-        // The id is used up even if the transaction goes on to fail, so a replay cannot succeed later.
+        // The id is used up even if the transaction goes on to fail, so a replay cannot succeed later. The one
+        // exception is an upgrade that raises the level.
         self.first.push(position);
         None
     }

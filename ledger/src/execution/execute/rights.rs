@@ -37,8 +37,8 @@ pub fn check_rights(body: &TransactionBody, membership: &Membership) -> Result<(
 }
 
 /// The check of rights with which a node rejects transactions early. Only execution is authoritative, so this passes
-/// whatever depends on a policy, which the node may not have executed yet. `is_upgraded` says whether the node's log has
-/// an upgrade. Until then, this is [`check_rights`], except that it passes a request that has its approvals.
+/// whatever depends on a policy, which the node may not have executed yet. `is_upgraded` says whether the node's log
+/// has an upgrade. Until then, this is [`check_rights`], except that it passes a request that has its approvals.
 ///
 /// An upgrade needs its approvals at every level, because nodes verify them on the path that replicates blocks.
 ///
@@ -49,7 +49,7 @@ pub fn check_admissible(body: &TransactionBody, membership: &Membership, is_upgr
     if is_upgraded && governance::is_unapproved_upgrade(body, membership) {
         return Err(Reason::NotPermitted { operation: 0 });
     }
-    // A step applies operations on behalf of other members, so its sender's grants do not matter.
+    // The sender of a step needs no grant. In execution, the system rule decides whether the step applies.
     if is_upgraded && is_step(&body.operations) {
         return Ok(());
     }
@@ -107,7 +107,7 @@ pub(super) fn check_operation(
     if granting.is_some_and(|namespace| !is_granted(operation, namespace, member, membership)) {
         return Err(Reason::NotPermitted { operation: index }.into());
     }
-    // Only policies write balances. Keys can be deleted only in ordinary and in owned namespaces.
+    // Only policies write balances. A member can delete keys only in ordinary and in owned namespaces.
     let is_read_only = match (kind, operation) {
         (None | Some(NamespaceKind::Owned { .. }), _) | (_, Operation::Require { .. }) => false,
         (Some(NamespaceKind::Balances { .. }), _) | (_, Operation::Delete { .. }) => true,

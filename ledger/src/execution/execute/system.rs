@@ -166,7 +166,8 @@ impl SystemRule {
 fn read_step(operations: &[Operation], context: RuleContext<'_>) -> Option<(Step, Batch)> {
     let step = Step::of(operations).filter(|step| step.intent().is_none_or(|intent| intent.check().is_ok()))?;
     let expected = step.operations(context.header.network, &|namespace| context.governance.policy(namespace));
-    // This comparison is what makes it safe to apply the operations without checking the sender's grants.
+    // The sender's grants are not checked, so the transaction must have no operation that the step does not call for.
+    // This compares the fixed ones, and the `match` checks the rest.
     let rest = operations.strip_prefix(expected.as_slice())?;
     let batch = match &step {
         Step::Move(step) if context.governance.level() >= Level::SHARDS => step.batch_in(rest)?,

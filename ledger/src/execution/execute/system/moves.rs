@@ -91,7 +91,8 @@ impl MoveRule {
     }
 }
 
-/// Whether one of `buckets` had a key or a lock before the block. It asks for every prefix, so that the audit knows them.
+/// Whether one of `buckets` had a key or a lock before the block. It asks for every prefix, so that the audit knows
+/// them.
 pub(super) fn has_keys_or_locks<V: GovernedView>(
     namespace: &Namespace,
     buckets: &[Bucket],
