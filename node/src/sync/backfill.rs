@@ -76,8 +76,8 @@ impl Backfiller {
     /// Tries the peers and then the archive. It is no failure if the peers have pruned a block and there is no archive,
     /// because a network may be run that way.
     fn fetch_all(&self, archive: Option<&CachingReader>, total: u64) -> Result<(), String> {
-        // The membership may have changed since the last round.
         let members = &self.members;
+        // The membership may have changed since the last round.
         let membership = self.members.now();
         let peers = SyncPeers::with_contacts(&membership, members.contacts(), members.deny(), self.slot, &self.key);
         let from_peers = peers.map_err(|error| format!("cannot ask the peers: {error}"));

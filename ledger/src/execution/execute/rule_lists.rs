@@ -166,8 +166,8 @@ impl<'a> TransactionChecks<'a> {
         memo: &'a [u8],
         is_step: bool,
     ) -> Self {
-        // The memo of a step is the relayer's, which no signer of the intent has seen.
         let level = block.governance.level();
+        // The memo of a step is the relayer's, which no signer of the intent has seen.
         let memo = if is_step { &[] } else { memo };
         Self {
             checker: Checker::new(budget_of(&operations, level), Setting { level, time, memo }, Mode::Verdict),

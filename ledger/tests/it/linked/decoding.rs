@@ -83,8 +83,8 @@ fn changed_records_steps_and_requests_cause_no_panic() {
             };
             let mut value = value.clone();
             for (at, inserted, removed) in &edits {
-                // Most edits keep the length, so that the value often still decodes.
                 let start = at.index(value.len() + 1);
+                // Most edits keep the length, so that the value often still decodes.
                 let removed = if *removed == 0 { 1 } else { inserted.len() };
                 value.splice(start..value.len().min(start + removed), inserted.iter().copied());
             }

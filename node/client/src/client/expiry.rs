@@ -126,8 +126,8 @@ impl Client {
     pub async fn on_expiry_rejected(&self, timeout: Duration) {
         let mut backoff = Backoff::new(timeout.min(FRESH_BLOCK_TIMEOUT));
         if let Some(before) = self.chain_time(backoff.remaining()).await {
-            // The leader adds a block to decide whether a transaction with this expiry can still be executed.
             let id = TransactionId(Hash::ZERO);
+            // The leader adds a block to decide whether a transaction with this expiry can still be executed.
             let expires_at = Some(before.next());
             let _best_effort = self.reader(backoff.remaining()).lookup(id, expires_at).await;
             while backoff.wait().await && self.chain_time(backoff.remaining()).await == Some(before) {}

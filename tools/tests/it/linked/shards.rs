@@ -138,8 +138,8 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
     let moved = Vec::from_iter(before.iter().filter(|(key, (ledger, _))| after[*key].0 != *ledger).map(|(key, _)| key));
     assert!(moved.iter().all(|key| after[*key].0.to_string() == added["shards"][3]["network"]));
     // The ring follows from the network ids, which are random. Its share has a standard deviation of 1.4 %, so the
-    // ledger's tests check the range of 20 to 30 % on fixed ids.
     let moved = moved.iter().filter(|key| key.starts_with("key/")).count();
+    // ledger's tests check the range of 20 to 30 % on fixed ids.
     let share = column(&added, "buckets")[3] * keys / 4096;
     assert!(
         moved.abs_diff(share) < tolerance && (17..33).contains(&(100 * moved / keys)),

@@ -36,9 +36,9 @@ pub(super) fn offset(&[a, b, c, d, e, ..]: &Slot) -> u64 {
 /// The guess is right if `key` exists. Otherwise it can be wrong, if `key` differs from its neighbours first in a byte
 /// that no slot has.
 pub(super) fn guess(first_key: &[u8], slots: &[Slot], key: &[u8]) -> usize {
-    // The result of the last comparison holds for the following keys as long as they share more than `depth` bytes.
     let mut found = 0;
     let mut is_passed = true;
+    // The result of the last comparison holds for the following keys as long as they share more than `depth` bytes.
     let mut depth = common_prefix(first_key, key);
     // `key` is known to share this many bytes with the key at hand.
     let mut matched = depth;
