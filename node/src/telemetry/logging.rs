@@ -77,7 +77,7 @@ impl LogFilter {
         queue::start().map_err(|error| LogError::SetUp(error.to_string()))?;
         let handle = Self::install(config, filter, || queue::LineWriter)?;
         queue::capture_panics();
-        // Every daemon starts its log here.
+        // A node, a witness and an archive peer all start their log here.
         if is_unoptimised(VERSION) {
             tracing::warn!(
                 "this is an unoptimised build, which is many times slower; for production, use the programs of \

@@ -25,6 +25,14 @@ pub(crate) fn warn(output: Output, finding: Option<&str>) {
     output.warn_all(finding.map(|finding| format!("{finding}; {ADVICE}")));
 }
 
+/// Warns at once if this program is unoptimised. For the start of a service, which has no result to carry a warning.
+pub(crate) fn warn_of_service(output: Output) {
+    if let Some(finding) = this_program() {
+        warn(output, Some(finding));
+        output.flush_warnings();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -30,8 +30,8 @@ impl Profile {
     pub(crate) fn for_demo(target: &Path) -> Self {
         let has_programs =
             |profile: &Self| PROGRAMS.iter().all(|name| target.join(profile.name()).join(name).is_file());
-        // Finished programs come first: the tests compile optimised dependencies but no optimised programs, and a
-        // second demo must not wait for those.
+        // Finished programs come first: the quick tier compiles optimised dependencies but no optimised programs, and
+        // a second demo must not wait for those.
         if let Some(profile) = [Self::Release, Self::Unoptimised].into_iter().find(has_programs) {
             return profile;
         }

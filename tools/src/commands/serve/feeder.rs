@@ -27,8 +27,8 @@ use super::metrics::serve_metrics;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::audit::witness::{FORK_HINT, OTHER_POLICY_HINT, read_policy, require_network};
 use crate::error::{CliError, ExitKind};
-use crate::output::Output;
 use crate::output::format::to_json;
+use crate::output::{Output, unoptimised};
 use crate::session::Session;
 use crate::session::keys::until_declined;
 
@@ -66,6 +66,7 @@ impl Feed {
         let session = Session::open(global, &self.identity)?;
         if !self.once {
             output.warn_at_once();
+            unoptimised::warn_of_service(output);
             survive_hangups(output)?;
         }
         session.require_certificates()?;

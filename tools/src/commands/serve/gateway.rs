@@ -24,8 +24,8 @@ use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, path_parser};
 use crate::commands::devnet::shards::{http_urls, shard_dirs};
 use crate::error::CliError;
-use crate::output::Output;
 use crate::output::format::{read_duration, to_json};
+use crate::output::{Output, unoptimised};
 use crate::session::keys::{connect_key, load_signer, outlive_refusals};
 use crate::session::ledgers::DEVELOPMENT_NAME;
 use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, SUBMIT_TIMEOUT, Session, genesis_of};
@@ -150,6 +150,7 @@ impl Gateway {
             max_connections: self.max_connections,
         };
         start_logging(output);
+        unoptimised::warn_of_service(output);
         let runtime = runtime().map_err(|error| CliError::general("system", error))?;
         // This is a task, so that a stalled S3 server does not delay the other routes.
         runtime.spawn(async move {

@@ -20,7 +20,7 @@ use super::metrics::serve_metrics;
 use crate::args::GlobalArgs;
 use crate::args::archive::S3Args;
 use crate::error::{CliError, ExitKind};
-use crate::output::Output;
+use crate::output::{Output, unoptimised};
 use crate::session::READ_TIMEOUT;
 use crate::session::archive::ArchiveAccess;
 use crate::session::keys::until_declined;
@@ -66,6 +66,7 @@ impl Mirror {
         let target = target.with_password(self.password_file.as_deref())?;
         if self.follow {
             output.warn_at_once();
+            unoptimised::warn_of_service(output);
             survive_hangups(output)?;
         }
         let mut options = MirrorOptions::default();

@@ -20,8 +20,8 @@ use super::hangups::survive_hangups;
 use super::metrics::serve_metrics;
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
-use crate::output::Output;
 use crate::output::format::read_duration;
+use crate::output::{Output, unoptimised};
 use crate::session::READ_TIMEOUT;
 use crate::session::keys::until_declined;
 use crate::session::ledgers::LedgerArgs;
@@ -51,6 +51,7 @@ impl Relay {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if !self.once {
             output.warn_at_once();
+            unoptimised::warn_of_service(output);
             survive_hangups(output)?;
         }
         self.ledgers.run(global, READ_TIMEOUT, async |ledgers| {

@@ -12,6 +12,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use quipu_node::clock;
+use quipu_node::version::VERSION;
 
 pub(super) use self::activity::Activity;
 use self::html::Html;
@@ -89,10 +90,9 @@ impl<'a> ReportPage<'a> {
 
 fn start(class: &'static str, verdict: &str, explanation: &str) -> Html {
     let mut page = Html::new(class, verdict, explanation);
-    let version = env!("CARGO_PKG_VERSION");
     let now = html::time(clock::wall());
     let origin =
-        format!("Written by Quipu {version} at {now}. This page is not signed: to confirm it, run quipu verify.");
+        format!("Written by Quipu {VERSION} at {now}. This page is not signed: to confirm it, run quipu verify.");
     page.element("small", &origin);
     page
 }

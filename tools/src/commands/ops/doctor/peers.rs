@@ -21,6 +21,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::format::time_text;
 use crate::output::tolerance::Tolerance;
+use crate::output::unoptimised;
 use crate::rpc::connectivity::Connectivity;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::block_on;
@@ -88,10 +89,12 @@ pub(super) fn run_checks(
         diagnoses.push(check_clock_skew(ahead.collect()));
     }
     diagnoses.extend(chain_time.and_then(check_chain_time));
-    diagnoses.extend(check_versions(own.iter().chain(&others).filter_map(|probe| {
+    let versions = own.iter().chain(&others).filter_map(|probe| {
         let (status, ..) = probe.result.as_ref().ok()?;
         Some((probe.node.name.as_str(), status.version.as_str()))
-    })));
+    });
+    diagnoses.extend(check_versions(versions.clone()));
+    diagnoses.extend(unoptimised::nodes(versions).map(Diagnosis::unoptimised));
     diagnoses.extend(links::run_checks(&connectivity, &voters, rule));
     diagnoses.push(match tolerance.warning() {
         Some(advice) => Diagnosis::warning("trust", tolerance.to_string(), advice),
@@ -223,6 +226,8 @@ fn check_chain_time(time: TimeMs) -> Option<Diagnosis> {
 fn check_versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Diagnosis> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
     for (name, version) in nodes {
+        // What follows a `+` describes the build, and not the release.
+        let version = version.split_once('+').map_or(version, |(release, _)| release);
         // The first three releases all report this number.
         let version = if version == "0.1.0" { "0.3 or earlier" } else { version };
         names.entry(version).or_default().push(name);
@@ -247,6 +252,11 @@ mod tests {
             check_versions(nodes.into_iter()).unwrap().detail,
             "the nodes run 0.3 or earlier (a, b) and 0.4.0 (c)"
         );
+    }
+
+    #[test]
+    fn an_unoptimised_build_is_no_other_release() {
+        assert!(check_versions([("a", "0.4.0"), ("b", "0.4.0+unoptimised")].into_iter()).is_none());
     }
 
     #[test]
