@@ -4,7 +4,11 @@ use crate::cluster::Cluster;
 use crate::fixture::{ADMINISTRATORS, Fixture, store_format, tip};
 
 test_fixtures!(backup_restores_and_rejoins, quick: [cee339a_format_2], full: [cee339a_format_1, f71a5ca_paxos]);
-test_fixtures!(export_verifies_and_imports, quick: [cee339a_format_1], full: [cee339a_format_2, f71a5ca_paxos]);
+test_fixtures!(
+    export_verifies_and_imports,
+    quick: [cee339a_format_1],
+    full: [cee339a_format_2, f71a5ca_paxos, raft_f633b7d5]
+);
 
 fn backup_restores_and_rejoins(fixture: &Fixture) {
     let recorded_tip = tip(&fixture.replay("backup")[0][0]);

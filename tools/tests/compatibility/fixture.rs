@@ -50,6 +50,11 @@ archives! {
     services_5be288a = ("5be288a-services", 2);
     level_6 = ("4dd8a8c-level-6", 2);
     bft = ("65c7a27-bft", 3);
+    raft_f633b7d5 = ("f633b7d5-raft", 2);
+    store_5_6_f633b7d5 = ("f633b7d5-store-5-6", 2);
+    services_f633b7d5 = ("f633b7d5-services", 2);
+    level_6_f633b7d5 = ("f633b7d5-level-6", 2);
+    bft_f633b7d5 = ("f633b7d5-bft", 3);
 }
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.

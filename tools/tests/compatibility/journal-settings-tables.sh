@@ -2,7 +2,7 @@
 # Writes a fixture that is unpacked on top of fixtures/f71a5ca-levels-2-3, with the programs on PATH.
 # Usage: journal-settings-tables.sh OUTPUT.tar.gz
 #
-#   tables                    Parquet tables of format 2 of the first shard
+#   tables                    Parquet tables of the first shard, in the format of those programs
 #   rows.csv, rows.journal    an import into the sharded namespace, and its journal
 #   backup                    a backup of west, whose settings name the engine Paxos
 set -euo pipefail

@@ -5,8 +5,8 @@ use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, tip};
 use crate::run::web::python_is_there;
 
-test_fixtures!(node_continues, quick: [level_6], full: []);
-test_fixtures!(copies_and_files_open, quick: [level_6], full: []);
+test_fixtures!(node_continues, quick: [level_6_f633b7d5], full: [level_6]);
+test_fixtures!(copies_and_files_open, quick: [level_6_f633b7d5], full: [level_6]);
 
 fn node_continues(fixture: &Fixture) {
     fixture.replay("stopped-verify");

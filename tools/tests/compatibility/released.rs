@@ -10,6 +10,7 @@
 mod agent;
 mod archive;
 mod bft;
+mod bft_upgrade;
 mod cli;
 mod clients;
 mod differential;

@@ -4,13 +4,13 @@ use quipu_testkit::{Process, http, reserve_address};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::fixture::{self, Fixture};
+use crate::fixture::Fixture;
 use crate::json::assert_compatible;
 use crate::run::words;
 
-#[test]
-fn a_vault_a_gateway_and_a_mirror_continue() {
-    let fixture = &fixture::services_5be288a();
+test_fixtures!(a_vault_a_gateway_and_a_mirror_continue, quick: [services_5be288a], full: [services_f633b7d5]);
+
+fn a_vault_a_gateway_and_a_mirror_continue(fixture: &Fixture) {
     let _cluster = Cluster::start(fixture, "stopped");
     fixture.replay("content");
     fixture.ok("tx put parcel bob --if-value alice");

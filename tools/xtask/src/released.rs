@@ -23,19 +23,26 @@ pub(crate) struct Release {
 
 /// The release whose Rust API is checked. It has kept that of the earlier ones.
 pub(crate) const LATEST: Release = Release {
-    commit: "5be288a",
+    commit: "f633b7d5",
     store_format: 5,
-    // These need a release that lacks protocol level 4.
-    skipped_tests: &["released::levels::", "released::system::", "released::linked::the_released_cli_"],
+    // These need a release that lacks protocol level 4, level 6 or BFT.
+    skipped_tests: &[
+        "released::levels::",
+        "released::system::",
+        "released::linked::the_released_cli_",
+        "released::level_6::",
+        "released::bft::the_released_",
+    ],
 };
 
-pub(crate) const ALL: [Release; 3] = [
+pub(crate) const ALL: [Release; 4] = [
     Release {
         commit: "cee339a",
         store_format: 3,
         skipped_tests: &[
             "released::bft::a_released_ledger_",
             "released::bft::the_released_services_",
+            "released::bft_upgrade::",
             "released::differential::",
             "released::level_6::",
             "released::linked::",
@@ -45,12 +52,24 @@ pub(crate) const ALL: [Release; 3] = [
     Release {
         commit: "f71a5ca",
         store_format: 3,
-        // These need a release that does not know protocol levels, or one of level 5 with its services.
+        // These need a release that does not know protocol levels, one of level 5 with its services, or BFT.
         skipped_tests: &[
             "released::levels::",
             "released::system::",
             "released::level_6::",
             "released::bft::the_released_services_",
+            "released::bft_upgrade::",
+        ],
+    },
+    Release {
+        commit: "5be288a",
+        store_format: 5,
+        // These need a release that lacks protocol level 4, or one that has BFT.
+        skipped_tests: &[
+            "released::levels::",
+            "released::system::",
+            "released::linked::the_released_cli_",
+            "released::bft_upgrade::",
         ],
     },
     LATEST,

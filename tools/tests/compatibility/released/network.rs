@@ -14,6 +14,9 @@ use crate::run::daemon::start_with;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, Rows as _, node_program, number, said, text, words};
 
+/// The nodes of a network with chain format 3. BFT needs four voters to continue without one.
+pub(super) const BFT_NODES: [&str; 4] = ["node1", "node2", "node3", "node4"];
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Version {
     Released,
@@ -68,10 +71,11 @@ pub(super) fn start_named_network(name: &str, format: u8, namespaces: &[&str]) -
     let quipu = |line: &str| released(&network, line).expect(0).json();
     quipu("key generate administrator.key");
     quipu("key generate client.key");
-    for name in NODES {
+    let names: &[&str] = if format == 3 { &BFT_NODES } else { &NODES };
+    for name in names {
         init_released_node(&network, name);
     }
-    let nodes = NODES.map(|name| format!("--node {name}/node.pub.toml")).join(" ");
+    let nodes = Vec::from_iter(names.iter().map(|name| format!("--node {name}/node.pub.toml"))).join(" ");
     let members = "--administrator administrator.key --member client=client.key";
     quipu(&format!("genesis organisation acme {members} {nodes} --out acme.toml"));
     let namespaces = Vec::from_iter(namespaces.iter().map(|name| format!("--namespace {name}=everyone")));
@@ -81,7 +85,7 @@ pub(super) fn start_named_network(name: &str, format: u8, namespaces: &[&str]) -
     fs::write(&genesis, unsigned.replace("format = 2", &format!("format = {format}"))).unwrap();
     quipu("genesis sign genesis.toml --key administrator.key");
     assert_eq!(quipu("genesis show genesis.toml")["format"], format.to_string());
-    for name in NODES {
+    for name in names {
         fs::copy(&genesis, network.path(name).join("genesis.toml")).unwrap();
     }
     quipu("network up --detach");

@@ -11,7 +11,7 @@ use crate::run::network::Network;
 use crate::run::{number, text};
 
 /// Writes that each writer must complete under each leader.
-const WRITES_PER_STAGE: usize = 10;
+pub(super) const WRITES_PER_STAGE: usize = 10;
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
@@ -62,7 +62,7 @@ pub(super) fn stop_and_verify(network: &Network, last_write: u64) {
 }
 
 /// Restarts a node with today's program. Writes continue while it is down, so it has blocks to catch up on.
-fn upgrade(network: &Network, load: &Load, name: &str) {
+pub(super) fn upgrade(network: &Network, load: &Load, name: &str) {
     network.quipu(&["network", "stop", name]).expect(0);
     load.wait_for_writes(WRITES_PER_STAGE);
     network.quipu(&["network", "start", name]).expect(0);
