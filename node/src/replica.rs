@@ -321,10 +321,10 @@ impl Replica {
             Event::Contradicted(fork) => self.on_certified_fork(fork, out),
             Event::Submit { origin, transaction } => self.on_submit(context.now, origin, transaction, out),
             Event::NoRoom { slot, session, transactions } => {
-                self.dropped_forwards.entry((slot, session)).or_default().extend(transactions)
+                self.dropped_forwards.entry((slot, session)).or_default().extend(transactions);
             }
             Event::Busy { from, session, transactions, retry_after_ms } => {
-                self.on_leader_busy(from, session, &transactions, retry_after_ms, out)
+                self.on_leader_busy(from, session, &transactions, retry_after_ms, out);
             }
             Event::Change { ticket, request } => {
                 let outcome = self.begin_change(context, *request, out);

@@ -76,7 +76,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             }
             Input::PeerDown { peer, session } if self.session(peer) == Some(session) => self.set_session(peer, None),
             Input::Receive { from, message: Message::Want(request), .. } if self.is_member(from) => {
-                self.on_repair_request(from, request)
+                self.on_repair_request(from, request);
             }
             Input::Receive { message: Message::Found(response), .. } => self.on_repair_response(response),
             Input::Propose { block, .. } => self.on_own_block(block),

@@ -120,7 +120,7 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
             PaxosMessage::Suffix(suffix) => self.on_suffix(from, suffix),
             PaxosMessage::RelayedHello { origin, nonce } => self.on_relayed_hello(from, origin, nonce),
             PaxosMessage::RelayedWelcome { origin, responder, welcome } => {
-                self.on_relayed_welcome(from, origin, responder, welcome)
+                self.on_relayed_welcome(from, origin, responder, welcome);
             }
         }
     }

@@ -20,7 +20,7 @@ fn every_mutant_is_killed_by_its_seed_and_the_product_passes_it() {
                 wrong.push(format!("{} breaks {}: {}", mutant.name, found.invariant, found.detail));
             }
             Some(_) => {
-                println!("{:<30} {:<21} {:<5} {}", mutant.name, mutant.killed_in(), mutant.invariant, mutant.scenario)
+                println!("{:<30} {:<21} {:<5} {}", mutant.name, mutant.killed_in(), mutant.invariant, mutant.scenario);
             }
         }
         if passed.insert(mutant.killed_in()) {

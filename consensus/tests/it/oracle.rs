@@ -73,8 +73,8 @@ fn a_leader_lacks_nothing_that_is_committed_after_its_win() {
         requests: Vec::new(),
         configuration: None,
     };
-    let short = vec![link(&genesis)];
-    let long = vec![link(&genesis), link(&block)];
+    let short = [link(&genesis)];
+    let long = [link(&genesis), link(&block)];
     let status = |slot, term, tip| EngineStatus {
         slot: Slot(slot),
         role: Role::Leader,

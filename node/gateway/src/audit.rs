@@ -48,7 +48,7 @@ pub(crate) fn private_read(caller: &str, path: &str, result: Result<Version, &Pr
     match result {
         Ok(version) => tracing::info!(caller, path, %version, request_id, trace_id, "private read"),
         Err(problem) => {
-            tracing::info!(caller, path, status = problem.status(), request_id, trace_id, "private read refused")
+            tracing::info!(caller, path, status = problem.status(), request_id, trace_id, "private read refused");
         }
     }
 }

@@ -125,7 +125,7 @@ fn numeric(units: i128) -> Vec<u8> {
     let mut rest = units.unsigned_abs();
     for digit in digits.iter_mut().rev() {
         *digit = (rest % 10_000) as u16;
-        rest = rest / 10_000;
+        rest /= 10_000;
     }
     let count = 10;
     let first_exponent = 9;

@@ -141,7 +141,9 @@ impl Replica {
                 }
                 // `BftOutput` is non-exhaustive. Ignoring an output could be unsafe, so the node stops.
                 _ => {
-                    out.push(Action::Halt("the BFT engine asked for an action that this node does not know".to_owned()))
+                    out.push(Action::Halt(
+                        "the BFT engine asked for an action that this node does not know".to_owned(),
+                    ));
                 }
             }
         }
@@ -157,7 +159,7 @@ impl Replica {
             match verdict {
                 Verdict::Pass => {}
                 Verdict::WrongResults => {
-                    out.push(Action::Distrusted { leader, said: SignedHeader::of(block).map(Box::new) })
+                    out.push(Action::Distrusted { leader, said: SignedHeader::of(block).map(Box::new) });
                 }
                 Verdict::Refuse => tracing::error!(%leader, leader_name = peer_names::get(leader), block = %block.id(),
                     "refused a block that names uncertified results, or needs a protocol level that this node lacks"),

@@ -176,7 +176,7 @@ impl Replica {
     fn resolve_read(&mut self, reader: PendingRead, height: Option<Height>, out: &mut Vec<Action>) {
         match height {
             Some(height) if height <= self.execution_quorum.executed_height() => {
-                out.push(Action::ReadNow { ticket: reader.0, confirmed: true })
+                out.push(Action::ReadNow { ticket: reader.0, confirmed: true });
             }
             Some(height) => {
                 let number = self.reads.next_number();

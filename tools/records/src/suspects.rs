@@ -147,7 +147,7 @@ impl RowHeuristics {
         for ((count, sum), cell) in self.sums.iter_mut().zip(&row.cells) {
             if let Some(number) = number(cell) {
                 *count = count.saturating_add(1);
-                *sum = *sum + number;
+                *sum += number;
             }
         }
         self.keys_have_spaces |= key.contains(' ');

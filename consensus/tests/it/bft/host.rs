@@ -287,7 +287,7 @@ impl Host<'_> {
             self.show_signatures(&output);
             match output {
                 BftOutput::Send { to, session, class, message } => {
-                    self.network.send(self.node, to, session, class, &Packet::Bft(message))
+                    self.network.send(self.node, to, session, class, &Packet::Bft(message));
                 }
                 BftOutput::Lock { seq, lock } => new_lock = Some((seq, lock)),
                 BftOutput::Certified(newest) => certificate = Some(newest),
@@ -305,7 +305,7 @@ impl Host<'_> {
                     self.network.schedule(self.process.disk_free_at, self.node, Event::Written { seq, sync });
                 }
                 Output::Send { to, session, class, message, .. } => {
-                    self.network.send(self.node, to, session, class, &Packet::Repair(message))
+                    self.network.send(self.node, to, session, class, &Packet::Repair(message));
                 }
                 Output::Commit { upto } => self.on_commit(upto),
                 Output::Fetch { fetch, first, last, max_bytes } => self.load(fetch, first, last, max_bytes),
@@ -317,7 +317,7 @@ impl Host<'_> {
                 Output::ReadLost { ticket } => drop(self.process.reads.remove(&ticket).unwrap()),
                 Output::Role(role) => self.on_role(role),
                 Output::Truncated { from } => {
-                    assert!(from > self.process.commit.id.height, "I5: a committed block is truncated")
+                    assert!(from > self.process.commit.id.height, "I5: a committed block is truncated");
                 }
                 Output::Sign { .. } | Output::Evidence(_) | Output::Halt(_) => panic!("node {}: {output:?}", self.node),
             }
@@ -338,10 +338,10 @@ impl Host<'_> {
         match output {
             _ if !self.is_honest() => {}
             BftOutput::Send { to, message: BftMessage::Vote(vote), .. } => {
-                self.oracle.on_vote(slot, *to, vote, durable)
+                self.oracle.on_vote(slot, *to, vote, durable);
             }
             BftOutput::Send { message: BftMessage::Signed(signed), .. } => {
-                self.oracle.on_signature(slot, signed.phase, signed.block, durable)
+                self.oracle.on_signature(slot, signed.phase, signed.block, durable);
             }
             BftOutput::Lock { lock: certificate, .. } | BftOutput::Certified(certificate)
                 if certificate.signatures.iter().any(|each| each.slot == slot) =>

@@ -66,7 +66,7 @@ impl<R: BallotRules + Clone> Script<R> {
     pub(super) fn check_effect(&mut self, slot: Slot, effect: &SimEffect<AnyHostMessage, Vec<LogOperation<Block>>>) {
         match effect {
             SimEffect::Commit(upto) => {
-                self.check(slot, |oracle, node, views| oracle.committed(node, *upto, views).map(drop))
+                self.check(slot, |oracle, node, views| oracle.committed(node, *upto, views).map(drop));
             }
             SimEffect::Acknowledge(request, id) => {
                 self.check(slot, |oracle, _, _| oracle.acknowledged(slot, *request, *id));

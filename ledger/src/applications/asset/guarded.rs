@@ -216,7 +216,7 @@ impl fmt::Display for FoundInstruction {
                 write!(f, " for {} on the account {}", party(spender), account.quoted())?;
             }
             AssetAction::Draw(payment) => {
-                write!(f, "payment of {}, drawn by {}", self.payment_text(payment), party(&self.id.owner))?
+                write!(f, "payment of {}, drawn by {}", self.payment_text(payment), party(&self.id.owner))?;
             }
             AssetAction::Nominate(None) => write!(f, "withdrawal of the nomination of an issuer of {asset}")?,
             AssetAction::TakeOver { from, to, issued, .. } => {

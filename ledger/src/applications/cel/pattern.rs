@@ -160,15 +160,15 @@ impl Pattern {
                     exit = 0;
                 }
                 Kind::Sign(Sign::Or) => {
-                    exit = exit | flow;
+                    exit |= flow;
                     flow = entry;
                 }
                 Kind::Close(back) => {
                     flow |= exit | entry & skip;
                     states[index.wrapping_sub(back.into())].mark = flow >> 1 & again;
                     [entry, exit] = [entries, exits].map(|stack| stack.to_le_bytes()[0] & (NOW | NEXT));
-                    entries = entries >> 2;
-                    exits = exits >> 2;
+                    entries >>= 2;
+                    exits >>= 2;
                 }
                 Kind::Sign(Sign::Anchor { at_end }) => flow &= if at_end { end } else { start },
             }

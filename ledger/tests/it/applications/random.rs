@@ -31,8 +31,8 @@ fn assert_draws_are_covered(ledger: &Ledger) -> usize {
                 }
                 AssetAction::Draw(payment) => {
                     let (grant, drawn) = allowances.get_mut(&key(&payment.from, &found.id.owner)).unwrap();
-                    *drawn = *drawn + payment.amount.units();
-                    draws = draws + 1;
+                    *drawn += payment.amount.units();
+                    draws += 1;
                     assert!(
                         *drawn <= grant.limit.units() && recorded.block().header().time < grant.deadline,
                         "{found}"

@@ -196,8 +196,8 @@ fn lines_have_their_references_and_the_old_call_lists_new_kinds_as_transfers() {
         let kind = line.posting.kind;
         assert_eq!((kind, old.kind, old.amount, str::from_utf8(&line.memo).unwrap()), expected);
         assert_eq!(line.original.as_ref(), (kind == Refund).then_some(&rent));
-        total = total + old.amount;
-        held = held + old.held_change;
+        total += old.amount;
+        held += old.held_change;
         assert_eq!((old.available, old.held), (total - held, held));
         old.kind = kind;
         assert_eq!(old, line.posting);

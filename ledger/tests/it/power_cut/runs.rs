@@ -107,7 +107,6 @@ impl<'s> Recording<'s> {
                 Event::Mark(mark) => self.mark(&mark),
                 Event::Boundary(moment) => {
                     let disk = self.disks.len() - 1;
-                    let moment = moment;
                     let now = self.now.clone();
                     self.boundaries.push(Boundary { disk, moment, ..now });
                 }

@@ -70,9 +70,7 @@ impl Shards {
             return Ok(None);
         }
         let stored = stored_key(key);
-        let mut options = ReadOptions::default();
-        options.limit = 1;
-        options.consistency = consistency;
+        let options = ReadOptions { limit: 1, consistency, ..ReadOptions::default() };
         let listing = ledger.client.scan(&self.namespace, &stored, &options, ledger.timeout).await;
         let listing = listing.map_err(|error| ledger.error(error))?;
         let found = listing.items.into_iter().find(|entry| entry.key == stored);

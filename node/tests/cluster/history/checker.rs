@@ -183,7 +183,7 @@ fn order(places: &Places, history: &[Recorded], found: &mut Vec<Violation>) {
         let seen = height_of(&latest.act);
         match &recorded.act {
             Act::Read { height, fresh: true, .. } if *height < seen => {
-                found.push(Violation::Stale { read: recorded.clone(), known: latest.clone() })
+                found.push(Violation::Stale { read: recorded.clone(), known: latest.clone() });
             }
             Act::Write { id, .. } => {
                 if let Some((version, _)) = places.get(id)

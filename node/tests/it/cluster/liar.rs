@@ -38,7 +38,7 @@ impl History {
     pub(super) fn record(&mut self, node: usize, operation: &LogOperation<ChainBlock>) {
         match operation {
             LogOperation::Append(blocks) => {
-                self.blocks.extend(blocks.iter().map(|block| (block.id().hash, block.clone())))
+                self.blocks.extend(blocks.iter().map(|block| (block.id().hash, block.clone())));
             }
             LogOperation::Signed { block, .. } => self.signers.entry(block.hash).or_default().extend([node]),
             _ => {}

@@ -599,7 +599,7 @@ impl Cluster {
             Action::Changed { ticket, outcome: Err(ChangeRejection::Invalid(reason)) }
                 if self.upgrades.contains(&ticket) =>
             {
-                assert_eq!(self.refusals.insert(ticket, reason), None)
+                assert_eq!(self.refusals.insert(ticket, reason), None);
             }
             Action::Changed { outcome, .. } if self.genesis.is_bft() => self.change_outcome = Some(outcome),
             Action::Changed { outcome, .. } => assert!(outcome.is_ok(), "the change does not begin: {outcome:?}"),

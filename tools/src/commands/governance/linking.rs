@@ -170,7 +170,7 @@ pub(crate) async fn plan_ring(
             Some(current) if current == ring => {}
             Some(_) => actions.push(GovernanceAction::SetRing(namespace, next)),
             None if ring.epoch == 1 => {
-                actions.push(GovernanceAction::Shard(namespace, next, ring.buckets_of(ledger.network())))
+                actions.push(GovernanceAction::Shard(namespace, next, ring.buckets_of(ledger.network())));
             }
             None => actions.push(GovernanceAction::Shard(namespace, next, BucketSet::default())),
         }

@@ -236,7 +236,7 @@ fn add_consents(intent: &mut Intent, ledger: &Ledger, membership: &Membership) -
                 return Err(CliError::not_found(text).hint("check the name with `quipu member list`"));
             }
             (Owner::Member(_), [member]) => {
-                intent.legs.push(Leg { network, signer: member.key, operations: Vec::new() })
+                intent.legs.push(Leg { network, signer: member.key, operations: Vec::new() });
             }
             _ => {
                 let text =
