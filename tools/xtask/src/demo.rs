@@ -73,7 +73,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
             started.elapsed().as_secs()
         );
     }
-    if programs::are_unoptimised(&programs) {
+    if programs::find_unoptimised(&programs).is_some() {
         println!("\nThe demo's programs are unoptimised. Do not run them in production, and do not measure them.");
     }
     println!("\nTo build and install the optimised programs, run:\n\n    cargo xtask install");

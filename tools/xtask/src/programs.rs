@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail};
 
 use crate::command;
 use crate::setup::{self, Purpose};
@@ -80,19 +80,22 @@ pub(crate) fn optimised(root: &Path, given: Option<&Path>) -> anyhow::Result<Pat
 
 /// Fails if a program in `folder` is unoptimised.
 pub(crate) fn ensure_optimised(folder: &Path) -> anyhow::Result<()> {
-    ensure!(
-        !are_unoptimised(folder),
-        "the programs in {} are unoptimised, so they must not be installed, packed or measured; use those of \
-         `cargo build --release`, with no setting that lowers its opt-level",
-        folder.display()
-    );
+    if let Some(program) = find_unoptimised(folder) {
+        bail!(
+            "{} is unoptimised, so it must not be installed, packed or measured. Without --programs, xtask builds \
+             optimised programs, unless a setting of cargo lowers the release profile's opt-level",
+            program.display()
+        );
+    }
     Ok(())
 }
 
-/// Whether a program in `folder` says that it was compiled without optimisation; see `node/src/version.rs`.
-pub(crate) fn are_unoptimised(folder: &Path) -> bool {
-    let version = |name: &&str| command::output_of(&folder.join(name).to_string_lossy(), ["--version"]);
-    PROGRAMS.iter().filter_map(version).any(|version| version.ends_with("+unoptimised"))
+/// Returns a program in `folder` whose version says that it is unoptimised; see `node/src/version.rs`.
+pub(crate) fn find_unoptimised(folder: &Path) -> Option<PathBuf> {
+    PROGRAMS.into_iter().map(|name| folder.join(name)).find(|program| {
+        let version = command::output_of(&program.to_string_lossy(), ["--version"]);
+        version.is_some_and(|version| version.ends_with("+unoptimised"))
+    })
 }
 
 #[cfg(test)]
@@ -128,8 +131,8 @@ mod tests {
             optimised(folder.path(), Some(folder.path()))
         };
         check(["0.4.0", "0.4.0"]).unwrap();
-        for versions in [["0.4.0+unoptimised", "0.4.0"], ["0.4.0", "0.4.0+unoptimised"]] {
-            assert!(check(versions).unwrap_err().to_string().contains("are unoptimised"));
-        }
+        let refusal = |versions| check(versions).unwrap_err().to_string();
+        assert!(refusal(["0.4.0+unoptimised", "0.4.0"]).contains("/quipu is unoptimised"));
+        assert!(refusal(["0.4.0", "0.4.0+unoptimised"]).contains("/quipu-node is unoptimised"));
     }
 }
