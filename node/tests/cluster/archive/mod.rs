@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quipu_archive::{Archive, ArchiveReader, ArchiveWriter, Location};
+use quipu_archive::{Archive, ArchiveReader, ArchiveWriter, Location, MANIFEST_FILE};
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
@@ -221,7 +221,13 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
 
     // The node has the archive open when it vanishes.
     network.restart(new, &archive_in(&place));
-    wait_until("no upload is under way", || network.metric(new, "quipu_archive_lag_blocks") == 0);
+    // A write that is under way would create the place again. A lag of zero does not rule that out: the node may have
+    // more blocks to execute, or still have to raise the count in the manifest.
+    wait_until("the archiver has nothing left to write", || {
+        let blocks = network.metric(0, "quipu_tip_height") + 1;
+        let manifest = fs::read_to_string(place.join(MANIFEST_FILE)).unwrap();
+        manifest.contains(&format!("\nblocks {blocks}\n")) && network.metric(new, "quipu_archive_lag_blocks") == 0
+    });
     http::get(network.http(new), "/v1/blocks/9").expect(200);
     fs::rename(&place, place.with_file_name("unmounted")).unwrap();
     let problem = http::get(network.http(new), "/v1/blocks/1").expect(500);
