@@ -472,6 +472,7 @@ mod tests {
     fn a_network_is_taken_down_if_its_turn_fails() {
         // A fake `quipu` that records its arguments, and fails at the first put.
         let script = r#"#!/bin/sh
+[ "$1" != --version ] || exec echo quipu 0.4.0
 echo "$*" >>"$(dirname "$0")/asked"
 case "$*" in
 *"network up"*) mkdir -p "$QUIPU_NETWORK"; : >"$QUIPU_NETWORK/genesis.toml";;
