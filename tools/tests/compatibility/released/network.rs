@@ -71,7 +71,8 @@ pub(super) fn start_named_network(name: &str, format: u8, namespaces: &[&str]) -
     let quipu = |line: &str| released(&network, line).expect(0).json();
     quipu("key generate administrator.key");
     quipu("key generate client.key");
-    let names: &[&str] = if format == 3 { &BFT_NODES } else { &NODES };
+    let is_bft = format == 3;
+    let names: &[&str] = if is_bft { &BFT_NODES } else { &NODES };
     for name in names {
         init_released_node(&network, name);
     }
@@ -79,7 +80,8 @@ pub(super) fn start_named_network(name: &str, format: u8, namespaces: &[&str]) -
     let members = "--administrator administrator.key --member client=client.key";
     quipu(&format!("genesis organisation acme {members} {nodes} --out acme.toml"));
     let namespaces = Vec::from_iter(namespaces.iter().map(|name| format!("--namespace {name}=everyone")));
-    quipu(&format!("genesis new --name {name} {} acme.toml", namespaces.join(" ")));
+    let engine = if is_bft { " --engine bft" } else { "" };
+    quipu(&format!("genesis new --name {name} {} acme.toml{engine}", namespaces.join(" ")));
     let genesis = network.path("genesis.toml");
     let unsigned = fs::read_to_string(&genesis).unwrap();
     fs::write(&genesis, unsigned.replace("format = 2", &format!("format = {format}"))).unwrap();
