@@ -1,8 +1,8 @@
 //! A BFT chain and a linked Raft chain at level 7, as `bft.sh` describes them: all of it opens, and the nodes continue.
 
 use crate::cluster::Cluster;
-use crate::copies::{export_verifies_and_imports, restore};
-use crate::fixture::{Fixture, tip};
+use crate::copies::check_files_backup_and_export;
+use crate::fixture::Fixture;
 use crate::run::daemon;
 use crate::run::web::python_is_there;
 
@@ -24,10 +24,7 @@ fn nodes_continue_and_finish_the_open_intent(fixture: &Fixture) {
 }
 
 fn copies_and_files_open(fixture: &Fixture) {
-    fixture.replay("files");
-    restore(fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
-    std::fs::remove_dir_all(fixture.path("restored")).unwrap();
-    export_verifies_and_imports(fixture);
+    check_files_backup_and_export(fixture);
     if python_is_there() {
         fixture.verify_py(&["export", "chain.export"]).expect(0);
         fixture.write("genesis.toml", fixture.read("raft/genesis.toml"));

@@ -22,6 +22,21 @@ fn backup_restores_and_rejoins(fixture: &Fixture) {
     cluster.commit_and_verify();
 }
 
+/// Checks that today's `quipu` reads a fixture's small files, restores its backup and imports its export.
+///
+/// Replays the recorded command groups `files`, `backup` and `export`. The node directories restored from the backup
+/// and from the imported export must each end at the recorded tip. No node needs to run.
+///
+/// Call this once per fixture: it leaves the directories `imported` and `restored` behind.
+pub(crate) fn check_files_backup_and_export(fixture: &Fixture) {
+    fixture.replay("files");
+    let recorded_tip = tip(&fixture.replay("backup")[0][0]);
+    restore(fixture, "backup", &recorded_tip);
+    // The export check restores into the same directory.
+    std::fs::remove_dir_all(fixture.path("restored")).unwrap();
+    export_verifies_and_imports(fixture);
+}
+
 pub(crate) fn export_verifies_and_imports(fixture: &Fixture) {
     let recorded_tip = tip(&fixture.replay("export")[0][0]);
     let imported = fixture.ok("import chain.export --genesis genesis.toml --dir imported");

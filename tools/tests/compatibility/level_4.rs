@@ -1,8 +1,8 @@
 //! A chain at level 4, as `level-4.sh` describes it: all of it opens, and a node continues from it.
 
 use crate::cluster::Cluster;
-use crate::copies::{export_verifies_and_imports, restore};
-use crate::fixture::{Fixture, tip};
+use crate::copies::check_files_backup_and_export;
+use crate::fixture::Fixture;
 use crate::run::web::python_is_there;
 
 test_fixtures!(node_continues, quick: [level_4_5be288a], full: [level_4_format_1, level_4_format_2]);
@@ -28,10 +28,7 @@ fn node_continues(fixture: &Fixture) {
 }
 
 fn backups_exports_and_receipts_open(fixture: &Fixture) {
-    fixture.replay("files");
-    restore(fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
-    std::fs::remove_dir_all(fixture.path("restored")).unwrap();
-    export_verifies_and_imports(fixture);
+    check_files_backup_and_export(fixture);
     if python_is_there() {
         fixture.verify_py(&["export", "chain.export"]).expect(0);
         let printed = fixture.verify_py(&["receipt", "order.receipt"]).expect(0).out;

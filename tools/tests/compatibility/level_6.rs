@@ -1,8 +1,8 @@
 //! A chain at level 6, as `level-6.sh` describes it: all of it opens, and a node continues from it.
 
 use crate::cluster::Cluster;
-use crate::copies::{export_verifies_and_imports, restore};
-use crate::fixture::{Fixture, tip};
+use crate::copies::check_files_backup_and_export;
+use crate::fixture::Fixture;
 use crate::run::web::python_is_there;
 
 test_fixtures!(node_continues, quick: [level_6_f633b7d5], full: [level_6]);
@@ -24,10 +24,7 @@ fn node_continues(fixture: &Fixture) {
 }
 
 fn copies_and_files_open(fixture: &Fixture) {
-    fixture.replay("files");
-    restore(fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
-    std::fs::remove_dir_all(fixture.path("restored")).unwrap();
-    export_verifies_and_imports(fixture);
+    check_files_backup_and_export(fixture);
     if python_is_there() {
         let printed = fixture.verify_py(&["export", "chain.export"]).expect(0).out;
         assert!(printed.contains("deeds: claimed, fee\n"), "{printed}");
