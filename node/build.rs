@@ -20,7 +20,7 @@ fn target_is(what: &str, value: &str) -> bool {
     env::var(format!("CARGO_CFG_TARGET_{what}")).is_ok_and(|is| is == value)
 }
 
-/// Sets `cfg(unoptimised)` for `src/version.rs`. `cfg(debug_assertions)` cannot tell, because the demo's profile has none.
+/// Sets `cfg(unoptimised)` for `src/telemetry/version.rs`. `cfg(debug_assertions)` cannot tell, because the demo's profile has none.
 fn mark_unoptimised_build() {
     println!("cargo::rustc-check-cfg=cfg(unoptimised)");
     if env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {

@@ -11,7 +11,8 @@ use quipu_consensus::paxos::PaxosRules;
 use quipu_consensus::simulator::run::RunOptions;
 
 fn main() -> ExitCode {
-    cli::hunt("engine", &|wish| {
+    let arguments = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    cli::hunt("engine", arguments, &|wish| {
         let options = RunOptions {
             frail_disks: wish.frail_disks,
             ailing: wish.ailing,

@@ -105,7 +105,7 @@ impl BackupService {
     fn spawn(&self, id: [u8; 16]) {
         let inner = Arc::clone(&self.0);
         let work = move || {
-            crate::priority::lower_thread_priority();
+            crate::threads::priority::lower_thread_priority();
             let mut state = BackupState::Failed("the backup thread panicked; see the node's log".to_owned());
             let _the_caller_tries_again = inner.store.tasks().attempt(TASK, || {
                 state = inner.create_backup(id);

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
 use quipu_crypto::key_file::redact;
+use quipu_node::VERSION;
 use quipu_node::config::{
     CONFIG_FILE, ConfigFile, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, NodeSettings, PUBLIC_FILE, node_dir, owner,
 };
@@ -30,7 +31,6 @@ use quipu_node::start;
 use quipu_node::start::reload::Reloader;
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
-use quipu_node::version::VERSION;
 
 use self::archive_peer::ArchivePeerArgs;
 use self::docs::{Completions, Man};

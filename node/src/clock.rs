@@ -29,7 +29,12 @@ impl MonotonicClock {
     /// Returns the milliseconds since the clock was started.
     #[must_use]
     pub fn now(&self) -> Tick {
-        Tick(u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX))
+        self.at(Instant::now())
+    }
+
+    /// The clock's reading at `instant`, which is zero before its start.
+    pub(crate) fn at(&self, instant: Instant) -> Tick {
+        Tick(u64::try_from(instant.saturating_duration_since(self.0).as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Returns the time left until `ms` milliseconds after `since`, or zero if that time has passed.

@@ -1,7 +1,7 @@
-//! Paths and method names of earlier releases that have changed since.
+//! The paths, method names and entry points of earlier releases that the node itself no longer uses.
 //!
-//! They keep released programs compiling and are hidden from the documentation. Code in this workspace uses the new
-//! names. Each `in_*` module is re-exported by the module that it is named after.
+//! They keep released programs working and are hidden from the documentation. Each only forwards to the code that the
+//! node runs. Each `in_*` module is re-exported by the module that it is named after.
 #![allow(missing_docs, reason = "the items are documented under their new names")]
 
 pub(crate) mod in_root {
@@ -71,7 +71,7 @@ pub(crate) mod in_root {
     }
 
     pub mod fair {
-        pub use crate::queue::fair::{Capacity as Room, FairQueue, Quotas as Shares};
+        pub use crate::collections::fair::{Capacity as Room, FairQueue, Quotas as Shares};
     }
 
     pub mod gate {
@@ -187,8 +187,8 @@ pub(crate) mod in_root {
 
     pub mod scrub {
         pub use crate::config::ScrubRate as Pace;
-        pub use crate::priority::lower_thread_priority as be_least_urgent;
         pub use crate::storage::scrubber::run;
+        pub use crate::threads::priority::lower_thread_priority as be_least_urgent;
     }
 
     pub mod space {
@@ -231,7 +231,7 @@ pub(crate) mod in_root {
     }
 
     pub mod youngest {
-        pub use crate::queue::drop_oldest::DropOldestQueue as Youngest;
+        pub use crate::collections::drop_oldest::DropOldestQueue as Youngest;
     }
 }
 
@@ -296,7 +296,467 @@ pub(crate) mod in_network {
 }
 
 pub(crate) mod in_replica {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use quipu_client::protocol::{ChangeRejection, Rejection, TransactionStatus};
+    use quipu_consensus::bft_message::QuorumCertificate;
+    use quipu_consensus::input::{FetchId, PersistSeq, SessionId, Tick};
+    use quipu_consensus::output::{ConflictEvidence, LogOperation, StreamClass};
+    use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
+    use quipu_ledger::block::Block;
+    use quipu_ledger::certificate::Certificate;
+    use quipu_ledger::evidence::SignedHeader;
+    use quipu_ledger::governance::Level;
+    use quipu_ledger::membership::Membership;
+    use quipu_ledger::rules::ChainTip;
+
+    use crate::clock::SystemEntropy;
+    use crate::evidence::divergence::Divergence;
+    use crate::evidence::fork::CertifiedFork;
+    use crate::membership::MembershipAt;
+    use crate::protocol::block::ChainBlock;
+    use crate::protocol::peer_extension::ExtendedPeerFrame;
+    use crate::protocol::peer_v3::PeerFrameV3;
+    use crate::replica::{Event, Input, Output, Replica, StepContext, Ticket};
     pub use crate::replica::{InitialState as Beginning, StepContext as Moment};
+
+    /// The replica's `Output`, without the lock in a write.
+    #[derive(Debug)]
+    pub enum Action {
+        Persist { seq: PersistSeq, operations: Vec<LogOperation<ChainBlock>>, sync: bool },
+        Send { to: Slot, session: SessionId, class: StreamClass, frame: Bytes, after: Option<PersistSeq> },
+        Recall(Arc<ChainTip>),
+        Execute { height: Height, block: Option<Block> },
+        Fetch { fetch: FetchId, first: Height, last: Height, max_bytes: u64 },
+        Answer { ticket: Ticket, receipt: TransactionStatus },
+        AnswerFromIndex { ticket: Ticket, id: TransactionId },
+        Reject { ticket: Ticket, rejection: Rejection },
+        Changed { ticket: Ticket, outcome: Result<Height, ChangeRejection> },
+        Members { committed: MembershipAt, next: Option<Arc<Membership>> },
+        ReadNow { ticket: Ticket, confirmed: bool },
+        Certify(Certificate),
+        Evidence(ConflictEvidence),
+        Contradicted(Box<CertifiedFork>),
+        Distrusted { leader: Slot, said: Option<Box<SignedHeader>> },
+        Diverged(Box<Divergence>),
+        Halt(String),
+    }
+
+    impl Replica {
+        #[doc(hidden)]
+        pub fn handle(&mut self, context: &mut StepContext<'_>, event: Event, out: &mut Vec<Action>) {
+            self.step_released(context, event.into(), out);
+        }
+
+        #[doc(hidden)]
+        pub fn on_frame_v3(
+            &mut self,
+            context: &mut StepContext<'_>,
+            from: Slot,
+            session: SessionId,
+            frame: PeerFrameV3<ChainBlock>,
+            out: &mut Vec<Action>,
+        ) {
+            match frame {
+                PeerFrameV3::Paxos(message) => {
+                    self.step_released(context, Input::Paxos { from, session, message }, out);
+                }
+                PeerFrameV3::Bft(message) => self.step_released(context, Input::Bft { from, session, message }, out),
+                PeerFrameV3::Links(_) => {}
+            }
+        }
+
+        #[doc(hidden)]
+        pub fn on_extended_frame(
+            &mut self,
+            from: Slot,
+            session: SessionId,
+            frame: ExtendedPeerFrame,
+            out: &mut Vec<Action>,
+        ) {
+            let ExtendedPeerFrame::UpgradeRefused(id, blockers) = frame;
+            self.step_without_wall_clock(Tick(0), Input::UpgradeRefused { from, session, id, blockers }, out);
+        }
+
+        #[doc(hidden)]
+        pub fn set_peer_level(&mut self, peer: Slot, session: SessionId, level: Level) {
+            self.step_without_wall_clock(Tick(0), Input::PeerLevel { peer, session, level }, &mut Vec::new());
+        }
+
+        #[doc(hidden)]
+        pub fn link_is_busy(&mut self, now: Tick, peer: Slot) {
+            self.step_without_wall_clock(now, Input::LinkBusy { peer }, &mut Vec::new());
+        }
+
+        #[doc(hidden)]
+        pub fn advance(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+            self.step_released(context, Input::Advance, out);
+        }
+
+        #[doc(hidden)]
+        pub fn sign(&mut self, out: &mut Vec<Action>) {
+            self.step_without_wall_clock(Tick(0), Input::Sign, out);
+        }
+
+        /// Removes and returns the locks to store. Call it before performing the actions, and write each lock
+        /// atomically with the [`Action::Persist`] of its number.
+        #[doc(hidden)]
+        pub fn take_locks(&mut self) -> Vec<(PersistSeq, QuorumCertificate)> {
+            std::mem::take(&mut self.released_locks)
+        }
+
+        /// For the inputs that use neither the wall clock nor randomness. Of those, only `LinkBusy` uses `now`.
+        fn step_without_wall_clock(&mut self, now: Tick, input: Input, out: &mut Vec<Action>) {
+            self.step_released(&mut StepContext { now, wall: TimeMs::ZERO, entropy: &mut SystemEntropy }, input, out);
+        }
+
+        fn step_released(&mut self, context: &mut StepContext<'_>, input: Input, out: &mut Vec<Action>) {
+            let mut outputs = Vec::new();
+            self.step(context, input, &mut outputs);
+            out.extend(outputs.into_iter().map(|output| match output {
+                Output::Persist { seq, operations, lock, sync } => {
+                    self.released_locks.extend(lock.map(|lock| (seq, lock)));
+                    Action::Persist { seq, operations, sync }
+                }
+                Output::Send { to, session, class, frame, after } => Action::Send { to, session, class, frame, after },
+                Output::Recall(tip) => Action::Recall(tip),
+                Output::Execute { height, block } => Action::Execute { height, block },
+                Output::Fetch { fetch, first, last, max_bytes } => Action::Fetch { fetch, first, last, max_bytes },
+                Output::Answer { ticket, receipt } => Action::Answer { ticket, receipt },
+                Output::AnswerFromIndex { ticket, id } => Action::AnswerFromIndex { ticket, id },
+                Output::Reject { ticket, rejection } => Action::Reject { ticket, rejection },
+                Output::Changed { ticket, outcome } => Action::Changed { ticket, outcome },
+                Output::Members { committed, next } => Action::Members { committed, next },
+                Output::ReadNow { ticket, confirmed } => Action::ReadNow { ticket, confirmed },
+                Output::Certify(certificate) => Action::Certify(certificate),
+                Output::Evidence(evidence) => Action::Evidence(evidence),
+                Output::Contradicted(fork) => Action::Contradicted(fork),
+                Output::Distrusted { leader, said } => Action::Distrusted { leader, said },
+                Output::Diverged(divergence) => Action::Diverged(divergence),
+                Output::Halt(reason) => Action::Halt(reason),
+            }));
+        }
+    }
+}
+
+pub(crate) mod in_event_loop {
+    use std::sync::{Arc, mpsc};
+    use std::time::Instant;
+
+    use crossbeam_channel::Sender;
+    use quipu_consensus::engine::EngineKind;
+    use quipu_ledger::store::Store;
+
+    use super::in_log_writer::LogTask;
+    use crate::clock::{MonotonicClock, SystemEntropy};
+    use crate::collections::drop_oldest::DropOldestQueue;
+    use crate::event_loop::ReplicaLoop;
+    use crate::event_loop::misbehaviour::IncidentReporter;
+    use crate::event_loop::node_environment::{NodeEnvironment, StatusPublisher};
+    use crate::event_loop::port::LoopPort;
+    use crate::evidence::equivocation::EvidenceCandidate;
+    use crate::inbox::{ExitReason, Inbox};
+    use crate::membership::MembershipPublisher;
+    use crate::network::Peers;
+    use crate::replica::Replica;
+    use crate::storage::corruption::CorruptionReporter;
+    use crate::storage::executor::{ExecuteRequest, FetchRequest};
+    use crate::storage::log_writer::LogJob;
+    use crate::telemetry::latency::PipelineLatencies;
+    use crate::telemetry::status::SharedStatus;
+    use crate::validation::TipUpdate;
+
+    /// The parts of a `NodeEnvironment`.
+    pub struct Handles {
+        pub log: mpsc::Sender<LogTask>,
+        pub executor: mpsc::Sender<ExecuteRequest>,
+        pub fetcher: mpsc::Sender<FetchRequest>,
+        pub inspector: DropOldestQueue<TipUpdate>,
+        pub peers: Peers,
+        pub roll: MembershipPublisher,
+        pub store: Store,
+        pub damages: CorruptionReporter,
+        pub suspicions: Sender<EvidenceCandidate>,
+        pub status: Arc<SharedStatus>,
+        pub stages: Arc<PipelineLatencies>,
+    }
+
+    /// A `ReplicaLoop` for Raft or Paxos that has not started yet.
+    pub struct EventLoop {
+        replica: Replica,
+        clock: MonotonicClock,
+        handles: Handles,
+    }
+
+    impl EventLoop {
+        #[must_use]
+        pub fn new(replica: Replica, ticks: MonotonicClock, handles: Handles) -> Self {
+            Self { replica, clock: ticks, handles }
+        }
+
+        /// Runs until the node stops. Returns the reason if it halted because of a failure.
+        pub fn run(self, inbox: &Inbox) -> Result<ExitReason, String> {
+            let Self { replica, clock, handles } = self;
+            let engine = replica.engine_kind();
+            if engine == EngineKind::Bft {
+                return Err("this event loop cannot store the BFT engine's locks; use `start::run`".to_owned());
+            }
+            let log = handles.log;
+            let environment = NodeEnvironment {
+                clock,
+                entropy: SystemEntropy,
+                log: Box::new(move |job| match job {
+                    // Only the BFT engine has locks.
+                    LogJob::Write { request, lock: _ } => log.send(LogTask::Write(request)).is_ok(),
+                    LogJob::Certify(certificate) => log.send(LogTask::Certify(certificate)).is_ok(),
+                }),
+                executor: handles.executor,
+                fetcher: handles.fetcher,
+                tip_updates: handles.inspector,
+                peers: handles.peers,
+                links_sampled_at: Instant::now(),
+                membership: handles.roll,
+                store: handles.store,
+                incidents: IncidentReporter::new(handles.suspicions),
+                status: StatusPublisher::new(handles.status, handles.damages, engine),
+            };
+            let (port, queue) = LoopPort::new();
+            port.run(ReplicaLoop::new(replica, environment, handles.stages), inbox, &queue)
+        }
+    }
+}
+
+pub(crate) mod in_peer_inbound {
+    use crossbeam_channel::Sender;
+    use quipu_consensus::input::SessionId;
+    use quipu_crypto::id::Slot;
+    use quipu_ledger::rules::Ancestors;
+    use tokio::sync::mpsc;
+
+    use crate::collections::drop_oldest::DropOldestQueue;
+    use crate::event_loop::peer_inbound::{FrameValidator, Route, route_frame};
+    use crate::inbox::{LoopEvent, LoopInput};
+    use crate::mempool::ingress::IngressSender;
+    use crate::network::{InboundEvent, InboundKind, PeerEvent};
+    use crate::protocol::any_frame::AnyFrame;
+    use crate::protocol::block::ChainBlock;
+    use crate::protocol::peer::{PeerFrame, TransactionBytes};
+    use crate::protocol::peer_v3::PeerFrameV3;
+    use crate::replica::{Event, Input};
+    use crate::storage::corruption::CorruptionReporter;
+    use crate::telemetry::latency::PipelineLatencies;
+    use crate::validation::{MessageValidator, TipUpdate, ValidationError};
+
+    /// The `Route` of a frame of version 1.
+    #[derive(Debug)]
+    pub enum FrameRoute {
+        On(Event),
+        ToAdmission(Vec<TransactionBytes>),
+        Left,
+        Faulty(ValidationError),
+    }
+
+    pub fn validate_frame(
+        validator: &mut MessageValidator,
+        stored: &dyn Ancestors,
+        from: Slot,
+        session: SessionId,
+        frame: PeerFrame,
+    ) -> FrameRoute {
+        match route_frame(validator, stored, from, session, AnyFrame::V1(frame)) {
+            Route::Replica(Input::Event(event)) => FrameRoute::On(event),
+            Route::Admission(transactions) => FrameRoute::ToAdmission(transactions),
+            // A frame of version 1 becomes no other input.
+            Route::Replica(_) | Route::Ignored => FrameRoute::Left,
+            Route::Faulty(error) => FrameRoute::Faulty(error),
+        }
+    }
+
+    /// Runs the validation thread until the network or the event loop is gone. These queues carry only frames of version
+    /// 1, so this suits only the Raft engine.
+    pub fn run(
+        validator: MessageValidator,
+        stored: &CorruptionReporter,
+        mut peer_events: mpsc::Receiver<PeerEvent>,
+        tip_updates: &DropOldestQueue<TipUpdate>,
+        events: &Sender<LoopEvent>,
+        ingress: &IngressSender,
+        stages: &PipelineLatencies,
+    ) {
+        let mut validator = FrameValidator::new(validator, tip_updates.clone());
+        let send = |input| match input {
+            LoopInput::Event(event) => events.send(event).is_ok(),
+            LoopInput::Replica(Input::Event(event)) => events.send(LoopEvent::Replica(event)).is_ok(),
+            LoopInput::Replica(_) => true,
+        };
+        while let Some(event) = peer_events.blocking_recv() {
+            let event = match event {
+                PeerEvent::Up { slot, session } => InboundEvent { peer: slot, session, kind: InboundKind::Up },
+                PeerEvent::Down { slot, session } => InboundEvent { peer: slot, session, kind: InboundKind::Down },
+                PeerEvent::Frame { from, session, frame, since } => {
+                    let kind = InboundKind::Frame { frame: Box::new(AnyFrame::V1(*frame)), received_at: since };
+                    InboundEvent { peer: from, session, kind }
+                }
+            };
+            if !validator.validate(stored, ingress, stages, event).all(send) {
+                return;
+            }
+        }
+    }
+
+    impl MessageValidator {
+        /// Validates a Paxos frame. Returns `None` for any other.
+        #[doc(hidden)]
+        pub fn validate_v3(
+            &mut self,
+            stored: &dyn Ancestors,
+            frame: PeerFrameV3,
+        ) -> Result<Option<PeerFrameV3<ChainBlock>>, ValidationError> {
+            let PeerFrameV3::Paxos(message) = frame else { return Ok(None) };
+            Ok(self.validate_paxos(stored, message)?.map(PeerFrameV3::Paxos))
+        }
+
+        #[doc(hidden)]
+        pub fn validate_v3_from(
+            &mut self,
+            stored: &dyn Ancestors,
+            from: Slot,
+            frame: PeerFrameV3,
+        ) -> Result<Option<PeerFrameV3<ChainBlock>>, ValidationError> {
+            let PeerFrameV3::Bft(message) = frame else { return self.validate_v3(stored, frame) };
+            Ok(self.validate_bft(stored, from, message)?.map(PeerFrameV3::Bft))
+        }
+    }
+}
+
+pub(crate) mod in_log_writer {
+    use std::sync::mpsc::Receiver;
+
+    use crossbeam_channel::Sender;
+    use quipu_ledger::certificate::Certificate;
+
+    use crate::inbox::LoopEvent;
+    use crate::storage::log_writer::{LogJob, LogWriteRequest, LogWriter};
+
+    /// A `LogJob` without a lock.
+    #[derive(Debug)]
+    pub enum LogTask {
+        Write(LogWriteRequest),
+        Certify(Certificate),
+    }
+
+    impl From<LogTask> for LogJob {
+        fn from(task: LogTask) -> Self {
+            match task {
+                LogTask::Write(request) => Self::Write { request, lock: None },
+                LogTask::Certify(certificate) => Self::Certify(certificate),
+            }
+        }
+    }
+
+    impl LogWriter {
+        #[doc(hidden)]
+        pub fn run(self, queue: &Receiver<LogTask>, events: &Sender<LoopEvent>) {
+            self.serve(queue, false, |event| events.send(event).is_ok());
+        }
+    }
+}
+
+pub(crate) mod in_executor {
+    use std::sync::mpsc::Receiver;
+
+    use crossbeam_channel::Sender;
+    use quipu_ledger::store::Executor;
+
+    use crate::inbox::LoopEvent;
+    use crate::storage::corruption::CorruptionReporter;
+    use crate::storage::executor::{ExecuteRequest, serve};
+    use crate::telemetry::latency::PipelineLatencies;
+    use crate::telemetry::status::SharedStatus;
+
+    pub fn run(
+        executor: Executor,
+        corruption: &CorruptionReporter,
+        queue: &Receiver<ExecuteRequest>,
+        events: &Sender<LoopEvent>,
+        status: &SharedStatus,
+        stages: &PipelineLatencies,
+    ) {
+        serve(executor, corruption, queue, |event| events.send(event).is_ok(), status, stages);
+    }
+}
+
+pub(crate) mod in_load {
+    use quipu_consensus::engine::EngineKind;
+    use quipu_consensus::input::{Entropy, Tick};
+    use quipu_ledger::block::ExecutionCommitment;
+
+    use crate::start::load::{LoadOptions, StartupState, StartupStorage, read_with_engine};
+
+    pub fn read<S: StartupStorage>(
+        storage: &S,
+        executed: ExecutionCommitment,
+        options: &LoadOptions<'_>,
+        now: Tick,
+        entropy: &mut dyn Entropy,
+    ) -> Result<StartupState, String> {
+        read_with_engine(EngineKind::Raft, storage, executed, options, now, entropy)
+    }
+}
+
+/// Methods whose arguments have changed, and so have a new name.
+mod entry_points {
+    use std::path::Path;
+    use std::sync::Arc;
+    use std::time::Instant;
+
+    use quipu_consensus::engine::EngineKind;
+    use quipu_consensus::message::Message;
+
+    use crate::api::http::{HttpError, HttpNodeInfo, HttpServer};
+    use crate::api::service::ClientService;
+    use crate::config::Proxy;
+    use crate::config::http::HttpSettings;
+    use crate::protocol::block::ChainBlock;
+    use crate::sync::backfill::Backfiller;
+    use crate::sync::lag_monitor::LagMonitor;
+    use crate::telemetry::timestamps::InFlightTimestamps;
+
+    impl HttpServer {
+        #[doc(hidden)]
+        pub fn start(
+            settings: &HttpSettings,
+            dir: &Path,
+            node_info: HttpNodeInfo,
+            service: Arc<ClientService>,
+        ) -> Result<Self, HttpError> {
+            Self::bind(settings, dir, node_info, service, None, Proxy::default())
+        }
+    }
+
+    impl Backfiller {
+        #[doc(hidden)]
+        pub fn run(&self) {
+            self.fill_gap(None);
+        }
+    }
+
+    impl LagMonitor {
+        #[doc(hidden)]
+        pub fn run(&self) {
+            self.watch(EngineKind::Raft, None);
+        }
+    }
+
+    impl InFlightTimestamps {
+        #[doc(hidden)]
+        pub fn heard(&mut self, message: &Message<ChainBlock>, now: Instant) {
+            if let Message::Append(append) = message {
+                self.heard_blocks(&append.blocks, now);
+            }
+        }
+    }
 }
 
 pub(crate) mod in_start {
@@ -334,6 +794,7 @@ mod methods {
 
     use crate::api::admin::health::{Health, NodeHandles};
     use crate::api::admin::systemd::SystemdNotifier;
+    use crate::collections::fair::{Capacity, Quotas};
     use crate::event_loop::durability_barrier::DurabilityBarrier;
     use crate::evidence::divergence::Divergence;
     use crate::evidence::equivocation::{EquivocationDetector, EvidenceCandidate};
@@ -344,7 +805,6 @@ mod methods {
     use crate::protocol::block::ChainBlock;
     use crate::protocol::peer::{BlockBytes, TransactionBytes};
     use crate::protocol::responder::Responder;
-    use crate::queue::fair::{Capacity, Quotas};
     use crate::replica::{Action, Replica, StepContext};
     use crate::start::force_recover::{RecoverError, Survivor};
     use crate::storage::corruption::{CorruptionReporter, CorruptionStats};
@@ -475,9 +935,9 @@ mod unwind_safety {
     use std::panic::{RefUnwindSafe, UnwindSafe};
 
     use crate::api::http::HttpServer;
+    use crate::collections::drop_oldest::DropOldestQueue;
     use crate::mempool::ingress::{IngressGauge, IngressReceiver, IngressSender};
     use crate::network::{ClientCount, Peers};
-    use crate::queue::drop_oldest::DropOldestQueue;
     use crate::start::PreparedNode;
     use crate::telemetry::archive::Failures;
     use crate::telemetry::status::SharedStatus;
@@ -500,4 +960,198 @@ mod unwind_safety {
     impl RefUnwindSafe for SharedStatus {}
     impl<T> UnwindSafe for DropOldestQueue<T> {}
     impl<T> RefUnwindSafe for DropOldestQueue<T> {}
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::path::Path;
+    use std::sync::{Arc, mpsc};
+    use std::thread;
+
+    use quipu_client::protocol::{ClockStatus, DiskStatus, NodeStatus};
+    use quipu_consensus::input::{SessionId, Tick};
+    use quipu_consensus::output::LogOperation;
+    use quipu_crypto::id::{Height, Term, TimeMs};
+    use quipu_fixtures::fixture;
+    use quipu_ledger::governance::Level;
+    use quipu_ledger::store::{Executor, Store};
+
+    use crate::clock::{MonotonicClock, SystemEntropy};
+    use crate::collections::drop_oldest::DropOldestQueue;
+    use crate::event_loop::peer_inbound::{FrameRoute, validate_frame};
+    use crate::event_loop::{EventLoop, Handles};
+    use crate::inbox::{ExitReason, Inbox, LoopEvent};
+    use crate::limits::ENGINE_SETTINGS;
+    use crate::membership::keyring::Keyring;
+    use crate::membership::{LocalNodeKeys, MembershipAt, MembershipPublisher};
+    use crate::network::Peers;
+    use crate::protocol::peer::decode_frame;
+    use crate::protocol::peer_v3::PeerFrameV3;
+    use crate::replica::{Action, Event, Replica, StepContext};
+    use crate::start::load::{self, LoadOptions, StartupState};
+    use crate::storage::corruption::CorruptionReporter;
+    use crate::storage::executor;
+    use crate::storage::log_writer::LogWriter;
+    use crate::storage::watermark::WatermarkFile;
+    use crate::telemetry::status::SharedStatus;
+    use crate::tests::genesis::{BEGIN_MS, Founding, slot_of};
+    use crate::validation::{MessageValidator, TipUpdate, ValidatedBlock};
+
+    /// Creates the store of a node in `dir`, and loads it.
+    fn load_new(founding: &Founding, index: usize, dir: &Path) -> (Store, StartupState) {
+        let genesis = &founding.genesis;
+        let keys = Keyring::new(founding.keys[index].clone(), None);
+        let node = genesis.membership().node(slot_of(genesis, keys.in_use())).unwrap();
+        let data = dir.join(&node.name);
+        let store = Store::create_with(
+            &data,
+            genesis.network_id(),
+            &genesis.block(),
+            node.incarnation,
+            &fixture::small_store(),
+        )
+        .unwrap();
+        let options = LoadOptions { node, keys: &keys, watermark: None, settings: ENGINE_SETTINGS };
+        let executed = genesis.block().header().executed;
+        let state = load::read(&store, executed, &options, Tick(0), &mut SystemEntropy).unwrap();
+        (store, state)
+    }
+
+    #[test]
+    fn two_bft_voters_commit_through_the_released_methods_and_each_lock_has_its_write() {
+        let founding = Founding::bft(2, 0);
+        let dir = tempfile::tempdir().unwrap();
+        let session = SessionId(1);
+        let slots = [0, 1].map(|index| slot_of(&founding.genesis, &founding.keys[index]));
+        let mut nodes = [0, 1].map(|index| {
+            let (store, state) = load_new(&founding, index, dir.path());
+            let validator = MessageValidator::new(slots[index], Arc::default(), state.base, std::iter::empty());
+            let stored = CorruptionReporter::new(store, crossbeam_channel::unbounded().0);
+            (Replica::new(state.beginning), validator, stored)
+        });
+        let mut events = [1, 0].map(|peer| VecDeque::from([Event::PeerUp { peer: slots[peer], session }]));
+        let mut frames: [VecDeque<bytes::Bytes>; 2] = Default::default();
+        let mut locks = [Height::ZERO; 2];
+        for (now, (index, peer)) in (0..400).zip([(0, 1), (1, 0)].into_iter().cycle()) {
+            let (replica, validator, stored) = &mut nodes[index];
+            let context =
+                &mut StepContext { now: Tick(now), wall: TimeMs(BEGIN_MS + now), entropy: &mut SystemEntropy };
+            let mut actions = Vec::new();
+            events[index].drain(..).chain([Event::Tick]).for_each(|event| replica.handle(context, event, &mut actions));
+            for bytes in frames[index].drain(..) {
+                let from = slots[peer];
+                if let Some(frame) = PeerFrameV3::decode(&bytes) {
+                    let frame = validator.validate_v3_from(stored, from, frame.unwrap()).unwrap();
+                    frame
+                        .into_iter()
+                        .for_each(|frame| replica.on_frame_v3(context, from, session, frame, &mut actions));
+                } else if let FrameRoute::On(event) =
+                    validate_frame(validator, stored, from, session, decode_frame(&bytes).unwrap())
+                {
+                    replica.handle(context, event, &mut actions);
+                }
+            }
+            replica.advance(context, &mut actions);
+            replica.sign(&mut actions);
+            for (seq, lock) in replica.take_locks() {
+                assert!(
+                    actions.iter().any(|action| matches!(action, Action::Persist { seq: write, .. } if *write == seq))
+                );
+                locks[index] = lock.block.height;
+            }
+            for action in actions {
+                match action {
+                    Action::Send { frame, .. } => frames[peer].push_back(frame),
+                    Action::Persist { seq, operations, .. } => {
+                        events[index].push_back(Event::Persisted { seq });
+                        for operation in operations {
+                            let LogOperation::Append(blocks) = operation else { continue };
+                            let appended = blocks.iter().filter_map(ValidatedBlock::of);
+                            appended.for_each(|block| validator.on_tip_update(TipUpdate::Ends(block)));
+                        }
+                    }
+                    Action::Halt(reason) => panic!("{reason}"),
+                    _ => {}
+                }
+            }
+        }
+        assert_eq!(nodes.each_ref().map(|(replica, ..)| replica.status().commit.height), [Height(1); 2]);
+        assert_eq!(locks, [Height(1); 2]);
+    }
+
+    #[test]
+    fn the_released_loop_and_threads_elect_a_sole_voter_and_confirm_a_read() {
+        let founding = Founding::new(1);
+        let dir = tempfile::tempdir().unwrap();
+        let (store, state) = load_new(&founding, 0, dir.path());
+        let slot = state.beginning.slot;
+        let (events, event_queue) = crossbeam_channel::unbounded();
+        let (_admitted, admitted) = crossbeam_channel::unbounded();
+        let (log, log_queue) = mpsc::channel();
+        let (executions, execution_queue) = mpsc::channel();
+        let damages = CorruptionReporter::new(store.clone(), events.clone());
+        let status = NodeStatus {
+            network: store.network(),
+            slot,
+            name: String::new(),
+            role: String::new(),
+            term: Term(0),
+            leader: None,
+            tip: store.tip(),
+            commit: Height::ZERO,
+            certified: Height::ZERO,
+            executed: state.base.header().executed,
+            waiting: 0,
+            version: String::new(),
+            disk: DiskStatus::default(),
+            clock: ClockStatus::default(),
+            arriving: None,
+            accused: Vec::new(),
+        };
+        let status = Arc::new(SharedStatus::new(status, TimeMs::ZERO));
+        let own = LocalNodeKeys {
+            slot,
+            key: founding.keys[0].public(),
+            next_key: None,
+            next_key_file: dir.path().join("none"),
+        };
+        let committed = MembershipAt { height: Height::ZERO, membership: Arc::clone(state.base.membership()) };
+        let handles = Handles {
+            log,
+            executor: executions,
+            fetcher: mpsc::channel().0,
+            inspector: DropOldestQueue::new(1),
+            peers: Peers::new(Level::INITIAL),
+            roll: MembershipPublisher::new(own, committed, None),
+            store: store.clone(),
+            damages: damages.clone(),
+            suspicions: crossbeam_channel::bounded(1).0,
+            status: Arc::clone(&status),
+            stages: Arc::default(),
+        };
+        let watermark = WatermarkFile::open(dir.path(), store.incarnation()).unwrap().0;
+        let writer = LogWriter { store: store.clone(), watermark, damages: damages.clone(), stages: Arc::default() };
+        let executor = Executor::open(&store).unwrap();
+        let written = events.clone();
+        let executed = events.clone();
+        let executor_status = Arc::clone(&status);
+        let workers = [
+            thread::spawn(move || writer.run(&log_queue, &written)),
+            thread::spawn(move || {
+                executor::run(executor, &damages, &execution_queue, &executed, &executor_status, &Default::default());
+            }),
+        ];
+        let event_loop = EventLoop::new(Replica::new(state.beginning), MonotonicClock::start(), handles);
+        let running = thread::spawn(move || event_loop.run(&Inbox { events: event_queue, admitted }));
+        quipu_testkit::wait_until("a read is confirmed", || {
+            let (reply, response) = tokio::sync::oneshot::channel();
+            events.send(LoopEvent::Read(reply)).unwrap();
+            response.blocking_recv().unwrap()
+        });
+        assert_eq!(*status.watch_executed().borrow(), Height(1));
+        events.send(LoopEvent::Stop(ExitReason::Stopped)).unwrap();
+        assert_eq!(running.join().unwrap(), Ok(ExitReason::Stopped));
+        workers.into_iter().for_each(|worker| worker.join().unwrap());
+    }
 }

@@ -8,18 +8,14 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Select};
-use quipu_consensus::input::SessionId;
-use quipu_crypto::id::Slot;
 use quipu_ledger::membership::SignedRequest;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::evidence::equivocation::EvidenceCandidate;
 use crate::limits::MAX_EVENTS_PER_ITERATION;
 use crate::mempool::admission::AdmittedBatch;
-use crate::protocol::block::ChainBlock;
-use crate::protocol::peer_v3::PeerFrameV3;
 use crate::protocol::responder::Responder;
-use crate::replica::{Event, ExecutedBlock};
+use crate::replica::{Event, ExecutedBlock, Input};
 
 /// A message to the event loop.
 #[derive(Debug)]
@@ -50,20 +46,20 @@ pub enum LoopEvent {
     Stop(ExitReason),
 }
 
-/// A message from a peer, the log writer or the executor to the event loop. These have a channel of their own, which keeps
-/// all frames in order, because applications match on the variants of [`LoopEvent`].
+/// An input of the event loop. Unlike the released [`LoopEvent`], it can be any input of the replica.
 #[derive(Debug)]
-pub(crate) enum PeerInput {
+pub(crate) enum LoopInput {
     Event(LoopEvent),
-    FrameV3 { from: Slot, session: SessionId, frame: PeerFrameV3<ChainBlock> },
+    Replica(Input),
 }
 
-/// A [`PeerInput`] with the part of its peer's quota that it holds until the event loop has handled it.
-pub(crate) type QueuedInput = (PeerInput, Option<OwnedSemaphorePermit>);
+/// An input from a peer, the log writer or the executor, with the part of its peer's quota that it holds until the event
+/// loop has handled it. These share one channel, which keeps all frames in order.
+pub(crate) type QueuedInput = (LoopInput, Option<OwnedSemaphorePermit>);
 
-impl From<Event> for PeerInput {
+impl From<Event> for LoopInput {
     fn from(event: Event) -> Self {
-        Self::Event(LoopEvent::Replica(event))
+        Self::Replica(event.into())
     }
 }
 
@@ -83,6 +79,18 @@ pub(crate) struct EventBatch {
     /// The inputs from peers, the log writer and the executor in arrival order, with the same limit.
     pub(crate) inputs: Vec<QueuedInput>,
     pub(crate) admitted: Option<AdmittedBatch>,
+}
+
+impl From<QueuedInput> for EventBatch {
+    fn from(input: QueuedInput) -> Self {
+        Self { inputs: vec![input], ..Self::default() }
+    }
+}
+
+impl From<AdmittedBatch> for EventBatch {
+    fn from(admitted: AdmittedBatch) -> Self {
+        Self { admitted: Some(admitted), ..Self::default() }
+    }
 }
 
 impl Inbox {
@@ -108,10 +116,9 @@ impl Inbox {
             Ok(first) => batch.admitted = first.recv(&self.admitted).ok(),
             Err(_timeout) => {}
         }
-        let remaining = MAX_EVENTS_PER_ITERATION.saturating_sub(batch.events.len());
-        batch.events.extend(self.events.try_iter().take(remaining));
-        let remaining = MAX_EVENTS_PER_ITERATION.saturating_sub(batch.inputs.len());
-        batch.inputs.extend(peers.try_iter().take(remaining));
+        let room = |taken: usize| MAX_EVENTS_PER_ITERATION.checked_sub(taken).expect("at most one is taken so far");
+        batch.events.extend(self.events.try_iter().take(room(batch.events.len())));
+        batch.inputs.extend(peers.try_iter().take(room(batch.inputs.len())));
         if with_transactions && batch.admitted.is_none() {
             batch.admitted = self.admitted.try_recv().ok();
         }
@@ -143,7 +150,7 @@ mod tests {
         let reasons = || (0..(turns + 1) * MAX_EVENTS_PER_ITERATION).map(|number| number.to_string());
         reasons().for_each(|reason| tell.send(LoopEvent::Broken(reason)).unwrap());
         reasons().for_each(|reason| {
-            validated.send((PeerInput::Event(LoopEvent::Broken(reason)), None)).unwrap();
+            validated.send((LoopInput::Event(LoopEvent::Broken(reason)), None)).unwrap();
         });
         for _ in 0..turns {
             let transactions = Vec::new();
@@ -158,7 +165,7 @@ mod tests {
             assert_eq!(mail.events.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
             assert_eq!(mail.inputs.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
             for ((event, (input, _)), expected) in mail.events.into_iter().zip(mail.inputs).zip(&mut expected) {
-                assert!(matches!(input, PeerInput::Event(LoopEvent::Broken(reason)) if reason == expected));
+                assert!(matches!(input, LoopInput::Event(LoopEvent::Broken(reason)) if reason == expected));
                 assert!(matches!(event, LoopEvent::Broken(reason) if reason == expected));
             }
         }

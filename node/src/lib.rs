@@ -3,8 +3,8 @@
 //! This is the library behind the `quipu-node` daemon. Applications use the `quipu-client` crate instead.
 //!
 //! Start reading at [`replica`], a state machine that makes the ordering decisions and performs no I/O. The
-//! [`event_loop`] feeds it events and carries out its actions, and decides nothing. The simulator can therefore run the
-//! same replica as production. `docs/architecture.md` has a diagram and the list of threads.
+//! [`event_loop`] gives it its inputs and carries out its outputs, and decides nothing. The simulator in `src/tests` runs
+//! the same replica and the same loop as production. `docs/architecture.md` has a diagram and the list of threads.
 //!
 //! # Layers
 //!
@@ -25,11 +25,13 @@
 //! | [`mempool`] | The ingress queue with its backpressure, admission checks, and the leader's pool |
 //! | [`validation`] | Validation of peers' blocks, votes and certificates |
 //! | [`membership`], [`evidence`] | The current membership for other threads; detection and proof of misbehaviour |
-//! | [`network`], [`telemetry`] | QUIC connections to peers and clients; status, latency histograms and logs |
+//! | [`network`] | QUIC connections to peers and clients |
+//! | `threads` | Thread priorities, and ending the process if a long-lived thread or task panics |
+//! | [`telemetry`] | Status, latency histograms, logs and the version |
 //! | [`config`] | `node.toml` and the node directory |
 //! | [`limits`] | The limits on queues, memory and time |
-//! | `panics` | Ending the process if a long-lived thread or task panics |
-//! | [`protocol`], `queue`, [`clock`], `priority` | Peer messages; bounded queues; clocks; thread priorities |
+//! | [`protocol`], [`clock`], `command_line` | Peer messages; clocks; what both programs' command lines share |
+//! | `diagnostics`, `collections` | Request ids and slow writes; bounded queues, maps of ids and request rates |
 //!
 //! # The path of a transaction
 //!
@@ -123,26 +125,19 @@ pub mod api;
 mod archive;
 pub mod backup;
 pub mod clock;
+mod collections;
+mod command_line;
 mod compat;
 pub mod config;
 mod diagnostics;
 pub mod event_loop;
 pub mod evidence;
-#[doc(hidden)]
-pub mod help_examples;
-mod id_map;
 pub mod inbox;
 pub mod limits;
 pub mod membership;
 pub mod mempool;
 pub mod network;
-mod panics;
-#[doc(hidden)]
-pub mod passphrase;
-mod priority;
 pub mod protocol;
-mod queue;
-mod rate_limiter;
 pub mod replica;
 #[doc(hidden)]
 pub mod server;
@@ -150,11 +145,16 @@ pub mod start;
 pub mod storage;
 pub mod sync;
 pub mod telemetry;
+#[cfg(test)]
+mod tests;
+mod threads;
 pub mod validation;
-#[doc(hidden)]
-pub mod version;
 #[doc(hidden)]
 pub mod witness;
 
 #[doc(hidden)]
+pub use crate::command_line::{help_examples, passphrase};
+#[doc(hidden)]
 pub use crate::compat::in_root::*;
+#[doc(hidden)]
+pub use crate::telemetry::version::{VERSION, is_unoptimised};

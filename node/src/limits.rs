@@ -7,10 +7,10 @@ use quipu_ledger::limits::{
     BLOCK_CUT_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_NODES, MAX_TRANSACTION_BYTES,
 };
 
+use crate::collections::fair::Capacity;
 #[doc(hidden)]
 pub use crate::compat::in_limits::*;
 use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
-use crate::queue::fair::Capacity;
 
 /// The interval between the replica's ticks, in milliseconds.
 pub const TICK_MS: u64 = 10;

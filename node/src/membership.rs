@@ -250,6 +250,11 @@ impl MembershipPublisher {
     }
 }
 
+/// Whether the `voters` for which `counts` is true are a quorum of them.
+pub(crate) fn is_quorum(rule: QuorumRule, voters: &BTreeSet<Slot>, counts: impl Fn(Slot) -> bool) -> bool {
+    voters.iter().filter(|slot| counts(**slot)).count() >= rule.size(voters.len())
+}
+
 /// Returns the peers of all `memberships` without duplicates, in the order of the memberships.
 fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[SeedNode], own_slot: Slot) -> Vec<PeerAddress> {
     let mut peers = Vec::new();

@@ -45,14 +45,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::context::{ClientConnections, NetworkContext};
-pub(crate) use self::inbound::{InboundEvent, InboundSender};
+pub(crate) use self::inbound::{InboundEvent, InboundKind, InboundSender};
 pub use self::peers::{Peers, SessionStats};
 #[doc(hidden)]
 pub use crate::compat::in_network::*;
 use crate::config::Timing;
-use crate::panics::guard_task;
 use crate::protocol::peer::PeerFrame;
 use crate::protocol::responder::Responder;
+use crate::threads::panics::guard_task;
 
 /// How long each step of closing waits for the last packets to be delivered.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -217,7 +217,7 @@ impl Network {
     /// Starts listening, dialling peers and serving clients. Must be called within a Tokio runtime.
     ///
     /// `peer_events` may be small: when it is full, it applies backpressure to the peers' streams. Frames that need
-    /// `quipu-peer/3` are discarded. `handler` handles client requests.
+    /// `quipu-peer/2` or `/3` are discarded. `handler` handles client requests.
     ///
     /// # Errors
     /// A [`NetworkError`] if the socket cannot be bound, the key is unusable or there is no runtime.

@@ -1,5 +1,6 @@
 //! The messages between nodes, and the adapters that connect them to the consensus engine and to callers.
 
+pub(crate) mod any_frame;
 pub(crate) mod bft;
 pub mod block;
 pub mod peer;

@@ -1,12 +1,13 @@
 //! The replica: a state machine that makes the node's ordering decisions and performs no I/O. It contains the
 //! consensus engine, the mempool, the pending client requests and the deferred appends.
 //!
-//! The event loop supplies the clocks, threads, disk and sockets. In each iteration it calls these methods, and carries
-//! out the actions that they produce:
+//! The event loop supplies the clocks, threads, disk and sockets. Everything enters by `Replica::step`, which takes an
+//! `Input` and appends `Output`s. In each iteration, the loop:
 //!
-//! 1. [`Replica::handle`], once for each event, or [`Replica::on_frame_v3`] for a frame of `quipu-peer/3`.
-//! 2. [`Replica::advance`], to build blocks and dispatch the accumulated work.
-//! 3. [`Replica::sign`], after the earlier actions have been started.
+//! 1. Passes on what has arrived: events, the peers' frames and levels, and reports of busy links.
+//! 2. Passes `Input::Advance`, to build blocks and dispatch the accumulated work.
+//! 3. Disconnects the peers below [`Replica::required_level`], and carries out the outputs in order.
+//! 4. Passes `Input::Sign`, and carries out its outputs.
 //!
 //! Invariants: `executed <= min(committed, durable)` and `durable <= appended`, for this node's heights. A block is
 //! passed to the engine only after local execution has produced the execution commitment in its header. The BFT engine
@@ -17,13 +18,16 @@ mod block_requests;
 mod certificates;
 mod clock_skew;
 mod commit_claims;
-mod event;
 mod execution;
 mod execution_quorum;
 mod follower;
 mod forwarding;
 mod future_blocks;
+mod input;
+#[cfg(test)]
+mod invariants;
 mod levels;
+mod output;
 mod paxos;
 mod pending;
 mod proposer;
@@ -42,9 +46,9 @@ use std::sync::Arc;
 
 use quipu_consensus::bft_message::QuorumCertificate;
 use quipu_consensus::engine::{Engine, EngineKind, EngineStatus, Role};
-use quipu_consensus::input::{Entropy, Input, PersistSeq, SessionId, Tick};
+use quipu_consensus::input::{Entropy, Input as EngineInput, PersistSeq, SessionId, Tick};
 use quipu_consensus::message::Message;
-use quipu_consensus::output::{Output, RoleChange};
+use quipu_consensus::output::{BftOutput, Output as EngineOutput, RoleChange};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs, TransactionId};
 use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::certificate::Certificate;
@@ -55,11 +59,13 @@ pub(crate) use self::bft::NodeSigner;
 use self::block_requests::BlockRequests;
 use self::certificates::CertificateCollector;
 use self::clock_skew::ClockTracker;
-pub use self::event::{Action, Event, ExecutedBlock, Origin, Ticket};
 use self::execution_quorum::ExecutionQuorum;
 use self::follower::DeferredAppends;
 use self::future_blocks::FutureBranch;
+pub(crate) use self::input::Input;
+pub use self::input::{Event, ExecutedBlock, Origin, Ticket};
 use self::levels::LogGovernance;
+pub(crate) use self::output::Output;
 use self::paxos::Download;
 use self::pending::PendingTransactions;
 use self::proposer::ProposerState;
@@ -112,14 +118,14 @@ pub struct StepContext<'a> {
     pub entropy: &'a mut dyn Entropy,
 }
 
-/// The I/O-free state machine at the core of a node. It consumes [`Event`]s and produces [`Action`]s.
+/// The I/O-free state machine at the core of a node. The [module](self) says how to drive it.
 pub struct Replica {
     slot: Slot,
     network: NetworkId,
     keys: Keyring,
     engine: BoxedEngine,
     /// Inputs queued for the engine, including those that the replica generates itself. They are processed in order.
-    engine_inputs: VecDeque<Input<ChainBlock>>,
+    engine_inputs: VecDeque<EngineInput<ChainBlock>>,
     /// The current session with each connected peer.
     sessions: BTreeMap<Slot, SessionId>,
     /// The highest level that each peer implements, and the latest session on which it reported that.
@@ -163,12 +169,12 @@ pub struct Replica {
     /// Forwarded transactions that were dropped for lack of capacity and must be reported to the peers that sent them.
     dropped_forwards: BTreeMap<(Slot, SessionId), Vec<TransactionId>>,
     reads: LinearizableReads,
-    /// The BFT engine's locks, until the caller takes them.
-    locks: Vec<(PersistSeq, QuorumCertificate)>,
     work: WaitingWork,
     stopping: bool,
     /// Why a leadership transfer was last asked for.
     transfer_cause: Option<TransferCause>,
+    /// Only `compat.rs` uses this, for the locks that a released `Action` cannot carry.
+    pub(crate) released_locks: Vec<(PersistSeq, QuorumCertificate)>,
 }
 
 impl Replica {
@@ -220,10 +226,10 @@ impl Replica {
             leader_link_busy: None,
             dropped_forwards: BTreeMap::new(),
             reads: LinearizableReads::default(),
-            locks: Vec::new(),
             work: WaitingWork::default(),
             stopping: false,
             transfer_cause: None,
+            released_locks: Vec::new(),
         }
         .with_governance(governance)
     }
@@ -292,17 +298,28 @@ impl Replica {
             .last()
     }
 
-    /// Reports that the link to `peer` is still transmitting earlier data, so that retransmission is postponed.
-    pub fn link_is_busy(&mut self, now: Tick, peer: Slot) {
-        self.engine.link_is_busy(now, peer);
-        if self.leader == Some(peer) {
-            self.leader_link_busy = Some(now);
+    /// Processes one input, and appends the resulting outputs to `out`.
+    pub(crate) fn step(&mut self, context: &mut StepContext<'_>, input: Input, out: &mut Vec<Output>) {
+        if input.needs_wall_clock() {
+            self.clocks.observe(context.now, context.wall, self.executed_time);
         }
+        match input {
+            Input::Event(event) => self.on_event(context, event, out),
+            Input::Paxos { from, session, message } => self.on_paxos_message(context, from, session, message, out),
+            Input::Bft { from, session, message } => self.on_bft_message(context, from, session, message, out),
+            Input::UpgradeRefused { from, session, id, blockers } => {
+                self.on_upgrade_refused(from, session, id, &blockers, out);
+            }
+            Input::PeerLevel { peer, session, level } => self.on_peer_level(peer, session, level),
+            Input::LinkBusy { peer } => self.on_link_busy(context.now, peer),
+            Input::Advance => self.on_advance(context, out),
+            Input::Sign => self.sign_scheduled_block(out),
+        }
+        #[cfg(test)]
+        self.check_invariants();
     }
 
-    /// Processes one event, and appends the resulting actions to `out`.
-    pub fn handle(&mut self, context: &mut StepContext<'_>, event: Event, out: &mut Vec<Action>) {
-        self.clocks.observe(context.now, context.wall, self.executed_time);
+    fn on_event(&mut self, context: &mut StepContext<'_>, event: Event, out: &mut Vec<Output>) {
         match event {
             Event::Tick => self.on_tick(context, out),
             Event::PeerUp { peer, session } => self.on_peer_up(context, peer, session, out),
@@ -310,7 +327,7 @@ impl Replica {
             Event::Engine { from, session, message } => self.on_message(context, from, session, message, out),
             Event::Faulty { from } => {
                 // `from` may be any peer. The engine checks whether that peer is the leader.
-                self.step_engine(context, Input::Distrust { leader: from }, out);
+                self.step_engine(context, EngineInput::Distrust { leader: from }, out);
                 self.refuse_download_from(context, from, out);
             }
             Event::Signed(signed) => self.on_commit_signature(context, signed, out),
@@ -328,7 +345,7 @@ impl Replica {
             }
             Event::Change { ticket, request } => {
                 let outcome = self.begin_change(context, *request, out);
-                out.push(Action::Changed { ticket, outcome });
+                out.push(Output::Changed { ticket, outcome });
             }
             Event::Transfer { to } => self.transfer_leadership(context, TransferCause::Requested(to), out),
             Event::Read { ticket } => self.on_read(context, ticket, out),
@@ -342,19 +359,14 @@ impl Replica {
             Event::ReadHeight { number, height, .. } => self.on_read_index_response(context, number, height, out),
             Event::Clock { from, time, .. } => self.on_peer_clock(from, time, context.now),
             Event::Expire { time } => self.request_block_at(time, out),
-            Event::Persisted { seq } => {
-                // The log writer reports every write separately, even if one fsync covered several.
-                self.unsynced = self.unsynced.saturating_sub(1);
-                self.certificates.on_persisted(seq);
-                self.step_engine(context, Input::Persisted { seq }, out);
-            }
-            Event::PersistFailed { seq } => self.step_engine(context, Input::PersistFailed { seq }, out),
+            Event::Persisted { seq } => self.on_persisted(context, seq, out),
+            Event::PersistFailed { seq } => self.step_engine(context, EngineInput::PersistFailed { seq }, out),
             Event::Loaded { fetch, previous, blocks } => {
-                self.step_engine(context, Input::Loaded { fetch, previous, blocks }, out);
+                self.step_engine(context, EngineInput::Loaded { fetch, previous, blocks }, out);
             }
             Event::Executed(block) => self.on_block_executed(context, &block, out),
-            Event::Space { enough } => self.step_engine(context, Input::MayAppend(enough), out),
-            Event::Damaged { height, hash } => self.step_engine(context, Input::Damaged { height, hash }, out),
+            Event::Space { enough } => self.step_engine(context, EngineInput::MayAppend(enough), out),
+            Event::Damaged { height, hash } => self.step_engine(context, EngineInput::Damaged { height, hash }, out),
             Event::Stop => {
                 self.stopping = true;
                 self.transfer_leadership(context, TransferCause::Shutdown, out);
@@ -362,29 +374,43 @@ impl Replica {
         }
     }
 
-    fn on_peer_up(&mut self, context: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
+    fn on_peer_up(&mut self, context: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Output>) {
         // A delayed event for an older session must not replace the current session.
         if self.sessions.get(&peer).is_some_and(|live| *live >= session) {
             return;
         }
         self.sessions.insert(peer, session);
-        self.step_engine(context, Input::PeerUp { peer, session }, out);
+        self.step_engine(context, EngineInput::PeerUp { peer, session }, out);
         self.send_clock_and_certificate(context, peer, session, out);
     }
 
-    fn on_peer_down(&mut self, context: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
+    fn on_peer_down(&mut self, context: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Output>) {
         if self.sessions.get(&peer) == Some(&session) {
             self.sessions.remove(&peer);
             self.clocks.remove_peer(peer);
         }
         self.deferred.drop_session(peer, session);
-        self.step_engine(context, Input::PeerDown { peer, session }, out);
+        self.step_engine(context, EngineInput::PeerDown { peer, session }, out);
     }
 
-    /// Builds the blocks that are due, dispatches committed blocks for execution and flushes forwarded transactions.
-    /// Call it after each batch of events.
-    pub fn advance(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        self.clocks.observe(context.now, context.wall, self.executed_time);
+    fn on_link_busy(&mut self, now: Tick, peer: Slot) {
+        self.engine.link_is_busy(now, peer);
+        if self.leader == Some(peer) {
+            self.leader_link_busy = Some(now);
+        }
+    }
+
+    fn on_persisted(&mut self, context: &mut StepContext<'_>, seq: PersistSeq, out: &mut Vec<Output>) {
+        // The log writer reports every write separately, even if one fsync covered several.
+        let Some(unsynced) = self.unsynced.checked_sub(1) else {
+            return out.push(Output::Halt(format!("write {} was reported as complete, but none is in flight", seq.0)));
+        };
+        self.unsynced = unsynced;
+        self.certificates.on_persisted(seq);
+        self.step_engine(context, EngineInput::Persisted { seq }, out);
+    }
+
+    fn on_advance(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         self.check_proposals(context, out);
         // The leader's own signature may complete the certificate that `finish_change` is waiting for.
         self.count_own_signature(context, out);
@@ -404,13 +430,13 @@ impl Replica {
         Some((leader, *self.sessions.get(&leader)?))
     }
 
-    fn on_tick(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    fn on_tick(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         // The engine may start an election on this tick, so it must first learn whether it may campaign.
         self.check_clock(context, out);
         if self.is_bft() {
             self.report_waiting_work(context, out);
         }
-        self.step_engine(context, Input::Tick, out);
+        self.step_engine(context, EngineInput::Tick, out);
         self.serve_suffix_requests(context, out);
         self.certify_tip(context, out);
         // The engine abandons a transfer that times out, so a node that is shutting down keeps asking.
@@ -427,7 +453,7 @@ impl Replica {
         from: Slot,
         session: SessionId,
         message: Message<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         // The term does not matter here: an execution report is about a committed block, so it holds in every term.
         if let Message::Accepted(accepted) = &message {
@@ -449,17 +475,17 @@ impl Replica {
             | Message::VoteAnswer(_)
             | Message::Hello(_)
             | Message::Welcome(_)
-            | Message::TimeoutNow(_) => self.step_engine(context, Input::Receive { from, session, message }, out),
+            | Message::TimeoutNow(_) => self.step_engine(context, EngineInput::Receive { from, session, message }, out),
         }
     }
 
     /// Queues an input for the engine, and processes it along with any inputs that its outputs trigger.
-    fn step_engine(&mut self, context: &mut StepContext<'_>, input: Input<ChainBlock>, out: &mut Vec<Action>) {
+    fn step_engine(&mut self, context: &mut StepContext<'_>, input: EngineInput<ChainBlock>, out: &mut Vec<Output>) {
         self.engine_inputs.push_back(input);
         self.drain_engine_inputs(context, out);
     }
 
-    fn drain_engine_inputs(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    fn drain_engine_inputs(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         // Handling an output can queue further inputs: a new leader, for example, proposes its opening block.
         while let Some(input) = self.engine_inputs.pop_front() {
             let mut outputs = Vec::new();
@@ -472,33 +498,41 @@ impl Replica {
     fn on_engine_outputs(
         &mut self,
         context: &StepContext<'_>,
-        outputs: Vec<Output<ChainBlock>>,
-        out: &mut Vec<Action>,
+        outputs: Vec<EngineOutput<ChainBlock>>,
+        out: &mut Vec<Output>,
     ) {
+        // The BFT engine reports a lock beside the step's write, because the engines' common output has no place for it.
+        let bft_outputs = self.engine.take_bft_outputs();
         for output in outputs {
-            self.on_engine_output(context, output, out);
+            self.on_engine_output(context, output, &bft_outputs, out);
         }
         self.send_paxos_outputs(out);
-        self.perform_bft_outputs(out);
+        self.on_bft_outputs(bft_outputs, out);
     }
 
-    fn on_engine_output(&mut self, context: &StepContext<'_>, output: Output<ChainBlock>, out: &mut Vec<Action>) {
+    fn on_engine_output(
+        &mut self,
+        context: &StepContext<'_>,
+        output: EngineOutput<ChainBlock>,
+        bft_outputs: &[BftOutput<ChainBlock>],
+        out: &mut Vec<Output>,
+    ) {
         match output {
-            Output::Persist { seq, operations, sync } => {
+            EngineOutput::Persist { seq, operations, sync } => {
                 self.unsynced = self.unsynced.saturating_add(1);
                 let certificate = self.track_log_operations(&operations);
-                out.push(Action::Persist { seq, operations, sync });
+                out.push(Output::Persist { seq, operations, lock: bft::lock_of(seq, bft_outputs), sync });
                 // The certified block may be in this same write, so the certificate must be stored after it.
                 if let Some(certificate) = certificate {
                     self.on_carried_certificate(&certificate, out);
                 }
             }
-            Output::Send { to, session, class, message, after } => {
+            EngineOutput::Send { to, session, class, message, after } => {
                 let message = self.sign_vote(to, message);
                 let frame = crate::protocol::peer::encode_frame(&PeerFrame::Engine(to_wire(message)));
-                out.push(Action::Send { to, session, class, frame, after });
+                out.push(Output::Send { to, session, class, frame, after });
             }
-            Output::Commit { upto } => {
+            EngineOutput::Commit { upto } => {
                 // `on_work_committed` starts from the previous commit height, so it must run before that is updated.
                 if self.is_bft() && !self.waiting.is_empty() {
                     self.on_work_committed(upto.height);
@@ -507,25 +541,25 @@ impl Replica {
                 self.chain.discard_below(upto.height);
                 if self.is_bft() && upto.term > self.committed.term {
                     // The validator can now skip the blocks of earlier terms.
-                    out.push(Action::Recall(Arc::clone(self.chain.committed_tip())));
+                    out.push(Output::Recall(Arc::clone(self.chain.committed_tip())));
                 }
                 self.committed = upto;
             }
-            Output::Fetch { fetch, first, last, max_bytes } => {
-                out.push(Action::Fetch { fetch, first, last, max_bytes });
+            EngineOutput::Fetch { fetch, first, last, max_bytes } => {
+                out.push(Output::Fetch { fetch, first, last, max_bytes });
             }
-            Output::ReadReady { ticket, height } => self.on_read_ready(ticket, Some(height), out),
-            Output::ReadLost { ticket } => self.on_read_ready(ticket, None, out),
-            Output::Role(change) => self.on_role_change(context, change, out),
-            Output::Sign { block, after, .. } => self.schedule_signature(block, after),
+            EngineOutput::ReadReady { ticket, height } => self.on_read_ready(ticket, Some(height), out),
+            EngineOutput::ReadLost { ticket } => self.on_read_ready(ticket, None, out),
+            EngineOutput::Role(change) => self.on_role_change(context, change, out),
+            EngineOutput::Sign { block, after, .. } => self.schedule_signature(block, after),
             // Truncation is tracked through the log write, which orders it before that write's appends.
-            Output::Truncated { .. } => {}
-            Output::Evidence(evidence) => out.push(Action::Evidence(evidence)),
-            Output::Halt(halt) => out.push(Action::Halt(halt.to_string())),
+            EngineOutput::Truncated { .. } => {}
+            EngineOutput::Evidence(evidence) => out.push(Output::Evidence(evidence)),
+            EngineOutput::Halt(halt) => out.push(Output::Halt(halt.to_string())),
         }
     }
 
-    fn on_role_change(&mut self, context: &StepContext<'_>, change: RoleChange, out: &mut Vec<Action>) {
+    fn on_role_change(&mut self, context: &StepContext<'_>, change: RoleChange, out: &mut Vec<Output>) {
         let previous_role = self.role;
         // `RoleChange::Follower` also stands for roles such as `Recovering`, so ask the engine for the exact one.
         self.role = self.engine.status().role;
@@ -554,9 +588,9 @@ impl Replica {
     }
 }
 
-/// Returns an action that sends a small frame on the control stream without waiting for a log write.
-fn send_control_frame(to: Slot, session: SessionId, frame: &PeerFrame) -> Action {
-    Action::Send {
+/// Returns an output that sends a small frame on the control stream without waiting for a log write.
+fn send_control_frame(to: Slot, session: SessionId, frame: &PeerFrame) -> Output {
+    Output::Send {
         to,
         session,
         class: quipu_consensus::output::StreamClass::Control,

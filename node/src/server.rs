@@ -23,9 +23,9 @@ pub use self::json::{Binary, Digest, Number};
 pub use self::listener::{Listener, Routes};
 pub use self::problem::{NO_ROUTE, NOT_FOUND, Problem, ProblemType, TOO_LARGE, WRONG_MEDIA_TYPE, WRONG_METHOD};
 pub use self::shutdown::Shutdown;
+pub use crate::collections::rate_limiter::RateLimiter;
 pub use crate::diagnostics::log_limiter::LogLimiter;
 pub use crate::diagnostics::request_ids::RequestIds;
-pub use crate::rate_limiter::RateLimiter;
 
 /// Why an HTTP listener could not start.
 #[derive(Debug, thiserror::Error)]

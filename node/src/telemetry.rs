@@ -6,3 +6,4 @@ pub mod logging;
 pub mod process;
 pub mod status;
 pub mod timestamps;
+pub(crate) mod version;

@@ -16,8 +16,8 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use quipu_crypto::key_file::redact;
+use quipu_node::VERSION;
 use quipu_node::help_examples::WithExamples as _;
-use quipu_node::version::VERSION;
 
 use crate::args::GlobalArgs;
 use crate::commands::audit::{evidence, mapreduce, proof, receipt, verify};

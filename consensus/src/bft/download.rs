@@ -71,6 +71,16 @@ impl<B> Download<B> {
     }
 }
 
+impl<B: BftBlock> Download<B> {
+    pub(super) fn is_within_limit(&self) -> bool {
+        fits_buffer(&self.buffer)
+    }
+}
+
+fn fits_buffer<B: BftBlock>(blocks: &[B]) -> bool {
+    blocks.iter().map(B::size).sum::<u64>() <= MAX_BUFFERED_BYTES
+}
+
 impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// The last block that is in the log or waits for its checks.
     pub(super) fn last_known(&self) -> BlockId {
@@ -221,7 +231,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let Some(download) = self.peers.get_mut(&from).map(|peer| &mut peer.download) else {
             return;
         };
-        if is_useful && buffer.iter().map(B::size).sum::<u64>() <= MAX_BUFFERED_BYTES {
+        if is_useful && fits_buffer(&buffer) {
             download.buffer = buffer;
             download.shared = shared;
             self.continue_download(from);

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quipu_crypto::id::{BlockId, Height, Slot};
+use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::{Bft, BftBlock, BftRules, WINDOW};
 use crate::bft_message::{BftMessage, Branch, Phase, QuorumCertificate, Signed, Vote, VoterSignature};
+use crate::block::Configuration;
 use crate::engine::{AllowedChange, Proposal};
 use crate::output::{Halt, Output, RoleChange};
 
@@ -20,15 +21,19 @@ pub(super) struct Leadership {
     last_signed: BTreeMap<Slot, Height>,
 }
 
+/// The voter whose turn it is to open `term`, if `members` is the committed membership. Voters take turns in the order
+/// of their slots.
+#[must_use]
+pub fn candidate(members: &Configuration, term: Term) -> Option<Slot> {
+    let turn = term.get().checked_rem(u64::try_from(members.voters.len()).ok()?)?;
+    members.voters.iter().nth(usize::try_from(turn).ok()?).copied()
+}
+
 impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// The node that is to open the current term. A node that has voted stays with its choice.
     pub(super) fn candidate(&self) -> Option<Slot> {
         // A membership block that commits during the election can change whose turn it is, but S1 allows one candidate.
-        self.vote.voted_for.or_else(|| {
-            let voters = &self.members_at(self.commit).voters;
-            let number = self.vote.term.get().checked_rem(u64::try_from(voters.len()).ok()?)?;
-            voters.iter().nth(usize::try_from(number).ok()?).copied()
-        })
+        self.vote.voted_for.or_else(|| candidate(self.members_at(self.commit), self.vote.term))
     }
 
     pub(super) fn leader_or_candidate(&self) -> Option<Slot> {

@@ -16,6 +16,7 @@
 
 mod chain;
 mod download;
+mod invariants;
 mod leader;
 mod peers;
 mod proposals;
@@ -32,6 +33,7 @@ use std::fmt;
 
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
+pub use self::leader::candidate;
 pub use self::safety::{BftRules, StandardRules};
 pub use self::startup::RestoredBft;
 use crate::bft_message::{Phase, QuorumCertificate, VoterSignature};

@@ -33,6 +33,12 @@ struct Round {
     locks: BTreeMap<Slot, BlockId>,
 }
 
+impl Reads {
+    pub(super) const fn has_round_if_needed(&self) -> bool {
+        self.round.is_some() || self.waiting.is_empty()
+    }
+}
+
 impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// The lock to report to a reader. A node that has lost writes may have forgotten a higher one.
     pub(super) fn reported_lock(&self) -> Option<BlockId> {

@@ -38,6 +38,12 @@ pub(super) struct OwnSignatures {
     released: BTreeMap<Kind, OwnSignature>,
 }
 
+impl OwnSignatures {
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.is_empty() && self.released.is_empty()
+    }
+}
+
 impl<B: BftBlock, R: BftRules> Bft<B, R> {
     pub(super) fn may_sign(&self) -> bool {
         self.lost_in.is_none() && rank(self.signed) != (self.vote.term, Height::MAX)

@@ -20,11 +20,14 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.log.trim(committed.height.min(self.durable().height), self.settings.cache_bytes);
         self.advance_clocks(now);
         handle(self);
+        if self.halt.is_none() {
+            self.act();
+            self.halt = self.broken_invariant().map(Halt::Invariant);
+        }
         if let Some(halt) = &self.halt {
             self.outputs.clear();
             return out.push(Output::Halt(halt.clone()));
         }
-        self.act();
         out.extend(self.take_write());
         out.append(&mut self.effects);
         // This step's write is already taken, so the commit hint goes into a later one, after the certificate.

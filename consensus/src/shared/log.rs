@@ -130,10 +130,11 @@ impl<B: Block> MemoryLog<B> {
     pub(crate) fn bytes_above(&self, height: Height) -> u64 {
         let all = self.entries.back().map_or(0, |entry| entry.bytes_to_here);
         // The running totals still include evicted blocks, so the total at the base need not be zero.
-        let first = self.entries.front().map_or(0, |entry| entry.bytes_to_here.saturating_sub(entry.block.size()));
+        let before = |entry: &LogEntry<B>| entry.bytes_to_here.checked_sub(entry.block.size());
+        let first = self.entries.front().map_or(Some(0), before).expect("a running total includes its own block");
         // No caller passes a height above the tip, so a height without an entry is at or below the base.
         let upto = self.entry(height).map_or(first, |entry| entry.bytes_to_here);
-        all.saturating_sub(upto)
+        all.checked_sub(upto).expect("running totals never decrease")
     }
 
     /// Returns consecutive blocks from `first` on and their total size, which is at most `max_bytes` unless the first
@@ -156,8 +157,8 @@ impl<B: Block> MemoryLog<B> {
 
     /// Evicts the oldest blocks until those at or below `evictable` take up at most `cache_bytes`.
     pub(crate) fn trim(&mut self, evictable: Height, cache_bytes: u64) {
-        let pinned_bytes = self.bytes_above(evictable);
-        while self.bytes_above(self.base.height).saturating_sub(pinned_bytes) > cache_bytes {
+        let limit = self.bytes_above(evictable).saturating_add(cache_bytes);
+        while self.bytes_above(self.base.height) > limit {
             match self.entries.front() {
                 Some(entry) if entry.id.height <= evictable => self.base = entry.id,
                 _ => break,

@@ -192,7 +192,8 @@ impl PeerProgress {
         }
         while let Some((_, bytes)) = self.in_flight.front().copied().filter(|(last, _)| *last <= upto.height) {
             self.in_flight.pop_front();
-            self.bytes_in_flight = self.bytes_in_flight.saturating_sub(bytes);
+            self.bytes_in_flight =
+                self.bytes_in_flight.checked_sub(bytes).expect("the total counts every message in flight");
         }
         let after = self.matched_height().next();
         match self.mode {

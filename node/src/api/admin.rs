@@ -41,7 +41,7 @@ use crate::server::metrics::{CONTENT_TYPE, MAX_CONNECTIONS};
 use crate::server::problem::{INTERNAL, Problem, ProblemType};
 use crate::server::{HttpError, body, listener};
 use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
-use crate::version::VERSION;
+use crate::telemetry::version::VERSION;
 
 /// Maximum number of requests per second from one client address.
 const MAX_REQUESTS_PER_SECOND: u32 = 100;

@@ -81,12 +81,12 @@ pub use crate::compat::in_http::*;
 use crate::config::Proxy;
 use crate::config::http::HttpSettings;
 use crate::diagnostics::request_ids::{REQUEST_ID, TRACEPARENT};
-use crate::panics::guard_task;
 pub use crate::server::HttpError;
 use crate::server::client_limits::{ClientAddr, ClientLimits, MemoryReservation};
 use crate::server::credentials::Credentials;
 use crate::server::listener::{self, bind_listener, connection_limit};
 use crate::server::problem::{Problem, WRONG_METHOD};
+use crate::threads::panics::guard_task;
 
 /// Worker threads of the HTTP runtime.
 const WORKER_THREADS: usize = 2;
@@ -232,21 +232,10 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Binds the listen address and starts serving on a new runtime. TLS files are resolved relative to `dir`.
-    ///
-    /// # Errors
-    /// [`HttpError`] if the credentials, the threads or the listener cannot be set up. Nothing is left running.
-    pub fn start(
-        settings: &HttpSettings,
-        dir: &Path,
-        node_info: HttpNodeInfo,
-        service: Arc<ClientService>,
-    ) -> Result<Self, HttpError> {
-        Self::start_with(settings, dir, node_info, service, None, Proxy::default())
-    }
-
-    /// Like [`Self::start`], behind `proxy`. If `credentials` are given, they are used instead of those in `settings`.
-    pub(crate) fn start_with(
+    /// Binds the listen address and starts serving on a new runtime, behind `proxy`. TLS files are resolved relative to
+    /// `dir`. If `credentials` are given, they are used instead of those in `settings`. After an error, nothing is left
+    /// running.
+    pub(crate) fn bind(
         settings: &HttpSettings,
         dir: &Path,
         node_info: HttpNodeInfo,

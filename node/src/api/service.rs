@@ -23,6 +23,7 @@ use quipu_client::protocol::{
     ChangeRejection, Consistency, Entry, ExtendedRequestBody, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
     NODE_METRICS_VERSION, NodeMetrics, OrderingEngine, RequestBody, ResponseBody, Unavailable, VersionEntry,
 };
+use quipu_consensus::bft;
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Block;
@@ -47,6 +48,7 @@ use crate::membership::CurrentMembership;
 use crate::mempool::admission;
 use crate::mempool::ingress::IngressSender;
 use crate::network::RequestHandler;
+use crate::protocol::block::to_configuration;
 use crate::protocol::responder::Responder;
 use crate::replica::Event;
 use crate::storage::corruption::CorruptionReporter;
@@ -226,10 +228,8 @@ impl ClientService {
 
     /// On a BFT chain, the candidate of the next term. A leader cannot choose another successor.
     fn next_in_turn(&self, membership: &Membership) -> Option<Slot> {
-        let count = u64::try_from(membership.voters().count()).ok()?;
-        let turn = self.status.get().term.next().get().checked_rem(count)?;
-        let next = membership.voters().nth(usize::try_from(turn).ok()?)?;
-        (self.status.engine() == OrderingEngine::Bft).then_some(next.slot)
+        let next = bft::candidate(&to_configuration(membership), self.status.get().term.next());
+        next.filter(|_| self.status.engine() == OrderingEngine::Bft)
     }
 
     /// This node's key in the current membership, or `None` if it is not a member.

@@ -48,7 +48,7 @@ pub(crate) struct Archiver {
 impl Archiver {
     /// Runs until the process exits. Errors of the store go to `report`, so that a corrupt block is repaired.
     pub(crate) fn run(&self, report: impl Fn(&StoreError)) {
-        crate::priority::lower_thread_priority();
+        crate::threads::priority::lower_thread_priority();
         let failures = &self.archive.stats.writes;
         let mut backoff = MIN_BACKOFF;
         loop {

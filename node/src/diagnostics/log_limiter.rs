@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::rate_limiter::RateLimiter;
+use crate::collections::rate_limiter::RateLimiter;
 
 /// The average time between two lines.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use super::log_limiter::LogLimiter;
 use super::peer_names;
 use super::request_ids::RequestIds;
-use crate::id_map::IdSet;
+use crate::collections::id_map::IdSet;
 
 pub(crate) const DEFAULT_THRESHOLD_MS: u64 = 500;
 /// How long suppressed writes are counted before their number is logged.

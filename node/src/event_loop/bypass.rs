@@ -6,7 +6,6 @@
 //! because a slow disk would stall every connection.
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
@@ -18,12 +17,14 @@ use quipu_ledger::block::Header;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::Ancestors;
 
+use super::hand_over::Backlog;
 use super::peer_inbound::{FrameValidator, record_latency};
-use crate::network::{InboundEvent, PeerEvent};
-use crate::panics::guard_thread;
+use crate::network::{InboundEvent, InboundKind};
+use crate::protocol::any_frame::AnyFrame;
 use crate::protocol::peer::PeerFrame;
 use crate::replica::Event;
 use crate::telemetry::latency::PipelineLatencies;
+use crate::threads::panics::guard_thread;
 
 /// The blocks of a small append have at most this many bytes, and so only a few signatures.
 const SMALL_APPEND_BYTES: usize = 2048;
@@ -31,35 +32,33 @@ const SMALL_APPEND_BYTES: usize = 2048;
 /// The way around the validation thread.
 #[derive(Default)]
 pub(super) struct Bypass {
-    /// The number of events that wait for validation, or are being validated.
-    unfinished: AtomicUsize,
+    /// The events that wait for validation, or are being validated.
+    unfinished: Backlog,
     pub(super) validator: OnceLock<(Weak<Mutex<FrameValidator>>, Arc<PipelineLatencies>)>,
 }
 
 impl Bypass {
     /// Returns the replica's event if `event` may take the bypass. Otherwise the caller must queue it for validation.
     pub(super) fn offer(&self, event: &InboundEvent) -> Option<Event> {
-        let mut validated = None;
-        if self.unfinished.load(Ordering::Acquire) == 0 {
+        self.unfinished.try_shortcut(|| {
+            let mut validated = None;
             guard_thread("inspect", || validated = self.validate(event));
-        }
-        if validated.is_none() {
-            self.unfinished.fetch_add(1, Ordering::Relaxed);
-        }
-        validated
+            validated
+        })
     }
 
     /// Records that the validation thread has passed on everything that came of one event.
     pub(super) fn finish_one(&self) {
-        self.unfinished.fetch_sub(1, Ordering::Release);
+        self.unfinished.finish(1);
     }
 
     /// An append that is invalid or reveals misbehaviour is left to the validation thread, which reports it.
     fn validate(&self, event: &InboundEvent) -> Option<Event> {
-        let &InboundEvent::Peer(PeerEvent::Frame { from, session, ref frame, since }) = event else {
+        let &InboundEvent { peer: from, session, kind: InboundKind::Frame { ref frame, received_at } } = event else {
             return None;
         };
-        let message = match &**frame {
+        let AnyFrame::V1(frame) = &**frame else { return None };
+        let message = match frame {
             PeerFrame::Engine(Message::Accepted(ack)) => Message::Accepted(ack.clone()),
             PeerFrame::Engine(message @ Message::Append(append))
                 if append.blocks.iter().map(|block| block.as_slice().len()).sum::<usize>() <= SMALL_APPEND_BYTES =>
@@ -74,7 +73,7 @@ impl Bypass {
                 let (Ok(Message::Append(append)), false) = (validated, needs_thread) else {
                     return None;
                 };
-                record_latency(stages, since, started, &append.blocks);
+                record_latency(stages, received_at, started, &append.blocks);
                 Message::Append(append)
             }
             _ => return None,
@@ -111,7 +110,7 @@ mod tests {
     use quipu_ledger::rules::ChainTip;
 
     use super::*;
-    use crate::queue::drop_oldest::DropOldestQueue;
+    use crate::collections::drop_oldest::DropOldestQueue;
     use crate::validation::MessageValidator;
 
     /// Whether an append of `blocks` takes the bypass at a node with this tip.
@@ -120,10 +119,8 @@ mod tests {
     }
 
     fn bypasses_after(tip: &ChainTip, earlier: &[Block], blocks: &[Block]) -> bool {
-        let validator = Arc::new(Mutex::new(FrameValidator {
-            validator: MessageValidator::new(Slot(2), Arc::default(), Arc::new(tip.clone()), std::iter::empty()),
-            tip_updates: DropOldestQueue::new(1),
-        }));
+        let validator = MessageValidator::new(Slot(2), Arc::default(), Arc::new(tip.clone()), std::iter::empty());
+        let validator = Arc::new(Mutex::new(FrameValidator::new(validator, DropOldestQueue::new(1))));
         let bypass = Bypass::default();
         bypass.validator.get_or_init(|| (Arc::downgrade(&validator), Arc::default()));
         assert!(offer(&bypass, tip, earlier));
@@ -139,10 +136,8 @@ mod tests {
             read_token: 0,
             sign_at: Height::ZERO,
         };
-        let frame = Box::new(PeerFrame::Engine(Message::Append(append)));
-        let since = Instant::now();
-        let event = PeerEvent::Frame { from: Slot(1), session: SessionId(1), frame, since };
-        bypass.offer(&InboundEvent::Peer(event)).is_some()
+        let frame = AnyFrame::V1(PeerFrame::Engine(Message::Append(append)));
+        bypass.offer(&InboundEvent::frame(Slot(1), SessionId(1), frame)).is_some()
     }
 
     #[test]

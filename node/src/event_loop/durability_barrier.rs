@@ -41,6 +41,11 @@ impl<T> DurabilityBarrier<T> {
         // The engine refers to its writes in order, so the search can stop at the first message that must still wait.
         std::iter::from_fn(move || self.waiting.pop_front_if(|(after, _)| *after <= seq).map(|(_, message)| message))
     }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
 }
 
 #[cfg(test)]

@@ -1,18 +1,36 @@
 //! The event loop's responses to clients that have submitted a transaction or a membership change.
 
+use std::time::Duration;
+
 use quipu_client::protocol::{ResponseBody, Unavailable};
+use quipu_consensus::input::Tick;
 use quipu_crypto::id::TransactionId;
 
-use super::EventLoop;
+use super::ReplicaLoop;
+use super::environment::Environment;
 use crate::diagnostics::slow_writes::WriteTrace;
 use crate::limits::SUBMIT_WAIT;
-use crate::mempool::admission;
+use crate::protocol::responder::Responder;
 use crate::replica::Ticket;
 
-impl EventLoop {
+/// A client that waits for a response.
+pub(super) struct WaitingClient {
+    reply: Responder,
+    arrived_at: Tick,
+}
+
+impl<E: Environment> ReplicaLoop<E> {
+    /// Keeps `reply` until the replica responds under the returned ticket.
+    pub(super) fn await_response(&mut self, reply: Responder) -> Ticket {
+        let ticket = self.issue_ticket();
+        let arrived_at = self.environment.arrival_of(&reply);
+        self.submitters.insert(ticket, WaitingClient { reply, arrived_at });
+        ticket
+    }
+
     /// Builds the response for a transaction from the transaction index.
     pub(super) fn response_from_index(&self, id: TransactionId) -> ResponseBody {
-        match admission::find_transaction_status(&self.handles.store, id) {
+        match self.environment.find_result(id) {
             Ok(Some(receipt)) => ResponseBody::Executed(receipt),
             Ok(None) => ResponseBody::Pending,
             Err(error) => ResponseBody::Unavailable(Unavailable::Store(error.to_string())),
@@ -20,9 +38,9 @@ impl EventLoop {
     }
 
     pub(super) fn respond(&mut self, ticket: Ticket, response: ResponseBody) {
-        if let Some(mut reply) = self.submitters.remove(&ticket) {
+        if let Some(WaitingClient { mut reply, .. }) = self.submitters.remove(&ticket) {
             if matches!(response, ResponseBody::Executed(_)) {
-                self.handles.stages.node.service.record(reply.age(), 1);
+                self.stages.node.service.record(reply.age(), 1);
             }
             reply.finish_trace(&response, |trace| self.complete_trace(trace, &response));
             reply.respond(response);
@@ -45,8 +63,9 @@ impl EventLoop {
     /// Responds with *pending* to the submissions that have waited for `SUBMIT_WAIT`. Tickets increase over time, so
     /// the oldest come first.
     pub(super) fn time_out_submissions(&mut self) {
+        let now = self.environment.now();
         while let Some((ticket, oldest)) = self.submitters.first_key_value()
-            && oldest.age() >= SUBMIT_WAIT
+            && Duration::from_millis(now.since(oldest.arrived_at)) >= SUBMIT_WAIT
         {
             self.respond(*ticket, ResponseBody::Pending);
         }
@@ -56,13 +75,6 @@ impl EventLoop {
     pub(super) fn abandon_submissions(&mut self) {
         while let Some((ticket, _)) = self.submitters.first_key_value() {
             self.respond(*ticket, ResponseBody::Unavailable(Unavailable::Stopping));
-        }
-        self.report_suppressed_writes(true);
-    }
-
-    pub(super) fn report_suppressed_writes(&self, is_stopping: bool) {
-        if let Some(log) = &self.handles.status.slow_writes {
-            log.report_suppressed(is_stopping);
         }
     }
 }

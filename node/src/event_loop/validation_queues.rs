@@ -13,9 +13,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::bypass::Bypass;
 use super::peer_inbound::FrameValidator;
 use super::port::LoopPort;
-use crate::inbox::PeerInput;
+use crate::collections::time_shared::TimeSharedQueue;
+use crate::inbox::LoopInput;
 use crate::network::{InboundEvent, InboundSender};
-use crate::queue::time_shared::TimeSharedQueue;
 use crate::telemetry::latency::PipelineLatencies;
 
 /// The validation thread's ends of its queues.
@@ -40,12 +40,12 @@ impl ValidationQueues {
     }
 
     /// Passes each event through `validate` to the event loop, until that or the network is gone.
-    pub(crate) fn serve<I: IntoIterator<Item = PeerInput>>(self, mut validate: impl FnMut(InboundEvent) -> I) {
+    pub(crate) fn serve<I: IntoIterator<Item = LoopInput>>(self, mut validate: impl FnMut(InboundEvent) -> I) {
         let mut waiting = TimeSharedQueue::new();
         while let Ok(first) = self.inbound.recv() {
-            waiting.push(first.0.peer(), first);
+            waiting.push(first.0.peer, first);
             while let Some((event, permit)) = waiting.pop() {
-                let peer = event.peer();
+                let peer = event.peer;
                 let started = Instant::now();
                 let mut permit = Some(permit);
                 let mut inputs = validate(event).into_iter();
@@ -55,7 +55,7 @@ impl ValidationQueues {
                 }
                 self.bypass.iter().for_each(|bypass| bypass.finish_one());
                 for next in self.inbound.try_iter() {
-                    waiting.push(next.0.peer(), next);
+                    waiting.push(next.0.peer, next);
                 }
             }
         }
@@ -84,20 +84,15 @@ mod tests {
     use quipu_crypto::id::{BlockId, Slot, Term};
 
     use super::*;
-    use crate::inbox::LoopEvent;
     use crate::limits::PEER_QUOTA_EVENTS;
-    use crate::network::PeerEvent;
+    use crate::network::InboundKind;
+    use crate::protocol::any_frame::AnyFrame;
     use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame};
-    use crate::replica::Event;
+    use crate::replica::{Event, Input};
 
     /// Offers a frame of `peer`, and returns whether it was taken at once.
     fn offer(sender: &InboundSender, peer: u32, frame: PeerFrame, bytes: usize) -> bool {
-        let event = InboundEvent::Peer(PeerEvent::Frame {
-            from: Slot(peer),
-            session: SessionId(7),
-            frame: Box::new(frame),
-            since: Instant::now(),
-        });
+        let event = InboundEvent::frame(Slot(peer), SessionId(7), AnyFrame::V1(frame));
         sender.send(event, bytes).now_or_never() == Some(true)
     }
 
@@ -121,14 +116,14 @@ mod tests {
         let (served, order) = mpsc::channel();
         std::thread::spawn(move || {
             queues.serve(|event| {
-                if let InboundEvent::Peer(PeerEvent::Frame { frame, .. }) = event {
+                if let InboundKind::Frame { frame, .. } = event.kind {
                     served.send(*frame).ok()?;
                 }
                 Some(Event::Tick.into())
             });
         });
         for number in [0, 1_000].into_iter().chain(1..PEER_QUOTA_EVENTS as u64) {
-            assert_eq!(order.recv().unwrap(), read(number));
+            assert_eq!(order.recv().unwrap(), AnyFrame::V1(read(number)));
         }
         assert_eq!(flood(), 0, "the event loop has taken nothing");
         drop(delivered.recv());
@@ -143,7 +138,7 @@ mod tests {
             offer(&sender, 2, PeerFrame::Engine(Message::Accepted(ack())), 10);
             delivered.try_recv().map(|(input, _)| input)
         };
-        let Ok(PeerInput::Event(LoopEvent::Replica(Event::Engine { from, session, message }))) = bypassed() else {
+        let Ok(LoopInput::Replica(Input::Event(Event::Engine { from, session, message }))) = bypassed() else {
             panic!("nothing was queued");
         };
         assert_eq!((from, session), (Slot(2), SessionId(7)));

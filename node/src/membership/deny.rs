@@ -9,6 +9,9 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Membership, Node};
 use quipu_ledger::quorum::QuorumRule;
 
+use super::is_quorum;
+use crate::protocol::block::to_configuration;
+
 /// The keys in the `deny` entry of `node.toml`. All clones share them, so a reload reaches every thread.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DenyList(Arc<Mutex<Arc<[PublicKey]>>>);
@@ -39,8 +42,7 @@ impl DenyList {
             }
         }
         let slots = self.slots(membership);
-        let remaining = membership.voters().filter(|voter| !slots.contains(&voter.slot));
-        if remaining.count() < quorum.size(membership.voters().count()) {
+        if !is_quorum(quorum, &to_configuration(membership).voters, |slot| !slots.contains(&slot)) {
             tracing::warn!("deny: the remaining voters are not a quorum, so they cannot commit by themselves");
         }
     }

@@ -4,11 +4,13 @@
 //! voters. It counts towards each majority only if the key listed there has signed. A node that holds both keys signs
 //! with both, so that it counts in both majorities.
 
+use quipu_consensus::message::VoteSignature;
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::Slot;
+use quipu_crypto::id::{BlockId, NetworkId, Slot, Term};
 use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_ledger::codec;
 use quipu_ledger::membership::Membership;
-use quipu_ledger::vote::SignatureEntry;
+use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
 
 /// A node's current signing key and, during a key rotation, its next key.
 #[derive(Clone)]
@@ -62,6 +64,20 @@ impl Keyring {
     pub fn sign_all(&self, slot: Slot, hash: &Hash) -> Vec<SignatureEntry> {
         let next = self.next.as_ref().map(|next| sign_entry(slot, true, next, hash));
         [sign_entry(slot, false, &self.in_use, hash)].into_iter().chain(next).collect()
+    }
+
+    /// Signs the vote of `voter` for `candidate` to open `term` on the block `last`.
+    pub(crate) fn sign_vote(
+        &self,
+        network: NetworkId,
+        voter: Slot,
+        term: Term,
+        candidate: Slot,
+        last: BlockId,
+    ) -> VoteSignature {
+        // Votes name Raft under every engine (`ledger/FORMAT.md`, "Votes and certificates").
+        let statement = VoteStatement { network, engine: EngineId::Raft, term, candidate, voter, last };
+        VoteSignature(codec::encode(&self.sign_all(voter, &statement.hash())))
     }
 
     /// Signs `hash` once with each key that `membership` lists for `slot` and that this keyring holds.

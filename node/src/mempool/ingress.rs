@@ -26,12 +26,12 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::SignedTransaction;
 
 use super::readers::ReaderLimits;
+use crate::collections::fair::{Capacity, FairQueue};
 use crate::diagnostics::peer_names;
 use crate::limits::{ADMISSION_BATCH, ADMISSION_BATCH_BYTES, ADMISSION_WAIT_MS, INGRESS_CAPACITY, MAX_RETRY_AFTER_MS};
 use crate::membership::CurrentMembership;
 use crate::protocol::peer::TransactionBytes;
 use crate::protocol::responder::Responder;
-use crate::queue::fair::{Capacity, FairQueue};
 
 /// The client or peer that submitted a transaction.
 #[derive(Debug)]

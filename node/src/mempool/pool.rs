@@ -9,8 +9,8 @@ use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::VerifiedTransaction;
 
-use crate::id_map::IdSet;
-use crate::queue::fair::{Capacity, FairQueue};
+use crate::collections::fair::{Capacity, FairQueue};
+use crate::collections::id_map::IdSet;
 
 /// The verified transactions that wait for the leader to put them in a block.
 #[derive(Debug)]

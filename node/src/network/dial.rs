@@ -23,10 +23,10 @@ use super::PeerAddress;
 use super::context::NetworkContext;
 use super::session::{self, RemotePeer};
 use crate::diagnostics::peer_names;
-use crate::panics::guard_task;
 use crate::protocol::peer::PEER_ALPN;
 use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::PEER_ALPN_3;
+use crate::threads::panics::guard_task;
 
 /// Minimum timeout of a dial. QUIC retransmits the first packet after 60 ms, 180 ms and 420 ms.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,28 +11,43 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::PeerEvent;
 use crate::limits::PEER_QUOTA_EVENTS;
+use crate::protocol::any_frame::AnyFrame;
 use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
-use crate::protocol::peer_v3::PeerFrameV3;
 
-/// A [`PeerEvent`], or a frame that it cannot carry because applications match on its variants.
+/// What a session reports. Unlike the released [`PeerEvent`], it carries frames of every version.
 #[derive(Debug)]
-pub(crate) enum InboundEvent {
-    Peer(PeerEvent),
-    FrameV3 {
-        from: Slot,
-        session: SessionId,
-        frame: Box<PeerFrameV3>,
-        /// When the frame was received.
-        since: Instant,
-    },
+pub(crate) struct InboundEvent {
+    pub(crate) peer: Slot,
+    pub(crate) session: SessionId,
+    pub(crate) kind: InboundKind,
+}
+
+/// See the variants of [`PeerEvent`].
+#[derive(Debug)]
+pub(crate) enum InboundKind {
+    Up,
+    Down,
+    Frame { frame: Box<AnyFrame>, received_at: Instant },
 }
 
 impl InboundEvent {
-    /// The peer whose session reports the event.
-    pub(crate) const fn peer(&self) -> Slot {
-        match self {
-            Self::Peer(PeerEvent::Up { slot, .. } | PeerEvent::Down { slot, .. }) => *slot,
-            Self::Peer(PeerEvent::Frame { from, .. }) | Self::FrameV3 { from, .. } => *from,
+    /// A frame that has just been received.
+    pub(crate) fn frame(peer: Slot, session: SessionId, frame: AnyFrame) -> Self {
+        Self { peer, session, kind: InboundKind::Frame { frame: Box::new(frame), received_at: Instant::now() } }
+    }
+
+    /// The released form of the event, if it has one.
+    fn into_peer_event(self) -> Option<PeerEvent> {
+        let Self { peer, session, kind } = self;
+        match kind {
+            InboundKind::Up => Some(PeerEvent::Up { slot: peer, session }),
+            InboundKind::Down => Some(PeerEvent::Down { slot: peer, session }),
+            InboundKind::Frame { frame, received_at } => match *frame {
+                AnyFrame::V1(frame) => {
+                    Some(PeerEvent::Frame { from: peer, session, frame: Box::new(frame), since: received_at })
+                }
+                AnyFrame::V2(_) | AnyFrame::V3(_) => None,
+            },
         }
     }
 }
@@ -44,7 +59,7 @@ pub(crate) enum InboundSender {
         quotas: Mutex<BTreeMap<Slot, Arc<Semaphore>>>,
         deliver: Box<dyn Fn(InboundEvent, OwnedSemaphorePermit) -> bool + Send + Sync>,
     },
-    /// One queue for all peers, for a receiver that has no use for frames of version 3. They are discarded.
+    /// One queue for all peers, for a receiver that has no use for frames after version 1. They are discarded.
     PeerEvents(mpsc::Sender<PeerEvent>),
 }
 
@@ -61,17 +76,23 @@ impl InboundSender {
 
     /// Waits for space and queues `event`, which took `bytes` on the wire. Returns false if the receiver is gone.
     pub(crate) async fn send(&self, event: InboundEvent, bytes: usize) -> bool {
-        match (self, event) {
-            (Self::PerPeer { quotas, deliver }, event) => {
+        match self {
+            Self::PerPeer { quotas, deliver } => {
                 let new_quota = || Arc::new(Semaphore::new(PEER_QUOTA_EVENTS));
-                let quota = Arc::clone(quotas.lock().entry(event.peer()).or_insert_with(new_quota));
+                let quota = Arc::clone(quotas.lock().entry(event.peer).or_insert_with(new_quota));
                 let cost = bytes.div_ceil(MAX_PEER_FRAME_BYTES / PEER_QUOTA_EVENTS);
                 let cost = u32::try_from(cost.clamp(1, PEER_QUOTA_EVENTS)).expect("the quota is small");
                 let permit = quota.acquire_many_owned(cost).await;
                 permit.is_ok_and(|permit| deliver(event, permit))
             }
-            (Self::PeerEvents(queue), InboundEvent::Peer(event)) => queue.send(event).await.is_ok(),
-            (Self::PeerEvents(_), InboundEvent::FrameV3 { .. }) => true,
+            Self::PeerEvents(queue) => match event.into_peer_event() {
+                Some(event) => queue.send(event).await.is_ok(),
+                None => {
+                    // Nothing slows down a flood of such frames, so it must not keep the runtime's thread.
+                    tokio::task::yield_now().await;
+                    true
+                }
+            },
         }
     }
 }

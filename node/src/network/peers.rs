@@ -23,9 +23,7 @@ use super::fence::Fence;
 use super::reachability::{LinkState, ReachablePeer};
 use super::send_queue::SendQueue;
 use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
-use crate::protocol::peer_extension::ExtendedPeerFrame;
 use crate::protocol::peer_v3::{PEER_ALPN_3, PeerFrameV3};
-use crate::queue::drop_oldest::DropOldestQueue;
 
 /// Capacity of a session's control queue, in bytes.
 const CONTROL_QUEUE: usize = 16 * 1024 * 1024;
@@ -33,8 +31,6 @@ const CONTROL_QUEUE: usize = 16 * 1024 * 1024;
 const LOG_QUEUE: usize = 32 * 1024 * 1024;
 /// Capacity of a session's bulk queue, in bytes.
 const BULK_QUEUE: usize = 16 * 1024 * 1024;
-/// The number of extended frames that may wait for the event loop.
-const EXTENDED_FRAME_QUEUE: usize = 256;
 
 const _: () = assert!(CONTROL_QUEUE > 2 * MAX_PEER_FRAME_BYTES);
 const _: () = assert!(BULK_QUEUE > 2 * MAX_PEER_FRAME_BYTES);
@@ -138,8 +134,6 @@ struct Sessions {
     current: HashMap<Slot, Arc<PeerSession>>,
     last: SessionId,
     fence: Fence,
-    /// Received frames that [`super::PeerEvent`] cannot carry, each with its sender and session.
-    extended_frames: DropOldestQueue<(Slot, SessionId, ExtendedPeerFrame)>,
 }
 
 impl Peers {
@@ -151,7 +145,6 @@ impl Peers {
             current: HashMap::new(),
             last: SessionId(u64::try_from(since.as_micros()).unwrap_or_default()),
             fence: Fence::new(required),
-            extended_frames: DropOldestQueue::new(EXTENDED_FRAME_QUEUE),
         })))
     }
 
@@ -190,15 +183,6 @@ impl Peers {
         let mut levels: Vec<_> = levels.collect();
         levels.sort_unstable();
         levels
-    }
-
-    pub(super) fn push_extended_frame(&self, session: &PeerSession, frame: ExtendedPeerFrame) {
-        self.0.lock().extended_frames.push((session.slot, session.id, frame));
-    }
-
-    /// Removes and returns the extended frames that have arrived. They are not ordered with other frames.
-    pub(crate) fn take_extended_frames(&self) -> Vec<(Slot, SessionId, ExtendedPeerFrame)> {
-        self.0.lock().extended_frames.take().into_iter().collect()
     }
 
     /// Queues an encoded frame ([`crate::protocol::peer::encode_frame`]) on a session. Never blocks.

@@ -18,7 +18,6 @@ use quipu_client::transport::frame::{FrameBatch, FrameError, FrameReader, framed
 use quipu_client::transport::tls::negotiated_protocol;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::codec::DecodeError;
 use quipu_ledger::governance::Level;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -28,10 +27,11 @@ use super::bulk::{self, BulkConnection};
 use super::context::NetworkContext;
 use super::peers::{PeerSession, SessionGuard, SessionTag};
 use super::send_queue::SendQueue;
-use super::{InboundEvent, PeerAddress, PeerEvent};
+use super::{InboundEvent, InboundKind, PeerAddress};
 use crate::diagnostics::peer_names;
-use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble, decode_frame};
-use crate::protocol::peer_extension::{ExtendedPeerFrame, PEER_ALPN_2};
+use crate::protocol::any_frame::{AnyFrame, Versions};
+use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble};
+use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::{PEER_ALPN_3, PeerFrameV3};
 
 /// Maximum size of a preamble, in bytes.
@@ -106,7 +106,7 @@ async fn report_and_drive(
     let slot = peer.slot;
     let session = &guard.session;
     let id = session.id;
-    let up = InboundEvent::Peer(PeerEvent::Up { slot, session: id });
+    let up = InboundEvent { peer: slot, session: id, kind: InboundKind::Up };
     tokio::select! {
         sent = context.events.send(up, 0) => if !sent {
             close(&session.connection, CloseCode::Stopping);
@@ -125,7 +125,7 @@ async fn report_and_drive(
     tracing::info!(peer = %slot, session = id.0, reason, code = ?close_with, peer_name = peer_names::get(slot),
         "peer is down");
     guard.unregister();
-    let down = context.events.send(InboundEvent::Peer(PeerEvent::Down { slot, session: id }), 0);
+    let down = context.events.send(InboundEvent { peer: slot, session: id, kind: InboundKind::Down }, 0);
     tokio::pin!(down);
     tokio::select! {
         _ = &mut down => {}
@@ -305,16 +305,23 @@ async fn read(
     mut reader: FrameReader<RecvStream>,
 ) -> CloseWith {
     reader.set_cap(MAX_PEER_FRAME_BYTES);
+    let versions = Versions { has_v2: session.level > Level::INITIAL, has_v3: session.has_v3 };
     loop {
         let bytes = match reader.next().await {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return Some(CloseCode::Protocol),
             Err(error) => return close_code_for(&error),
         };
-        match decode(&context, &session, &bytes) {
-            Ok(Some(event)) => context.events.send(event, bytes.len()).await.then_some(())?,
-            // No quota applies to such a frame, so a flood of them must not keep the runtime's thread.
-            Ok(None) => tokio::task::yield_now().await,
+        match AnyFrame::decode(&bytes, versions) {
+            Ok(AnyFrame::V3(PeerFrameV3::Links(table))) => {
+                session.link.lock().set_report(table, Instant::now());
+                // No quota applies to a link report, so a flood of them must not keep the runtime's thread.
+                tokio::task::yield_now().await;
+            }
+            Ok(frame) => {
+                let event = InboundEvent::frame(session.slot, session.id, frame);
+                context.events.send(event, bytes.len()).await.then_some(())?;
+            }
             Err(error) => {
                 tracing::warn!(peer = %session.slot, %error, peer_name = peer_names::get(session.slot),
                     "peer sent a malformed frame");
@@ -322,31 +329,4 @@ async fn read(
             }
         }
     }
-}
-
-/// Decodes a frame of any version that the session has. Returns `None` for an extended frame, which has its own queue,
-/// and for a link report, which the session keeps.
-fn decode(context: &NetworkContext, session: &PeerSession, bytes: &[u8]) -> Result<Option<InboundEvent>, DecodeError> {
-    if let Some(frame) = ExtendedPeerFrame::decode(bytes).filter(|_| session.level > Level::INITIAL) {
-        context.peers.push_extended_frame(session, frame?);
-        return Ok(None);
-    }
-    Ok(Some(match PeerFrameV3::decode(bytes).filter(|_| session.has_v3) {
-        Some(Ok(PeerFrameV3::Links(table))) => {
-            session.link.lock().set_report(table, Instant::now());
-            return Ok(None);
-        }
-        Some(frame) => InboundEvent::FrameV3 {
-            from: session.slot,
-            session: session.id,
-            frame: Box::new(frame?),
-            since: Instant::now(),
-        },
-        None => InboundEvent::Peer(PeerEvent::Frame {
-            from: session.slot,
-            session: session.id,
-            frame: Box::new(decode_frame(bytes)?),
-            since: Instant::now(),
-        }),
-    }))
 }

@@ -33,6 +33,11 @@ impl Responder {
         self
     }
 
+    /// When the request arrived.
+    pub(crate) const fn since(&self) -> Instant {
+        self.since
+    }
+
     /// How long the client has waited.
     #[must_use]
     pub fn age(&self) -> Duration {

@@ -1,6 +1,7 @@
 //! The replica's side of the BFT engine: signing for it, carrying out its outputs, and checking the blocks that no
 //! certificate covers. See `docs/bft.md`.
 
+use bytes::Bytes;
 use quipu_consensus::bft::{BftBlock as _, Signer};
 use quipu_consensus::bft_message::{BftMessage, Phase, QuorumCertificate, Signed, Status, VoterSignature};
 use quipu_consensus::block::Block as _;
@@ -13,10 +14,9 @@ use quipu_ledger::evidence::SignedHeader;
 use quipu_ledger::governance::Level;
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::quorum::QuorumRule;
-use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::time::has_expiring_items;
-use super::{Action, Replica, StepContext};
+use super::{Output, Replica, StepContext};
 use crate::diagnostics::peer_names;
 use crate::membership::keyring::Keyring;
 use crate::protocol::bft::{phase_digest, to_signature_entries, to_voter_signatures};
@@ -27,6 +27,7 @@ use crate::validation::CommitSignature;
 /// How far a block with transactions or a membership request may be behind this node's clock, in milliseconds. It keeps
 /// a leader from reviving what expired long ago.
 const MAX_TIME_BEHIND_MS: u64 = 30_000;
+const _: () = assert!(MAX_TIME_AHEAD_MS <= MAX_TIME_BEHIND_MS);
 
 /// Signs for the engine with the node's keys.
 pub(crate) struct NodeSigner {
@@ -45,10 +46,37 @@ impl Signer<ChainBlock> for NodeSigner {
     }
 
     fn sign_vote(&self, term: Term, candidate: Slot, last: BlockId) -> VoteSignature {
-        // Votes name Raft under every engine (`ledger/FORMAT.md`, "Votes and certificates").
-        let statement =
-            VoteStatement { network: self.network, engine: EngineId::Raft, term, candidate, voter: self.slot, last };
-        VoteSignature(quipu_ledger::codec::encode(&self.keys.sign_all(self.slot, &statement.hash())))
+        self.keys.sign_vote(self.network, self.slot, term, candidate, last)
+    }
+}
+
+/// The lock that the engine wants stored with the write `seq`, if any.
+pub(super) fn lock_of(seq: PersistSeq, outputs: &[BftOutput<ChainBlock>]) -> Option<QuorumCertificate> {
+    outputs.iter().find_map(|output| match output {
+        BftOutput::Lock { seq: write, lock } if *write == seq => Some(lock.clone()),
+        _ => None,
+    })
+}
+
+/// Encodes the messages of one step of the engine. A proposal goes to every follower, but is encoded only once.
+#[derive(Default)]
+struct MessageEncoder {
+    /// The last block that was proposed, and its frame.
+    proposal: Option<(BlockId, Bytes)>,
+}
+
+impl MessageEncoder {
+    fn encode(&mut self, message: BftMessage<ChainBlock>) -> Bytes {
+        let proposed = match &message {
+            BftMessage::Propose(branch) => branch.blocks.last().map(ChainBlock::id),
+            _ => None,
+        };
+        if let Some((_, frame)) = self.proposal.as_ref().filter(|(block, _)| proposed == Some(*block)) {
+            return frame.clone();
+        }
+        let frame = PeerFrameV3::Bft(bft_to_wire(message)).encode();
+        self.proposal = proposed.map(|block| (block, frame.clone()));
+        frame
     }
 }
 
@@ -63,12 +91,6 @@ enum Verdict {
 }
 
 impl Replica {
-    /// Removes and returns the locks to store. Call it before performing the actions, and write each lock atomically
-    /// with the [`Action::Persist`] of its number.
-    pub fn take_locks(&mut self) -> Vec<(PersistSeq, QuorumCertificate)> {
-        std::mem::take(&mut self.locks)
-    }
-
     /// Returns the counters of the BFT engine, if this node runs it.
     #[must_use]
     pub fn bft_status(&self) -> Option<&BftStatus> {
@@ -89,7 +111,7 @@ impl Replica {
         from: Slot,
         session: SessionId,
         message: BftMessage<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         if let BftMessage::Status(Status { executed, .. }) | BftMessage::Signed(Signed { executed, .. }) = &message {
             self.execution_quorum.record_report(from, *executed);
@@ -103,7 +125,7 @@ impl Replica {
         &mut self,
         context: &mut StepContext<'_>,
         input: BftInput<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         // This input bypasses the queue, so drain the queue first to keep the inputs in order.
         self.drain_engine_inputs(context, out);
@@ -113,20 +135,21 @@ impl Replica {
         self.drain_engine_inputs(context, out);
     }
 
-    /// These follow the step's other actions, so the validator learns a proposed block before its signatures can
+    /// These follow the step's other outputs, so the validator learns a proposed block before its signatures can
     /// arrive.
-    pub(super) fn perform_bft_outputs(&mut self, out: &mut Vec<Action>) {
-        for output in self.engine.take_bft_outputs() {
+    pub(super) fn on_bft_outputs(&mut self, outputs: Vec<BftOutput<ChainBlock>>, out: &mut Vec<Output>) {
+        let mut encoder = MessageEncoder::default();
+        for output in outputs {
             match output {
                 BftOutput::Send { to, session, class, message } => {
                     if matches!(message, BftMessage::Fetch(_)) {
                         // The validator may need this tip for the response, and may have evicted it.
-                        out.push(Action::Recall(self.chain.committed_tip().clone()));
+                        out.push(Output::Recall(self.chain.committed_tip().clone()));
                     }
-                    let frame = PeerFrameV3::Bft(bft_to_wire(message)).encode();
-                    out.push(Action::Send { to, session, class, frame, after: None });
+                    out.push(Output::Send { to, session, class, frame: encoder.encode(message), after: None });
                 }
-                BftOutput::Lock { seq, lock } => self.locks.push((seq, lock)),
+                // The lock has gone into its write.
+                BftOutput::Lock { .. } => {}
                 BftOutput::Certified(certificate) => {
                     // If the step has committed twice, only its last certificate is needed.
                     if let Some(tip) = self.chain.at(certificate.block) {
@@ -141,7 +164,7 @@ impl Replica {
                 }
                 // `BftOutput` is non-exhaustive. Ignoring an output could be unsafe, so the node stops.
                 _ => {
-                    out.push(Action::Halt(
+                    out.push(Output::Halt(
                         "the BFT engine asked for an action that this node does not know".to_owned(),
                     ));
                 }
@@ -150,7 +173,7 @@ impl Replica {
     }
 
     /// Gives the engine a verdict on each block for which there is one.
-    pub(super) fn check_proposals(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn check_proposals(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         while let Some(unchecked) = self.engine.unchecked_block()
             && let Some(verdict) = self.judge(context, &unchecked)
         {
@@ -159,7 +182,7 @@ impl Replica {
             match verdict {
                 Verdict::Pass => {}
                 Verdict::WrongResults => {
-                    out.push(Action::Distrusted { leader, said: SignedHeader::of(block).map(Box::new) });
+                    out.push(Output::Distrusted { leader, said: SignedHeader::of(block).map(Box::new) });
                 }
                 Verdict::Refuse => tracing::error!(%leader, leader_name = peer_names::get(leader), block = %block.id(),
                     "refused a block that names uncertified results, or needs a protocol level that this node lacks"),
@@ -197,15 +220,16 @@ impl Replica {
                 _ => {}
             }
         }
-        let time = self.time(context.now);
         // A block that repeats its parent's time does not move the chain's time, so a chain that is ahead can grow.
-        let is_ahead = header.time != parent.time && header.time.since(time) > MAX_TIME_AHEAD_MS;
+        let is_ahead = header.time != parent.time && self.is_too_far_ahead(context, header);
         // A transaction fails permanently if it expires more than the maximum lifetime after its block's time. A leader
         // could cause that by backdating the block, so a block with such a transaction gets the tighter limit.
         let latest = block.tip()?.membership().parameters.end_of_lifetime(header.time);
-        let outlives = block.block().transactions().iter().any(|each| each.body().expires_at > latest);
-        let max_behind_ms = self.timing.scaled(if outlives { MAX_TIME_AHEAD_MS } else { MAX_TIME_BEHIND_MS });
-        let is_behind = time.since(header.time) > max_behind_ms && has_expiring_items(&block.block().body().items);
+        let outlives = || block.block().transactions().iter().any(|each| each.body().expires_at > latest);
+        let lags_by = |limit_ms| self.time(context.now).since(header.time) > self.timing.scaled(limit_ms);
+        // A waiting block is judged in every iteration, so its transactions are read only if the answer depends on them.
+        let is_behind = has_expiring_items(&block.block().body().items)
+            && (lags_by(MAX_TIME_BEHIND_MS) || (lags_by(MAX_TIME_AHEAD_MS) && outlives()));
         let is_paced = !block.is_opening() && self.must_pace(header.height);
         (!is_ahead && !is_behind && !is_paced).then_some(Verdict::Pass)
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quipu_consensus::block::Block as _;
 use quipu_consensus::engine::Role;
-use quipu_consensus::input::{Input, PersistSeq, SessionId, Tick};
+use quipu_consensus::input::{Input as EngineInput, PersistSeq, SessionId, Tick};
 use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::{BlockId, Height, Slot};
 use quipu_crypto::signature::Signature;
@@ -22,7 +22,7 @@ use quipu_ledger::quorum::QuorumError;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::vote::SignatureEntry;
 
-use super::{Action, Replica, StepContext, send_control_frame};
+use super::{Output, Replica, StepContext, send_control_frame};
 use crate::evidence::fork::CertifiedFork;
 use crate::limits::{CERTIFY_AGAIN_MS, CERTIFY_INTERVAL_MS};
 use crate::protocol::block::ChainBlock;
@@ -107,7 +107,7 @@ impl Replica {
         self.chain.tip().membership().parameters.certificates
     }
 
-    /// Schedules a block that the engine wants signed. [`Self::sign`] creates the signature.
+    /// Schedules a block that the engine wants signed. [`Self::sign_scheduled_block`] creates the signature.
     pub(super) fn schedule_signature(&mut self, block: BlockId, after: Option<PersistSeq>) {
         let appended = self.engine.block(block.height).and_then(ChainBlock::tip);
         let tip = appended.unwrap_or(self.chain.tip());
@@ -121,9 +121,7 @@ impl Replica {
         self.certificates.newest.as_ref()
     }
 
-    /// Creates the commit signature that the engine requested, if any. Call it after starting the actions from
-    /// [`Self::advance`], so that signing overlaps with the fsync and delays nothing.
-    pub fn sign(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn sign_scheduled_block(&mut self, out: &mut Vec<Output>) {
         let Some((tip, after)) = self.certificates.to_sign.take() else {
             return;
         };
@@ -136,7 +134,7 @@ impl Replica {
             out.extend(entries.map(|entry| {
                 let signed =
                     PeerFrame::Signed { block: tip.id(), outgoing: entry.outgoing, signature: entry.signature };
-                Action::Send {
+                Output::Send {
                     to: leader,
                     session,
                     class: StreamClass::Control,
@@ -148,8 +146,8 @@ impl Replica {
     }
 
     /// On the leader: counts its own signatures once the signed block is locally durable.
-    pub(super) fn count_own_signature(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        // Writes are numbered from 1, so 0 stands for "no write", here and in `sign`.
+    pub(super) fn count_own_signature(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
+        // Writes are numbered from 1, so 0 stands for "no write", here and in `sign_scheduled_block`.
         let durable = self.certificates.durable.unwrap_or(PersistSeq(0));
         if let Some((_, own)) = self.certificates.own_signatures.take_if(|(after, _)| *after <= durable) {
             own.into_iter().for_each(|signed| self.on_commit_signature(context, signed, out));
@@ -162,7 +160,7 @@ impl Replica {
         &mut self,
         context: &mut StepContext<'_>,
         signed: CommitSignature,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let CommitSignature { tip, entry } = signed;
         let block = tip.id();
@@ -195,7 +193,7 @@ impl Replica {
         &mut self,
         context: &mut StepContext<'_>,
         certificate: &Certificate,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let height = certificate.height;
         self.certificates.is_collecting = false;
@@ -203,11 +201,11 @@ impl Replica {
         for (peer, session) in &self.sessions {
             self.send_certificate(*peer, *session, out);
         }
-        self.step_engine(context, Input::Certified { height }, out);
+        self.step_engine(context, EngineInput::Certified { height }, out);
     }
 
     /// Sends a peer the newest certificate. The peer may have missed it, or may have lacked its block at the time.
-    pub(super) fn send_certificate(&self, to: Slot, session: SessionId, out: &mut Vec<Action>) {
+    pub(super) fn send_certificate(&self, to: Slot, session: SessionId, out: &mut Vec<Output>) {
         if let Some(newest) = self.certificates.newest.clone() {
             let certified = PeerFrame::Certified {
                 certificate: Box::new(newest),
@@ -219,7 +217,7 @@ impl Replica {
 
     /// Handles a valid certificate from a peer. It is for a block of the local chain, or for one that this node
     /// rejected.
-    pub(super) fn on_peer_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
+    pub(super) fn on_peer_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Output>) {
         // The certificate may be for a block that this node refused for its time, and that is not in the local chain.
         self.future.on_certificate(certificate);
         // The message validator also accepts certificates for blocks that this node has since replaced. So compare the
@@ -233,7 +231,7 @@ impl Replica {
     }
 
     /// Stores a valid certificate if it is the newest so far and its block is in the local chain.
-    pub(super) fn store_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
+    pub(super) fn store_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Output>) {
         let height = certificate.height;
         let hash = certificate.hash;
         let block = BlockId { height, term: certificate.view, hash };
@@ -242,22 +240,22 @@ impl Replica {
             let local = self.engine.block(height).filter(|local| local.id() == block);
             self.certificates.header = local.and_then(|local| SignedHeader::of(local.block()));
             self.certificates.newest = Some(certificate.clone());
-            out.push(Action::Certify(certificate.clone()));
+            out.push(Output::Certify(certificate.clone()));
         }
     }
 
     /// Handles a certificate that conflicts with a block in the store, and reports it if that block is committed.
     /// An uncommitted block may be replaced, and the engine may already have replaced it before the store was updated.
-    pub(super) fn on_certified_fork(&self, fork: Box<CertifiedFork>, out: &mut Vec<Action>) {
+    pub(super) fn on_certified_fork(&self, fork: Box<CertifiedFork>, out: &mut Vec<Output>) {
         let height = fork.held.height;
         let replaced = self.engine.block(height).is_some_and(|local| local.id().hash == fork.shown.header.hash());
         if height <= self.committed.height && !replaced {
-            out.push(Action::Contradicted(fork));
+            out.push(Output::Contradicted(fork));
         }
     }
 
     /// Handles the last certificate in newly appended blocks. It was verified together with its block.
-    pub(super) fn on_carried_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
+    pub(super) fn on_carried_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Output>) {
         self.certificates.carried = certificate.height.max(self.certificates.carried);
         self.store_certificate(certificate, out);
     }
@@ -289,12 +287,12 @@ impl Replica {
         if self.has_certificates() && !self.is_bft() {
             self.certificates.requested_at = now;
             self.certificates.is_collecting = true;
-            self.engine_inputs.push_back(Input::Certify);
+            self.engine_inputs.push_back(EngineInput::Certify);
         }
     }
 
     /// On an idle leader: requests signatures for the tip, if it is not certified yet.
-    pub(super) fn certify_tip(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn certify_tip(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         if self.role == Role::Leader && self.chain.tip().id().height > self.certified() {
             self.request_signatures_if_due(context.now);
             self.drain_engine_inputs(context, out);

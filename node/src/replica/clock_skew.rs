@@ -139,7 +139,7 @@ impl ClockTracker {
     /// Whether this node may campaign in a cluster of `voters` voters. Its clock must be right, and enough voters to
     /// elect it must have reported theirs, because a node that has just started and has no reports may be far off.
     pub(super) fn can_lead(&self, voters: usize) -> bool {
-        let others = quorum::majority(voters).saturating_sub(1);
+        let others = quorum::majority(voters).checked_sub(1).expect("a majority is never empty");
         // With this node's own clock, `2 * liars` reports give the honest majority that `median` needs.
         self.reports().count() >= others.max(self.liars.saturating_mul(2)) && !self.status().wrong
     }
@@ -177,7 +177,7 @@ impl ClockTracker {
         all.sort_unstable();
         let middle = |count: usize| all.get(count / 2).copied().unwrap_or(own);
         // For an odd number of clocks, `earlier` and `later` are the same element.
-        let earlier = middle(all.len().saturating_sub(1));
+        let earlier = middle(all.len().checked_sub(1).expect("`all` includes this node's clock"));
         let later = middle(all.len());
         let is_behind_chain = earlier.saturating_add_unsigned(MAX_TIME_AHEAD_MS) < self.chain;
         let agreed = self.reports().filter_map(|peer| peer.agreed).min();

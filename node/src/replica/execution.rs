@@ -3,12 +3,12 @@
 //! Invariant: a block is executed only when it is committed and durable on this node, and blocks are executed in order.
 
 use quipu_consensus::engine::Role;
-use quipu_consensus::input::Input;
+use quipu_consensus::input::Input as EngineInput;
 use quipu_consensus::message::ExecutionReport;
 use quipu_crypto::id::Height;
 
 use super::step_down::TransferCause;
-use super::{Action, ExecutedBlock, Replica, StepContext};
+use super::{ExecutedBlock, Output, Replica, StepContext};
 use crate::limits::EXECUTION_QUEUE_BLOCKS;
 use crate::protocol::block::to_configuration;
 
@@ -38,7 +38,7 @@ impl Replica {
 
     /// Dispatches the blocks that are committed and locally durable, up to [`EXECUTION_QUEUE_BLOCKS`] ahead of
     /// execution.
-    pub(super) fn dispatch_execution(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn dispatch_execution(&mut self, out: &mut Vec<Output>) {
         // A block can commit before it is durable here, because other voters may have formed the quorum.
         let durable = self.engine.status().durable.height;
         let queue_end = self.execution_quorum.executed_height().plus(EXECUTION_QUEUE_BLOCKS);
@@ -46,7 +46,7 @@ impl Replica {
         while self.dispatched < end {
             self.dispatched = self.dispatched.next();
             let block = self.engine.block(self.dispatched).map(|block| block.block().clone());
-            out.push(Action::Execute { height: self.dispatched, block });
+            out.push(Output::Execute { height: self.dispatched, block });
         }
     }
 
@@ -54,7 +54,7 @@ impl Replica {
         &mut self,
         context: &mut StepContext<'_>,
         block: &ExecutedBlock,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let height = block.id.height;
         assert_eq!(height, self.execution_quorum.executed_height().next(), "blocks are executed in order");
@@ -67,7 +67,7 @@ impl Replica {
         self.proposer.executed(&block.results);
         let report = ExecutionReport { height, digest: block.executed.hash() };
         // Tell the engine before retrying the deferred appends, so that their acknowledgements carry this report.
-        self.step_engine(context, Input::Executed { report }, out);
+        self.step_engine(context, EngineInput::Executed { report }, out);
         self.respond_to_executed(block, out);
         self.release_reads(height, out);
         self.retry_deferred(context, out);

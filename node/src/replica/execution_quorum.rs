@@ -117,7 +117,7 @@ impl ExecutionQuorum {
             .collect();
         heights.sort_unstable_by(|a, b| b.cmp(a));
         // In descending order, the last member of a quorum has the highest height that the whole quorum has reached.
-        let last_of_quorum = rule.size(voters.len()).saturating_sub(1);
+        let last_of_quorum = rule.size(voters.len()).checked_sub(1).expect("a quorum is never empty");
         heights.get(last_of_quorum).copied().unwrap_or_default().min(own_height)
     }
 

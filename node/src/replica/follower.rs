@@ -9,13 +9,13 @@
 use std::collections::VecDeque;
 
 use quipu_consensus::block::Block as _;
-use quipu_consensus::input::{Input, SessionId};
+use quipu_consensus::input::{Input as EngineInput, SessionId};
 use quipu_consensus::message::{Append, Message};
 use quipu_crypto::id::{BlockId, Slot, Term};
 use quipu_ledger::block::Header;
 use quipu_ledger::evidence::SignedHeader;
 
-use super::{Action, Replica, StepContext};
+use super::{Output, Replica, StepContext};
 use crate::limits::MAX_DEFERRED_BYTES;
 use crate::protocol::block::{ChainBlock, clamp_commit, take_blocks, with_blocks};
 
@@ -61,7 +61,7 @@ impl DeferredAppends {
     fn pop(&mut self) -> Option<(Slot, SessionId, Append<ChainBlock>)> {
         let (from, session) = self.from?;
         let append = self.queue.pop_front()?;
-        self.bytes = self.bytes.saturating_sub(append_bytes(&append));
+        self.bytes = self.bytes.checked_sub(append_bytes(&append)).expect("`bytes` counts every queued append");
         Some((from, session, append))
     }
 
@@ -93,7 +93,7 @@ impl Replica {
         from: Slot,
         session: SessionId,
         mut append: Append<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         if append.blocks.is_empty() {
             append = self.resolve_match_point(append, out);
@@ -118,19 +118,19 @@ impl Replica {
     /// Handles an append that has no blocks, or none that the validator could validate. The validator may have evicted
     /// the block at which the two chains match, so it is sent that tip to validate the leader's next append. Every
     /// leader has all committed blocks, so a match point below the commit height is raised to it.
-    fn resolve_match_point(&self, mut append: Append<ChainBlock>, out: &mut Vec<Action>) -> Append<ChainBlock> {
+    fn resolve_match_point(&self, mut append: Append<ChainBlock>, out: &mut Vec<Output>) -> Append<ChainBlock> {
         // The term matters: a leader of an earlier term may lack blocks that were committed since.
         if append.previous.height < self.committed.height && append.term == self.engine.status().term {
             append.previous = self.committed;
             append.commit = append.commit.max(self.committed);
         }
         let tip = self.chain.at(append.previous);
-        out.extend(tip.cloned().map(Action::Recall));
+        out.extend(tip.cloned().map(Output::Recall));
         append
     }
 
     /// Retries the deferred appends after execution has advanced.
-    pub(super) fn retry_deferred(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn retry_deferred(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         while let Some((from, session, append)) = self.deferred.pop() {
             let parent = self.local_header(append.previous);
             let first = append.blocks.first();
@@ -165,7 +165,7 @@ impl Replica {
         from: Slot,
         session: SessionId,
         append: Append<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> Option<Append<ChainBlock>> {
         if append.term < self.engine.status().term {
             // A stale leader may legitimately send commitments that this node has long discarded. The engine accepts no
@@ -203,8 +203,8 @@ impl Replica {
             BlockDisposition::Mismatch => {
                 let header = rest.first().and_then(|block| SignedHeader::of(block.block()));
                 let header = header.map(Box::new);
-                out.push(Action::Distrusted { leader: from, said: header });
-                self.step_engine(context, Input::Distrust { leader: from }, out);
+                out.push(Output::Distrusted { leader: from, said: header });
+                self.step_engine(context, EngineInput::Distrust { leader: from }, out);
                 None
             }
         }
@@ -278,9 +278,9 @@ impl Replica {
         from: Slot,
         session: SessionId,
         append: Append<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
-        self.step_engine(context, Input::Receive { from, session, message: Message::Append(append) }, out);
+        self.step_engine(context, EngineInput::Receive { from, session, message: Message::Append(append) }, out);
     }
 }
 

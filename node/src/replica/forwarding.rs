@@ -16,7 +16,7 @@ use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::VerifiedTransaction;
 
-use super::{Action, ExecutedBlock, Origin, Replica, StepContext, send_control_frame};
+use super::{ExecutedBlock, Origin, Output, Replica, StepContext, send_control_frame};
 use crate::limits::{FORWARD_AGAIN_MS, FORWARD_FRAME_BYTES};
 use crate::mempool::pool::MempoolAddResult;
 use crate::protocol::peer::{PeerFrame, TransactionBytes};
@@ -27,7 +27,7 @@ impl Replica {
         now: Tick,
         origin: Origin,
         transaction: VerifiedTransaction,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let id = transaction.id();
         let (key, ticket) = match origin {
@@ -47,13 +47,13 @@ impl Replica {
         // The transaction may have been executed since admission checked its id. The leader would not propose it again,
         // so the client would wait in vain.
         if self.proposer.was_recently_executed(&id) {
-            out.push(Action::AnswerFromIndex { ticket, id });
+            out.push(Output::AnswerFromIndex { ticket, id });
             return;
         }
         let busy = Rejection::Busy { retry_after_ms: RETRY_AFTER_MS };
         // This precedes `join`, because a further request for a pending transaction also uses quota.
         if !self.waiting.has_capacity(&transaction, &key) {
-            out.push(Action::Reject { ticket, rejection: busy });
+            out.push(Output::Reject { ticket, rejection: busy });
             return;
         }
         if self.waiting.join(&id, ticket, key) {
@@ -62,7 +62,7 @@ impl Replica {
         let is_leader = self.role == Role::Leader;
         if is_leader && !self.proposer.in_chain(&id) && self.mempool.add(transaction.clone()) == MempoolAddResult::Full
         {
-            out.push(Action::Reject { ticket, rejection: busy });
+            out.push(Output::Reject { ticket, rejection: busy });
             return;
         }
         let (seq, pending) = self.waiting.insert(transaction, ticket);
@@ -77,7 +77,7 @@ impl Replica {
 
     /// Forwards the transactions in the outbox to the leader, or adds them to the local mempool if this node is the
     /// leader.
-    pub(super) fn forward_pending(&mut self, now: Tick, out: &mut Vec<Action>) {
+    pub(super) fn forward_pending(&mut self, now: Tick, out: &mut Vec<Output>) {
         if self.waiting.outbox.is_empty() {
             return;
         }
@@ -94,7 +94,7 @@ impl Replica {
         let mut send = |batch: &mut Vec<_>, size: &mut usize| {
             let frame = crate::protocol::peer::encode_frame(&PeerFrame::Forward(std::mem::take(batch)));
             *size = 0;
-            out.push(Action::Send { to: leader, session, class: StreamClass::Log, frame, after: None });
+            out.push(Output::Send { to: leader, session, class: StreamClass::Log, frame, after: None });
         };
         for seq in std::mem::take(&mut self.waiting.outbox) {
             // The transaction may have been executed or rejected since it entered the outbox.
@@ -113,7 +113,7 @@ impl Replica {
         }
     }
 
-    fn move_outbox_to_mempool(&mut self, now: Tick, out: &mut Vec<Action>) {
+    fn move_outbox_to_mempool(&mut self, now: Tick, out: &mut Vec<Output>) {
         let mut rejected = Vec::new();
         for seq in std::mem::take(&mut self.waiting.outbox) {
             let Some(pending) = self.waiting.get_mut(seq) else {
@@ -135,7 +135,7 @@ impl Replica {
         session: SessionId,
         transactions: &[TransactionId],
         retry_after_ms: u64,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         // A report from any other node or session is stale: the transactions have since been sent to the current
         // leader.
@@ -146,15 +146,15 @@ impl Replica {
 
     /// Responds with *busy* to the clients of these transactions, except for those that another send may have
     /// delivered.
-    fn reject_as_busy(&mut self, transactions: &[TransactionId], retry_after_ms: u64, out: &mut Vec<Action>) {
+    fn reject_as_busy(&mut self, transactions: &[TransactionId], retry_after_ms: u64, out: &mut Vec<Output>) {
         for rejected in transactions.iter().filter_map(|id| self.waiting.remove_if_sent_once(id)) {
             let rejection = Rejection::Busy { retry_after_ms };
-            out.extend(rejected.tickets().map(|ticket| Action::Reject { ticket, rejection: rejection.clone() }));
+            out.extend(rejected.tickets().map(|ticket| Output::Reject { ticket, rejection: rejection.clone() }));
         }
     }
 
     /// Tells peers which of their forwarded transactions were dropped for lack of capacity.
-    pub(super) fn send_busy_reports(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn send_busy_reports(&mut self, out: &mut Vec<Output>) {
         for ((slot, session), transactions) in std::mem::take(&mut self.dropped_forwards) {
             let busy = PeerFrame::Busy { transactions, retry_after_ms: RETRY_AFTER_MS };
             out.push(send_control_frame(slot, session, &busy));
@@ -162,7 +162,7 @@ impl Replica {
     }
 
     /// Responds to the clients whose transactions were executed in `block`.
-    pub(super) fn respond_to_executed(&mut self, block: &ExecutedBlock, out: &mut Vec<Action>) {
+    pub(super) fn respond_to_executed(&mut self, block: &ExecutedBlock, out: &mut Vec<Output>) {
         if self.waiting.is_empty() {
             return;
         }
@@ -173,12 +173,12 @@ impl Replica {
             for ticket in pending.tickets() {
                 // `Duplicate` means that an earlier copy was executed, and the client must get the result of that copy.
                 out.push(if result.outcome == Outcome::Failed(Reason::Duplicate) {
-                    Action::AnswerFromIndex { ticket, id: result.id }
+                    Output::AnswerFromIndex { ticket, id: result.id }
                 } else {
                     let version = Version { height: block.id.height, position };
                     let receipt =
                         TransactionStatus { id: result.id, version, outcome: result.outcome, block: block.id.hash };
-                    Action::Answer { ticket, receipt }
+                    Output::Answer { ticket, receipt }
                 });
             }
         }
@@ -187,8 +187,8 @@ impl Replica {
     /// Periodically sweeps the pending transactions. It resends those that timed out, rejects those that expired by the
     /// time of the last executed block, and requests a block if an expiry has passed by the clock but not in block
     /// time.
-    pub(super) fn sweep_pending(&mut self, context: &StepContext<'_>, out: &mut Vec<Action>) {
-        if context.now.0.saturating_sub(self.waiting.swept_at.0) < FORWARD_AGAIN_MS / 4 {
+    pub(super) fn sweep_pending(&mut self, context: &StepContext<'_>, out: &mut Vec<Output>) {
+        if context.now.since(self.waiting.swept_at) < FORWARD_AGAIN_MS / 4 {
             return;
         }
         self.waiting.swept_at = context.now;
@@ -220,7 +220,7 @@ impl Replica {
             };
             let expires_at = pending.transaction.body().expires_at;
             let rejection = Rejection::Expired { expires_at, now: executed_time };
-            out.extend(pending.tickets().map(|ticket| Action::Reject { ticket, rejection: rejection.clone() }));
+            out.extend(pending.tickets().map(|ticket| Output::Reject { ticket, rejection: rejection.clone() }));
         }
         if let Some(time) = overdue.max(self.work.overdue_block_time()) {
             self.request_block_at(time, out);
@@ -228,7 +228,7 @@ impl Replica {
     }
 
     /// Requests a block whose time is at least `time`, on behalf of a waiting client.
-    pub(super) fn request_block_at(&mut self, time: TimeMs, out: &mut Vec<Action>) {
+    pub(super) fn request_block_at(&mut self, time: TimeMs, out: &mut Vec<Output>) {
         if time > self.chain.committed_tip().header().time {
             self.work.await_block_time(time);
         }

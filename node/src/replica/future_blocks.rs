@@ -110,7 +110,7 @@ impl Replica {
         }
     }
 
-    fn is_too_far_ahead(&self, context: &StepContext<'_>, header: &Header) -> bool {
+    pub(super) fn is_too_far_ahead(&self, context: &StepContext<'_>, header: &Header) -> bool {
         header.time.since(self.time(context.now)) > MAX_TIME_AHEAD_MS
     }
 }

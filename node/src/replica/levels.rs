@@ -56,7 +56,7 @@ impl Replica {
     }
 
     /// The level of the last valid upgrade in the log, committed or not. The caller must disconnect the peers below it
-    /// before it carries out the replica's actions.
+    /// before it carries out the replica's outputs.
     ///
     /// On a BFT chain only a committed upgrade counts. Otherwise a leader could split the voters with one that they
     /// could then neither commit nor truncate.
@@ -66,8 +66,7 @@ impl Replica {
         self.governance.at(height).level()
     }
 
-    /// Records the highest level that `peer` has reported on `session`. It counts while that session is up.
-    pub fn set_peer_level(&mut self, peer: Slot, session: SessionId, level: Level) {
+    pub(super) fn on_peer_level(&mut self, peer: Slot, session: SessionId, level: Level) {
         let known = self.peer_levels.entry(peer).or_insert((session, level));
         // The session is compared first, so a later session wins even with a lower level, as after a downgrade.
         *known = (*known).max((session, level));

@@ -13,7 +13,7 @@ use quipu_crypto::id::{BlockId, Slot};
 use quipu_ledger::evidence::SignedHeader;
 
 use super::follower::BlockDisposition;
-use super::{Action, Replica, StepContext};
+use super::{Output, Replica, StepContext};
 use crate::protocol::block::{ChainBlock, paxos_to_wire};
 use crate::protocol::peer_v3::PeerFrameV3;
 
@@ -27,7 +27,7 @@ struct DownloadSource {
 
 impl DownloadSource {
     /// A request for the piece that follows `after`, unless the chain ends there.
-    fn request_after(self, after: BlockId) -> Option<Action> {
+    fn request_after(self, after: BlockId) -> Option<Output> {
         let target = self.target;
         let request = PaxosOutput {
             to: self.peer,
@@ -36,7 +36,7 @@ impl DownloadSource {
             message: PaxosMessage::SuffixRequest(SuffixRequest { target, after }),
             after: None,
         };
-        (after.height < target.height).then(|| send_action(request))
+        (after.height < target.height).then(|| send_message(request))
     }
 }
 
@@ -50,22 +50,17 @@ pub(super) struct Download {
 }
 
 impl Replica {
-    /// Processes a validated frame of `quipu-peer/3`, as [`Self::handle`] does an event.
-    pub fn on_frame_v3(
+    pub(super) fn on_paxos_message(
         &mut self,
         context: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
-        frame: PeerFrameV3<ChainBlock>,
-        out: &mut Vec<Action>,
+        message: PaxosMessage<ChainBlock>,
+        out: &mut Vec<Output>,
     ) {
-        self.clocks.observe(context.now, context.wall, self.executed_time);
-        match frame {
-            // The network layer consumes link reports (`network/session.rs`).
-            PeerFrameV3::Links(_) => {}
-            PeerFrameV3::Bft(message) => self.on_bft_message(context, from, session, message, out),
-            PeerFrameV3::Paxos(PaxosMessage::Suffix(suffix)) => self.on_suffix(context, from, session, suffix, out),
-            PeerFrameV3::Paxos(PaxosMessage::HeartbeatReply(mut reply)) => {
+        match message {
+            PaxosMessage::Suffix(suffix) => self.on_suffix(context, from, session, suffix, out),
+            PaxosMessage::HeartbeatReply(mut reply) => {
                 // A peer without a leader commits what it has downloaded only when it has a certificate.
                 if reply.leader.is_none() && reply.commit.height < self.certified() {
                     self.send_certificate(from, session, out);
@@ -74,30 +69,30 @@ impl Replica {
                 let message = PaxosMessage::HeartbeatReply(reply);
                 self.step_paxos(context, PaxosInput { from, session, message }, out);
             }
-            PeerFrameV3::Paxos(message @ PaxosMessage::SuffixRequest(_)) => {
+            PaxosMessage::SuffixRequest(_) => {
                 self.block_requests.push(PaxosInput { from, session, message });
                 self.serve_suffix_requests(context, out);
             }
-            PeerFrameV3::Paxos(
-                message @ (PaxosMessage::HeartbeatRequest { .. }
-                | PaxosMessage::Prepare(_)
-                | PaxosMessage::Promise(_)
-                | PaxosMessage::RelayedHello { .. }
-                | PaxosMessage::RelayedWelcome { .. }),
-            ) => self.step_paxos(context, PaxosInput { from, session, message }, out),
+            PaxosMessage::HeartbeatRequest { .. }
+            | PaxosMessage::Prepare(_)
+            | PaxosMessage::Promise(_)
+            | PaxosMessage::RelayedHello { .. }
+            | PaxosMessage::RelayedWelcome { .. } => {
+                self.step_paxos(context, PaxosInput { from, session, message }, out);
+            }
         }
     }
 
     /// Passes on the peers' requests for pieces that are within the rate limit.
-    pub(super) fn serve_suffix_requests(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn serve_suffix_requests(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         for request in self.block_requests.take_due(context.now) {
             self.step_paxos(context, request, out);
         }
     }
 
-    /// Sends the engine's Paxos messages. They follow the step's other actions, so the validator learns an adopted tip
+    /// Sends the engine's Paxos messages. They follow the step's other outputs, so the validator learns an adopted tip
     /// before any vote for it can arrive.
-    pub(super) fn send_paxos_outputs(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn send_paxos_outputs(&mut self, out: &mut Vec<Output>) {
         for output in self.engine.take_paxos_outputs() {
             if let PaxosMessage::SuffixRequest(request) = output.message {
                 let source = Some(DownloadSource { peer: output.to, session: output.session, target: request.target });
@@ -106,21 +101,21 @@ impl Replica {
                 }
                 // The validator needs this tip for the response, and may have evicted it.
                 let parent = self.chain.at(request.after).unwrap_or(self.chain.committed_tip());
-                out.push(Action::Recall(parent.clone()));
+                out.push(Output::Recall(parent.clone()));
             }
-            out.push(send_action(output));
+            out.push(send_message(output));
         }
     }
 
     /// Passes on more of the held piece after execution has advanced, or a certificate may have arrived.
-    pub(super) fn retry_held_suffix(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn retry_held_suffix(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         if let (Some(source), Some(suffix)) = (self.download.source, self.download.held.take()) {
             self.pass_suffix(context, source, suffix, out);
         }
     }
 
     /// Makes the engine give up its download if that is from `peer`, instead of waiting for a timeout.
-    pub(super) fn refuse_download_from(&mut self, context: &mut StepContext<'_>, peer: Slot, out: &mut Vec<Action>) {
+    pub(super) fn refuse_download_from(&mut self, context: &mut StepContext<'_>, peer: Slot, out: &mut Vec<Output>) {
         let Some(source) = self.download.source.filter(|source| source.peer == peer) else {
             return;
         };
@@ -141,7 +136,7 @@ impl Replica {
         peer: Slot,
         session: SessionId,
         suffix: Suffix<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let target = suffix.target;
         let source = DownloadSource { peer, session, target };
@@ -176,7 +171,7 @@ impl Replica {
         context: &mut StepContext<'_>,
         source: DownloadSource,
         mut suffix: Suffix<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let (passed, stopped_by) = self.check_blocks(context, suffix.previous, &suffix.blocks, suffix.commit);
         let blocks: Vec<ChainBlock> = suffix.blocks.drain(..passed).collect();
@@ -201,12 +196,12 @@ impl Replica {
 
     /// Handles blocks of which the first has another execution commitment than this node computed. Its proposer is
     /// responsible for that, and not the peer that passed it on.
-    fn on_downloaded_mismatch(&mut self, source: DownloadSource, blocks: &[ChainBlock], out: &mut Vec<Action>) {
+    fn on_downloaded_mismatch(&mut self, source: DownloadSource, blocks: &[ChainBlock], out: &mut Vec<Output>) {
         let Some(first) = blocks.first() else { return };
         let was_reported = self.is_mismatched(first.id());
         self.track_mismatch(blocks);
         if !was_reported && self.is_mismatched(first.id()) {
-            out.push(Action::Distrusted {
+            out.push(Output::Distrusted {
                 leader: first.block().header().proposer,
                 said: SignedHeader::of(first.block()).map(Box::new),
             });
@@ -216,7 +211,7 @@ impl Replica {
 
     /// Adds `blocks` to the rejected branch and requests their successors. If this node is the one that is wrong, a
     /// later block carries the certificate that proves it, and no leader may be there to send that block.
-    fn follow_mismatched_branch(&mut self, source: DownloadSource, blocks: &[ChainBlock], out: &mut Vec<Action>) {
+    fn follow_mismatched_branch(&mut self, source: DownloadSource, blocks: &[ChainBlock], out: &mut Vec<Output>) {
         self.extend_mismatched_branch(blocks, out);
         let Some(last) = blocks.last() else { return };
         if self.has_certificates() && self.is_mismatched_tip(last.id()) {
@@ -229,14 +224,14 @@ impl Replica {
         context: &mut StepContext<'_>,
         source: DownloadSource,
         part: Suffix<ChainBlock>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let input = PaxosInput { from: source.peer, session: source.session, message: PaxosMessage::Suffix(part) };
         self.step_paxos(context, input, out);
     }
 
     /// Like [`Self::step_engine`], for a Paxos message.
-    fn step_paxos(&mut self, context: &mut StepContext<'_>, input: PaxosInput<ChainBlock>, out: &mut Vec<Action>) {
+    fn step_paxos(&mut self, context: &mut StepContext<'_>, input: PaxosInput<ChainBlock>, out: &mut Vec<Output>) {
         self.drain_engine_inputs(context, out);
         let mut outputs = Vec::new();
         self.engine.receive_paxos(context.now, context.entropy, input, &mut outputs);
@@ -245,8 +240,8 @@ impl Replica {
     }
 }
 
-fn send_action(output: PaxosOutput<ChainBlock>) -> Action {
-    Action::Send {
+fn send_message(output: PaxosOutput<ChainBlock>) -> Output {
+    Output::Send {
         to: output.to,
         session: output.session,
         class: output.class,

@@ -12,9 +12,9 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::VerifiedTransaction;
 
 use super::Ticket;
-use crate::id_map::IdMap;
+use crate::collections::fair::Quotas;
+use crate::collections::id_map::IdMap;
 use crate::limits::{FORWARD_AGAIN_MS, PENDING_CAPACITY};
-use crate::queue::fair::Quotas;
 
 /// The maximum number of times that the resend timeout doubles.
 const MAX_BACKOFF_DOUBLINGS: u32 = 3;
@@ -50,7 +50,7 @@ impl PendingTransaction {
     /// not help an overloaded leader.
     pub(super) fn is_due(&self, now: Tick) -> bool {
         let timeout_ms = FORWARD_AGAIN_MS << self.send_count.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS);
-        self.sent.is_none_or(|sent| now.0.saturating_sub(sent.0) >= timeout_ms)
+        self.sent.is_none_or(|sent| now.since(sent) >= timeout_ms)
     }
 
     pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> + '_ {
@@ -203,7 +203,7 @@ mod tests {
     use quipu_ledger::transaction::SignedTransaction;
 
     use super::*;
-    use crate::queue::fair::Capacity;
+    use crate::collections::fair::Capacity;
 
     fn transaction(nonce: u8, bytes: usize) -> VerifiedTransaction {
         let put = put_bytes("default", &[1], &vec![0; bytes]);

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quipu_consensus::engine::Role;
-use quipu_consensus::input::{Input, Tick};
+use quipu_consensus::input::{Input as EngineInput, Tick};
 use quipu_consensus::message::{Message, VoteSignature};
 use quipu_crypto::id::{Height, Slot, Term, TimeMs, TransactionId};
 use quipu_ledger::block::{Block, BlockError, Body, ExecutionCommitment, Items};
@@ -20,8 +20,8 @@ use quipu_ledger::step::is_step;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
-use super::{Action, Replica, StepContext};
-use crate::id_map::IdSet;
+use super::{Output, Replica, StepContext};
+use crate::collections::id_map::IdSet;
 use crate::limits::{
     CACHED_TRANSACTIONS, EXECUTION_WAIT_MS, IDLE_COMMITMENT_DELAY_MS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS,
     UNEXECUTED_BLOCKS,
@@ -154,13 +154,13 @@ impl Replica {
         &mut self,
         context: &StepContext<'_>,
         votes: &[(Slot, VoteSignature)],
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let Some(proposal) = self.engine.proposal() else {
             // A leader that is no longer a voter in its own chain only replicates its existing blocks and then
             // transfers leadership (M-7 in `docs/consensus.md`).
             if to_configuration(self.chain.tip().membership()).is_voter(self.slot) {
-                out.push(Action::Halt(
+                out.push(Output::Halt(
                     "this node was elected leader, but the engine does not allow it to propose a block".to_owned(),
                 ));
             }
@@ -205,16 +205,8 @@ impl Replica {
     pub(super) fn sign_vote(&self, candidate: Slot, message: Message<ChainBlock>) -> Message<ChainBlock> {
         match message {
             Message::VoteAnswer(mut response) if response.granted => {
-                let statement = VoteStatement {
-                    network: self.network,
-                    engine: EngineId::Raft,
-                    term: response.term,
-                    candidate,
-                    voter: self.slot,
-                    last: response.last,
-                };
-                let entries = self.keys.sign_all(self.slot, &statement.hash());
-                response.signature = VoteSignature(quipu_ledger::codec::encode(&entries));
+                response.signature =
+                    self.keys.sign_vote(self.network, self.slot, response.term, candidate, response.last);
                 Message::VoteAnswer(response)
             }
             other => other,
@@ -222,7 +214,7 @@ impl Replica {
     }
 
     /// Builds and proposes as many blocks as are due.
-    pub(super) fn propose_due_blocks(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn propose_due_blocks(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         while self.role == Role::Leader && !self.stopping {
             let Some(proposal) = self.engine.proposal() else { return };
             // Only `on_elected` proposes the opening block, because only it has the votes.
@@ -278,7 +270,7 @@ impl Replica {
     /// fragment the load: each small block's responses trigger the next small block, and the per-block cost slows
     /// execution further.
     fn is_execution_backlogged(&self, context: &StepContext<'_>) -> bool {
-        let waited = context.now.0.saturating_sub(self.proposer.last_built_at.0);
+        let waited = context.now.since(self.proposer.last_built_at);
         self.committed.height.since(self.execution_quorum.executed_height()) >= UNEXECUTED_BLOCKS
             && waited < EXECUTION_WAIT_MS
     }
@@ -291,7 +283,7 @@ impl Replica {
         if may_serve && awaited.is_some_and(|expiry| tip.time < expiry) {
             return true;
         }
-        let idle = context.now.0.saturating_sub(self.proposer.last_built_at.0) >= IDLE_COMMITMENT_DELAY_MS;
+        let idle = context.now.since(self.proposer.last_built_at) >= IDLE_COMMITMENT_DELAY_MS;
         let lacks_commitment = self.proposer.last_transactions > tip.executed.height;
         // Another ledger is waiting for the proof of a step (a cross-ledger transaction), so that skips the idle delay.
         let is_awaited = self.proposer.last_step > tip.executed.height;
@@ -313,10 +305,10 @@ impl Replica {
     }
 
     /// Builds the next block and queues it for the engine.
-    pub(super) fn propose(&mut self, context: &StepContext<'_>, items: Items, out: &mut Vec<Action>) {
+    pub(super) fn propose(&mut self, context: &StepContext<'_>, items: Items, out: &mut Vec<Output>) {
         match self.build_block(context, self.engine.status().term, items) {
             Ok(block) => self.queue_proposal(context, block),
-            Err(error) => out.push(Action::Halt(format!("this node built an invalid block: {error}"))),
+            Err(error) => out.push(Output::Halt(format!("this node built an invalid block: {error}"))),
         }
     }
 
@@ -337,7 +329,7 @@ impl Replica {
         if self.mempool.is_empty() {
             self.proposer.awaiting.clear();
         }
-        self.engine_inputs.push_back(Input::Propose { block, awaited_by });
+        self.engine_inputs.push_back(EngineInput::Propose { block, awaited_by });
     }
 
     pub(super) fn build_block(

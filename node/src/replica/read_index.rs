@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use quipu_consensus::engine::Role;
-use quipu_consensus::input::{Input, ReadTicket, SessionId, Tick};
+use quipu_consensus::input::{Input as EngineInput, ReadTicket, SessionId, Tick};
 use quipu_crypto::id::{Height, Slot};
 
-use super::{Action, Replica, StepContext, Ticket, send_control_frame};
+use super::{Output, Replica, StepContext, Ticket, send_control_frame};
 use crate::limits::{MAX_PENDING_READS, READ_WAIT_MS};
 use crate::protocol::peer::PeerFrame;
 
@@ -56,7 +56,7 @@ impl LinearizableReads {
         self.next
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         let requested = self.requests.values().map(|request| request.readers.len());
         requested
             .fold(self.waiting.len(), usize::saturating_add)
@@ -66,9 +66,9 @@ impl LinearizableReads {
 }
 
 impl Replica {
-    pub(super) fn on_read(&mut self, context: &mut StepContext<'_>, ticket: Ticket, out: &mut Vec<Action>) {
+    pub(super) fn on_read(&mut self, context: &mut StepContext<'_>, ticket: Ticket, out: &mut Vec<Output>) {
         if self.reads.len() >= MAX_PENDING_READS {
-            out.push(Action::ReadNow { ticket, confirmed: false });
+            out.push(Output::ReadNow { ticket, confirmed: false });
             return;
         }
         self.reads.waiting.push((ticket, context.now));
@@ -77,7 +77,7 @@ impl Replica {
 
     /// Starts confirming the waiting reads. A leader uses its own engine. A follower sends one `ReadIndex` request for
     /// all of them, and reads that arrive in the meantime share the next request.
-    fn confirm_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    fn confirm_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         if self.role == Role::Leader || self.is_bft() {
             // A new leader also takes over the reads that it sent to the previous leader as a follower.
             let requested = std::mem::take(&mut self.reads.requests);
@@ -91,9 +91,8 @@ impl Replica {
         let Some(leader) = self.leader_session() else { return };
         let now = context.now;
         let last = self.reads.requests.last_key_value().map(|(_, request)| request);
-        let is_outstanding = |request: &ReadIndexRequest| {
-            request.leader == leader && now.0.saturating_sub(request.sent_at.0) < READ_INDEX_RETRY_MS
-        };
+        let is_outstanding =
+            |request: &ReadIndexRequest| request.leader == leader && now.since(request.sent_at) < READ_INDEX_RETRY_MS;
         // A new read must not join a request that is already sent, because the leader may have chosen the height before
         // the read arrived. A retry may have no reads of its own: its response answers the earlier requests too.
         if last.is_some_and(is_outstanding) || (last.is_none() && self.reads.waiting.is_empty()) {
@@ -111,13 +110,13 @@ impl Replica {
         context: &mut StepContext<'_>,
         origin: ReadOrigin,
         since: Tick,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let number = self.reads.next_number();
         // Record the read first, because the engine may respond within this step.
         self.reads.confirming.insert(number, (origin, since));
         let ticket = ReadTicket(number);
-        self.step_engine(context, Input::Read { ticket }, out);
+        self.step_engine(context, EngineInput::Read { ticket }, out);
     }
 
     pub(super) fn on_read_index_request(
@@ -126,7 +125,7 @@ impl Replica {
         slot: Slot,
         session: SessionId,
         number: u64,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         if self.role != Role::Leader || self.reads.len() >= MAX_PENDING_READS {
             out.push(send_control_frame(slot, session, &PeerFrame::ReadHeight { number, height: None }));
@@ -137,7 +136,7 @@ impl Replica {
     }
 
     /// Handles the engine's result for a read: its height, or `None` if leadership could not be confirmed.
-    pub(super) fn on_read_ready(&mut self, ticket: ReadTicket, height: Option<Height>, out: &mut Vec<Action>) {
+    pub(super) fn on_read_ready(&mut self, ticket: ReadTicket, height: Option<Height>, out: &mut Vec<Output>) {
         // The read may have timed out in the meantime.
         let Some((origin, since)) = self.reads.confirming.remove(&ticket.0) else {
             return;
@@ -156,7 +155,7 @@ impl Replica {
         context: &mut StepContext<'_>,
         number: u64,
         height: Option<Height>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         if !self.reads.requests.contains_key(&number) {
             return;
@@ -173,10 +172,10 @@ impl Replica {
         }
     }
 
-    fn resolve_read(&mut self, reader: PendingRead, height: Option<Height>, out: &mut Vec<Action>) {
+    fn resolve_read(&mut self, reader: PendingRead, height: Option<Height>, out: &mut Vec<Output>) {
         match height {
             Some(height) if height <= self.execution_quorum.executed_height() => {
-                out.push(Action::ReadNow { ticket: reader.0, confirmed: true });
+                out.push(Output::ReadNow { ticket: reader.0, confirmed: true });
             }
             Some(height) => {
                 let number = self.reads.next_number();
@@ -188,18 +187,18 @@ impl Replica {
     }
 
     /// Releases the confirmed reads that were waiting for `height` to be executed.
-    pub(super) fn release_reads(&mut self, height: Height, out: &mut Vec<Action>) {
+    pub(super) fn release_reads(&mut self, height: Height, out: &mut Vec<Output>) {
         let later = self.reads.confirmed.split_off(&(height.next(), 0));
         let due = std::mem::replace(&mut self.reads.confirmed, later);
-        out.extend(due.into_values().map(|(ticket, _)| Action::ReadNow { ticket, confirmed: true }));
+        out.extend(due.into_values().map(|(ticket, _)| Output::ReadNow { ticket, confirmed: true }));
     }
 
     /// Fails the reads that have timed out, including confirmed ones that wait for lagging execution or a block repair.
     /// Retries the others if a retry is due.
-    pub(super) fn expire_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        let now = context.now.0;
+    pub(super) fn expire_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
+        let now = context.now;
         let timeout_ms = READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2));
-        let late = move |since: &Tick| now.saturating_sub(since.0) >= timeout_ms;
+        let late = move |since: &Tick| now.since(*since) >= timeout_ms;
         let reads = &mut self.reads;
         let mut expired: Vec<Ticket> = Vec::new();
         let mut expire = |readers: &mut Vec<PendingRead>| {
@@ -218,7 +217,7 @@ impl Replica {
         }));
         let unexecuted = reads.confirmed.extract_if(.., |_, (_, since)| late(since));
         expired.extend(unexecuted.map(|(_, (ticket, _))| ticket));
-        out.extend(expired.into_iter().map(|ticket| Action::ReadNow { ticket, confirmed: false }));
+        out.extend(expired.into_iter().map(|ticket| Output::ReadNow { ticket, confirmed: false }));
         self.confirm_reads(context, out);
     }
 }

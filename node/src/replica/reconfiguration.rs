@@ -18,7 +18,7 @@ use quipu_ledger::membership::{Membership, Node, SignedRequest};
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::rules::NoAncestors;
 
-use super::{Action, Replica, StepContext};
+use super::{Output, Replica, StepContext};
 use crate::limits::PROMOTION_MS;
 use crate::membership::{MembershipAt, addresses};
 
@@ -28,7 +28,7 @@ impl Replica {
         &mut self,
         context: &mut StepContext<'_>,
         request: SignedRequest,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> Result<Height, ChangeRejection> {
         if self.role != Role::Leader || self.stopping {
             if self.is_bft() {
@@ -91,7 +91,7 @@ impl Replica {
 
     /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader
     /// started it.
-    pub(super) fn finish_change(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn finish_change(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         let allows_final_block = |engine: &super::BoxedEngine| {
             let proposal = engine.proposal();
             proposal.is_some_and(|proposal| proposal.change == AllowedChange::Final && !proposal.opening)
@@ -112,7 +112,7 @@ impl Replica {
     }
 
     /// Publishes the committed and the uncommitted membership, if either has changed.
-    pub(super) fn publish_membership(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn publish_membership(&mut self, out: &mut Vec<Output>) {
         let committed = self.chain.committed_tip();
         let tip = self.chain.tip();
         let heights = (committed.membership_height(), tip.membership_height());
@@ -120,7 +120,7 @@ impl Replica {
             return;
         }
         self.published_membership = Some(heights);
-        out.push(Action::Members {
+        out.push(Output::Members {
             committed: MembershipAt {
                 height: committed.membership_height(),
                 membership: Arc::clone(committed.membership()),

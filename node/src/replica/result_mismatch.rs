@@ -9,7 +9,7 @@ use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::block::{ExecutionCommitment, Header};
 use quipu_ledger::certificate::Certificate;
 
-use super::{Action, Replica};
+use super::{Output, Replica};
 use crate::evidence::divergence::Divergence;
 use crate::limits::CACHED_BLOCKS;
 use crate::protocol::block::ChainBlock;
@@ -93,7 +93,7 @@ impl Replica {
     }
 
     /// Extends the rejected branch with validated blocks from a peer, and checks the certificates that they carry.
-    pub(super) fn extend_mismatched_branch(&mut self, blocks: &[ChainBlock], out: &mut Vec<Action>) {
+    pub(super) fn extend_mismatched_branch(&mut self, blocks: &[ChainBlock], out: &mut Vec<Output>) {
         // A different block was committed at the rejected block's height, so the leader was wrong.
         self.mismatched.take_if(|branch| branch.first_height() <= self.committed.height);
         let Some(branch) = &mut self.mismatched else { return };
@@ -106,13 +106,13 @@ impl Replica {
     }
 
     /// Halts the node if a verified certificate is for a rejected block. Returns whether it is.
-    pub(super) fn halt_if_diverged(&mut self, certificate: &Certificate, out: &mut Vec<Action>) -> bool {
+    pub(super) fn halt_if_diverged(&mut self, certificate: &Certificate, out: &mut Vec<Output>) -> bool {
         let divergence = self.mismatched.as_ref().and_then(|branch| branch.to_divergence(certificate));
         let diverged = divergence.is_some();
         if diverged {
             self.mismatched = None;
         }
-        out.extend(divergence.map(|divergence| Action::Diverged(Box::new(divergence))));
+        out.extend(divergence.map(|divergence| Output::Diverged(Box::new(divergence))));
         diverged
     }
 }

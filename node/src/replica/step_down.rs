@@ -1,10 +1,10 @@
 //! Leadership transfers, and the log line that says why this node stopped leading. `docs/logs.md` lists the reasons.
 
-use quipu_consensus::input::Input;
+use quipu_consensus::input::Input as EngineInput;
 use quipu_consensus::step_down::StepDownReason;
 use quipu_crypto::id::Slot;
 
-use super::{Action, Replica, StepContext};
+use super::{Output, Replica, StepContext};
 use crate::diagnostics::peer_names;
 
 /// Why the replica asks its engine for a transfer.
@@ -24,14 +24,14 @@ impl Replica {
         &mut self,
         context: &mut StepContext<'_>,
         cause: TransferCause,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         self.transfer_cause = Some(cause);
         let to = match cause {
             TransferCause::Requested(to) => to,
             _ => None,
         };
-        self.step_engine(context, Input::Transfer { to }, out);
+        self.step_engine(context, EngineInput::Transfer { to }, out);
     }
 
     pub(super) fn log_step_down(&mut self) {

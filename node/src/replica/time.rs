@@ -2,13 +2,13 @@
 //! wrong, and choosing the time of a block. See `docs/consensus.md`, "Block time".
 
 use quipu_client::protocol::ClockStatus;
-use quipu_consensus::input::{Input, SessionId, Tick};
+use quipu_consensus::input::{Input as EngineInput, SessionId, Tick};
 use quipu_crypto::id::{Slot, TimeMs};
 use quipu_ledger::block::Items;
 use quipu_ledger::membership::MembershipRecord;
 
 use super::step_down::TransferCause;
-use super::{Action, Replica, StepContext, send_control_frame};
+use super::{Output, Replica, StepContext, send_control_frame};
 use crate::limits::CLOCK_INTERVAL_MS;
 use crate::protocol::peer::PeerFrame;
 
@@ -55,7 +55,7 @@ impl Replica {
 
     /// Runs at every tick. Tells the engine whether it may campaign, transfers leadership if the clock is wrong, and
     /// reports the clock to the peers when that is due.
-    pub(super) fn check_clock(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn check_clock(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         // A node that lacks one of its listed keys could not build an opening block, because its own vote would not
         // count in both voter sets.
         let membership = self.chain.tip().membership();
@@ -63,7 +63,7 @@ impl Replica {
         let may_campaign = !self.stopping && has_all_keys && self.clocks.can_lead(membership.voters().count());
         if may_campaign != self.may_campaign {
             self.may_campaign = may_campaign;
-            self.step_engine(context, Input::MayCampaign(may_campaign), out);
+            self.step_engine(context, EngineInput::MayCampaign(may_campaign), out);
         }
         // `is_transfer_due` comes first because it must run on followers too: it tracks how long the clock is wrong.
         if self.clocks.is_transfer_due(context.now) && self.leads() {
@@ -83,7 +83,7 @@ impl Replica {
         context: &StepContext<'_>,
         to: Slot,
         session: SessionId,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         let time = self.clocks.to_report(context.now);
         out.push(send_control_frame(to, session, &PeerFrame::Clock { time }));

@@ -17,7 +17,7 @@ use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE, may_be_upgrade};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::transaction::VerifiedTransaction;
 
-use super::{Action, Replica};
+use super::{Output, Replica};
 use crate::limits::{MAX_HELD_UPGRADES, UPGRADE_WAIT_MS};
 use crate::protocol::peer_extension::{ExtendedPeerFrame, UpgradeBlockers};
 
@@ -56,7 +56,7 @@ impl Replica {
     }
 
     /// On the leader: returns each held upgrade to the mempool if all nodes are ready now, or refuses it.
-    pub(super) fn review_held_upgrades(&mut self, now: Tick, out: &mut Vec<Action>) {
+    pub(super) fn review_held_upgrades(&mut self, now: Tick, out: &mut Vec<Output>) {
         for (id, held) in std::mem::take(&mut self.held_upgrades) {
             let has_waited = now.since(held.since) >= UPGRADE_WAIT_MS;
             match self.blockers(held.level) {
@@ -77,26 +77,25 @@ impl Replica {
         }
     }
 
-    /// Processes a frame that only `quipu-peer/2` has.
-    pub fn on_extended_frame(
+    pub(super) fn on_upgrade_refused(
         &mut self,
         from: Slot,
         session: SessionId,
-        frame: ExtendedPeerFrame,
-        out: &mut Vec<Action>,
+        id: TransactionId,
+        blockers: &UpgradeBlockers,
+        out: &mut Vec<Output>,
     ) {
-        let ExtendedPeerFrame::UpgradeRefused(id, blockers) = frame;
         // A refusal by any other node or on another session is stale: the upgrade has since been forwarded again.
         // A dishonest leader must not be able to refuse other transactions in this way.
         let is_upgrade = self.waiting.get(&id).is_some_and(|pending| may_be_upgrade(pending.transaction.body()));
         if is_upgrade && self.leader_session() == Some((from, session)) {
-            self.refuse_upgrade(id, &blockers, out);
+            self.refuse_upgrade(id, blockers, out);
         }
     }
 
     /// Takes the transactions out of the outbox that this node has admitted, but that a leader at level 0 would drop
     /// without a response: approved requests. Their clients get their response from this node.
-    pub(super) fn withhold_from_old_leader(&mut self, now: Tick, leader: Slot, out: &mut Vec<Action>) {
+    pub(super) fn withhold_from_old_leader(&mut self, now: Tick, leader: Slot, out: &mut Vec<Output>) {
         if self.level_of(leader) != Some(Level::INITIAL) || self.is_bft() {
             return;
         }
@@ -127,7 +126,7 @@ impl Replica {
                 self.refuse_upgrade(id, &blockers, out);
             } else if let Some(pending) = self.waiting.remove(&id) {
                 let rejection = Rejection::NotPermitted { operation: 0, namespace };
-                out.extend(pending.tickets().map(|ticket| Action::Reject { ticket, rejection: rejection.clone() }));
+                out.extend(pending.tickets().map(|ticket| Output::Reject { ticket, rejection: rejection.clone() }));
             }
         }
     }
@@ -162,25 +161,25 @@ impl Replica {
     }
 
     /// Responds to this node's clients that wait for the upgrade.
-    fn refuse_upgrade(&mut self, id: TransactionId, blockers: &UpgradeBlockers, out: &mut Vec<Action>) {
+    fn refuse_upgrade(&mut self, id: TransactionId, blockers: &UpgradeBlockers, out: &mut Vec<Output>) {
         let Some(pending) = self.waiting.remove(&id) else {
             return;
         };
         let reason = describe(blockers, self.chain.tip().membership());
         tracing::warn!(transaction = %id, reason, "refused an upgrade");
-        // This is no membership change, but `Action::Changed` is what produces the response `Refused`.
+        // This is no membership change, but `Output::Changed` is what produces the response `Refused`.
         out.extend(
             pending
                 .tickets()
-                .map(|ticket| Action::Changed { ticket, outcome: Err(ChangeRejection::Invalid(reason.clone())) }),
+                .map(|ticket| Output::Changed { ticket, outcome: Err(ChangeRejection::Invalid(reason.clone())) }),
         );
     }
 
     /// Sends `frame` to every peer that can decode it.
-    fn broadcast(&self, frame: &ExtendedPeerFrame, out: &mut Vec<Action>) {
+    fn broadcast(&self, frame: &ExtendedPeerFrame, out: &mut Vec<Output>) {
         let sessions = self.sessions.iter();
         let recipients = sessions.filter(|(peer, _)| self.level_of(**peer) > Some(Level::INITIAL));
-        out.extend(recipients.map(|(peer, session)| Action::Send {
+        out.extend(recipients.map(|(peer, session)| Output::Send {
             to: *peer,
             session: *session,
             class: StreamClass::Control,

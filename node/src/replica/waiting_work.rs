@@ -4,7 +4,7 @@
 use quipu_consensus::input::{BftInput, Tick};
 use quipu_crypto::id::{Height, Term, TimeMs};
 
-use super::{Action, Replica, StepContext};
+use super::{Output, Replica, StepContext};
 
 /// The work other than transactions, each with the time since which it has waited.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl Replica {
     }
 
     /// Tells the engine since when the oldest work has waited. Runs at every tick.
-    pub(super) fn report_waiting_work(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn report_waiting_work(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         let now = context.now;
         let time = self.time(context.now);
         let position = self.change_position();

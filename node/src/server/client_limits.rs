@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use super::RateLimiter;
 use super::problem::{self, Problem};
-use crate::queue::fair::{Capacity as Limit, Quotas};
+use crate::collections::fair::{Capacity as Limit, Quotas};
 
 /// The memory limit for all bodies larger than [`SMALL_BODY_BYTES`] together.
 const MEMORY_LIMIT: Limit = Limit { items: 65_536, bytes: 128 * 1024 * 1024 };

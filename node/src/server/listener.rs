@@ -39,7 +39,7 @@ use super::tls::Certificate;
 use super::{HttpError, RequestIds};
 use crate::config::Proxy;
 use crate::config::http::Tls;
-use crate::panics::guard_task;
+use crate::threads::panics::guard_task;
 
 /// The TCP listen backlog.
 const BACKLOG: u32 = 1024;

@@ -4,9 +4,11 @@
 
 use std::sync::Arc;
 use std::thread;
+use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender};
 use quipu_client::protocol::CloseCode;
+use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::governance::Governance;
@@ -23,14 +25,16 @@ use crate::api::http::{HttpError, HttpNodeInfo, HttpServer};
 use crate::api::service::ClientService;
 use crate::archive::{Archiver, CachingReader, NodeArchive, NodeRing, OwnLedger};
 use crate::backup::BackupService;
-use crate::clock::MonotonicClock;
+use crate::clock::{MonotonicClock, SystemEntropy};
+use crate::collections::drop_oldest::DropOldestQueue;
 use crate::config::{NEXT_KEY_FILE, SCRUB_DIR};
 use crate::diagnostics::slow_writes::SlowWriteLog;
-use crate::event_loop::misbehaviour::LogThrottle;
-use crate::event_loop::peer_inbound::{FrameValidator, ValidationThread};
+use crate::event_loop::ReplicaLoop;
+use crate::event_loop::misbehaviour::IncidentReporter;
+use crate::event_loop::node_environment::{NodeEnvironment, StatusPublisher};
+use crate::event_loop::peer_inbound::FrameValidator;
 use crate::event_loop::port::LoopPort;
 use crate::event_loop::validation_queues::{ValidationQueues, validation_queues};
-use crate::event_loop::{EventLoop, Handles};
 use crate::evidence::EvidenceFiles;
 use crate::inbox::{ExitReason, Inbox, LoopEvent, QueuedInput};
 use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE};
@@ -38,11 +42,9 @@ use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, Membersh
 use crate::mempool::admission::{AdmittedBatch, Admitter};
 use crate::mempool::ingress::{IngressGauge, IngressSender};
 use crate::network::{ConnectionDirectory, InboundSender, Network, NetworkError, NetworkSettings, Peers};
-use crate::panics::guard_thread;
-use crate::queue::drop_oldest::DropOldestQueue;
 use crate::replica::Replica;
 use crate::storage::corruption::CorruptionReporter;
-use crate::storage::log_writer::{LogWriter, PendingLocks};
+use crate::storage::log_writer::{LogJob, LogWriter};
 use crate::storage::pruner::Pruner;
 use crate::storage::watermark::WatermarkFile;
 use crate::storage::{disk_monitor, executor, scrubber};
@@ -51,6 +53,7 @@ use crate::sync::lag_monitor::LagMonitor;
 use crate::sync::snapshot_server::SnapshotServer;
 use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
+use crate::threads::panics::guard_thread;
 use crate::validation::signature_cache::SignatureCache;
 use crate::validation::signature_pool::SignaturePool;
 use crate::validation::{MessageValidator, TipUpdate};
@@ -125,17 +128,12 @@ impl Components {
         let node_handles = shared.monitoring_handles(&network, &ingress_gauge, &events);
         shared.spawn_disk_monitors(prepared, &events);
         shared.spawn_history_threads(prepared, node.slot, keys.in_use(), &events);
-        let locks = prepared.genesis.is_bft().then(PendingLocks::default);
+        let stages = Arc::clone(&shared.stages);
         let resources =
-            WorkerResources { executor, watermark: watermark.file, locks: locks.clone(), evidence_files: evidence };
-        let loop_handles = shared.spawn_workers(resources, &events, tip_updates, network.peers(), publisher);
-        let replica = Replica::new(startup.beginning).with_timing(prepared.extra.timing);
-        let loop_exit = spawn_loop(
-            EventLoop::new(replica.with_governance(governance), clock, loop_handles).with_locks(locks),
-            inbox,
-            port,
-            inputs,
-        );
+            WorkerResources { engine, clock, executor, watermark: watermark.file, evidence_files: evidence };
+        let environment = shared.spawn_workers(resources, &events, tip_updates, network.peers(), publisher);
+        let replica = Replica::new(startup.beginning).with_timing(prepared.extra.timing).with_governance(governance);
+        let loop_exit = spawn_loop(ReplicaLoop::new(replica, environment, stages), inbox, port, inputs);
         Ok(Self { network, http, handles: node_handles, events, loop_exit })
     }
 
@@ -206,28 +204,29 @@ pub(super) fn fenced_peers(store: &Store) -> Peers {
     Peers::new(store.level_at(Height::MAX))
 }
 
-/// What [`SharedHandles::spawn_workers`] moves into the worker threads.
+/// What [`SharedHandles::spawn_workers`] moves into the worker threads and the event loop's environment.
 struct WorkerResources {
+    engine: EngineKind,
+    /// The clock by which the engine was started.
+    clock: MonotonicClock,
     /// Executes the committed blocks.
     executor: Executor,
     /// The watermark file that the log writer updates.
     watermark: WatermarkFile,
-    /// The locks that the event loop passes to the log writer. `None` unless the engine is BFT.
-    locks: Option<PendingLocks>,
     /// Where the evidence writer saves evidence.
     evidence_files: EvidenceFiles,
 }
 
 /// Starts the event loop on a thread of its own. The returned channel receives its exit reason.
 fn spawn_loop(
-    event_loop: EventLoop,
+    event_loop: ReplicaLoop<NodeEnvironment>,
     inbox: Inbox,
     port: LoopPort,
     inputs: Receiver<QueuedInput>,
 ) -> oneshot::Receiver<Result<ExitReason, String>> {
     let (sender, receiver) = oneshot::channel();
     spawn("replica", move || {
-        drop(sender.send(port.run(Box::new(event_loop), &inbox, &inputs)));
+        drop(sender.send(port.run(event_loop, &inbox, &inputs)));
     });
     receiver
 }
@@ -282,7 +281,7 @@ fn serve_http(
     };
     let credentials = prepared.credentials.http.clone();
     let proxy = prepared.extra.proxy.clone();
-    HttpServer::start_with(settings, &prepared.dir, info, service, credentials, proxy).map(Some)
+    HttpServer::bind(settings, &prepared.dir, info, service, credentials, proxy).map(Some)
 }
 
 /// The handles that several components share.
@@ -347,14 +346,8 @@ impl SharedHandles {
         let tip_updates = tip_updates.clone();
         let stages = Arc::clone(&self.stages);
         spawn_essential("inspect", events, move || {
-            let validator = queues.share(FrameValidator { validator, tip_updates }, &stages);
-            let mut thread = ValidationThread {
-                stored: &stored,
-                ingress: &ingress,
-                stages: &stages,
-                misbehaviour_log: LogThrottle::default(),
-            };
-            queues.serve(|event| thread.validate(validator.lock().current(), event));
+            let validator = queues.share(FrameValidator::new(validator, tip_updates), &stages);
+            queues.serve(|event| validator.lock().validate(&stored, &ingress, &stages, event));
         });
     }
 
@@ -418,7 +411,7 @@ impl SharedHandles {
         };
         let engine = prepared.extra.engine;
         let status = Arc::clone(&self.status);
-        spawn_guarded("behind", move || monitor.run_with(engine, Some(&status)));
+        spawn_guarded("behind", move || monitor.watch(engine, Some(&status)));
         if self.store.gap().is_some() {
             let backfiller = Backfiller {
                 store: self.store.clone(),
@@ -427,7 +420,7 @@ impl SharedHandles {
                 key: key.clone(),
                 status: Arc::clone(&self.status),
             };
-            spawn_guarded("history", move || backfiller.run_with(reader.as_deref()));
+            spawn_guarded("history", move || backfiller.fill_gap(reader.as_deref()));
         }
         if let Some(archive) = archive.clone() {
             tracing::info!(place = archive.config.place, "archiving blocks");
@@ -465,10 +458,10 @@ impl SharedHandles {
         tip_updates: DropOldestQueue<TipUpdate>,
         peers: Peers,
         publisher: MembershipPublisher,
-    ) -> Handles {
+    ) -> NodeEnvironment {
         let Self { store, port, archive: _, members: _, status, signature_cache: _, corruption, stages } = self;
-        let WorkerResources { executor, watermark, locks, evidence_files } = resources;
-        let (log, log_queue) = std::sync::mpsc::channel();
+        let WorkerResources { engine, clock, executor, watermark, evidence_files } = resources;
+        let (log, log_queue) = std::sync::mpsc::channel::<LogJob>();
         let (executions, execution_queue) = std::sync::mpsc::channel();
         let (evidence, evidence_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
         let evidence_status = Arc::clone(&status);
@@ -482,13 +475,13 @@ impl SharedHandles {
         let report = move |event| port.send_event(event, &failures);
         let report_write = report.clone();
         spawn_essential("log-writer", events, move || {
-            writer.run_with(&log_queue, locks.as_ref(), report_write);
+            writer.serve(&log_queue, engine == EngineKind::Bft, report_write);
         });
         let executor_corruption = corruption.clone();
         let executor_status = Arc::clone(&status);
         let executor_stages = Arc::clone(&stages);
         spawn_essential("executor", events, move || {
-            executor::run_with(
+            executor::serve(
                 executor,
                 &executor_corruption,
                 &execution_queue,
@@ -503,18 +496,19 @@ impl SharedHandles {
         spawn_essential("fetcher", events, move || {
             executor::run_fetcher(&fetcher_store, &fetcher_corruption, &fetch_queue, &fetcher_events);
         });
-        Handles {
-            log,
+        NodeEnvironment {
+            clock,
+            entropy: SystemEntropy,
+            log: Box::new(move |job| log.send(job).is_ok()),
             executor: executions,
             fetcher,
-            inspector: tip_updates,
+            tip_updates,
             peers,
-            roll: publisher,
+            links_sampled_at: Instant::now(),
+            membership: publisher,
             store,
-            damages: corruption,
-            suspicions: evidence,
-            status,
-            stages,
+            incidents: IncidentReporter::new(evidence),
+            status: StatusPublisher::new(status, corruption, engine),
         }
     }
 }

@@ -6,7 +6,6 @@
 //! only voter of a valid chain. Until that write, nothing in the node's directory changes. Collecting the signatures is
 //! left to the command line.
 
-use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,6 +33,7 @@ use super::{
 };
 use crate::clock;
 use crate::config::{DATA_DIR, node_dir};
+use crate::membership::is_quorum;
 use crate::membership::keyring::Keyring;
 use crate::protocol::block::to_configuration;
 use crate::storage::watermark::{WATERMARK_FILE, WatermarkFile};
@@ -210,9 +210,9 @@ impl Survivor {
         let members = to_configuration(self.tip.membership());
         let is_up = |slot: Slot| slot == self.node.slot || self.others.iter().any(|other| other.is_reachable(slot));
         let rule = QuorumRule::of(self.tip.header().version);
-        let has_quorum =
-            |voters: &BTreeSet<Slot>| voters.iter().filter(|slot| is_up(**slot)).count() >= rule.size(voters.len());
-        if !(has_quorum(&members.voters) && (members.outgoing.is_empty() || has_quorum(&members.outgoing))) {
+        if !(is_quorum(rule, &members.voters, is_up)
+            && (!members.is_joint() || is_quorum(rule, &members.outgoing, is_up)))
+        {
             return Ok(());
         }
         let voters = members.voters.union(&members.outgoing);

@@ -17,7 +17,7 @@ use super::rollback_check::LoadedWatermark;
 use crate::evidence::EvidenceFiles;
 use crate::sync::backfill;
 use crate::telemetry::status::SharedStatus;
-use crate::version::VERSION;
+use crate::telemetry::version::VERSION;
 
 /// The status of a node that begins state sync, with the role `joining`.
 pub(super) fn joining(prepared: &PreparedNode, node: &Node, store: &Store) -> SharedStatus {

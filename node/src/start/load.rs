@@ -26,6 +26,8 @@ use quipu_ledger::rules::{BlockValidationError, ChainTip};
 use quipu_ledger::store::schema::PeerWatermarkRecord;
 use quipu_ledger::store::{Store, StoreError};
 
+#[doc(hidden)]
+pub use crate::compat::in_load::*;
 use crate::membership::keyring::Keyring;
 use crate::protocol::bft::to_engine_certificate;
 use crate::protocol::block::{ChainBlock, to_configuration};
@@ -120,22 +122,8 @@ impl<E> From<E> for LoadError<E> {
     }
 }
 
-/// Loads everything that a replica needs to start with Raft.
-///
-/// # Errors
-/// A description of the unreadable, corrupt or inconsistent data.
-pub fn read<S: StartupStorage>(
-    storage: &S,
-    executed: ExecutionCommitment,
-    options: &LoadOptions<'_>,
-    now: Tick,
-    entropy: &mut dyn Entropy,
-) -> Result<StartupState, String> {
-    read_with_engine(EngineKind::Raft, storage, executed, options, now, entropy)
-}
-
-/// Like [`read`], with the given engine. Raft and Paxos store the same data, so their stores suit either. A chain of
-/// format 3 always gets the BFT engine.
+/// Loads everything that a replica needs to start with `engine`. Raft and Paxos store the same data, so their stores suit
+/// either. A chain of format 3 always gets the BFT engine.
 ///
 /// # Errors
 /// A description of the unreadable, corrupt or inconsistent data.

@@ -250,7 +250,7 @@ impl StateSyncJob {
         tracing::info!(%executed, %newest, "node is far behind; downloading a state snapshot");
         // Lower the priority only now. The connections' thread would otherwise inherit it, and miss its deadlines on a
         // busy machine.
-        crate::priority::lower_thread_priority();
+        crate::threads::priority::lower_thread_priority();
         let download = SnapshotDownload::open(&self.dir, &local_store, &self.store_options)?;
         let Some(download) = self.fetch(download, &local_store, &mut peers)? else {
             return Ok(Some(local_store));

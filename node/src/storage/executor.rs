@@ -15,6 +15,8 @@ use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::block::Block;
 use quipu_ledger::store::{Executor, Store, StoreError};
 
+#[doc(hidden)]
+pub use crate::compat::in_executor::*;
 use crate::inbox::LoopEvent;
 use crate::protocol::block::ChainBlock;
 use crate::replica::{Event, ExecutedBlock};
@@ -34,20 +36,9 @@ pub struct ExecuteRequest {
     pub since: Instant,
 }
 
-/// Runs the executor thread until the queue is closed or execution fails.
-pub fn run(
-    executor: Executor,
-    corruption: &CorruptionReporter,
-    queue: &Receiver<ExecuteRequest>,
-    events: &Sender<LoopEvent>,
-    status: &SharedStatus,
-    stages: &PipelineLatencies,
-) {
-    run_with(executor, corruption, queue, |event| events.send(event).is_ok(), status, stages);
-}
-
-/// Like [`run`]. `report` returns `false` if the event loop is gone.
-pub(crate) fn run_with(
+/// Runs the executor thread until the queue is closed or execution fails. `report` returns `false` if the event loop is
+/// gone.
+pub(crate) fn serve(
     mut executor: Executor,
     corruption: &CorruptionReporter,
     queue: &Receiver<ExecuteRequest>,
@@ -120,14 +111,18 @@ pub fn run_fetcher(
     queue: &Receiver<FetchRequest>,
     events: &Sender<LoopEvent>,
 ) {
-    for FetchRequest { fetch, first, last, max_bytes } in queue {
-        let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
-        let (previous, blocks) = read_valid_blocks(store, corruption, first, last, max_bytes);
-        let blocks = blocks.into_iter().map(ChainBlock::stored).collect();
-        if events.send(LoopEvent::Replica(Event::Loaded { fetch, previous, blocks })).is_err() {
+    for request in queue {
+        if events.send(LoopEvent::Replica(fetch(store, corruption, &request))).is_err() {
             return;
         }
     }
+}
+
+/// Serves one request.
+pub(crate) fn fetch(store: &Store, corruption: &CorruptionReporter, request: &FetchRequest) -> Event {
+    let max_bytes = usize::try_from(request.max_bytes).unwrap_or(usize::MAX);
+    let (previous, blocks) = read_valid_blocks(store, corruption, request.first, request.last, max_bytes);
+    Event::Loaded { fetch: request.fetch, previous, blocks: blocks.into_iter().map(ChainBlock::stored).collect() }
 }
 
 /// Reads blocks from `first` up to the first corrupt one, which is reported. Also returns the id of the block before

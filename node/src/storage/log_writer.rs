@@ -5,24 +5,25 @@
 //! in `docs/consensus.md`). The watermark is written after the batch that it describes, and before that batch is
 //! reported durable. A lock of the BFT engine is stored in the batch of its write.
 
-use std::collections::VecDeque;
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::Sender;
-use parking_lot::Mutex;
+use quipu_consensus::bft_message::QuorumCertificate;
 use quipu_consensus::input::PersistSeq;
 use quipu_consensus::message::Watermark;
 use quipu_consensus::output::LogOperation;
 use quipu_crypto::id::Term;
 use quipu_ledger::certificate::Certificate;
+use quipu_ledger::codec;
 use quipu_ledger::store::StoreError;
 use quipu_ledger::store::schema::{PeerWatermarkRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{LogChange, Store};
 
+#[doc(hidden)]
+pub use crate::compat::in_log_writer::*;
 use crate::inbox::LoopEvent;
 use crate::limits::WATERMARK_SYNC_MS;
 use crate::protocol::block::ChainBlock;
@@ -31,14 +32,14 @@ use crate::storage::corruption::CorruptionReporter;
 use crate::storage::watermark::WatermarkFile;
 use crate::telemetry::latency::PipelineLatencies;
 
-/// The maximum number of queued tasks that join the first one in a batch.
-const MAX_BATCH_TASKS: usize = 256;
+/// The maximum number of queued jobs that join the first one in a batch.
+const MAX_BATCH_JOBS: usize = 256;
 
-/// A task for the log writer.
+/// A piece of work for the log writer.
 #[derive(Debug)]
-pub enum LogTask {
-    /// A write requested by the engine.
-    Write(LogWriteRequest),
+pub(crate) enum LogJob {
+    /// A write that the engine has requested, and the BFT engine's new lock if the write has one.
+    Write { request: LogWriteRequest, lock: Option<QuorumCertificate> },
     /// The newest certificate, whose block was queued earlier. Its completion is not reported, and a lost certificate
     /// is created again.
     Certify(Certificate),
@@ -57,27 +58,6 @@ pub struct LogWriteRequest {
     pub transactions: u64,
     /// When the write was queued.
     pub since: Instant,
-}
-
-/// The BFT engine's encoded locks on their way to the log writer. [`LogTask`] cannot carry them, because applications
-/// match on its variants. Clones share the queue.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PendingLocks(Arc<Mutex<VecDeque<EncodedLock>>>);
-
-type EncodedLock = (PersistSeq, Vec<u8>);
-
-impl PendingLocks {
-    /// Adds a lock to the write `seq`, which the caller must queue only afterwards.
-    pub(crate) fn push(&self, seq: PersistSeq, lock: Vec<u8>) {
-        self.0.lock().push_back((seq, lock));
-    }
-
-    /// Removes the locks of the writes up to `last`, and returns the newest.
-    fn take(&self, last: PersistSeq) -> Option<Vec<u8>> {
-        let mut locks = self.0.lock();
-        let due = iter::from_fn(|| locks.pop_front_if(|(seq, _)| *seq <= last));
-        due.last().map(|(_, lock)| lock)
-    }
 }
 
 /// Decides when the watermark file is fsynced.
@@ -113,9 +93,14 @@ pub struct LogWriter {
     pub stages: Arc<PipelineLatencies>,
 }
 
-/// The tasks from one drain of the queue, merged into a single write.
+/// The jobs from one drain of the queue, merged into a single write.
+#[derive(Default)]
 struct GroupCommit {
+    /// The writes whose completion is reported.
+    seqs: Vec<PersistSeq>,
     log: Vec<LogChange>,
+    /// The last lock in the batch, which replaces the earlier ones.
+    lock: Option<QuorumCertificate>,
     /// Set if any of the writes requires an fsync.
     sync: bool,
     /// The last watermark in the batch. `None` if the batch is not fsynced, because the watermark may describe only
@@ -124,56 +109,56 @@ struct GroupCommit {
 }
 
 impl GroupCommit {
-    fn from_tasks(writes: Vec<LogWriteRequest>, certificates: Vec<Certificate>) -> Self {
-        let sync = writes.iter().any(|write| write.sync);
-        let mut batch = Self { log: Vec::new(), sync, watermark: None };
-        for operation in writes.into_iter().flat_map(|write| write.operations) {
-            match operation {
-                LogOperation::Watermark(watermark) => batch.watermark = Some(watermark).filter(|_| sync),
-                other => batch.log.extend(to_log_changes(other)),
+    fn of(jobs: Vec<LogJob>) -> Self {
+        let mut batch = Self::default();
+        // Store every certificate, not only the newest. If certificates are too far apart, the headers between them
+        // cannot be proven to other nodes.
+        let mut certificates = Vec::new();
+        for job in jobs {
+            match job {
+                LogJob::Write { request, lock } => batch.add_write(request, lock),
+                LogJob::Certify(certificate) => certificates.push(LogChange::Certify(certificate)),
             }
         }
-        batch.log.extend(certificates.into_iter().map(LogChange::Certify));
+        batch.log.extend(certificates);
+        batch.watermark = batch.watermark.filter(|_| batch.sync);
         batch
+    }
+
+    fn add_write(&mut self, request: LogWriteRequest, lock: Option<QuorumCertificate>) {
+        self.seqs.push(request.seq);
+        self.sync |= request.sync;
+        self.lock = lock.or(self.lock.take());
+        for operation in request.operations {
+            match operation {
+                LogOperation::Watermark(watermark) => self.watermark = Some(watermark),
+                other => self.log.extend(to_log_changes(other)),
+            }
+        }
     }
 }
 
 impl LogWriter {
-    /// Runs the thread until the queue is closed or a write fails.
-    pub fn run(self, queue: &Receiver<LogTask>, events: &Sender<LoopEvent>) {
-        self.run_with(queue, None, |event| events.send(event).is_ok());
-    }
-
-    /// Like [`Self::run`]. A node of a BFT chain passes its `locks`. `report` returns `false` if the event loop is gone.
-    pub(crate) fn run_with(
+    /// Runs the thread until the queue is closed or a write fails. `report` returns `false` if the event loop is gone.
+    pub(crate) fn serve(
         mut self,
-        queue: &Receiver<LogTask>,
-        locks: Option<&PendingLocks>,
+        queue: &Receiver<impl Into<LogJob>>,
+        is_bft: bool,
         report: impl Fn(LoopEvent) -> bool,
     ) {
-        let mut watermark_sync = WatermarkSync { is_per_term: locks.is_some(), last: (Instant::now(), None) };
+        let mut watermark_sync = WatermarkSync { is_per_term: is_bft, last: (Instant::now(), None) };
         while let Ok(first) = queue.recv() {
-            let mut writes = Vec::new();
-            // Store every certificate, not only the newest. If certificates are too far apart, the headers between them
-            // cannot be proven to other nodes.
-            let mut certificates = Vec::new();
-            for task in iter::once(first).chain(queue.try_iter().take(MAX_BATCH_TASKS)) {
-                match task {
-                    LogTask::Write(write) => writes.push(write),
-                    LogTask::Certify(newest) => certificates.push(newest),
-                }
-            }
+            let jobs = iter::once(first).chain(queue.try_iter().take(MAX_BATCH_JOBS));
+            let jobs: Vec<LogJob> = jobs.map(Into::into).collect();
             let started = Instant::now();
-            let count = self.record_queue_times(&writes, started);
-            let seqs: Vec<PersistSeq> = writes.iter().map(|write| write.seq).collect();
-            let lock = seqs.last().and_then(|last| locks?.take(*last));
-            let batch = GroupCommit::from_tasks(writes, certificates);
-            let written = self.write(batch, lock.as_deref(), &mut watermark_sync);
+            let count = self.record_queue_times(&jobs, started);
+            let batch = GroupCommit::of(jobs);
+            let written = self.write(&batch, &mut watermark_sync);
             self.stages.log.record_batch(started, count);
             if let Err(error) = &written {
                 tracing::error!(%error, "log write failed; stopping the node");
             }
-            for seq in seqs {
+            for seq in batch.seqs {
                 let event = match &written {
                     Ok(()) => Event::Persisted { seq },
                     Err(_) => Event::PersistFailed { seq },
@@ -189,30 +174,28 @@ impl LogWriter {
     }
 
     /// Records how long each write was queued, and returns the total number of transactions that they append.
-    fn record_queue_times(&self, writes: &[LogWriteRequest], now: Instant) -> u64 {
-        writes.iter().fold(0, |count, write| {
-            let waited = now.saturating_duration_since(write.since);
-            self.stages.log.queue.record(waited, write.transactions);
-            count.saturating_add(write.transactions)
-        })
+    fn record_queue_times(&self, jobs: &[LogJob], now: Instant) -> u64 {
+        let mut count = 0_u64;
+        for job in jobs {
+            if let LogJob::Write { request, .. } = job {
+                self.stages.log.queue.record(now.saturating_duration_since(request.since), request.transactions);
+                count = count.saturating_add(request.transactions);
+            }
+        }
+        count
     }
 
     /// Writes the batch to the store, and then its watermark to the watermark file.
-    fn write(
-        &mut self,
-        batch: GroupCommit,
-        lock: Option<&[u8]>,
-        watermark_sync: &mut WatermarkSync,
-    ) -> Result<(), WriteError> {
-        let GroupCommit { log, sync, watermark } = batch;
-        self.store.write_log_with_lock(&log, lock, sync)?;
-        for change in &log {
+    fn write(&mut self, batch: &GroupCommit, watermark_sync: &mut WatermarkSync) -> Result<(), WriteError> {
+        let lock = batch.lock.as_ref().map(codec::encode);
+        self.store.write_log_with_lock(&batch.log, lock.as_deref(), batch.sync)?;
+        for change in &batch.log {
             if let LogChange::Restore(block) = change {
                 self.damages.stats().repaired.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(block = %block.id(), "repaired a corrupt block");
             }
         }
-        if let Some(watermark) = watermark {
+        if let Some(watermark) = batch.watermark {
             self.watermark.write(&watermark).map_err(WriteError::Watermark)?;
             if watermark_sync.take_due(watermark.vote) {
                 self.watermark.sync().map_err(WriteError::Watermark)?;
@@ -270,14 +253,19 @@ pub fn to_log_changes(operation: LogOperation<ChainBlock>) -> Vec<LogChange> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_crypto::id::Height;
+    use crossbeam_channel::Sender;
+    use quipu_consensus::bft_message::Phase;
+    use quipu_crypto::id::{BlockId, Height};
 
     use super::*;
     use crate::sync::peer_set::tests::chain::Chain;
 
-    fn write(seq: u64, operations: Vec<LogOperation<ChainBlock>>, sync: bool) -> LogWriteRequest {
-        let seq = PersistSeq(seq);
-        LogWriteRequest { seq, operations, sync, transactions: 0, since: Instant::now() }
+    fn request(seq: u64, operations: Vec<LogOperation<ChainBlock>>, sync: bool) -> LogWriteRequest {
+        LogWriteRequest { seq: PersistSeq(seq), operations, sync, transactions: 0, since: Instant::now() }
+    }
+
+    fn write(seq: u64, operations: Vec<LogOperation<ChainBlock>>, sync: bool) -> LogJob {
+        LogJob::Write { request: request(seq, operations, sync), lock: None }
     }
 
     fn writer(store: &Store, dir: &std::path::Path, events: &Sender<LoopEvent>) -> LogWriter {
@@ -301,10 +289,10 @@ mod tests {
         let heights = || (1..=9).map(Height);
         for height in heights() {
             let certificate = chain.store.certificate(height).unwrap().unwrap();
-            tasks.send(LogTask::Certify(certificate)).unwrap();
+            tasks.send(LogJob::Certify(certificate)).unwrap();
         }
         drop(tasks);
-        writer.run(&queue, &events);
+        writer.serve(&queue, false, |_| true);
         let lost: Vec<Height> = heights().filter(|height| store.certificate(*height).unwrap().is_none()).collect();
         assert_eq!(lost, []);
     }
@@ -314,16 +302,20 @@ mod tests {
         let chain = Chain::new();
         let dir = tempfile::tempdir().unwrap();
         let store = &chain.store;
-        let locks = PendingLocks::default();
-        for seq in [2, 3, 5] {
-            locks.push(PersistSeq(seq.into()), vec![seq]);
-        }
+        let lock_at = |seq| {
+            let block = BlockId { height: Height(seq), ..BlockId::default() };
+            QuorumCertificate { phase: Phase::Prepare, block, signatures: Vec::new() }
+        };
         for (seqs, stored) in [(1..=1, None), (2..=4, Some(3)), (5..=5, Some(5)), (6..=6, Some(5))] {
-            let (tasks, queue) = std::sync::mpsc::channel();
+            let (jobs, queue) = std::sync::mpsc::channel();
             let (events, _heard) = crossbeam_channel::unbounded();
-            seqs.for_each(move |seq| tasks.send(LogTask::Write(write(seq, Vec::new(), true))).unwrap());
-            writer(store, dir.path(), &events).run_with(&queue, Some(&locks), |_| true);
-            assert_eq!(store.lock().unwrap(), stored.map(|seq| vec![seq]));
+            for seq in seqs {
+                let lock = [2, 3, 5].contains(&seq).then(|| lock_at(seq));
+                jobs.send(LogJob::Write { request: request(seq, Vec::new(), true), lock }).unwrap();
+            }
+            drop(jobs);
+            writer(store, dir.path(), &events).serve(&queue, true, |_| true);
+            assert_eq!(store.lock().unwrap(), stored.map(|seq| codec::encode(&lock_at(seq))));
         }
     }
 
@@ -342,11 +334,11 @@ mod tests {
         let noted = |term| LogOperation::Watermark(Watermark { vote: Term(term), ..Watermark::default() });
         let hint = || LogOperation::CommitHint(Height(1));
         let drained = vec![write(1, vec![hint(), noted(3)], false), write(2, vec![hint()], false)];
-        let lazy = GroupCommit::from_tasks(drained, Vec::new());
+        let lazy = GroupCommit::of(drained);
         assert!(!lazy.sync && lazy.watermark.is_none() && lazy.log.len() == 2);
         for place in 0..3 {
             let drained = (0..3).map(|number| write(number, vec![hint(), noted(number)], number == place)).collect();
-            let batch = GroupCommit::from_tasks(drained, Vec::new());
+            let batch = GroupCommit::of(drained);
             assert!(batch.sync, "the write at {place}");
             assert_eq!(batch.watermark.map(|promise| promise.vote), Some(Term(2)), "the last one");
             assert_eq!(batch.log.len(), 3);

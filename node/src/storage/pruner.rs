@@ -43,7 +43,7 @@ pub(crate) struct Pruner<'a> {
 impl Pruner<'_> {
     /// Prunes periodically, until the process exits. A failure only delays pruning.
     pub(crate) fn run(&self) {
-        crate::priority::lower_thread_priority();
+        crate::threads::priority::lower_thread_priority();
         let mut pause = self.interval();
         loop {
             thread::sleep(pause);

@@ -16,9 +16,9 @@ use quipu_ledger::store::{BlockCorruption, OnDisk, Store, StoreError, UncachedRe
 
 use crate::clock;
 use crate::config::ScrubRate;
-use crate::priority::lower_thread_priority;
 use crate::storage::corruption::CorruptionReporter;
 use crate::telemetry::process;
+use crate::threads::priority::lower_thread_priority;
 
 const TASK: &str = "scrubber";
 /// How often to check whether a block has been repaired.

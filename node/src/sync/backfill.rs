@@ -46,14 +46,9 @@ pub struct Backfiller {
 }
 
 impl Backfiller {
-    /// Downloads blocks until none is missing.
-    pub fn run(&self) {
-        self.run_with(None);
-    }
-
-    /// Like [`Self::run`], but turns to `archive` whenever no peer supplies the next block.
-    pub(crate) fn run_with(&self, archive: Option<&CachingReader>) {
-        crate::priority::lower_thread_priority();
+    /// Downloads blocks until none is missing. Turns to `archive` whenever no peer supplies the next block.
+    pub(crate) fn fill_gap(&self, archive: Option<&CachingReader>) {
+        crate::threads::priority::lower_thread_priority();
         let Some(total) = self.store.gap().map(|gap| gap.last.height) else {
             return;
         };

@@ -82,13 +82,9 @@ struct Circumstances {
 }
 
 impl LagMonitor {
-    /// Monitors the tip of a Raft node until the process exits or a restart has been requested.
-    pub fn run(&self) {
-        self.run_with(EngineKind::Raft, None);
-    }
-
-    /// Like [`Self::run`], for a node with the given engine. Without a `status`, no leader counts as known.
-    pub(crate) fn run_with(&self, engine: EngineKind, status: Option<&SharedStatus>) {
+    /// Monitors the tip until the process exits or a restart has been requested. Without a `status`, no leader counts
+    /// as known.
+    pub(crate) fn watch(&self, engine: EngineKind, status: Option<&SharedStatus>) {
         let tasks = self.store.tasks();
         let started = Instant::now();
         // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are

@@ -98,7 +98,7 @@ impl SnapshotServer {
 impl SnapshotServerInner {
     /// Serves one snapshot. After a failure, the next request starts another thread.
     fn serve(&self, requests: &Receiver<SnapshotRequest>) {
-        crate::priority::lower_thread_priority();
+        crate::threads::priority::lower_thread_priority();
         // The peer's own retries are the back-off.
         let _backoff = self.store.tasks().attempt(TASK, || {
             self.serve_snapshot(requests).inspect_err(|reason| {

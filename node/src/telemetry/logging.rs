@@ -16,7 +16,7 @@ use tracing_subscriber::reload::{self, Handle};
 pub(crate) use self::queue::dropped_lines;
 pub use self::queue::{flush, print_line};
 use crate::config::{ConfigFile, LogFormat};
-use crate::version::{VERSION, is_unoptimised};
+use crate::telemetry::version::{VERSION, is_unoptimised};
 
 /// Maximum length of a log filter, in bytes.
 pub const MAX_FILTER_BYTES: usize = 1024;

@@ -10,13 +10,12 @@ use std::time::Instant;
 
 use quipu_consensus::block::Block as _;
 use quipu_consensus::input::PersistSeq;
-use quipu_consensus::message::Message;
 use quipu_consensus::output::LogOperation;
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::transaction::SignedTransaction;
 
+use crate::collections::id_map::IdMap;
 use crate::diagnostics::slow_writes::BlockTimes;
-use crate::id_map::IdMap;
 use crate::protocol::block::ChainBlock;
 use crate::telemetry::latency::PipelineLatencies;
 
@@ -76,12 +75,6 @@ impl InFlightTimestamps {
     }
 
     /// Records the arrival of the blocks in a validated peer message.
-    pub fn heard(&mut self, message: &Message<ChainBlock>, now: Instant) {
-        if let Message::Append(append) = message {
-            self.heard_blocks(&append.blocks, now);
-        }
-    }
-
     pub(crate) fn heard_blocks(&mut self, blocks: &[ChainBlock], now: Instant) {
         for block in blocks {
             self.heard.push_back((block.id().height, now));

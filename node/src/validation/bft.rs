@@ -25,30 +25,12 @@ use crate::membership::keyring::voter_keys;
 use crate::protocol::bft::{phase_digest, to_signature_entries};
 use crate::protocol::block::ChainBlock;
 use crate::protocol::peer::{BlockBytes, PeerFrame};
-use crate::protocol::peer_v3::PeerFrameV3;
 
 /// The limit of the encoded blocks in one message. It leaves room for their framing.
 const MAX_BRANCH_BYTES: usize = MAX_BLOCK_BYTES + MAX_BLOCK_BYTES / 8;
 const _: () = assert!(ENGINE_SETTINGS.append_bytes <= MAX_BLOCK_BYTES as u64);
 
 impl MessageValidator {
-    /// Like [`Self::validate_v3`], and also for BFT messages, which depend on their sender.
-    ///
-    /// # Errors
-    /// Fails if the frame is one that no honest node sends.
-    pub fn validate_v3_from(
-        &mut self,
-        stored: &dyn Ancestors,
-        from: Slot,
-        frame: PeerFrameV3,
-    ) -> Result<Option<PeerFrameV3<ChainBlock>>, ValidationError> {
-        match (frame, self.startup_tip.header().is_bft()) {
-            (PeerFrameV3::Bft(message), true) => Ok(self.validate_bft(stored, from, message)?.map(PeerFrameV3::Bft)),
-            (_, true) => Ok(None),
-            (frame, false) => self.validate_v3(stored, frame),
-        }
-    }
-
     /// Whether this is a BFT chain, and `frame` is one that the other engines believe without proof.
     pub(crate) fn ignores(&self, frame: &PeerFrame) -> bool {
         match frame {
@@ -67,12 +49,16 @@ impl MessageValidator {
         }
     }
 
-    fn validate_bft(
+    /// Validates a message from the peer `from`. Returns `None` if it does not count, or if this is no BFT chain.
+    pub(crate) fn validate_bft(
         &mut self,
         stored: &dyn Ancestors,
         from: Slot,
         mut message: BftMessage<BlockBytes>,
     ) -> Result<Option<BftMessage<ChainBlock>>, ValidationError> {
+        if !self.startup_tip.header().is_bft() {
+            return Ok(None);
+        }
         let is_proposal = matches!(message, BftMessage::Propose(_));
         let counts = match &mut message {
             BftMessage::Status(status) => self.validate_hello(from, status.incarnation).map(|()| true)?,

@@ -1,15 +1,14 @@
-//! Validation of the frames of `quipu-peer/3`, which carry the Paxos messages.
+//! Validation of the Paxos engine's messages.
 
 use quipu_consensus::engine::EngineKind;
 use quipu_consensus::message::Append;
-use quipu_consensus::paxos_message::Suffix;
+use quipu_consensus::paxos_message::{PaxosMessage, Suffix};
 use quipu_crypto::id::Height;
 use quipu_ledger::rules::Ancestors;
 
 use super::{MessageValidator, ValidationError};
 use crate::protocol::block::ChainBlock;
 use crate::protocol::peer::BlockBytes;
-use crate::protocol::peer_v3::PeerFrameV3;
 
 impl MessageValidator {
     /// Sets the engine that this node runs. The default is Raft.
@@ -19,24 +18,16 @@ impl MessageValidator {
         self
     }
 
-    /// Validates a frame of version 3. `stored` is the chain in the store. Returns `None`, without decoding any block,
-    /// if this node's engine would ignore the frame. A BFT chain needs [`Self::validate_v3_from`].
-    ///
-    /// # Errors
-    /// Fails if the frame is one that no honest node sends.
-    pub fn validate_v3(
+    /// Validates a message. Returns `None`, without decoding any block, if this node runs another engine.
+    pub(crate) fn validate_paxos(
         &mut self,
         stored: &dyn Ancestors,
-        frame: PeerFrameV3,
-    ) -> Result<Option<PeerFrameV3<ChainBlock>>, ValidationError> {
-        match frame {
-            PeerFrameV3::Links(_) | PeerFrameV3::Bft(_) => Ok(None),
-            PeerFrameV3::Paxos(_) if self.engine != EngineKind::Paxos => Ok(None),
-            PeerFrameV3::Paxos(message) => {
-                let message = message.map_suffix(|suffix| self.validate_suffix(stored, suffix))?;
-                Ok(Some(PeerFrameV3::Paxos(message)))
-            }
+        message: PaxosMessage<BlockBytes>,
+    ) -> Result<Option<PaxosMessage<ChainBlock>>, ValidationError> {
+        if self.engine != EngineKind::Paxos || self.startup_tip.header().is_bft() {
+            return Ok(None);
         }
+        message.map_suffix(|suffix| self.validate_suffix(stored, suffix)).map(Some)
     }
 
     /// Validates the blocks exactly as those of an append. Blocks that cannot be validated yet are left out, and the

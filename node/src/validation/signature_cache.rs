@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quipu_crypto::signature::{Signature, SignedHash};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 
-use crate::id_map::IdMap;
+use crate::collections::id_map::IdMap;
 use crate::limits::CACHED_TRANSACTIONS;
 use crate::validation::signature_pool::SignaturePool;
 

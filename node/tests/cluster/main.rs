@@ -11,7 +11,7 @@
 )]
 
 // Fixtures and harnesses.
-#[path = "../it/change_request.rs"]
+#[path = "../../src/tests/change_request.rs"]
 mod change_request;
 mod chaos;
 mod false_node;

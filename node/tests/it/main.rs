@@ -1,4 +1,5 @@
-//! Tests of replicas that run inside the test process. Tests that start real nodes are in `../cluster`.
+//! Tests that use the crate from outside and start no node. Those that start real nodes are in `../cluster`, and those
+//! that run nodes inside the test process are in `src/tests`.
 #![allow(
     clippy::arithmetic_side_effects,
     clippy::cast_possible_truncation,
@@ -10,21 +11,6 @@
     reason = "test code: a panic is a test failure"
 )]
 
-// Fixtures and harnesses.
-mod change_request;
-mod cluster;
-mod genesis;
-
-// Tests.
-mod admission;
-mod certificates;
-mod clocks;
-mod equivocation;
 mod extended_decoders;
-mod lying_node;
-mod paxos;
-mod peer_v3;
+mod hand_over;
 mod released_paths;
-mod replica_cluster;
-mod simulation;
-mod upgrades;

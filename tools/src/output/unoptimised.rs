@@ -1,6 +1,6 @@
 //! What commands say about programs that were compiled without optimisation, as the demo's are.
 
-use quipu_node::version::{VERSION, is_unoptimised};
+use quipu_node::{VERSION, is_unoptimised};
 
 use super::Output;
 

@@ -90,7 +90,7 @@ pub(crate) fn ensure_optimised(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns a program in `folder` whose version says that it is unoptimised; see `node/src/version.rs`.
+/// Returns a program in `folder` whose version says that it is unoptimised; see `node/src/telemetry/version.rs`.
 pub(crate) fn find_unoptimised(folder: &Path) -> Option<PathBuf> {
     PROGRAMS.into_iter().map(|name| folder.join(name)).find(|program| {
         let version = command::output_of(&program.to_string_lossy(), ["--version"]);

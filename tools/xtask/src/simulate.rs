@@ -1,7 +1,7 @@
 //! `cargo xtask simulate`: runs seeds of the deterministic simulator, or traces one.
 //!
-//! The simulators are part of `quipu-consensus` and `quipu-chord`. This only builds and runs the examples or the test
-//! that drive them.
+//! The simulators are part of `quipu-consensus`, `quipu-node` and `quipu-chord`. This only builds and runs the examples
+//! or the tests that drive them.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,7 +15,7 @@ use crate::{command, setup};
 pub(crate) enum Participant {
     /// The ordering engine alone, with dummy blocks.
     Engine,
-    /// The node's whole replica, with the ledger's real rules.
+    /// The node's event loop and whole replica, with the ledger's real rules.
     Replica,
 }
 
@@ -28,7 +28,7 @@ enum Engine {
     Paxos,
     /// Each node picks one of the two whenever it starts.
     Mixed,
-    /// BFT engines, with each dishonest voter running twice.
+    /// All nodes run BFT. With --participant engine, some voters are dishonest, and each of those runs twice.
     Bft,
     /// Archive peers in a Chord ring.
     Chord,
@@ -59,7 +59,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "N", default_value_t = 0)]
     parted: u64,
     /// In one seed of N, cut links for seconds at a time into stars, lines, bridges and random graphs, and check
-    /// progress in one that stays (0: never) [default: 2, or 0 with --engine raft].
+    /// progress in one that stays (0: never) [default: 2, or 0 with --engine raft or bft].
     #[arg(long, value_name = "N")]
     topologies: Option<u64>,
     /// The protocol of the simulated nodes.
@@ -88,6 +88,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         Engine::Raft => "raft",
         Engine::Paxos => "paxos",
         Engine::Mixed => "mixed",
+        Engine::Bft if options.participant == Participant::Replica => "bft",
         Engine::Bft => return run_bft(root, options),
         Engine::Chord => return run_chord(root, options),
     };
@@ -97,15 +98,10 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         options.participant == Participant::Engine || !only_engine,
         "--ailing and --parted work only with --participant engine"
     );
-    let mut cargo = match options.participant {
-        Participant::Engine => command::example(root, &[], "quipu-consensus", "simulate"),
-        Participant::Replica => {
-            // Only the replica needs RocksDB.
-            let environment = setup::prepare(root, setup::Purpose::Build, false)?;
-            command::example(root, &environment, "quipu-node", "simulate_replicas")
-        }
-    };
-    cargo.args(["--engine", engine]);
+    ensure!(
+        engine != "bft" || options.topologies.is_none_or(|many| many == 0),
+        "--topologies does not apply to --engine bft"
+    );
     let numbers = [
         ("--seconds", Some(options.seconds.unwrap_or(60))),
         ("--frail-disks", Some(options.frail_disks)),
@@ -115,11 +111,18 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         ("--topologies", options.topologies),
     ];
     let summary = setup::target_directory(root)?.join("simulation-summary.txt");
-    cargo.arg("--summary").arg(&summary);
+    let mut arguments = ["--engine", engine, "--summary", &summary.to_string_lossy()].map(str::to_owned).to_vec();
+    arguments.extend(number_arguments(options, &numbers));
     if options.trace.is_none() {
         println!("a summary is written to {} every minute", summary.display());
     }
-    run_simulator(&mut cargo, options, &numbers)
+    if options.participant == Participant::Engine {
+        return execute(command::example(root, &[], "quipu-consensus", "simulate").args(arguments));
+    }
+    // Only the replica needs RocksDB. Its simulator is a test, because the event loop is private to its crate.
+    let mut cargo = command::cargo(root, &setup::prepare(root, setup::Purpose::Build, false)?);
+    cargo.args(["test", "--release", "--package", "quipu-node", "--lib"]).env("QUIPU_SIMULATE", arguments.join("\n"));
+    execute(cargo.args(["--", "--nocapture", "--ignored", "--exact", "tests::simulation::search"]))
 }
 
 /// Refuses the options that only the simulator of Raft and Paxos has.
@@ -156,11 +159,11 @@ fn run_bft(root: &Path, options: &Options) -> anyhow::Result<()> {
 fn run_chord(root: &Path, options: &Options) -> anyhow::Result<()> {
     refuse_fault_options("chord", options)?;
     let mut cargo = command::example(root, &[], "quipu-chord", "simulate");
-    run_simulator(cargo.args(options.scale.then_some("--scale")), options, &[])
+    execute(cargo.args(options.scale.then_some("--scale")).args(number_arguments(options, &[])))
 }
 
-/// Adds the options that all simulators have, and those of `numbers` that have a value, and runs the simulator.
-fn run_simulator(cargo: &mut Command, options: &Options, numbers: &[(&str, Option<u64>)]) -> anyhow::Result<()> {
+/// The options that all simulators have, and those of `numbers`, as far as they have a value.
+fn number_arguments(options: &Options, numbers: &[(&str, Option<u64>)]) -> Vec<String> {
     let shared = [
         ("--first-seed", Some(options.first_seed)),
         ("--seeds", options.seeds),
@@ -168,10 +171,9 @@ fn run_simulator(cargo: &mut Command, options: &Options, numbers: &[(&str, Optio
         ("--trace", options.trace),
         ("--lines", Some(options.lines)),
     ];
-    for (name, value) in shared.iter().chain(numbers) {
-        cargo.args(value.iter().flat_map(|value| [(*name).to_owned(), value.to_string()]));
-    }
-    execute(cargo)
+    let given =
+        shared.iter().chain(numbers).filter_map(|(name, value)| Some([(*name).to_owned(), (*value)?.to_string()]));
+    given.flatten().collect()
 }
 
 fn execute(cargo: &mut Command) -> anyhow::Result<()> {

@@ -43,7 +43,6 @@ impl Oracle {
         }
         self.check_first_commit(node, upto, view_of)?;
         let mut has_older_terms = false;
-        let term = node.status.map_or(upto.term, |status| status.term);
         for link in node.chain.iter().skip(self.committed.len()) {
             if link.id.height > upto.height {
                 break;
@@ -57,7 +56,7 @@ impl Oracle {
                 }
             }
             has_older_terms |= link.id.term < upto.term && link.id.height.get() > 0;
-            self.committed.push((link.clone(), term));
+            self.committed.push((link.clone(), upto.term));
         }
         let first = BlockId { height: common.next(), ..BlockId::default() };
         for block in self.signatures.certified.range(first..) {
@@ -74,8 +73,10 @@ impl Oracle {
         upto: BlockId,
         view_of: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
     ) -> InvariantResult {
-        let leader = node.status.filter(|status| status.role == Role::Leader);
-        if leader.is_none_or(|status| status.term != upto.term) {
+        let leads = node.status.is_some_and(|status| (status.role, status.term) == (Role::Leader, upto.term));
+        // A whole node takes several inputs in one step, so it can commit and then step down.
+        let has_led = self.nodes.get(&node.slot).is_some_and(|history| history.leader_term == Some(upto.term));
+        if !leads && !has_led {
             let status = node.status.map(|status| (status.role, status.term));
             return violation(
                 "I7",

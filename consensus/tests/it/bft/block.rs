@@ -38,6 +38,8 @@ pub(super) struct Contents {
     pub(super) executed: Height,
     pub(super) has_wrong_results: bool,
     pub(super) time: u64,
+    /// See `Rules::UnlimitedDownload`.
+    pub(super) hides_size: bool,
 }
 
 #[derive(Clone)]
@@ -100,6 +102,9 @@ impl Block for TestBlock {
     }
 
     fn size(&self) -> u64 {
+        if self.hides_size {
+            return 0;
+        }
         500 + self.writes.iter().map(|write| write.bytes).sum::<u64>()
     }
 

@@ -1,11 +1,13 @@
 //! Scripted liars, which withhold and forge selectively, as twins never do. Each stays connected to the end.
 
-use quipu_consensus::bft_message::{BftMessage, Phase, Status};
+use std::rc::Rc;
+
+use quipu_consensus::bft_message::{BftMessage, Branch, Phase, Status};
 use quipu_consensus::engine::EngineSettings;
 use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::{BlockId, Height, Term};
 
-use super::block::FULL;
+use super::block::{Contents, FULL, Write};
 use super::network::{Envelope, Packet};
 use super::rules::{Rules, tolerated};
 use super::work::Lie;
@@ -285,4 +287,35 @@ pub(super) fn equivocate(rules: Rules) {
     world.expect(500, "voter 0 switches", |world| world.status(0).tip == certified.id);
     world.propose_as(1, &certified, &[0, 2, 3]);
     endure(&mut world, 2);
+}
+
+/// A liar answers each request with one more full block that no certificate covers. The window does not apply to them,
+/// because they have no leader, as recovery blocks have none.
+pub(super) fn serve_an_endless_branch(rules: Rules) {
+    const LIAR: usize = 3;
+    let mut world = World::open(rules, 4, 0, &[LIAR]);
+    world.filter(|sent| sent.from != LIAR);
+    let mut blocks = vec![world.oracle.committed.clone()];
+    for number in 0..20 {
+        let parent = blocks.last().unwrap();
+        blocks.push(world.oracle.seal(Contents {
+            leader: None,
+            writes: vec![Write { number, bytes: FULL }],
+            hides_size: rules == Rules::UnlimitedDownload,
+            ..parent.child(parent.id.term, slot(LIAR))
+        }));
+    }
+    let blocks = &blocks[1..];
+    let references = || blocks.iter().map(|block| Rc::strong_count(&block.0)).sum::<usize>();
+    let before = references();
+    world.inject(LIAR, 0, BftMessage::Status(Status { commit: Height::MAX, ..world.status_like(0) }));
+    world.run(200);
+    let mut most = 0;
+    for block in blocks {
+        world.inject(LIAR, 0, BftMessage::Blocks(Branch { blocks: vec![block.clone()], certificates: Vec::new() }));
+        most = most.max(references() - before);
+    }
+    assert!(most > 8, "the node keeps a window of blocks, but kept only {most}");
+    assert!(most <= 12, "L4: a download holds {most} blocks of a mebibyte");
+    world.expect_writes(&[0], promised_ms(4));
 }

@@ -6,7 +6,7 @@ use super::rules::Rules;
 use super::{liars, membership, reports, storage, twins};
 
 /// Each mutant with its script and the start of the violation.
-const BY_SCRIPT: [(Rules, Script, &str); 10] = [
+const BY_SCRIPT: [(Rules, Script, &str); 11] = [
     (Rules::OneVoterSet, membership::split_the_two_voter_sets, "I4"),
     (Rules::ReadUnderEarlierMembers, membership::read_from_replaced_voters, "I18"),
     (Rules::TwoPrepares, liars::equivocate, "accused"),
@@ -17,6 +17,7 @@ const BY_SCRIPT: [(Rules, Script, &str); 10] = [
     (Rules::OpeningNeverLowersLock, reports::lock_on_different_blocks, "progress"),
     (Rules::LeadAfterRestart, storage::forget_an_opening_block, "accused"),
     (Rules::RecoverInSameTerm, storage::forget_a_signature, "accused"),
+    (Rules::UnlimitedDownload, liars::serve_an_endless_branch, "L4"),
 ];
 
 /// Each mutant with a seed of the twins. If a change moves a seed, the test names the new one.

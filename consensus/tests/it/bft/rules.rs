@@ -33,6 +33,8 @@ pub(super) enum Rules {
     NoRotation,
     ReadOnFewAnswers,
     ReadUnderEarlierMembers,
+    /// The limit of a download's buffer is no rule. This mutant's blocks escape it, because they report no size.
+    UnlimitedDownload,
 }
 
 pub(super) fn tolerated(voters: usize) -> usize {

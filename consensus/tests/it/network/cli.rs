@@ -18,10 +18,11 @@ use quipu_consensus::simulator::run::{ExtendedReport, RunReport};
 use super::runner::{Totals, has_topologies, run_seeds};
 
 const RAFT: EngineChoice = EngineChoice::All(EngineKind::Raft);
+const BFT: EngineChoice = EngineChoice::All(EngineKind::Bft);
 
 /// The values of `--engine`.
-const ENGINES: [(&str, EngineChoice); 3] =
-    [("raft", RAFT), ("paxos", EngineChoice::All(EngineKind::Paxos)), ("mixed", EngineChoice::Mixed)];
+const ENGINES: [(&str, EngineChoice); 4] =
+    [("raft", RAFT), ("paxos", EngineChoice::All(EngineKind::Paxos)), ("mixed", EngineChoice::Mixed), ("bft", BFT)];
 
 /// The longest run, which is a simulated year.
 const MAX_SECONDS: u64 = 365 * 24 * 3600;
@@ -98,7 +99,7 @@ impl Wanted {
 
     /// One seed in this many has partial topologies. Zero means none.
     fn topologies(&self) -> u64 {
-        self.topologies.unwrap_or(if self.engines == RAFT { 0 } else { 2 })
+        self.topologies.unwrap_or(if [RAFT, BFT].contains(&self.engines) { 0 } else { 2 })
     }
 
     /// The options of the run of `seed`.
@@ -136,7 +137,7 @@ impl Wanted {
 
 fn parse_engines(text: &str) -> Result<EngineChoice, String> {
     let found = ENGINES.iter().find(|(name, _)| *name == text);
-    found.map(|(_, engines)| *engines).ok_or_else(|| format!("--engine takes raft, paxos or mixed, not {text:?}"))
+    found.map(|(_, engines)| *engines).ok_or_else(|| format!("--engine takes raft, paxos, mixed or bft, not {text:?}"))
 }
 
 /// The options of one run.
@@ -160,10 +161,17 @@ pub struct SearchOptions {
     pub trace: bool,
 }
 
-/// Parses the command line and runs the seeds. `name` is the `--participant` value in the printed replay command.
-pub fn hunt<R: Into<ExtendedReport>>(name: &str, run: &(dyn Fn(SearchOptions) -> R + Sync)) -> ExitCode {
-    let words = std::env::args_os().skip(1);
-    let wanted = match Wanted::parse(words.map(|word| word.to_string_lossy().into_owned())) {
+/// Parses `arguments` and runs the seeds. `name` is the `--participant` value in the printed replay command.
+pub fn hunt<R: Into<ExtendedReport>>(
+    name: &str,
+    arguments: impl Iterator<Item = String>,
+    run: &(dyn Fn(SearchOptions) -> R + Sync),
+) -> ExitCode {
+    let wanted = match Wanted::parse(arguments) {
+        Ok(wanted) if wanted.engines == BFT && name != "replica" => {
+            eprintln!("error: bare BFT engines have their own simulator; run `cargo xtask simulate --engine bft`");
+            return ExitCode::from(2);
+        }
         Ok(wanted) => wanted,
         Err(error) => {
             eprintln!("error: {error}; `cargo xtask simulate --help` lists the options");

@@ -12,9 +12,10 @@ use quipu_ledger::governance::Level;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::levels::{acceptor, preamble};
+use super::levels::{acceptor, preamble, refusal};
 use super::{Echo, Node, Raw, clock, directory_with, key, loopback, network_id, peer_at};
-use crate::network::{InboundEvent, InboundSender, Network, NetworkSettings, PeerEvent, Peers};
+use crate::network::{InboundKind, InboundSender, Network, NetworkSettings, Peers};
+use crate::protocol::any_frame::AnyFrame;
 use crate::protocol::peer::{PEER_ALPN, Preamble, encode_frame};
 use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::PeerFrameV3;
@@ -34,18 +35,20 @@ async fn frames_of_all_versions_arrive_in_the_order_of_their_stream() {
     let receiver = Network::start_with(peers, settings, &key(2), directory, events, Arc::new(Echo)).unwrap();
     sender.know(peer_at(2, receiver.local_addr().to_string()));
     let session = sender.up().await;
-    let frames = || (0..300).flat_map(|n| [heartbeat(n).encode(), encode_frame(&clock(n))]);
+    let frames = || (0..300).flat_map(|n| [heartbeat(n).encode(), refusal().encode(), encode_frame(&clock(n))]);
     for frame in frames() {
         assert!(sender.network.peers().send(Slot(2), session, StreamClass::Log, frame));
     }
     let mut next = async || timeout(Duration::from_secs(20), inbound.recv()).await.unwrap().unwrap();
-    assert!(matches!(next().await, InboundEvent::Peer(PeerEvent::Up { .. })));
+    assert!(matches!(next().await.kind, InboundKind::Up));
     for expected in frames() {
-        match next().await {
-            InboundEvent::FrameV3 { frame, .. } => assert_eq!(frame.encode(), expected),
-            InboundEvent::Peer(PeerEvent::Frame { frame, .. }) => assert_eq!(encode_frame(&frame), expected),
-            InboundEvent::Peer(other) => panic!("{other:?}"),
-        }
+        let InboundKind::Frame { frame, .. } = next().await.kind else { panic!("the session has ended") };
+        let received = match *frame {
+            AnyFrame::V1(frame) => encode_frame(&frame),
+            AnyFrame::V2(frame) => frame.encode(),
+            AnyFrame::V3(frame) => frame.encode(),
+        };
+        assert_eq!(received, expected);
     }
 }
 

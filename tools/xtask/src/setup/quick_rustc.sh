@@ -22,7 +22,8 @@ medium="-Copt-level=1 -Cno-prepopulate-passes $selector $passes"
 
 case " $* " in
     *" --crate-type lib "*) kind=library ;;
-    *"/tests/it/main.rs "*) kind=tests ;;
+    # The node's simulator is among its library's tests.
+    *"/tests/it/main.rs "* | *" node/src/lib.rs "*) kind=tests ;;
     *) kind=other ;;
 esac
 case ${CARGO_PKG_NAME-}:$kind in

@@ -17,7 +17,7 @@ use super::{Metric, MetricKind, MetricSample, MetricValue, histogram_value, seco
 use crate::network::SessionStats;
 use crate::telemetry::archive::ArchiveStats;
 use crate::telemetry::logging::dropped_lines;
-use crate::version::VERSION;
+use crate::telemetry::version::VERSION;
 
 /// All metrics of a node, grouped by subject.
 pub const CATALOGUE: &[Metric] = &[

@@ -15,8 +15,8 @@ use quipu_ledger::store::{StoreStats, TaskStatus};
 
 use super::linked::LinkedScrape;
 use crate::api::admin::health::{FailedCheck, Health, NodeHandles};
+use crate::collections::fair::Capacity;
 use crate::network::SessionStats;
-use crate::queue::fair::Capacity;
 use crate::telemetry::archive::ArchiveStats;
 
 /// The values for one scrape. While the node is starting, only the process-level values are present.

@@ -11,8 +11,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use quipu_node::VERSION;
 use quipu_node::clock;
-use quipu_node::version::VERSION;
 
 pub(super) use self::activity::Activity;
 use self::html::Html;

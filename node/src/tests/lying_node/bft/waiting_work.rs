@@ -1,0 +1,121 @@
+//! A leader that keeps committing blocks, but leaves out what one node waits for, loses its term after two seconds.
+
+use crate::protocol::peer_extension::{ExtendedPeerFrame, UpgradeBlockers};
+use quipu_client::protocol::ChangeRejection;
+use quipu_consensus::bft_message::Complaint;
+use quipu_ledger::governance::Level;
+
+use super::*;
+
+const HONEST: [usize; 3] = [0, 2, 3];
+/// The node whose work waits.
+const VICTIM: usize = 3;
+
+/// A cluster whose lying leader has led long enough for one node to end its term.
+fn established() -> (Cluster, Arc<ChainTip>) {
+    let (mut cluster, _, tip) = led_by_liar(4);
+    cluster.run(5_000);
+    (cluster, tip)
+}
+
+/// The liar commits an empty block every 300 ms. It has the latest results and time, before `edit`, which also gets its
+/// parent. Returns whether the liar is deposed, which must take just over two seconds.
+#[track_caller]
+fn is_deposed(cluster: &mut Cluster, edit: impl Fn(&mut Cluster, &mut Header, &Header)) -> bool {
+    let round = (1..=10).find(|_| {
+        let tip = cluster.last_block(0);
+        let mut next = Header { time: cluster.time(), executed: cluster.executed(0), ..tip.header().clone() };
+        edit(cluster, &mut next, tip.header());
+        let block = cluster.build(&tip, EMPTY, |header| {
+            header.time = next.time;
+            header.executed = next.executed;
+        });
+        assert!(cluster.commit(&HONEST, &block));
+        cluster.run(300);
+        cluster.term(0) > Term(1)
+    });
+    let mut ended = cluster.replica(0).bft_status().unwrap().ended_terms.keys();
+    assert_eq!(round, ended.any(|(reason, _)| *reason == Complaint::Rotation).then_some(7));
+    round.is_some()
+}
+
+#[test]
+fn a_censored_transaction_ends_the_term_whatever_the_leader_answers() {
+    let (mut cluster, _) = established();
+    let ticket = cluster.put(VICTIM, "key", "censored");
+    let id = last_forwarded(&mut cluster).id();
+    let transactions = vec![id];
+    let retry_after_ms = 100;
+    cluster.lie(&[VICTIM], &encode_frame(&PeerFrame::Busy { transactions, retry_after_ms }));
+    let blockers = UpgradeBlockers { level: Level::HIGHEST, too_old: vec![cluster.slot(0)], disconnected: Vec::new() };
+    cluster.lie(&[VICTIM], &ExtendedPeerFrame::UpgradeRefused(id, blockers).encode());
+    assert!(is_deposed(&mut cluster, |_, _, _| ()));
+    assert!(cluster.is_answered(VICTIM, ticket));
+}
+
+#[test]
+fn slow_execution_a_held_upgrade_a_served_block_and_an_invalid_change_end_no_term() {
+    let (mut cluster, tip) = established();
+    cluster.stall_execution(VICTIM);
+    cluster.put(VICTIM, "key", "ordered");
+    let items = Items::Transactions(vec![last_forwarded(&mut cluster)]);
+    let block = cluster.build(&tip, items, |_| ());
+    assert!(cluster.commit(&HONEST, &block));
+    cluster.upgrade(VICTIM, Level::HIGHEST.0, 60_000);
+    cluster.run(10);
+    cluster.ask_for_block(VICTIM);
+    cluster.ask_for_block_at(0, cluster.time().plus(60_000));
+    cluster.ask_to_change(VICTIM, |membership| membership.parameters.approvals = 9);
+    assert!(matches!(cluster.change_outcome, Some(Err(ChangeRejection::Invalid(_)))));
+    assert!(!is_deposed(&mut cluster, |_, _, _| ()));
+}
+
+#[test]
+fn frozen_results_end_the_term() {
+    let (mut cluster, tip) = established();
+    let block = write_on(&mut cluster, &tip, |_| ());
+    assert!(cluster.commit(&HONEST, &block));
+    assert!(is_deposed(&mut cluster, |_, next, parent| next.executed = parent.executed));
+    assert!(cluster.last_block(VICTIM).header().executed.height >= block.id().height);
+}
+
+/// Regression: the leader replaced the client's request with one of its own, which a block 1 ms later satisfied.
+#[test]
+fn a_frozen_time_ends_the_term_if_a_client_waits_for_a_block() {
+    let (mut cluster, _) = established();
+    let awaited = cluster.time();
+    cluster.ask_for_block(VICTIM);
+    assert!(is_deposed(&mut cluster, |cluster, next, parent| {
+        next.time = parent.time.next();
+        cluster.lie(&[VICTIM], &encode_frame(&PeerFrame::Expire { time: next.time }));
+    }));
+    assert!(cluster.last_block(VICTIM).header().time >= awaited);
+
+    cluster.ask_for_block(VICTIM);
+    cluster.run(10);
+    assert!(cluster.time().since(cluster.last_block(VICTIM).header().time) <= 10, "the next leader serves it");
+}
+
+#[test]
+fn a_leader_cannot_prevent_its_removal_by_withholding_either_block() {
+    for begins in [false, true] {
+        let (mut cluster, tip) = established();
+        if begins {
+            let joint = change_on(&mut cluster, &tip, |membership| _ = membership.nodes.remove(LEADER));
+            assert!(cluster.commit(&HONEST, &joint));
+        } else {
+            cluster.ask_to_remove(VICTIM, LEADER);
+            assert_eq!(cluster.change_outcome, Some(Err(ChangeRejection::NotLeader)));
+        }
+        assert!(is_deposed(&mut cluster, |_, _, _| ()));
+        if !begins {
+            HONEST.into_iter().for_each(|node| cluster.ask_to_remove(node, LEADER));
+        }
+        cluster.run(100);
+        let last = cluster.tip_at(committed(&cluster, VICTIM));
+        let term = cluster.term(VICTIM);
+        assert_eq!(last.membership().in_slot(cluster.liars_slot()).count(), 0);
+        cluster.run(6_000);
+        assert_eq!(cluster.term(VICTIM), term, "no work is left");
+    }
+}
