@@ -173,6 +173,10 @@ impl Image {
     /// Applies a disk fault. The log is never shortened below the derived data, which is flushed together with its
     /// blocks.
     pub(super) fn damage(&mut self, damage: DiskFault, at: Height) -> bool {
+        // With BFT, a lost tail spares the lock if there are blocks above it. A random height would hardly ever do so.
+        let above_lock = self.lock.as_ref().map(|lock| lock.block.height.next());
+        let is_tail = matches!(damage, DiskFault::LostTail | DiskFault::LostTailAndOldWatermark);
+        let at = above_lock.filter(|above| is_tail && *above <= self.tip().height).unwrap_or(at);
         let there = at > Height::ZERO && at <= self.tip().height;
         match damage {
             DiskFault::Rot | DiskFault::Misdirected => there && self.rotten.insert(at),

@@ -133,52 +133,61 @@ fn no_seed_breaks_an_invariant_with_bft() {
 }
 
 #[test]
-#[ignore]
-fn scratch() {
-    let mutants = [
-        None,
-        Some(Mutant::LockOneWriteLate),
-        Some(Mutant::SendBeforeBarrier),
-        Some(Mutant::ReadCountsEarlierRound),
-        Some(Mutant::LockAboveLogIsNoLoss),
-        Some(Mutant::SignsWithoutSignedBlock),
-        Some(Mutant::ExecutesBeforeLock),
-    ];
-    let mutant = mutants[number("M", 0) as usize];
-    let engines = [RAFT, PAXOS, BFT][number("E", 2) as usize];
-    run_seeds(
-        first_seed(),
-        number("QUIPU_SEEDS", 10),
-        &|seed| {
-            let started = std::time::Instant::now();
-            let seed = seed * number("STEP", 1) + number("OFF", 0);
-            let o = simulate_for(Plan { mutant, ms: number("MS", RUN_MS), ..plan(engines, seed) }, |options| {
-                RunOptions { frail_disks: number("FRAIL", 0) == 1, ..options }
-            });
-            println!(
-                "{seed} {:?} h{} up {} ref {} keys {} {:?}",
-                started.elapsed(),
-                o.report.run.height,
-                o.is_upgraded,
-                o.refused_upgrades,
-                o.new_keys,
-                o.report.run.violation
-            );
-            o.report
-        },
-        |_| true,
-    );
+fn each_engine_goes_through_an_upgrade_and_a_nodes_new_key() {
+    for engines in [RAFT, PAXOS, BFT] {
+        let has_both = (2..40).step_by(2).any(|seed| {
+            let outcome = simulate_for(plan(engines, seed), |options| RunOptions { changes: true, ..options });
+            assert_eq!(outcome.report.run.violation, None, "{engines:?}, seed {seed} with --changes 1");
+            outcome.is_upgraded && outcome.refused_upgrades > 0 && outcome.new_keys > 0
+        });
+        assert!(has_both, "{engines:?}");
+    }
+}
+
+/// Each mutant with its engine, a seed that catches it, and the invariant that it breaks there. If a change moves a
+/// seed, the test names the new one.
+const MUTANTS: [(Mutant, EngineChoice, u64, &str); 6] = [
+    (Mutant::SendBeforeBarrier, RAFT, 3, "I20"),
+    (Mutant::LockOneWriteLate, BFT, 2, "I20"),
+    (Mutant::ExecutesBeforeLock, BFT, 2, "P6"),
+    (Mutant::ReadCountsEarlierRound, BFT, 2, "I18"),
+    (Mutant::LockAboveLogIsNoLoss, BFT, 1, "S4"),
+    (Mutant::SignsWithoutSignedBlock, BFT, 4, "S2"),
+];
+
+#[test]
+fn seeds_pass_the_product_and_catch_their_mutants() {
+    let mut passed = Vec::new();
+    let mut moved = Vec::new();
+    for (mutant, engines, seed, invariant) in MUTANTS {
+        let frail_disks = mutant.needs_lost_writes();
+        let violation = |seed, mutant| {
+            let plan = Plan { ms: 15_000, mutant, ..plan(engines, seed) };
+            simulate_for(plan, |options| RunOptions { frail_disks, ..options }).report.run.violation
+        };
+        if !passed.contains(&(engines, seed, frail_disks)) {
+            assert_eq!(violation(seed, None), None, "{engines:?}, seed {seed}, 15 seconds, frail disks: {frail_disks}");
+            passed.push((engines, seed, frail_disks));
+        }
+        let catches = |seed: &u64| violation(*seed, Some(mutant)).is_some_and(|found| found.invariant == invariant);
+        if !catches(&seed) {
+            moved.push((mutant, (1..100).find(catches)));
+        }
+    }
+    assert!(moved.is_empty(), "these mutants need other seeds: {moved:?}");
 }
 
 /// Seeds that found bugs. The first three: a follower stopped catching up. The next two: a leader resent the same
 /// blocks endlessly. Then a stale read, and twice the election of a node with a wrong clock. Then twice a
 /// clock that jumped and moved the chain's time, and a corrected clock that delayed an election.
+///
+/// A seed keeps its mix of faults when the nodes change, but not its exact run.
 const ONCE_BROKEN: [u64; 11] =
     [800_026, 800_101, 800_137, 800_331, 801_119, 1_001_075, 1_001_305, 1_005_732, 6, 24, 52];
 
 #[test]
 fn seeds_that_once_broke_an_invariant_hold() {
-    for seed in ONCE_BROKEN {
+    for seed in ONCE_BROKEN.into_iter().step_by(by_tier(4, 1)) {
         assert_eq!(simulate(RAFT, seed, false).report.run.violation, None, "seed {seed}");
     }
 }

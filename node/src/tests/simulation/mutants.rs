@@ -33,6 +33,11 @@ pub(super) enum Mutant {
 }
 
 impl Mutant {
+    /// Whether the fault shows only on a disk that has lost synced writes.
+    pub(super) const fn needs_lost_writes(self) -> bool {
+        matches!(self, Self::LockAboveLogIsNoLoss | Self::SignsWithoutSignedBlock)
+    }
+
     /// The disk as this mutant reads it when it starts.
     pub(super) fn misread(self, disk: &Image) -> Image {
         let mut read = disk.clone();

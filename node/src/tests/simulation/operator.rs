@@ -84,7 +84,7 @@ impl Operator {
         membership.outgoing.clear();
         let chosen = self.random.below(membership.nodes.len() as u64) as usize;
         let node = &mut membership.nodes[chosen];
-        if self.random.chance(400) && node.key != next_key(node.slot).public() {
+        if self.random.chance(500) && node.key != next_key(node.slot).public() {
             node.key = next_key(node.slot).public();
         } else {
             for node in &mut membership.nodes {
