@@ -1,4 +1,4 @@
-//! A real node with a wrong wall clock. The rules between several nodes are tested in `node/tests/it/clocks.rs`.
+//! A real node with a wrong wall clock. The rules between several nodes are tested in `node/src/tests/clocks.rs`.
 
 use quipu_testkit::http;
 
