@@ -456,10 +456,12 @@ pub(crate) mod in_event_loop {
     use crate::event_loop::node_environment::{NodeEnvironment, StatusPublisher};
     use crate::event_loop::port::LoopPort;
     use crate::evidence::equivocation::EvidenceCandidate;
-    use crate::inbox::{ExitReason, Inbox};
+    use crate::inbox::{ExitReason, Inbox, LoopInput};
     use crate::membership::MembershipPublisher;
-    use crate::network::Peers;
-    use crate::replica::Replica;
+    use crate::network::{InboundEvent, InboundKind, Peers, QuotaSender};
+    use crate::protocol::any_frame::AnyFrame;
+    use crate::protocol::peer_extension::ExtendedPeerFrame;
+    use crate::replica::{Input, Replica};
     use crate::storage::corruption::CorruptionReporter;
     use crate::storage::executor::{ExecuteRequest, FetchRequest};
     use crate::storage::log_writer::LogJob;
@@ -502,6 +504,8 @@ pub(crate) mod in_event_loop {
             if engine == EngineKind::Bft {
                 return Err("this event loop cannot store the BFT engine's locks; use `start::run`".to_owned());
             }
+            let (port, queue) = LoopPort::new();
+            handles.peers.set_released_loop(pass_upgrade_refusals(port.clone()));
             let log = handles.log;
             let environment = NodeEnvironment {
                 clock,
@@ -521,9 +525,17 @@ pub(crate) mod in_event_loop {
                 incidents: IncidentReporter::new(handles.suspicions),
                 status: StatusPublisher::new(handles.status, handles.damages, engine),
             };
-            let (port, queue) = LoopPort::new();
             port.run(ReplicaLoop::new(replica, environment, handles.stages), inbox, &queue)
         }
+    }
+
+    /// The released queues to the loop cannot carry a leader's refusal of an upgrade. It needs no validation.
+    pub(crate) fn pass_upgrade_refusals(port: LoopPort) -> QuotaSender {
+        QuotaSender::new(move |InboundEvent { peer: from, session, kind }, permit| {
+            let InboundKind::Frame { frame, .. } = kind else { return true };
+            let AnyFrame::V2(ExtendedPeerFrame::UpgradeRefused(id, blockers)) = *frame else { return true };
+            port.send((LoopInput::Replica(Input::UpgradeRefused { from, session, id, blockers }), Some(permit)))
+        })
     }
 }
 

@@ -76,6 +76,9 @@ pub(crate) struct ReplicaLoop<E> {
     /// The clients that wait for a transaction's result or for a membership change to start, oldest first.
     submitters: BTreeMap<Ticket, WaitingClient>,
     readers: HashMap<Ticket, oneshot::Sender<bool>>,
+    /// The last ticket to which the loop has responded without the replica.
+    #[cfg(test)]
+    given_up: Ticket,
     shutdown: Option<PendingShutdown>,
     /// Whether the node must restart to use another key.
     must_restart: bool,
@@ -110,6 +113,8 @@ impl<E: Environment> ReplicaLoop<E> {
             next_ticket: 0,
             submitters: BTreeMap::new(),
             readers: HashMap::new(),
+            #[cfg(test)]
+            given_up: Ticket(0),
             shutdown: None,
             must_restart: false,
             timestamps: InFlightTimestamps::new(Arc::clone(&stages)),
@@ -303,6 +308,8 @@ impl<E: Environment> ReplicaLoop<E> {
             }
             Output::Members { committed, next } => self.on_membership_change(committed, next),
             Output::ReadNow { ticket, confirmed } => {
+                #[cfg(test)]
+                assert!(self.readers.contains_key(&ticket), "the replica responds to a read once");
                 if let Some(reader) = self.readers.remove(&ticket) {
                     let _gone = reader.send(confirmed);
                 }

@@ -81,6 +81,13 @@ pub(crate) struct EventBatch {
     pub(crate) admitted: Option<AdmittedBatch>,
 }
 
+impl EventBatch {
+    /// How many of the inputs were queued through the loop's port. Only `events` has another way in.
+    pub(crate) fn count_from_port(&self) -> usize {
+        self.inputs.len().saturating_add(self.admitted.iter().len())
+    }
+}
+
 impl From<QueuedInput> for EventBatch {
     fn from(input: QueuedInput) -> Self {
         Self { inputs: vec![input], ..Self::default() }
@@ -164,6 +171,7 @@ mod tests {
             assert_eq!(mail.admitted.is_some(), with_transactions, "turn {turn}");
             assert_eq!(mail.events.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
             assert_eq!(mail.inputs.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
+            assert_eq!(mail.count_from_port(), MAX_EVENTS_PER_ITERATION + usize::from(with_transactions));
             for ((event, (input, _)), expected) in mail.events.into_iter().zip(mail.inputs).zip(&mut expected) {
                 assert!(matches!(input, LoopInput::Event(LoopEvent::Broken(reason)) if reason == expected));
                 assert!(matches!(event, LoopEvent::Broken(reason) if reason == expected));

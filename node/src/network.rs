@@ -45,7 +45,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::context::{ClientConnections, NetworkContext};
-pub(crate) use self::inbound::{InboundEvent, InboundKind, InboundSender};
+pub(crate) use self::inbound::{InboundEvent, InboundKind, InboundSender, QuotaSender};
 pub use self::peers::{Peers, SessionStats};
 #[doc(hidden)]
 pub use crate::compat::in_network::*;
@@ -217,7 +217,7 @@ impl Network {
     /// Starts listening, dialling peers and serving clients. Must be called within a Tokio runtime.
     ///
     /// `peer_events` may be small: when it is full, it applies backpressure to the peers' streams. Frames that need
-    /// `quipu-peer/2` or `/3` are discarded. `handler` handles client requests.
+    /// `quipu-peer/3` are discarded. `handler` handles client requests.
     ///
     /// # Errors
     /// A [`NetworkError`] if the socket cannot be bound, the key is unusable or there is no runtime.
@@ -229,7 +229,7 @@ impl Network {
         handler: Arc<dyn RequestHandler>,
     ) -> Result<Self, NetworkError> {
         let peers = Peers::new(Level::INITIAL);
-        let peer_events = InboundSender::PeerEvents(peer_events);
+        let peer_events = InboundSender::PeerEvents(peer_events, peers.clone());
         Self::start_with(peers, settings, key, directory, peer_events, handler)
     }
 

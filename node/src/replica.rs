@@ -118,7 +118,8 @@ pub struct StepContext<'a> {
     pub entropy: &'a mut dyn Entropy,
 }
 
-/// The I/O-free state machine at the core of a node. The [module](self) says how to drive it.
+/// The I/O-free state machine at the core of a node. Only the event loop drives it; to run a node, call
+/// [`crate::start::run`].
 pub struct Replica {
     slot: Slot,
     network: NetworkId,
@@ -402,12 +403,13 @@ impl Replica {
 
     fn on_persisted(&mut self, context: &mut StepContext<'_>, seq: PersistSeq, out: &mut Vec<Output>) {
         // The log writer reports every write separately, even if one fsync covered several.
-        let Some(unsynced) = self.unsynced.checked_sub(1) else {
-            return out.push(Output::Halt(format!("write {} was reported as complete, but none is in flight", seq.0)));
-        };
-        self.unsynced = unsynced;
+        let unsynced = self.unsynced.checked_sub(1);
+        self.unsynced = unsynced.unwrap_or(0);
         self.certificates.on_persisted(seq);
         self.step_engine(context, EngineInput::Persisted { seq }, out);
+        if unsynced.is_none() {
+            out.push(Output::Halt(format!("write {} was reported as complete, but none is in flight", seq.0)));
+        }
     }
 
     fn on_advance(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {

@@ -3,7 +3,8 @@
 //! Waking a thread takes longer than most of the work on a write's path. So a thread that has an input does that work
 //! itself if nothing is queued, and otherwise queues the input as usual.
 //!
-//! `tests/it/hand_over.rs` compiles this file with loom's types, and checks every interleaving.
+//! `tests/it/hand_over.rs` compiles this file with loom's types, and checks every interleaving with up to three
+//! preemptions.
 
 use super::primitives::{AtomicUsize, Mutex, Ordering};
 
@@ -68,8 +69,8 @@ impl<L> SharedLoop<L> {
         self.backlog.add();
     }
 
-    /// Lets other threads use `event_loop` while its own thread calls `wait`. That returns what it has taken from the
-    /// queues, and how many of those inputs came from [`Self::try_run`].
+    /// Lets other threads use `event_loop` while its own thread calls `wait`. `wait` returns what it has taken from
+    /// the queues, and how many of those inputs came from [`Self::try_run`].
     pub(super) fn lend<T>(&self, event_loop: L, wait: impl FnOnce() -> (T, usize)) -> (L, T) {
         *self.event_loop.lock() = Some(event_loop);
         let (taken, count) = wait();

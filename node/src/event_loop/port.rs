@@ -88,8 +88,7 @@ impl LoopPort {
             let batch;
             (event_loop, batch) = self.shared.lend(event_loop, || {
                 let batch = inbox.wait(queue, timeout, with_transactions);
-                let count =
-                    batch.as_ref().map_or(0, |batch| batch.inputs.len().saturating_add(batch.admitted.iter().len()));
+                let count = batch.as_ref().map_or(0, EventBatch::count_from_port);
                 (batch, count)
             });
             // An iteration on another thread may have halted the node.

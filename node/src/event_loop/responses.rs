@@ -38,12 +38,26 @@ impl<E: Environment> ReplicaLoop<E> {
     }
 
     pub(super) fn respond(&mut self, ticket: Ticket, response: ResponseBody) {
+        #[cfg(test)]
+        assert!(
+            self.submitters.contains_key(&ticket) || ticket <= self.given_up,
+            "the replica responds to a client once"
+        );
         if let Some(WaitingClient { mut reply, .. }) = self.submitters.remove(&ticket) {
             if matches!(response, ResponseBody::Executed(_)) {
                 self.stages.node.service.record(reply.age(), 1);
             }
             reply.finish_trace(&response, |trace| self.complete_trace(trace, &response));
             reply.respond(response);
+        }
+    }
+
+    /// Responds before the replica does. The replica's own response is then dropped.
+    fn give_up(&mut self, ticket: Ticket, response: ResponseBody) {
+        self.respond(ticket, response);
+        #[cfg(test)]
+        {
+            self.given_up = ticket;
         }
     }
 
@@ -67,14 +81,14 @@ impl<E: Environment> ReplicaLoop<E> {
         while let Some((ticket, oldest)) = self.submitters.first_key_value()
             && Duration::from_millis(now.since(oldest.arrived_at)) >= SUBMIT_WAIT
         {
-            self.respond(*ticket, ResponseBody::Pending);
+            self.give_up(*ticket, ResponseBody::Pending);
         }
     }
 
     /// Tells the waiting clients that the node is stopping, while their slow writes can still be explained.
     pub(super) fn abandon_submissions(&mut self) {
         while let Some((ticket, _)) = self.submitters.first_key_value() {
-            self.respond(*ticket, ResponseBody::Unavailable(Unavailable::Stopping));
+            self.give_up(*ticket, ResponseBody::Unavailable(Unavailable::Stopping));
         }
     }
 }

@@ -15,7 +15,7 @@ use super::peer_inbound::FrameValidator;
 use super::port::LoopPort;
 use crate::collections::time_shared::TimeSharedQueue;
 use crate::inbox::LoopInput;
-use crate::network::{InboundEvent, InboundSender};
+use crate::network::{InboundEvent, InboundSender, QuotaSender};
 use crate::telemetry::latency::PipelineLatencies;
 
 /// The validation thread's ends of its queues.
@@ -73,7 +73,7 @@ pub(crate) fn validation_queues(engine: EngineKind, validated: LoopPort) -> (Inb
         Some(event) => validated.send((event.into(), Some(permit))),
         None => peer_events.send((event, permit)).is_ok(),
     };
-    (InboundSender::with_quotas(deliver), queues)
+    (InboundSender::PerPeer(QuotaSender::new(deliver)), queues)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use super::backlog::{Backlog, ByteTotals, transmitted};
 use super::bulk::BulkConnection;
 use super::fence::Fence;
+use super::inbound::QuotaSender;
 use super::reachability::{LinkState, ReachablePeer};
 use super::send_queue::SendQueue;
 use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
@@ -134,6 +135,7 @@ struct Sessions {
     current: HashMap<Slot, Arc<PeerSession>>,
     last: SessionId,
     fence: Fence,
+    released_loop: Option<Arc<QuotaSender>>,
 }
 
 impl Peers {
@@ -145,6 +147,7 @@ impl Peers {
             current: HashMap::new(),
             last: SessionId(u64::try_from(since.as_micros()).unwrap_or_default()),
             fence: Fence::new(required),
+            released_loop: None,
         })))
     }
 
@@ -183,6 +186,16 @@ impl Peers {
         let mut levels: Vec<_> = levels.collect();
         levels.sort_unstable();
         levels
+    }
+
+    /// Only for `compat.rs`: sets the receiver of the frames that the queue of `Network::start` cannot carry. The
+    /// released event loop knows the network only by this handle.
+    pub(crate) fn set_released_loop(&self, receiver: QuotaSender) {
+        self.0.lock().released_loop = Some(Arc::new(receiver));
+    }
+
+    pub(super) fn released_loop(&self) -> Option<Arc<QuotaSender>> {
+        self.0.lock().released_loop.clone()
     }
 
     /// Queues an encoded frame ([`crate::protocol::peer::encode_frame`]) on a session. Never blocks.

@@ -77,8 +77,8 @@ pub(super) fn serve_status(
     let settings = NetworkSettings::new(prepared.config.listen, node.slot, prepared.genesis.network_id());
     let (events, mut discarded) = mpsc::channel(PEER_QUEUE);
     tokio::spawn(async move { while discarded.recv().await.is_some() {} });
-    let events = InboundSender::PeerEvents(events);
     let peers = fenced_peers(store);
+    let events = InboundSender::PeerEvents(events, peers.clone());
     let handler = Arc::new(StatusOnlyHandler {
         level: store.level_at(status.get().executed.height),
         status,

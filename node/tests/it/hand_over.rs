@@ -1,4 +1,5 @@
-//! The hand-over of work between a node's threads, checked by `loom` in every interleaving.
+//! The hand-over of work between a node's threads, checked by `loom` in every interleaving with up to three
+//! preemptions.
 //!
 //! The product's own source file is compiled with loom's types. The threads around it do what `event_loop/port.rs`,
 //! `event_loop/bypass.rs` and `event_loop/validation_queues.rs` do. The event loop is the list of the inputs that it has
@@ -64,19 +65,25 @@ impl Port {
         self.queue.send(None).unwrap();
     }
 
-    /// Runs the loop until each of `senders` threads has stopped it.
+    /// Runs the loop until each of `senders` threads has stopped it. It takes up to two inputs at a time.
     fn run(&self, inputs: &mpsc::Receiver<Option<u8>>, mut senders: usize) -> Handled {
         let mut handled = Vec::new();
         while senders > 0 {
-            let input;
-            (handled, input) = self.shared.lend(handled, || {
-                let input = inputs.recv().unwrap();
-                (input, usize::from(input.is_some()))
+            let batch;
+            (handled, batch) = self.shared.lend(handled, || {
+                let batch = Vec::from_iter([inputs.recv().unwrap()].into_iter().chain(inputs.try_recv()));
+                let count = batch.iter().flatten().count();
+                (batch, count)
             });
-            handled.extend(input.map(|input| (input, false)));
-            senders -= usize::from(input.is_none());
+            handled.extend(batch.iter().flatten().map(|input| (*input, false)));
+            senders -= batch.iter().filter(|input| input.is_none()).count();
         }
         handled
+    }
+
+    /// Whether a further input would run at once. A miscount would prevent that for the rest of the process.
+    fn has_no_backlog(&self) -> bool {
+        self.shared.lend(Vec::new(), || (self.shared.try_run((), |_| true, |_, ()| ()).is_none(), 0)).1
     }
 }
 
@@ -108,7 +115,9 @@ fn each_threads_inputs_are_handled_once_and_in_order() {
                 port.stop();
             });
         }
-        port.run(&inputs, 2)
+        let handled = port.run(&inputs, 2);
+        assert!(port.has_no_backlog());
+        handled
     });
     for handled in &results {
         let (first, second): (Vec<u8>, Vec<u8>) = order(handled).into_iter().partition(|input| *input < 10);

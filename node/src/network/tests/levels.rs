@@ -12,9 +12,13 @@ use quipu_ledger::governance::Level;
 use tokio::time::timeout;
 
 use super::{Node, Raw, clock, pair, preamble_to};
+use crate::compat::in_event_loop::pass_upgrade_refusals;
+use crate::event_loop::port::LoopPort;
+use crate::inbox::LoopInput;
 use crate::network::fence::UPGRADE_NEEDED;
 use crate::protocol::peer::{BULK_ALPN, PEER_ALPN, Preamble, encode_frame};
 use crate::protocol::peer_extension::{ExtendedPeerFrame, PEER_ALPN_2, UpgradeBlockers};
+use crate::replica::Input;
 
 /// Node 2, which waits for node 1 to dial it.
 pub(super) fn acceptor() -> Node {
@@ -45,16 +49,22 @@ async fn assert_fenced(raw: &Raw, required: u32, level: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn current_nodes_report_their_level_and_the_released_queue_skips_extended_frames() {
+async fn current_nodes_report_their_level_and_exchange_extended_frames() {
     let (one, first, mut two, second) = pair().await;
     let peers = one.network.peers();
     assert_eq!(peers.levels(), [(Slot(2), Level::HIGHEST)]);
     assert_eq!(two.network.peers().level(Slot(1), second), Some(Level::HIGHEST));
     peers.require_level(Level::HIGHEST);
+    let (port, inputs) = LoopPort::new();
+    two.network.peers().set_released_loop(pass_upgrade_refusals(port));
     for frame in [refusal().encode(), encode_frame(&clock(1))] {
         assert!(peers.send(Slot(2), first, StreamClass::Control, frame));
     }
     assert_eq!(two.frame(second).await, clock(1));
+    let Ok((LoopInput::Replica(Input::UpgradeRefused { from, session, id, blockers }), _)) = inputs.try_recv() else {
+        panic!("the refusal has not reached the released event loop");
+    };
+    assert_eq!((from, session, ExtendedPeerFrame::UpgradeRefused(id, blockers)), (Slot(1), second, refusal()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

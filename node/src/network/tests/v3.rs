@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::levels::{acceptor, preamble, refusal};
 use super::{Echo, Node, Raw, clock, directory_with, key, loopback, network_id, peer_at};
-use crate::network::{InboundKind, InboundSender, Network, NetworkSettings, Peers};
+use crate::network::{InboundKind, InboundSender, Network, NetworkSettings, Peers, QuotaSender};
 use crate::protocol::any_frame::AnyFrame;
 use crate::protocol::peer::{PEER_ALPN, Preamble, encode_frame};
 use crate::protocol::peer_extension::PEER_ALPN_2;
@@ -30,7 +30,7 @@ async fn frames_of_all_versions_arrive_in_the_order_of_their_stream() {
     let (_directory, directory) = watch::channel(Arc::new(directory_with(sender.address())));
     let (events, mut inbound) = mpsc::unbounded_channel();
     let peers = Peers::new(Level::INITIAL);
-    let events = InboundSender::with_quotas(move |event, _| events.send(event).is_ok());
+    let events = InboundSender::PerPeer(QuotaSender::new(move |event, _| events.send(event).is_ok()));
     let settings = NetworkSettings::new(loopback(), Slot(2), network_id());
     let receiver = Network::start_with(peers, settings, &key(2), directory, events, Arc::new(Echo)).unwrap();
     sender.know(peer_at(2, receiver.local_addr().to_string()));

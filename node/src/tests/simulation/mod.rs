@@ -28,6 +28,7 @@ use mutants::Mutant;
 use network::{BFT, Outcome, PAXOS, Plan, RAFT, simulate_for};
 use quipu_consensus::simulator::any_engine_host::EngineChoice;
 use quipu_consensus::simulator::coverage::CoverageMark;
+use quipu_consensus::simulator::faults::Fault;
 use quipu_consensus::simulator::run::RunOptions;
 use quipu_testkit::{by_tier, first_seed, number};
 use runner::{Totals, has_topologies, run_seeds};
@@ -129,7 +130,10 @@ fn no_seed_breaks_an_invariant_with_mixed_engines() {
 
 #[test]
 fn no_seed_breaks_an_invariant_with_bft() {
-    check_seeds("bft", BFT, by_tier(2, PAXOS_SEEDS));
+    let totals = check_seeds("bft", BFT, by_tier(2, PAXOS_SEEDS));
+    // A BFT node cannot notice these two faults, so a node that has them counts as dishonest.
+    let absent = totals.coverage.absent(&[Fault::Wipe, Fault::OldCopy], IMPOSSIBLE_SIGHTS);
+    assert!(totals.seeds < PAXOS_SEEDS || absent.is_empty(), "never met: {absent:#?}");
 }
 
 #[test]
