@@ -10,8 +10,8 @@
 //! controls how soon it gives up on one node.
 //!
 //! On a BFT chain, a client from [`Client::for_network`] prefers the nodes of its own organisation, and never moves to
-//! the leader. After each two seconds without a result, it also gives a transaction to the next node. While one of its own
-//! nodes is connected, it takes an outcome from the others only with a receipt.
+//! the leader. After each two seconds without a result, it also gives a transaction to the next node. It takes an answer
+//! from another organisation's node only with a receipt or the agreement of `f + 1` voters; see `docs/rust.md`.
 //!
 //! # Errors
 //!
@@ -25,11 +25,13 @@
 //! The client authenticates each node by its public key. With [`Client::for_network`], it accepts new node keys only
 //! after it has verified a proof of the membership change.
 //!
-//! Values, blocks and outcomes are as the node reports them. To avoid trusting one node, call [`Client::receipt`], or
+//! Otherwise values, blocks and outcomes are as the node reports them. To avoid trusting one node, call [`Client::receipt`], or
 //! request a proof with [`RequestBody::ProveState`] and verify it with `quipu_ledger`.
 
+mod agreement;
 mod assets;
 mod block_reader;
+mod claim;
 pub(crate) mod claims;
 mod connection;
 mod contacts;
@@ -72,6 +74,7 @@ use quipu_ledger::membership;
 use quipu_ledger::transaction::SignedTransaction;
 use tokio::time::{Instant, timeout_at};
 
+use self::agreement::Routed;
 pub use self::assets::{Asset, Assets, Found};
 pub use self::block_reader::BlockReader;
 pub use self::claims::{ClaimError, Claimed, Claims};
@@ -98,6 +101,10 @@ use crate::transport::tls::TlsIdentity;
 
 /// Minimum interval between a request's attempts to follow a key rotation.
 const KEY_ROTATION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between attempts to learn a later membership from a node of another organisation.
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The limit of such an attempt. That node may be slow on purpose, and other requests wait meanwhile.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The address and identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,6 +238,8 @@ struct ClientInner {
     expiry: Mutex<ExpiryBasis>,
     /// Whether the client has warned that it trusts a node.
     has_warned: AtomicBool,
+    /// Whether it has warned of an answer that no other voter could confirm.
+    has_warned_of_unchecked: AtomicBool,
     failure_checks: tokio::sync::Semaphore,
     /// Limits the copies of waiting transactions that are in flight; see [`copies`].
     copies: tokio::sync::Semaphore,
@@ -307,7 +316,7 @@ impl Client {
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
         let nodes = contacts::apply_contacts(endpoints, contacts).collect();
-        Self::build(RouterNodes { nodes, affinity: Affinity::Leader }, None, identity, settings)
+        Self::build(RouterNodes::trusted(nodes), None, identity, settings)
     }
 
     /// Creates a client that follows the rotation of node keys automatically; see [`KnownNetwork`].
@@ -357,6 +366,7 @@ impl Client {
             key_rotation_error: Mutex::new(None),
             expiry: Mutex::default(),
             has_warned: AtomicBool::new(false),
+            has_warned_of_unchecked: AtomicBool::new(false),
             failure_checks: tokio::sync::Semaphore::new(verified::MAX_FAILURE_CHECKS),
             copies: tokio::sync::Semaphore::new(router::MAX_OVERDUE),
             rules: rules::RuleCache::default(),
@@ -513,7 +523,7 @@ impl Client {
             Affinity::OwnNodes { count: 1.. } => {
                 Box::pin(self.submit_with_copies(transaction.id(), request, timeout)).await
             }
-            _ => self.run_request(request, timeout).await,
+            _ => self.run_submission(transaction.id(), request, timeout).await,
         };
         self.router().search_if_due(true);
         response
@@ -535,10 +545,34 @@ impl Client {
         Arc::clone(&self.0.router.read())
     }
 
-    /// Runs a request. If a node presents an unexpected key, tries to update the membership and continues with its
-    /// nodes.
+    /// Runs a request other than a submission, and checks the answer if it needs that.
     async fn run_request(&self, request: RoutedRequest<'_>, timeout: Duration) -> Result<ResponseBody, ClientError> {
         let deadline = instant_after(timeout);
+        let body = request.body;
+        match self.route(request, deadline).await? {
+            Routed { response, foreign: None } => Ok(response),
+            routed => Box::pin(self.check_read(body, routed, deadline)).await,
+        }
+    }
+
+    /// Runs the submission of the transaction `id`, and checks the answer if it needs that.
+    async fn run_submission(
+        &self,
+        id: TransactionId,
+        request: RoutedRequest<'_>,
+        timeout: Duration,
+    ) -> Result<ResponseBody, ClientError> {
+        let deadline = instant_after(timeout);
+        let body = request.body;
+        match self.route(request, deadline).await? {
+            Routed { response, foreign: None } => Ok(response),
+            routed => Box::pin(self.check_outcome(id, body, routed, deadline)).await,
+        }
+    }
+
+    /// Gets a response. If a node presents an unexpected key, tries to update the membership and continues with its
+    /// nodes.
+    async fn route(&self, request: RoutedRequest<'_>, deadline: Instant) -> Result<Routed, ClientError> {
         let mut maybe_accepted = false;
         let mut follow_from = self.0.network.as_ref().map(|_| Instant::now());
         loop {
@@ -554,13 +588,23 @@ impl Client {
             loop {
                 let result = match only {
                     Some(node) => {
-                        router.call_single_node(node, request.body, &mut attempts, deadline, follow_from).await
+                        let result = router.call_single_node(node, request.body, &mut attempts, deadline, follow_from);
+                        result.await.map(|response| Routed { response, foreign: None })
                     }
-                    None => router.call_with_failover(request.body, &mut attempts, deadline, follow_from).await,
+                    None => {
+                        let result = router.call_with_failover(request.body, &mut attempts, deadline, follow_from);
+                        result.await.map(|(index, response)| {
+                            let needs_check = router.is_foreign(index) && router.agreement() > 0;
+                            Routed { response, foreign: needs_check.then(|| (Arc::clone(&router), index)) }
+                        })
+                    }
                 };
                 match result {
-                    Ok(response) => return Ok(response),
-                    Err(RoutingError::GaveUp) => return self.give_up(attempts, router.key),
+                    Ok(routed) => return Ok(routed),
+                    // If there is a response, it only says that no node could serve the request.
+                    Err(RoutingError::GaveUp) => {
+                        return self.give_up(attempts, router.key).map(|response| Routed { response, foreign: None });
+                    }
                     Err(RoutingError::KeysChanged) => {}
                 }
                 if Box::pin(timeout_at(deadline, self.follow_key_rotation(&router))).await == Ok(true) {
@@ -582,6 +626,20 @@ impl Client {
         }
     }
 
+    /// Asks the node at `index` to prove a later membership than that of `outdated`, unless a node was asked recently.
+    async fn learn_membership(&self, outdated: &Arc<RequestRouter>, index: usize) -> Option<()> {
+        let mut network = self.0.network.as_ref()?.lock().await;
+        let is_recent = |at: Instant| at.elapsed() < MEMBERSHIP_CHECK_INTERVAL;
+        if !Arc::ptr_eq(outdated, &self.router()) || outdated.membership_checked_at.lock().is_some_and(is_recent) {
+            return None;
+        }
+        *outdated.membership_checked_at.lock() = Some(Instant::now());
+        timeout_at(instant_after(MEMBERSHIP_TIMEOUT), network.update_membership(outdated, index)).await.ok()?.ok()?;
+        let updated = RequestRouter::new(network.routes(&outdated.key), Arc::clone(&outdated.dialler), outdated.key);
+        *self.0.router.write() = Arc::new(updated.ok()?);
+        Some(())
+    }
+
     /// Asks the nodes that presented an unexpected key to prove a later membership. Returns whether `outdated` was
     /// replaced.
     async fn follow_key_rotation(&self, outdated: &Arc<RequestRouter>) -> bool {
@@ -596,10 +654,10 @@ impl Client {
             let name = "the node".to_owned();
             let address = address.to_string();
             let unverified = RemoteNode::new(Endpoint { slot, name, address, key }, Vec::new());
-            let Ok(unverified) = router(RouterNodes { nodes: vec![unverified], affinity: Affinity::Leader }) else {
+            let Ok(unverified) = router(RouterNodes::trusted(vec![unverified])) else {
                 continue;
             };
-            let updated = network.update_membership(&unverified).await;
+            let updated = network.update_membership(&unverified, 0).await;
             let updated = updated
                 .map_err(|error| error.to_string())
                 .and_then(|()| router(network.routes(&outdated.key)).map_err(|error| error.to_string()));

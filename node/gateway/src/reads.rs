@@ -3,6 +3,7 @@
 //! A node builds its answers from its store, so the gateway forwards a read to a node instead of building it again.
 //! Only the routes in [`ROUTES`] are forwarded: a route that a later node adds stays closed until it is listed there.
 
+mod agreement;
 mod events;
 mod nodes;
 mod reader;
@@ -177,6 +178,7 @@ async fn serve(
         nodes: gateway.upstreams.own.clone(),
         target: Target::new(&uri, &headers, params.raw),
         visibility: Visibility::new(caller, member),
+        is_strict: matches!(kind, Kind::Value | Kind::Transaction),
         gateway,
         memory,
     };
@@ -211,7 +213,11 @@ async fn serve(
         answer = reader.search_shards().await?.unwrap_or(answer);
     }
     if let Some(stream) = answer.stream.take() {
-        return Ok(events::relay(reader, stream));
+        let mut response = events::relay(reader, stream);
+        if answer.is_unconfirmed {
+            nodes::warn_of_unconfirmed(&mut response);
+        }
+        return Ok(response);
     }
     if answer.status == StatusCode::OK {
         match kind {

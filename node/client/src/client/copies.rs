@@ -31,7 +31,7 @@ impl Client {
         };
         let response = tokio::select! {
             biased;
-            response = self.run_request(request, timeout) => response,
+            response = self.run_submission(id, request, timeout) => response,
             status = copies => Ok(ResponseBody::Executed(status)),
         };
         // A copy can still be executed, whatever the client's own node says.

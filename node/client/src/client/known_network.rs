@@ -130,7 +130,7 @@ impl KnownNetwork {
         self
     }
 
-    /// Restricts the client to the node with this name.
+    /// Restricts the client to the node with this name, which it then believes on a BFT chain too.
     #[must_use]
     pub fn only(mut self, name: &str) -> Self {
         self.selection = NodeSelection::Only(name.to_owned());
@@ -207,7 +207,7 @@ impl KnownNetwork {
         let nodes = seeds.chain(apply_contacts(members, &self.contacts));
         let mut nodes = Vec::from_iter(nodes.filter(|node| !self.denied.contains(&node.endpoint.key)));
         if !is_bft {
-            return RouterNodes { nodes, affinity: Affinity::Leader };
+            return RouterNodes::trusted(nodes);
         }
         let organisation = self.organisation_of(key);
         let is_own = |node: &RemoteNode| {
@@ -216,7 +216,15 @@ impl KnownNetwork {
         };
         nodes.sort_by_key(|node| !is_own(node));
         let count = nodes.partition_point(is_own);
-        RouterNodes { nodes, affinity: Affinity::OwnNodes { count } }
+        // A caller that has chosen one node believes it. A node that asks its peers verifies their answers itself.
+        let is_checked = matches!(self.selection, NodeSelection::All);
+        let voters = listed.iter().filter(|node| is_checked && node.role == membership::NodeRole::Voter);
+        RouterNodes {
+            nodes,
+            affinity: Affinity::OwnNodes { count },
+            voters: voters.map(|voter| voter.key).collect(),
+            knows_organisation: organisation.is_some(),
+        }
     }
 
     /// The organisation of the member, administrator or node with `key`, in the known membership.
@@ -274,18 +282,22 @@ impl KnownNetwork {
         self.membership.membership().is_some_and(|membership| membership.parameters.certificates)
     }
 
-    /// Asks `unverified`, a node with an unexpected key, to prove a later membership, and adopts that membership.
+    /// Asks the node at `index`, which need not be authenticated, to prove a later membership, and adopts that membership.
     ///
     /// # Errors
     /// Why the membership was not updated. The text becomes part of the error of a request that fails.
-    pub(super) async fn update_membership(&mut self, unverified: &RequestRouter) -> Result<(), KeyProofError> {
-        let in_force = self.verify(&request_from(unverified, self.proof_request(), PROOF_TIMEOUT).await?)?.in_force;
+    pub(super) async fn update_membership(
+        &mut self,
+        router: &RequestRouter,
+        index: usize,
+    ) -> Result<(), KeyProofError> {
+        let in_force = self.verify(&request_from(router, index, self.proof_request(), PROOF_TIMEOUT).await?)?.in_force;
         let had_report = self.reported.take().is_some();
         if in_force.height <= self.membership.header().height {
             return had_report.then_some(()).ok_or(KeyProofError::NoKeyChange);
         }
         let height = Some(in_force.height);
-        let block = match request_from(unverified, RequestBody::Block { height }, BLOCK_TIMEOUT).await? {
+        let block = match request_from(router, index, RequestBody::Block { height }, BLOCK_TIMEOUT).await? {
             ResponseBody::Block { block: Some(block), .. } => Block::decode(&block).ok(),
             _ => None,
         };
@@ -306,11 +318,12 @@ impl KnownNetwork {
 }
 
 async fn request_from(
-    unverified: &RequestRouter,
+    router: &RequestRouter,
+    index: usize,
     body: RequestBody,
     timeout: Duration,
 ) -> Result<ResponseBody, KeyProofError> {
-    let response = unverified.call_first(&AnyRequestBody::Base(body), timeout).await;
+    let response = router.call_one(index, &AnyRequestBody::Base(body), timeout).await;
     response.map_err(KeyProofError::Request)
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::quorum::QuorumRule;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -67,6 +68,11 @@ pub(super) struct RequestRouter {
     /// The client's own key.
     pub(super) key: PublicKey,
     pub(super) affinity: Affinity,
+    /// See [`RouterNodes`].
+    voters: Vec<PublicKey>,
+    pub(super) knows_organisation: bool,
+    /// When the client last asked for a later membership than this one.
+    pub(super) membership_checked_at: Mutex<Option<Instant>>,
     /// Index of the node to try first: the one that `affinity` selects if it was found, otherwise the target of the last
     /// failover.
     pub(super) preferred: AtomicUsize,
@@ -91,11 +97,22 @@ pub(super) struct RouterNodes {
     pub(super) nodes: Vec<RemoteNode>,
     /// Which of them the router returns to after a failover.
     pub(super) affinity: Affinity,
+    /// The voters whose agreement the answer of another organisation's node needs. Empty if any node is believed.
+    pub(super) voters: Vec<PublicKey>,
+    /// Whether the known membership has the client's key.
+    pub(super) knows_organisation: bool,
+}
+
+impl RouterNodes {
+    /// Nodes that are all believed, of which the client prefers the leader.
+    pub(super) const fn trusted(nodes: Vec<RemoteNode>) -> Self {
+        Self { nodes, affinity: Affinity::Leader, voters: Vec::new(), knows_organisation: true }
+    }
 }
 
 impl RequestRouter {
     pub(super) fn new(routes: RouterNodes, dialler: Arc<Dialler>, key: PublicKey) -> Result<Self, ClientError> {
-        let RouterNodes { nodes, affinity } = routes;
+        let RouterNodes { nodes, affinity, voters, knows_organisation } = routes;
         if nodes.is_empty() {
             return Err(ClientError::Setup("the client has no nodes to connect to".to_owned()));
         }
@@ -104,19 +121,23 @@ impl RequestRouter {
             dialler,
             key,
             affinity,
+            voters,
+            knows_organisation,
+            membership_checked_at: Mutex::new(None),
             preferred: AtomicUsize::new(0),
             overdue: Semaphore::new(MAX_OVERDUE),
             next_search: Mutex::new(instant_after(SEARCH_INTERVAL)),
         })
     }
 
-    /// Sends the request to the first node, and returns its first response.
-    pub(super) async fn call_first(
+    /// Sends the request to the node at `index`, and returns its first response.
+    pub(super) async fn call_one(
         &self,
+        index: usize,
         body: &AnyRequestBody,
         timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
-        let node = self.nodes.first();
+        let node = self.nodes.get(index);
         let node = node.ok_or_else(|| ClientError::Setup("the client has no nodes to connect to".to_owned()))?;
         let mut attempts = RetryState::new(std::iter::once(&node.endpoint), None);
         let response = self.call_single_node(node, body, &mut attempts, instant_after(timeout), None).await;
@@ -136,7 +157,8 @@ impl RequestRouter {
         self.nodes.iter().filter_map(take).collect()
     }
 
-    /// Tries one node after another, the preferred one first. From `follow_from` on, a key mismatch stops it.
+    /// Tries one node after another, the preferred one first. From `follow_from` on, a key mismatch stops it. Returns
+    /// the response with the index of its node.
     ///
     /// Only a failover changes the preferred node, not a success: many requests run concurrently, and a late response
     /// says nothing about which node is best now.
@@ -146,7 +168,7 @@ impl RequestRouter {
         attempts: &mut RetryState<'_>,
         deadline: Instant,
         follow_from: Option<Instant>,
-    ) -> Result<ResponseBody, RoutingError> {
+    ) -> Result<(usize, ResponseBody), RoutingError> {
         let mut request = EncodedRequest::new(request, attempts.returns_busy());
         let mut timed_out = false;
         let may_be_censored = self.affinity != Affinity::Leader && request.is_submission;
@@ -199,7 +221,7 @@ impl RequestRouter {
                 self.fail_over(index, other);
             }
             match attempts.on_attempt_result(index, sent, result) {
-                RetryAction::Return(response) => return Ok(response),
+                RetryAction::Return(response) => return Ok((index, response)),
                 RetryAction::TryNextNode if self.should_follow_key_rotation(follow_from) => {
                     return Err(RoutingError::KeysChanged);
                 }
@@ -307,7 +329,7 @@ impl RequestRouter {
     }
 
     /// Makes one attempt. Returns whether the request was sent, and the result, which is `None` if the deadline passed.
-    async fn attempt(
+    pub(super) async fn attempt(
         &self,
         node: &RemoteNode,
         request: &EncodedRequest,
@@ -331,12 +353,31 @@ impl RequestRouter {
     }
 
     /// Whether this is a BFT chain, and the node at `index` is not known to belong to the client's organisation.
-    const fn is_foreign(&self, index: usize) -> bool {
+    pub(super) const fn is_foreign(&self, index: usize) -> bool {
         matches!(self.affinity, Affinity::OwnNodes { count } if index >= count)
     }
 
-    /// How many of the first nodes may report a transaction's outcome without a receipt: on a BFT chain those of the
-    /// client's organisation, while one of them is connected, and otherwise all.
+    /// How many voters must support the answer of another organisation's node: `f + 1`, or 0 if any node is believed.
+    pub(super) fn agreement(&self) -> usize {
+        QuorumRule::Byzantine.tolerated(self.voters.len()).saturating_add(1).min(self.voters.len())
+    }
+
+    pub(super) fn is_voter(&self, index: usize) -> bool {
+        self.nodes.get(index).is_some_and(|node| self.voters.contains(&node.endpoint.key))
+    }
+
+    pub(super) fn voter_indices(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|index| self.is_voter(*index))
+    }
+
+    /// The order in which voters are asked to check an answer: connected ones first. The client's own come last, because
+    /// they have just failed.
+    pub(super) fn rank_for_check(&self, index: usize) -> (bool, bool) {
+        (!self.is_foreign(index), !self.nodes.get(index).is_some_and(RemoteNode::is_connected))
+    }
+
+    /// How many of the first nodes get a transaction by failover: on a BFT chain those of the client's organisation,
+    /// while one of them is connected, and otherwise all.
     pub(super) fn trusted_with_submissions(&self) -> usize {
         match self.affinity {
             Affinity::OwnNodes { count } if self.nodes.iter().take(count).any(RemoteNode::is_connected) => count,
@@ -380,7 +421,7 @@ impl RequestRouter {
     /// distant leader stayed on followers, the network would do that work twice.
     async fn return_to_leader(&self) -> Option<()> {
         let mut attempts = RetryState::new(self.nodes.iter().map(|node| &node.endpoint), None);
-        let response = self
+        let (_, response) = self
             .call_with_failover(
                 &AnyRequestBody::Base(RequestBody::Status),
                 &mut attempts,

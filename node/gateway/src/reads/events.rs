@@ -11,7 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
-use super::nodes::{OpenStream, RETRY_PAUSE};
+use super::nodes::{OpenStream, RETRY_PAUSE, UNCONFIRMED};
 use super::reader::Reader;
 
 /// A node sends a keep-alive every 15 seconds.
@@ -66,8 +66,10 @@ impl Relay {
         if !self.reader.target.has_position() {
             return None;
         }
-        self.source = self.reader.fetch().await.ok()?.stream?;
-        Some(b":\n\n".to_vec())
+        let answer = self.reader.fetch().await.ok()?;
+        self.source = answer.stream?;
+        // The headers have been sent, so the warning is a comment.
+        Some(if answer.is_unconfirmed { format!(": {UNCONFIRMED}\n\n").into_bytes() } else { b":\n\n".to_vec() })
     }
 
     async fn filter(&mut self, events: &str) -> Option<Vec<u8>> {

@@ -2,12 +2,13 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use quipu_crypto::id::NetworkId;
+use parking_lot::Mutex;
+use quipu_crypto::id::{NetworkId, Slot};
 use quipu_node::server::{MemoryReservation, Problem, RequestIds};
 use reqwest::Client;
 use serde_json::Value;
@@ -20,8 +21,14 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const WAITING_ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 /// For this long, the nodes are tried again while one of them reports that it has no leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(10);
+/// How often reads try the first node again, if the others' answers need a check.
+const RETURN_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RELAYED_HEADERS: [&str; 5] = ["content-type", "retry-after", "quipu-height", "quipu-version", "quipu-in-doubt"];
+/// The header of an answer that rests on the word of a node that may be another organisation's.
+const WARNING_HEADER: &str = "quipu-warning";
+pub(super) const UNCONFIRMED: &str =
+    "unconfirmed: the answer is not from the gateway's own node, and too few others gave the same";
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -34,12 +41,16 @@ pub(super) struct Nodes {
     preferred: AtomicUsize,
     /// The section of the configuration that names these nodes.
     section: String,
+    /// Whether the gateway's operator has chosen the URLs, so that the first may be a node of the same organisation.
+    is_configured: bool,
+    /// When a read last started at the first node although another was preferred.
+    returned_at: Mutex<Instant>,
 }
 
 struct Node {
     url: String,
-    /// Whether it has shown, since its last failure, that it belongs to the right network.
-    is_identified: AtomicBool,
+    /// The slot that it claims, if it has shown since its last failure that it belongs to the right network.
+    slot: Mutex<Option<Slot>>,
 }
 
 /// A node's result or problem.
@@ -49,6 +60,9 @@ pub(super) struct Answer {
     pub(super) body: Vec<u8>,
     /// In place of the body, if the answer is a stream of events.
     pub(super) stream: Option<OpenStream>,
+    /// The index of the node that gave it.
+    pub(super) node: usize,
+    pub(super) is_unconfirmed: bool,
 }
 
 pub(super) struct OpenStream {
@@ -57,19 +71,57 @@ pub(super) struct OpenStream {
 }
 
 impl Nodes {
-    pub(super) fn new(network: NetworkId, client: &Client, urls: &[String], section: String) -> Arc<Self> {
-        let node = |url: &String| Node { url: url.clone(), is_identified: AtomicBool::new(false) };
+    pub(super) fn new(
+        network: NetworkId,
+        client: &Client,
+        urls: &[String],
+        section: String,
+        is_configured: bool,
+    ) -> Arc<Self> {
+        let node = |url: &String| Node { url: url.clone(), slot: Mutex::new(None) };
         Arc::new(Self {
             network,
             client: client.clone(),
             nodes: urls.iter().map(node).collect(),
             preferred: AtomicUsize::new(0),
             section,
+            is_configured,
+            returned_at: Mutex::new(Instant::now()),
         })
     }
 
     pub(super) fn urls(&self) -> impl Iterator<Item = &String> {
         self.nodes.iter().map(|node| &node.url)
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// The slot of the node at `index`, if that may be the gateway's own. Any node can claim any slot, so only the
+    /// operator's first choice may.
+    pub(super) fn own_slot(&self, index: usize) -> Option<Slot> {
+        *self.nodes.first().filter(|_| self.is_configured && index == 0)?.slot.lock()
+    }
+
+    /// Makes the next read start at the first node again, now and then.
+    pub(super) fn return_to_first(&self) {
+        let mut returned_at = self.returned_at.lock();
+        if returned_at.elapsed() >= RETURN_INTERVAL {
+            *returned_at = Instant::now();
+            self.preferred.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// The final answer of the node at `index`, if it gives one.
+    pub(super) async fn fetch_from(
+        &self,
+        index: usize,
+        target: &Target,
+        memory: &mut MemoryReservation,
+    ) -> Option<Answer> {
+        let answer = timeout(patience(target), self.ask(index, self.nodes.get(index)?, target, memory)).await;
+        answer.ok()?.ok().filter(Answer::is_final)
     }
 
     /// Makes later requests start at the node after that of `stream`.
@@ -82,14 +134,13 @@ impl Nodes {
     pub(super) async fn fetch(&self, target: &Target, memory: &mut MemoryReservation) -> Result<Answer, Problem> {
         target.check()?;
         let started = Instant::now();
-        let patience = if target.has_parameter("wait") { WAITING_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
         loop {
             let mut last = None;
             let mut lacks_leader = false;
             let mut causes = Vec::new();
             let order = self.nodes.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
             for (index, node) in order.take(self.nodes.len()) {
-                let attempt = timeout(patience, self.ask(index, node, target, memory)).await;
+                let attempt = timeout(patience(target), self.ask(index, node, target, memory)).await;
                 match attempt.unwrap_or_else(|_| Err("no answer in time".into())) {
                     Ok(answer) if answer.is_final() => {
                         self.preferred.store(index, Ordering::Relaxed);
@@ -100,7 +151,7 @@ impl Nodes {
                         last = Some(answer);
                     }
                     Err(error) => {
-                        node.is_identified.store(false, Ordering::Relaxed);
+                        *node.slot.lock() = None;
                         causes.push(format!("{}: {}", node.url, root_cause(&*error)));
                     }
                 }
@@ -124,7 +175,7 @@ impl Nodes {
         target: &Target,
         memory: &mut MemoryReservation,
     ) -> Result<Answer, Failure> {
-        if !node.is_identified.load(Ordering::Relaxed) {
+        if node.slot.lock().is_none() {
             let status = self.send(index, node, &Target::fixed("/v1/status"), memory).await?;
             if !status.is_final() {
                 return Ok(status);
@@ -132,7 +183,9 @@ impl Nodes {
             if status.field("network") != self.network.to_string().as_str() {
                 return Err(format!("it is not a node of network {}", self.network).into());
             }
-            node.is_identified.store(true, Ordering::Relaxed);
+            // No node has slot 0.
+            let slot = status.field("slot").as_str().and_then(|slot| slot.parse().ok());
+            *node.slot.lock() = Some(slot.map_or(Slot::ZERO, Slot));
         }
         if target.may_lag() {
             // Any linearizable read makes the node catch up.
@@ -160,6 +213,8 @@ impl Nodes {
             headers: std::mem::take(response.headers_mut()),
             body: Vec::new(),
             stream: None,
+            node: index,
+            is_unconfirmed: false,
         };
         let content_type = answer.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         match (answer.status.as_u16(), content_type.and_then(|value| value.split(';').next())) {
@@ -190,7 +245,15 @@ impl Answer {
         body.get_mut(name).map(Value::take).unwrap_or_default()
     }
 
-    fn is_final(&self) -> bool {
+    pub(super) fn unconfirmed(self) -> Self {
+        Self { is_unconfirmed: true, ..self }
+    }
+
+    pub(super) fn is_json(&self) -> bool {
+        self.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"))
+    }
+
+    pub(super) fn is_final(&self) -> bool {
         match self.status.as_u16() {
             404 => self.field("code") != "not_known_here",
             status => status != 429 && status < 500,
@@ -205,8 +268,19 @@ impl Answer {
                 response.headers_mut().insert(name, value);
             }
         }
+        if self.is_unconfirmed {
+            warn_of_unconfirmed(&mut response);
+        }
         Ok(response)
     }
+}
+
+pub(super) fn warn_of_unconfirmed(response: &mut Response) {
+    response.headers_mut().insert(WARNING_HEADER, HeaderValue::from_static(UNCONFIRMED));
+}
+
+fn patience(target: &Target) -> Duration {
+    if target.has_parameter("wait") { WAITING_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT }
 }
 
 pub(super) fn unavailable(detail: impl Into<String>) -> Problem {

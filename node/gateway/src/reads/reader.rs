@@ -12,6 +12,7 @@ use quipu_ledger::operation::Namespace;
 use quipu_node::server::{MemoryReservation, Problem};
 use tokio::time::timeout;
 
+use super::agreement::confirm;
 use super::nodes::{Answer, Nodes, unavailable};
 use super::target::Target;
 use super::visibility::Visibility;
@@ -27,6 +28,8 @@ pub(super) struct Reader {
     pub(super) target: Target,
     /// The gateway's own ledger, until another shard is selected.
     pub(super) nodes: Arc<Nodes>,
+    /// Whether the read fails if nodes contradict each other. Other answers may differ because the chain has grown.
+    pub(super) is_strict: bool,
 }
 
 /// Another ledger that is or was a shard of `namespaces`, all of which the caller may read.
@@ -37,8 +40,19 @@ struct Shard {
 }
 
 impl Reader {
+    /// Reads the target. On a BFT chain, an answer that is not from the gateway's own node is checked against others.
     pub(super) async fn fetch(&mut self) -> Result<Answer, Problem> {
-        self.nodes.fetch(&self.target, &mut self.memory).await
+        let answer = self.nodes.fetch(&self.target, &mut self.memory).await?;
+        let ledger = Box::pin(self.visibility.member.ledgers.get(self.nodes.network)).await;
+        let needed = ledger.map_or(1, |ledger| ledger.client.nodes_needed(self.nodes.own_slot(answer.node)));
+        if needed == 1 || !answer.is_final() {
+            return Ok(answer);
+        }
+        self.nodes.return_to_first();
+        if answer.stream.is_some() {
+            return Ok(answer.unconfirmed());
+        }
+        Box::pin(confirm(&self.nodes, &self.target, &mut self.memory, answer, needed, self.is_strict)).await
     }
 
     /// The client for `namespace`, if that is sharded. The lookup needs a leader, but a local read must work without

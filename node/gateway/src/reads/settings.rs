@@ -71,7 +71,7 @@ impl Upstreams {
         settings.token_file = None;
         Ok(Self {
             anonymous: settings.client(dir)?,
-            own: Nodes::new(gateway.network, &client, &settings.urls, "reads".to_owned()),
+            own: Nodes::new(gateway.network, &client, &settings.urls, "reads".to_owned(), true),
             shards,
             shard_nodes: Mutex::default(),
             scans: Semaphore::new(MAX_SHARDED_SCANS),
@@ -92,7 +92,7 @@ impl Upstreams {
         let (client, urls) = configured.map_or((&self.anonymous, &link.urls), |(client, urls)| (client, urls));
         let mut known = self.shard_nodes.lock();
         known.retain(|other, nodes| *other != network || nodes.urls().eq(urls));
-        let nodes = || Nodes::new(network, client, urls, format!("reads.shards.{}", link.name));
+        let nodes = || Nodes::new(network, client, urls, format!("reads.shards.{}", link.name), configured.is_some());
         Arc::clone(known.entry(network).or_insert_with(nodes))
     }
 }

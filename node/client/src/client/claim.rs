@@ -1,0 +1,152 @@
+//! What a response claims about the ledger, in a form in which the responses of two nodes can be compared.
+
+use quipu_crypto::id::{Height, TimeMs};
+
+use crate::protocol::{
+    AnyRequestBody, Consistency, ExtendedRequestBody, ExtendedResponseBody, Rejection, RequestBody, ResponseBody,
+};
+
+/// How to check the response to one request against other nodes.
+#[derive(Clone, Debug)]
+pub(super) struct Question {
+    /// What the other nodes are asked.
+    pub(super) request: AnyRequestBody,
+    /// Whether the response must include every acknowledged write.
+    pub(super) must_be_fresh: bool,
+}
+
+impl Question {
+    /// `None` if the response needs no check: it carries its own proof, or is about the node that gives it.
+    pub(super) fn of(request: &AnyRequestBody) -> Option<Self> {
+        let mut request = request.clone();
+        let consistency = match &mut request {
+            AnyRequestBody::Base(body) => prepare(body)?,
+            AnyRequestBody::Extended(body) => consistency_of(body)?,
+        };
+        Some(Self { request, must_be_fresh: consistency == Consistency::Linearizable })
+    }
+
+    /// The same question about the state after the block at `height`, if it can be asked.
+    pub(super) fn at(&self, height: Height) -> Option<AnyRequestBody> {
+        let mut request = self.request.clone();
+        match &mut request {
+            AnyRequestBody::Base(
+                RequestBody::Get { at, .. } | RequestBody::Scan { at, .. } | RequestBody::Block { height: at },
+            )
+            | AnyRequestBody::Extended(
+                ExtendedRequestBody::ScanRange { at, .. } | ExtendedRequestBody::StatementLines { at, .. },
+            ) => _ = at.get_or_insert(height),
+            AnyRequestBody::Base(RequestBody::AwaitCertified { height: awaited }) => *awaited = height,
+            _ => return None,
+        }
+        Some(request)
+    }
+}
+
+/// Turns a long poll into a request that is answered at once. Returns the request's consistency.
+fn prepare(body: &mut RequestBody) -> Option<Consistency> {
+    match body {
+        RequestBody::Get { consistency, .. }
+        | RequestBody::Scan { consistency, .. }
+        | RequestBody::History { consistency, .. } => return Some(*consistency),
+        RequestBody::Lookup { .. } | RequestBody::Membership => return Some(Consistency::Linearizable),
+        RequestBody::Submit { .. } | RequestBody::Block { .. } => {}
+        RequestBody::Await { .. } => *body = RequestBody::Block { height: None },
+        RequestBody::AwaitCertified { height } => *height = Height::ZERO,
+        RequestBody::Prove { .. }
+        | RequestBody::ProveState { .. }
+        | RequestBody::Supply(_)
+        | RequestBody::Status
+        | RequestBody::Measures
+        | RequestBody::Change { .. }
+        | RequestBody::Transfer { .. }
+        | RequestBody::Backup { .. } => return None,
+    }
+    Some(Consistency::Local)
+}
+
+const fn consistency_of(body: &ExtendedRequestBody) -> Option<Consistency> {
+    match body {
+        ExtendedRequestBody::ScanRange { consistency, .. }
+        | ExtendedRequestBody::Governance { consistency }
+        | ExtendedRequestBody::Statement { consistency, .. }
+        | ExtendedRequestBody::ScanShard { consistency, .. }
+        | ExtendedRequestBody::StatementLines { consistency, .. } => Some(*consistency),
+        // Their responses have no height, so only equal ones agree.
+        ExtendedRequestBody::Detail { .. }
+        | ExtendedRequestBody::CountKeys { .. }
+        | ExtendedRequestBody::Values { .. }
+        | ExtendedRequestBody::TransactionIds(_) => Some(Consistency::Local),
+        ExtendedRequestBody::Levels
+        | ExtendedRequestBody::Supply { .. }
+        | ExtendedRequestBody::Links
+        | ExtendedRequestBody::HttpUrl => None,
+    }
+}
+
+/// A response, split into the height of the node's state and what every node at that height must say.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Claim {
+    content: ResponseBody,
+    /// Zero if the response has none.
+    pub(super) height: Height,
+}
+
+impl Claim {
+    /// `None` if the response claims nothing about the ledger, because the node could not serve the request.
+    pub(super) fn of(response: &ResponseBody) -> Option<Self> {
+        let mut content = response.clone();
+        let height = match &mut content {
+            ResponseBody::Unavailable(_) | ResponseBody::Pending | ResponseBody::Rejected(Rejection::Busy { .. }) => {
+                return None;
+            }
+            ResponseBody::Possible { time, height } => {
+                *time = TimeMs::ZERO;
+                std::mem::take(height)
+            }
+            ResponseBody::Never { height }
+            | ResponseBody::NotFound { height }
+            | ResponseBody::Value { height, .. }
+            | ResponseBody::Entries { height, .. }
+            | ResponseBody::Versions { height, .. }
+            | ResponseBody::Block { height, .. }
+            | ResponseBody::Certified { height } => std::mem::take(height),
+            ResponseBody::Rejected(rejection) => {
+                remove_clock(rejection);
+                Height::ZERO
+            }
+            extended => take_extended_height(extended).unwrap_or_default(),
+        };
+        Some(Self { content, height })
+    }
+
+    /// Whether a node that says `other` has reached this claim's height, and says the same.
+    pub(super) fn is_confirmed_by(&self, other: &Self) -> bool {
+        other.height >= self.height && other.content == self.content
+    }
+
+    pub(super) fn has_same_content(&self, other: &Self) -> bool {
+        other.content == self.content
+    }
+}
+
+/// Each node rejects by its own clock.
+const fn remove_clock(rejection: &mut Rejection) {
+    match rejection {
+        Rejection::Expired { now, .. } => *now = TimeMs::ZERO,
+        Rejection::ExpiryTooFar { latest, .. } => *latest = TimeMs::ZERO,
+        _ => {}
+    }
+}
+
+fn take_extended_height(response: &mut ResponseBody) -> Option<Height> {
+    let mut extended = ExtendedResponseBody::from_response(response)?;
+    let height = std::mem::take(match &mut extended {
+        ExtendedResponseBody::Governance(governance) => &mut governance.height,
+        ExtendedResponseBody::Statement(Some(page)) => &mut page.height,
+        ExtendedResponseBody::StatementLines(Some(page)) => &mut page.height,
+        _ => return None,
+    });
+    *response = extended.to_response();
+    Some(height)
+}
