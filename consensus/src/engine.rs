@@ -37,6 +37,11 @@ pub trait Engine {
     /// The current role, term and log positions. Cheap enough for metrics and for the invariant checkers.
     fn status(&self) -> EngineStatus;
 
+    /// What this node knows of its peers' progress. A BFT node knows it in every role, and the others only as the leader.
+    fn peers(&self) -> BTreeMap<Slot, PeerStatus> {
+        self.status().peers
+    }
+
     /// The position of the next block, or `None` if this node cannot propose now: for example, it is not the leader, is
     /// transferring leadership or has reached the limit of uncommitted bytes.
     fn proposal(&self) -> Option<Proposal>;

@@ -2,4 +2,5 @@
 
 pub mod admin;
 pub mod http;
+mod peer_statuses;
 pub mod service;

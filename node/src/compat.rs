@@ -414,28 +414,34 @@ pub(crate) mod in_replica {
         fn step_released(&mut self, context: &mut StepContext<'_>, input: Input, out: &mut Vec<Action>) {
             let mut outputs = Vec::new();
             self.step(context, input, &mut outputs);
-            out.extend(outputs.into_iter().map(|output| match output {
-                Output::Persist { seq, operations, lock, sync } => {
-                    self.released_locks.extend(lock.map(|lock| (seq, lock)));
-                    Action::Persist { seq, operations, sync }
-                }
-                Output::Send { to, session, class, frame, after } => Action::Send { to, session, class, frame, after },
-                Output::Recall(tip) => Action::Recall(tip),
-                Output::Execute { height, block } => Action::Execute { height, block },
-                Output::Fetch { fetch, first, last, max_bytes } => Action::Fetch { fetch, first, last, max_bytes },
-                Output::Answer { ticket, receipt } => Action::Answer { ticket, receipt },
-                Output::AnswerFromIndex { ticket, id } => Action::AnswerFromIndex { ticket, id },
-                Output::Reject { ticket, rejection } => Action::Reject { ticket, rejection },
-                Output::Changed { ticket, outcome } => Action::Changed { ticket, outcome },
-                Output::Members { committed, next } => Action::Members { committed, next },
-                Output::ReadNow { ticket, confirmed } => Action::ReadNow { ticket, confirmed },
-                Output::Certify(certificate) => Action::Certify(certificate),
-                Output::Evidence(evidence) => Action::Evidence(evidence),
-                Output::Contradicted(fork) => Action::Contradicted(fork),
-                Output::Distrusted { leader, said } => Action::Distrusted { leader, said },
-                Output::Diverged(divergence) => Action::Diverged(divergence),
-                Output::Halt(reason) => Action::Halt(reason),
-            }));
+            for output in outputs {
+                out.push(match output {
+                    Output::Persist { seq, operations, lock, sync } => {
+                        self.released_locks.extend(lock.map(|lock| (seq, lock)));
+                        Action::Persist { seq, operations, sync }
+                    }
+                    Output::Send { to, session, class, frame, after } => {
+                        Action::Send { to, session, class, frame, after }
+                    }
+                    Output::Recall(tip) => Action::Recall(tip),
+                    // It only saves the validator some work.
+                    Output::QuorumReached { .. } => continue,
+                    Output::Execute { height, block } => Action::Execute { height, block },
+                    Output::Fetch { fetch, first, last, max_bytes } => Action::Fetch { fetch, first, last, max_bytes },
+                    Output::Answer { ticket, receipt } => Action::Answer { ticket, receipt },
+                    Output::AnswerFromIndex { ticket, id } => Action::AnswerFromIndex { ticket, id },
+                    Output::Reject { ticket, rejection } => Action::Reject { ticket, rejection },
+                    Output::Changed { ticket, outcome } => Action::Changed { ticket, outcome },
+                    Output::Members { committed, next } => Action::Members { committed, next },
+                    Output::ReadNow { ticket, confirmed } => Action::ReadNow { ticket, confirmed },
+                    Output::Certify(certificate) => Action::Certify(certificate),
+                    Output::Evidence(evidence) => Action::Evidence(evidence),
+                    Output::Contradicted(fork) => Action::Contradicted(fork),
+                    Output::Distrusted { leader, said } => Action::Distrusted { leader, said },
+                    Output::Diverged(divergence) => Action::Diverged(divergence),
+                    Output::Halt(reason) => Action::Halt(reason),
+                });
+            }
         }
     }
 }
@@ -518,6 +524,7 @@ pub(crate) mod in_event_loop {
                 executor: handles.executor,
                 fetcher: handles.fetcher,
                 tip_updates: handles.inspector,
+                quorums: Default::default(),
                 peers: handles.peers,
                 links_sampled_at: Instant::now(),
                 membership: handles.roll,

@@ -291,6 +291,7 @@ impl<E: Environment> ReplicaLoop<E> {
                 }
             }
             Output::Recall(tip) => self.environment.update_validator(TipUpdate::Meets(tip)),
+            Output::QuorumReached { phase, block } => self.environment.reached_quorums().record(phase, block),
             Output::Execute { height, block } => {
                 let since = Instant::now();
                 self.timestamps.committed(height, since);

@@ -45,6 +45,7 @@ pub const FORWARD_FRAME_BYTES: usize = 512 * 1024;
 pub const MAX_RETRY_AFTER_MS: u64 = 1_000;
 
 /// The timeout of a linearizable read, in milliseconds. Twice the election timeout is used instead if that is longer.
+/// On a BFT chain, it is the engine's stall timeout.
 pub const READ_WAIT_MS: u64 = 2_000;
 /// The maximum number of pending linearizable reads.
 pub const MAX_PENDING_READS: usize = 65_536;

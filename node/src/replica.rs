@@ -21,6 +21,7 @@ mod commit_claims;
 mod execution;
 mod execution_quorum;
 mod follower;
+mod forward_window;
 mod forwarding;
 mod future_blocks;
 mod input;
@@ -28,6 +29,7 @@ mod input;
 mod invariants;
 mod levels;
 mod output;
+mod padding;
 mod paxos;
 mod pending;
 mod proposer;
@@ -66,6 +68,7 @@ pub(crate) use self::input::Input;
 pub use self::input::{Event, ExecutedBlock, Origin, Ticket};
 use self::levels::LogGovernance;
 pub(crate) use self::output::Output;
+use self::padding::Padding;
 use self::paxos::Download;
 use self::pending::PendingTransactions;
 use self::proposer::ProposerState;
@@ -171,6 +174,7 @@ pub struct Replica {
     dropped_forwards: BTreeMap<(Slot, SessionId), Vec<TransactionId>>,
     reads: LinearizableReads,
     work: WaitingWork,
+    padding: Padding,
     stopping: bool,
     /// Why a leadership transfer was last asked for.
     transfer_cause: Option<TransferCause>,
@@ -228,6 +232,7 @@ impl Replica {
             dropped_forwards: BTreeMap::new(),
             reads: LinearizableReads::default(),
             work: WaitingWork::default(),
+            padding: Padding::default(),
             stopping: false,
             transfer_cause: None,
             released_locks: Vec::new(),
@@ -419,6 +424,10 @@ impl Replica {
         self.finish_change(context, out);
         // This may return an upgrade to the mempool, in time for the blocks that are built next.
         self.review_held_upgrades(context.now, out);
+        if self.is_bft() && self.leads() {
+            // Its own clients' transactions reach the mempool through the window, in time for the next block.
+            self.forward_pending(context.now, out);
+        }
         self.propose_due_blocks(context, out);
         self.publish_membership(out);
         self.dispatch_execution(out);
@@ -437,6 +446,7 @@ impl Replica {
         self.check_clock(context, out);
         if self.is_bft() {
             self.report_waiting_work(context, out);
+            self.shun_padding_leader(context, out);
         }
         self.step_engine(context, EngineInput::Tick, out);
         self.serve_suffix_requests(context, out);
@@ -537,7 +547,7 @@ impl Replica {
             EngineOutput::Commit { upto } => {
                 // `on_work_committed` starts from the previous commit height, so it must run before that is updated.
                 if self.is_bft() && !self.waiting.is_empty() {
-                    self.on_work_committed(upto.height);
+                    self.on_work_committed(context.now, upto.height);
                 }
                 assert!(upto.height >= self.committed.height, "the engine's commit height decreased");
                 self.chain.discard_below(upto.height);

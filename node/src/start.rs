@@ -363,6 +363,7 @@ async fn start_and_serve(
         store.write_log(&changes, true).map_err(from_store)?;
     }
     let components = Components::start(prepared, &node_identity, store.clone(), executor, startup, watermark, clock)?;
+    health.set_key(node_identity.keys.in_use().clone());
     health.set_running(components.handles());
     systemd.ready(&node_identity.node.name);
     let reason = components.serve(stop).await?;

@@ -9,6 +9,7 @@ mod bft;
 mod block_cache;
 mod certificates;
 mod paxos;
+pub(crate) mod quorums;
 pub mod signature_cache;
 pub mod signature_pool;
 
@@ -139,6 +140,7 @@ pub struct MessageValidator {
     equivocations: EquivocationDetector,
     /// The last certificate that was verified.
     last_certificate: Option<Certificate>,
+    pub(crate) quorums: quorums::ReachedQuorums,
 }
 
 impl MessageValidator {
@@ -164,6 +166,7 @@ impl MessageValidator {
             forks: ForkTracker::default(),
             equivocations: EquivocationDetector::default(),
             last_certificate: None,
+            quorums: quorums::ReachedQuorums::default(),
         };
         stored
             .filter_map(|block| ValidatedBlock::of(&block))

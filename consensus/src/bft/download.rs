@@ -203,7 +203,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Takes a response, and continues the download if it brought something new.
     pub(super) fn on_blocks(&mut self, from: Slot, received: &Branch<B>) {
-        let limit_ms = self.timeout_ms(Timeout::Stall);
+        // As long as the longest timeout of a request. With less, a slow link would fill up with repeated blocks.
+        let limit_ms = self.timeout_ms(Timeout::Stall).saturating_mul(1 << MAX_DOUBLINGS);
         let last = received.blocks.last().map(B::id);
         let Some(download) = self.peers.get_mut(&from).map(|peer| &mut peer.download) else {
             return;

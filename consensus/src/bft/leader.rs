@@ -156,8 +156,10 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             *missing = missing.saturating_add(u64::from(block.height.since(*last_signed) > WINDOW));
         }
         let certificate = QuorumCertificate { phase, block, signatures };
+        // Choose the recipients first, so that a node gets the certificate that commits its removal, and no later one.
+        let mut members = self.connected();
+        members.retain(|peer| self.is_member(*peer));
         self.take_certificate(&certificate, &mut Vec::new());
-        // Not `followers`: that would leave out a node whose removal this certificate has just committed.
-        self.broadcast(self.connected(), &BftMessage::Certified(certificate));
+        self.broadcast(members, &BftMessage::Certified(certificate));
     }
 }

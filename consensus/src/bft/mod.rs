@@ -12,12 +12,13 @@
 //! 3. **Check** [`Engine::unchecked_block`] after every step, until it can give a verdict.
 //! 4. **Execute** only up to [`EngineStatus::durable`], which a durable lock covers.
 //! 5. **Put the newest commit certificate** into every block that it proposes.
-//! 6. **Report waiting work** ([`BftInput::Waiting`]).
+//! 6. **Report waiting work** ([`BftInput::Waiting`]) before each [`Input::Tick`], if it has changed.
 
 mod chain;
 mod download;
 mod invariants;
 mod leader;
+mod overdue;
 mod peers;
 mod proposals;
 mod reads;
@@ -38,7 +39,9 @@ pub use self::safety::{BftRules, StandardRules};
 pub use self::startup::RestoredBft;
 use crate::bft_message::{Phase, QuorumCertificate, VoterSignature};
 use crate::block::Block;
-use crate::engine::{BftStatus, Engine, EngineKind, EngineSettings, EngineStatus, Proposal, Role, UncheckedBlock};
+use crate::engine::{
+    BftStatus, Engine, EngineKind, EngineSettings, EngineStatus, PeerStatus, Proposal, Role, UncheckedBlock,
+};
 use crate::input::{BftInput, Entropy, Input, PersistSeq, Tick};
 use crate::message::{ExecutionReport, VoteSignature};
 use crate::output::{BftOutput, Halt, Output, VoteRecord};
@@ -119,6 +122,7 @@ pub struct Bft<B, R> {
 
     peers: BTreeMap<Slot, peers::Peer<B>>,
     timers: terms::TermTimers,
+    work: overdue::WaitingWork,
     pending: proposals::PendingBlocks<B>,
     signatures: signing::OwnSignatures,
     /// Set while this node leads.
@@ -176,8 +180,12 @@ impl<B: BftBlock, R: BftRules> Engine for Bft<B, R> {
             commit: self.commit,
             membership: self.membership.height(),
             retired: self.membership.retired(),
-            peers: self.peer_statuses(),
+            peers: if self.leadership.is_some() { self.peers() } else { BTreeMap::new() },
         }
+    }
+
+    fn peers(&self) -> BTreeMap<Slot, PeerStatus> {
+        self.peer_statuses()
     }
 
     fn bft_status(&self) -> Option<&BftStatus> {

@@ -80,9 +80,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         }
     }
 
-    /// On the leader: each peer's progress, as the peer reports it.
+    /// Each peer's progress, as the peer reports it.
     pub(super) fn peer_statuses(&self) -> BTreeMap<Slot, PeerStatus> {
-        let peers = self.peers.iter().filter(|_| self.leadership.is_some());
         let describe = |(slot, peer): (&Slot, &Peer<B>)| {
             let status = peer.status.as_ref()?;
             let active = self.is_active(*slot);
@@ -96,7 +95,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             };
             Some((*slot, progress))
         };
-        peers.filter_map(describe).collect()
+        self.peers.iter().filter_map(describe).collect()
     }
 
     /// Sends every peer a status at the end of this step.

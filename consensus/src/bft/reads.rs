@@ -3,7 +3,7 @@
 //! Every block that was committed before a read began is locked at an honest voter of any quorum. So once a quorum has
 //! reported no lock above the commit point, the commit point includes all such blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use quipu_crypto::id::{BlockId, Slot};
 
@@ -14,18 +14,20 @@ use crate::block::Configuration;
 use crate::input::{ReadTicket, Tick};
 use crate::output::Output;
 
-/// The reads in progress. There is one round at a time.
+/// The reads in progress.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     /// The number of the latest round.
     number: u64,
-    round: Option<Round>,
-    /// The reads that arrived after the round began.
+    /// The open rounds, oldest first. Each began at least a heartbeat after the one before it.
+    rounds: VecDeque<Round>,
+    /// The reads that arrived after the latest round began.
     pub(super) waiting: Vec<ReadTicket>,
 }
 
 #[derive(Debug)]
 struct Round {
+    number: u64,
     tickets: Vec<ReadTicket>,
     began_at: Tick,
     members: Configuration,
@@ -34,8 +36,8 @@ struct Round {
 }
 
 impl Reads {
-    pub(super) const fn has_round_if_needed(&self) -> bool {
-        self.round.is_some() || self.waiting.is_empty()
+    pub(super) fn has_round_if_needed(&self) -> bool {
+        !self.rounds.is_empty() || self.waiting.is_empty()
     }
 }
 
@@ -46,51 +48,58 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     pub(super) fn on_read_response(&mut self, from: Slot, number: u64, lock: BlockId) {
-        if let Some(round) = self.reads.round.as_mut().filter(|_| number == self.reads.number) {
+        // The voter answered after round `number` had begun, and so after all earlier ones had.
+        for round in self.reads.rounds.iter_mut().take_while(|round| round.number <= number) {
             round.locks.entry(from).or_insert(lock);
         }
     }
 
-    /// Asks a voter for its lock, if the round lacks it.
+    /// Asks a voter for its lock, if the latest open round lacks it.
     pub(super) fn request_lock(&mut self, peer: Slot) {
-        let is_lacking = self.reads.round.as_ref().is_some_and(|round| !round.locks.contains_key(&peer));
+        let lacking = self.reads.rounds.back().filter(|round| !round.locks.contains_key(&peer));
         // Ask the voters of uncommitted memberships too, because one of those may commit before the round ends.
-        if is_lacking && self.membership.may_still_vote(peer) {
-            self.send(peer, BftMessage::ReadRequest(self.reads.number));
+        if let Some(round) = lacking.filter(|_| self.membership.may_still_vote(peer)) {
+            self.send(peer, BftMessage::ReadRequest(round.number));
         }
     }
 
-    /// Ends the round if it can, and begins the next.
+    /// Ends the rounds that can end, and begins the next.
     pub(super) fn advance_reads(&mut self) {
-        self.end_read_round();
-        if self.reads.round.is_none() && !self.reads.waiting.is_empty() {
-            self.reads.number = self.reads.number.wrapping_add(1);
-            self.reads.round = Some(Round {
+        self.end_read_rounds();
+        // Reads share a round, to save messages. But a slow leader can hold a round open for as long as work may wait,
+        // and a read must not wait for two such rounds.
+        let is_slow = |round: &Round| self.now.since(round.began_at) >= self.settings.heartbeat_ms;
+        if !self.reads.waiting.is_empty() && self.reads.rounds.back().is_none_or(is_slow) {
+            self.reads.number = self.reads.number.saturating_add(1);
+            let round = Round {
+                number: self.reads.number,
                 tickets: std::mem::take(&mut self.reads.waiting),
                 began_at: self.now,
                 members: self.members_at(self.commit).clone(),
                 locks: self.reported_lock().map(|lock| (self.slot, lock)).into_iter().collect(),
-            });
+            };
+            self.reads.rounds.push_back(round);
             self.connected().into_iter().for_each(|peer| self.request_lock(peer));
             // A sole voter is a quorum by itself, and gets no response that would end the round.
-            self.end_read_round();
+            self.end_read_rounds();
         }
     }
 
-    fn end_read_round(&mut self) {
-        let Some(round) = &self.reads.round else { return };
+    fn end_read_rounds(&mut self) {
         let height = self.commit.height;
-        let tickets = round.tickets.iter().copied();
-        let agrees = |voter| round.locks.get(&voter).is_some_and(|lock| rank(*lock) <= rank(self.commit));
-        // The voters at the start of the round may have been replaced since, and might not hold the newer locks. So the
-        // membership at the present commit point decides.
-        if self.rules.confirms_read(&round.members, self.members_at(self.commit), &agrees) {
-            self.effects.extend(tickets.map(|ticket| Output::ReadReady { ticket, height }));
-        } else if self.now.since(round.began_at) >= self.timeout_ms(Timeout::Stall) {
-            self.effects.extend(tickets.map(|ticket| Output::ReadLost { ticket }));
-        } else {
-            return;
+        while let Some(round) = self.reads.rounds.front() {
+            let tickets = round.tickets.iter().copied();
+            let agrees = |voter| round.locks.get(&voter).is_some_and(|lock| rank(*lock) <= rank(self.commit));
+            // The voters at the start of the round may have been replaced since, and might not hold the newer locks. So
+            // the membership at the present commit point decides.
+            if self.rules.confirms_read(&round.members, self.members_at(self.commit), &agrees) {
+                self.effects.extend(tickets.map(|ticket| Output::ReadReady { ticket, height }));
+            } else if self.now.since(round.began_at) >= self.timeout_ms(Timeout::Stall) {
+                self.effects.extend(tickets.map(|ticket| Output::ReadLost { ticket }));
+            } else {
+                return;
+            }
+            self.reads.rounds.pop_front();
         }
-        self.reads.round = None;
     }
 }

@@ -81,6 +81,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             fetches: 0,
             peers: BTreeMap::new(),
             timers: Default::default(),
+            work: Default::default(),
             pending: Default::default(),
             signatures: Default::default(),
             leadership: None,

@@ -73,7 +73,10 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     pub(super) fn on_input(&mut self, input: Input<B>) {
         match input {
-            Input::Tick => self.request_repairs(),
+            Input::Tick => {
+                self.review_work();
+                self.request_repairs();
+            }
             Input::PeerUp { peer, session } if peer != self.slot && self.session(peer) < Some(session) => {
                 self.set_session(peer, Some(session));
             }
@@ -121,7 +124,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
                 }
             }
             BftInput::Checked { block, has_passed } => self.on_checked(block, has_passed),
-            BftInput::Waiting { since } => self.timers.waiting_since = since,
+            BftInput::Waiting { since } => self.work.of_host = since,
         }
     }
 

@@ -49,8 +49,6 @@ pub(super) struct TermTimers {
     backoff_changed_at: Tick,
     /// The leaders under which blocks have stalled since then.
     stalled_under: BTreeSet<Slot>,
-    /// Since when the host's oldest work has waited to commit, on the host's clock.
-    pub(super) waiting_since: Option<Tick>,
     wanted: Term,
     pub(super) complaint: Option<Complaint>,
     /// The first node known to want a later term, and its reason.
@@ -91,14 +89,18 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         // Move `now` first. After a long pause of this process no peer then counts as active, so the pause is not
         // blamed on the leader.
         self.now = now.max(self.now);
-        let voters = &self.members_at(self.commit).voters;
-        let heard = voters.iter().filter(|voter| **voter == self.slot || self.is_active(**voter));
-        if elapsed_ms > 0 && heard.count() >= self.rules.quorum_size(voters.len()) {
+        if elapsed_ms > 0 && self.hears_quorum() {
             self.timers.online = self.timers.online.plus(elapsed_ms);
         }
         if self.timers.online.since(self.timers.backoff_changed_at) >= BACKOFF_DECAY_MS {
             self.set_backoff(self.counters.backoff.saturating_sub(1));
         }
+    }
+
+    pub(super) fn hears_quorum(&self) -> bool {
+        let voters = &self.members_at(self.commit).voters;
+        let heard = voters.iter().filter(|voter| **voter == self.slot || self.is_active(**voter));
+        heard.count() >= self.rules.quorum_size(voters.len())
     }
 
     /// Wants the next term. That binds nothing: the node goes on signing until it enters one.
@@ -182,15 +184,15 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let announced = self.status_of(leader).filter(|status| status.tip.term == self.vote.term);
         let tip = self.last_known().height.max(announced.map(|status| status.tip.height).unwrap_or_default());
         // An idle chain is no stall, but the timer runs until the term's opening block has committed (T4).
-        if is_excused || (self.commit.term == self.vote.term && tip <= self.commit.height) {
+        let is_idle = self.commit.term == self.vote.term && tip <= self.commit.height;
+        // A node that lags sees only how slow its own download is. The honest voter that is furthest ahead judges.
+        if is_excused || is_idle || self.lags_by_more_than(0) {
             self.timers.on_progress();
         }
         if is_excused || leader == self.slot {
             self.timers.on_leader_heard();
         }
         let timers = &self.timers;
-        let has_waited =
-            timers.waiting_since.is_some_and(|since| self.now.since(since) >= self.timeout_ms(Timeout::WaitingWork));
         let may_rotate =
             self.may_append && timers.online.since(timers.entered_at) >= self.timeout_ms(Timeout::Rotation);
         if timers.online.since(timers.heard_at) >= self.settings.election_max_ms {
@@ -198,15 +200,20 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         } else if timers.online.since(timers.progress_at) >= self.timeout_ms(Timeout::Stall) {
             Some(Complaint::Stall)
         } else {
-            (may_rotate && (has_waited || self.rules.rotates(is_requested && !is_excused)))
+            (may_rotate && (self.work.is_overdue || self.rules.rotates(is_requested && !is_excused)))
                 .then_some(Complaint::Rotation)
         }
     }
 
     /// Whether an honest voter has committed many more blocks than this node.
     fn is_far_behind(&self) -> bool {
+        self.lags_by_more_than(self.settings.near_blocks)
+    }
+
+    /// Whether an honest voter's commit point is more than `blocks` above this node's.
+    fn lags_by_more_than(&self, blocks: u64) -> bool {
         let voters = &self.members_at(self.commit).voters;
-        let near = self.commit.height.plus(self.settings.near_blocks);
+        let near = self.commit.height.plus(blocks);
         let ahead = self.statuses().filter(|(peer, status)| status.commit > near && voters.contains(peer));
         ahead.count() > tolerated(voters.len())
     }

@@ -19,6 +19,19 @@ tests:
         exp_alerts:
           - exp_labels: {instance: b, failing: lag, severity: critical}
             exp_annotations: {summary: "b is not ready: lag"}
+  # One node counts fewer voters than a quorum, and another just enough.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_signing_voters{instance="a"}', values: "4 2x5"}
+      - {series: 'quipu_signing_voters{instance="b"}', values: "3x6"}
+      - {series: 'quipu_quorum_voters{instance="a"}', values: "3x6"}
+      - {series: 'quipu_quorum_voters{instance="b"}', values: "3x6"}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuipuNoQuorum
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations: {summary: "a counts only 2 voters that can sign, so nothing commits"}
   # One node is stalled with pending transactions; another is idle because no client writes.
   - interval: 1m
     input_series:

@@ -17,6 +17,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} has no leader"}
+      - alert: QuipuNoQuorum
+        expr: quipu_signing_voters < quipu_quorum_voters
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} counts only {{ $value }} voters that can sign, so nothing commits"}
       - alert: QuipuStandsStill
         expr: max by (instance) (quipu_queue_transactions) > 0 and on (instance) changes(quipu_executed_height[5m]) == 0
         for: 1m

@@ -13,6 +13,8 @@
 pub mod archive_peer;
 pub mod health;
 pub mod metrics;
+#[doc(hidden)] // For `quipu doctor`.
+pub mod signers;
 pub mod systemd;
 
 use std::net::SocketAddr;

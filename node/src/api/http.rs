@@ -71,9 +71,9 @@ pub use self::openapi::document as node_document;
 pub use self::operation::{operations_json, outlines_json};
 #[doc(hidden)]
 pub use self::params::Params;
-use self::routes::network::PeerStatusCache;
 use self::rule_lists::RuleListCache;
 use self::subscriptions::Subscriptions;
+use super::peer_statuses::PeerStatusCache;
 use crate::api::service::ClientService;
 use crate::archive::MAX_WAITING_READS;
 #[doc(hidden)]
@@ -179,7 +179,7 @@ impl Api {
             blocks: BlockCache::new(Arc::clone(&service)),
             subscriptions: Arc::new(Subscriptions::new(executed)),
             stalls: watch::Sender::new(()),
-            peer_statuses: PeerStatusCache::new(node_info.key.clone()),
+            peer_statuses: PeerStatusCache::new(node_info.key.clone(), routes::network::STATUS_PERIOD),
             hashes: BlockHashIndex::default(),
             names: Mutex::default(),
             scan_permit: Semaphore::new(1),

@@ -18,6 +18,7 @@ use crate::replica::Replica;
 use crate::storage::executor::{ExecuteRequest, FetchRequest};
 use crate::storage::log_writer::LogJob;
 use crate::validation::TipUpdate;
+use crate::validation::quorums::ReachedQuorums;
 
 /// An encoded message for a peer.
 pub(crate) struct OutboundFrame {
@@ -69,6 +70,9 @@ pub(crate) trait Environment {
 
     /// Tells the validator of the peers' messages about the local chain.
     fn update_validator(&mut self, update: TipUpdate);
+
+    /// Where that validator learns which certificates are complete.
+    fn reached_quorums(&self) -> &ReachedQuorums;
 
     /// Publishes the committed membership and the uncommitted one, if any. Returns what that means for this node.
     fn change_membership(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) -> MembershipEffect;

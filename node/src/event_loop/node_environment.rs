@@ -24,6 +24,7 @@ use crate::replica::Replica;
 use crate::storage::executor::{ExecuteRequest, FetchRequest};
 use crate::storage::log_writer::LogJob;
 use crate::validation::TipUpdate;
+use crate::validation::quorums::ReachedQuorums;
 
 /// The channels and shared state through which a node's event loop carries out the replica's outputs.
 pub(crate) struct NodeEnvironment {
@@ -34,6 +35,7 @@ pub(crate) struct NodeEnvironment {
     pub(crate) executor: mpsc::Sender<ExecuteRequest>,
     pub(crate) fetcher: mpsc::Sender<FetchRequest>,
     pub(crate) tip_updates: DropOldestQueue<TipUpdate>,
+    pub(crate) quorums: ReachedQuorums,
     pub(crate) peers: Peers,
     /// When the links were last checked for a backlog.
     pub(crate) links_sampled_at: Instant,
@@ -98,6 +100,10 @@ impl Environment for NodeEnvironment {
         }
         self.links_sampled_at = now;
         self.peers.busy(now)
+    }
+
+    fn reached_quorums(&self) -> &ReachedQuorums {
+        &self.quorums
     }
 
     fn update_validator(&mut self, update: TipUpdate) {

@@ -139,12 +139,18 @@ impl Replica {
     /// arrive.
     pub(super) fn on_bft_outputs(&mut self, outputs: Vec<BftOutput<ChainBlock>>, out: &mut Vec<Output>) {
         let mut encoder = MessageEncoder::default();
+        let mut reached = None;
         for output in outputs {
             match output {
                 BftOutput::Send { to, session, class, message } => {
                     if matches!(message, BftMessage::Fetch(_)) {
                         // The validator may need this tip for the response, and may have evicted it.
                         out.push(Output::Recall(self.chain.committed_tip().clone()));
+                    }
+                    if let BftMessage::Certified(QuorumCertificate { phase, block, .. }) = message
+                        && reached.replace((phase, block)) != Some((phase, block))
+                    {
+                        out.push(Output::QuorumReached { phase, block });
                     }
                     out.push(Output::Send { to, session, class, frame: encoder.encode(message), after: None });
                 }
@@ -230,7 +236,7 @@ impl Replica {
         // A waiting block is judged in every iteration, so its transactions are read only if the answer depends on them.
         let is_behind = has_expiring_items(&block.block().body().items)
             && (lags_by(MAX_TIME_BEHIND_MS) || (lags_by(MAX_TIME_AHEAD_MS) && outlives()));
-        let is_paced = !block.is_opening() && self.must_pace(header.height);
-        (!is_ahead && !is_behind && !is_paced).then_some(Verdict::Pass)
+        let must_wait = !block.is_opening() && (self.must_pace(header.height) || self.shuns(context, header.proposer));
+        (!is_ahead && !is_behind && !must_wait).then_some(Verdict::Pass)
     }
 }

@@ -26,6 +26,11 @@ const REPORT_LIFETIME_MS: u64 = 3 * CLOCK_INTERVAL_MS;
 /// reports from peers.
 const TRANSFER_AFTER_MS: u64 = 2_000;
 
+/// The longest time that a peer's report is assumed to wait in queues and on the link, in milliseconds.
+const MAX_REPORT_DELAY_MS: u64 = 60_000;
+/// Two clocks that run normally drift apart by less than one part in this many.
+const DRIFT_RATIO: u64 = 100;
+
 /// What another voter has reported during the current session.
 #[derive(Debug)]
 struct PeerClock {
@@ -100,7 +105,7 @@ impl ClockTracker {
 
     /// Records the time that another voter reported.
     pub(super) fn record_peer(&mut self, peer: Slot, theirs: TimeMs, now: Tick) {
-        let theirs = offset(theirs, now);
+        let theirs = self.without_delay(peer, offset(theirs, now), now);
         // If a peer reports the time to which the wall clock has jumped, the jump was a correction. Peers leave their
         // own recent jumps out of their reports, so two clocks that jump together do not confirm each other.
         if self.jumped_at.is_some() && !are_far_apart(theirs, self.wall) {
@@ -111,6 +116,18 @@ impl ClockTracker {
         let clock =
             PeerClock { offset: theirs, received_at: now, agreed: agreed.or_else(|| self.peers.get(&peer)?.agreed) };
         self.peers.insert(peer, clock);
+    }
+
+    /// Corrects a report for the time that it has waited. Under overload every report is late, which would make all the
+    /// peers look behind, and so this node's clock wrong. A delay only ever makes a clock look earlier, so a peer that has
+    /// agreed with this node may fall back only as fast as clocks drift.
+    fn without_delay(&self, peer: Slot, reported: i64, now: Tick) -> i64 {
+        let previous = self.peers.get(&peer).filter(|previous| {
+            !are_far_apart(previous.offset, self.own()) && previous.offset.abs_diff(reported) <= MAX_REPORT_DELAY_MS
+        });
+        previous.map_or(reported, |previous| {
+            reported.max(previous.offset.saturating_sub_unsigned(now.since(previous.received_at) / DRIFT_RATIO))
+        })
     }
 
     /// Forgets a peer that is unreachable or has no vote.
@@ -301,6 +318,20 @@ mod tests {
         clocks.observe(Tick(60_000), TimeMs(START + 40_000), TimeMs(START));
         clocks.record_peer(Slot(2), TimeMs(START + 60_000), Tick(60_000));
         assert!(clocks.status().wrong);
+    }
+
+    /// Regression: an overloaded node read its peers' reports seconds late, and called its own clock wrong.
+    #[test]
+    fn late_reports_make_no_clock_wrong_but_a_lasting_difference_does() {
+        for (behind_ms, wrong_at) in [(8_000, 251_000), (DAY, 1_000)] {
+            let mut clocks = clocks(&[0, 0]);
+            let found = (1_000..300_000).step_by(1_000).find(|now| {
+                block_at(&mut clocks, *now, 0);
+                (2..=3).for_each(|slot| clocks.record_peer(Slot(slot), TimeMs(START + now - behind_ms), Tick(*now)));
+                clocks.status().wrong
+            });
+            assert_eq!(found, Some(wrong_at));
+        }
     }
 
     #[test]

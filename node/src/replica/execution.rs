@@ -13,7 +13,7 @@ use crate::limits::EXECUTION_QUEUE_BLOCKS;
 use crate::protocol::block::to_configuration;
 
 /// On a BFT chain, blocks that are further than this above a node's execution are paced.
-const MAX_BACKLOG_BLOCKS: u64 = 32;
+pub(super) const MAX_BACKLOG_BLOCKS: u64 = 32;
 /// A node executes this many blocks for each paced one. With one, a leader could still outrun all honest voters by
 /// asking them in turn, because it needs only `f + 1` of their `2f + 1` signatures.
 const EXECUTED_PER_PACED_BLOCK: u64 = 2;
@@ -46,6 +46,9 @@ impl Replica {
         while self.dispatched < end {
             self.dispatched = self.dispatched.next();
             let block = self.engine.block(self.dispatched).map(|block| block.block().clone());
+            if let Some(block) = block.as_ref().filter(|_| self.is_bft()) {
+                self.padding.on_dispatched(block.clone());
+            }
             out.push(Output::Execute { height: self.dispatched, block });
         }
     }
@@ -65,6 +68,7 @@ impl Replica {
             self.execution_quorum.discard_below(committed.block().header().executed.height);
         }
         self.proposer.executed(&block.results);
+        self.charge_padding(block);
         let report = ExecutionReport { height, digest: block.executed.hash() };
         // Tell the engine before retrying the deferred appends, so that their acknowledgements carry this report.
         self.step_engine(context, EngineInput::Executed { report }, out);

@@ -2,7 +2,7 @@
 //! them.
 //!
 //! Invariant: a leader puts an execution commitment in a header only if the leader and a quorum have computed it (see
-//! `docs/consensus.md`, "Execution commitments"). Reports concern committed blocks, so they remain valid across terms.
+//! `docs/consensus.md`, "Execution commitments"), or on a BFT chain `f + 1` voters if the quorum lags far behind. Reports concern committed blocks, so they remain valid across terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,8 @@ use quipu_consensus::message::ExecutionReport;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::quorum::QuorumRule;
+
+use super::execution::MAX_BACKLOG_BLOCKS;
 
 /// The execution results of this node and its peers.
 #[derive(Debug)]
@@ -116,9 +118,17 @@ impl ExecutionQuorum {
             .map(|slot| if *slot == own_slot { own_height } else { self.agreed.get(slot).copied().unwrap_or_default() })
             .collect();
         heights.sort_unstable_by(|a, b| b.cmp(a));
-        // In descending order, the last member of a quorum has the highest height that the whole quorum has reached.
-        let last_of_quorum = rule.size(voters.len()).checked_sub(1).expect("a quorum is never empty");
-        heights.get(last_of_quorum).copied().unwrap_or_default().min(own_height)
+        // In descending order, the last member of a group has the highest height that the whole group has reached.
+        let reached_by = |last: usize| heights.get(last).copied().unwrap_or_default().min(own_height);
+        let by_quorum = reached_by(rule.size(voters.len()).checked_sub(1).expect("a quorum is never empty"));
+        if rule != QuorumRule::Byzantine {
+            return by_quorum;
+        }
+        // A lying leader can give the slowest honest voter any backlog, and then fall silent. That voter accepts results
+        // for which `f + 1` others vouch. Pacing keeps the faster honest voters within the limit, so a liar's report
+        // cannot make this node name results that they would have to wait for.
+        let by_enough = reached_by(rule.tolerated(voters.len()));
+        if by_enough.since(by_quorum) > MAX_BACKLOG_BLOCKS { by_enough } else { by_quorum }
     }
 
     /// Returns whether a majority of the voters computed different results than this node. If so, it must not lead.

@@ -59,6 +59,11 @@ impl Replica {
         if self.waiting.join(&id, ticket, key) {
             return;
         }
+        // An honest leader may hold an upgrade back, so on a BFT chain its delay must not count as censorship.
+        if self.is_bft() && !may_be_upgrade(transaction.body()) {
+            let (seq, _) = self.waiting.insert(transaction, ticket);
+            return self.waiting.hold(seq, now);
+        }
         let is_leader = self.role == Role::Leader;
         if is_leader && !self.proposer.in_chain(&id) && self.mempool.add(transaction.clone()) == MempoolAddResult::Full
         {
@@ -66,8 +71,6 @@ impl Replica {
             return;
         }
         let (seq, pending) = self.waiting.insert(transaction, ticket);
-        // An honest leader may hold an upgrade back, so on a BFT chain its delay must not count as censorship.
-        pending.unordered_since = (!may_be_upgrade(pending.transaction.body())).then_some(now);
         if is_leader {
             pending.mark_sent(now);
         } else {
@@ -78,6 +81,7 @@ impl Replica {
     /// Forwards the transactions in the outbox to the leader, or adds them to the local mempool if this node is the
     /// leader.
     pub(super) fn forward_pending(&mut self, now: Tick, out: &mut Vec<Output>) {
+        self.waiting.release_held(now);
         if self.waiting.outbox.is_empty() {
             return;
         }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_client::protocol::{ChangeRejection, Rejection, TransactionStatus};
-use quipu_consensus::bft_message::QuorumCertificate;
+use quipu_consensus::bft_message::{Phase, QuorumCertificate};
 use quipu_consensus::input::{FetchId, PersistSeq, SessionId};
 use quipu_consensus::output::{ConflictEvidence, LogOperation, StreamClass};
-use quipu_crypto::id::{Height, Slot, TransactionId};
+use quipu_crypto::id::{BlockId, Height, Slot, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::SignedHeader;
@@ -31,6 +31,8 @@ pub(crate) enum Output {
     /// Tell the message validator that the leader's chain matches the local chain at this tip. The validator needs the
     /// tip to validate the next blocks, and may have evicted it.
     Recall(Arc<ChainTip>),
+    /// Tell the message validator that this node, as a BFT leader, has completed a certificate.
+    QuorumReached { phase: Phase, block: BlockId },
     /// Execute the block at `height`. If `block` is `None`, read it from the store.
     Execute { height: Height, block: Option<Block> },
     /// Read blocks from the store for a lagging peer.

@@ -4,7 +4,7 @@
 //! per-sender quotas: the transaction and its first request are charged to its signer, and each further request to the
 //! client that made it. Transactions are resent in arrival order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use quipu_consensus::input::Tick;
 use quipu_crypto::id::TransactionId;
@@ -12,6 +12,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::VerifiedTransaction;
 
 use super::Ticket;
+use super::forward_window::ForwardWindow;
 use crate::collections::fair::Quotas;
 use crate::collections::id_map::IdMap;
 use crate::limits::{FORWARD_AGAIN_MS, PENDING_CAPACITY};
@@ -26,6 +27,19 @@ struct PendingRequest {
     charged_to: PublicKey,
 }
 
+/// Where a transaction stands with respect to the [`ForwardWindow`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// No window applies, and its delay is not blamed on the leader: the chain is no BFT chain, or it is an upgrade.
+    Exempt,
+    /// It waits for room in the window.
+    Held { arrived_at: Tick },
+    /// It has been in the window since `since`.
+    Released { arrived_at: Tick, since: Tick },
+    /// A committed block has it.
+    Committed,
+}
+
 /// A transaction without a result, and the requests that wait for it.
 #[derive(Debug)]
 pub(super) struct PendingTransaction {
@@ -35,8 +49,7 @@ pub(super) struct PendingTransaction {
     sent: Option<Tick>,
     /// The number of times it was sent.
     send_count: u32,
-    /// Since when this node has expected the leader to commit it. `None` once it has, and for an upgrade.
-    pub(super) unordered_since: Option<Tick>,
+    stage: Stage,
 }
 
 impl PendingTransaction {
@@ -50,7 +63,12 @@ impl PendingTransaction {
     /// not help an overloaded leader.
     pub(super) fn is_due(&self, now: Tick) -> bool {
         let timeout_ms = FORWARD_AGAIN_MS << self.send_count.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS);
-        self.sent.is_none_or(|sent| now.since(sent) >= timeout_ms)
+        matches!(self.stage, Stage::Exempt | Stage::Released { .. })
+            && self.sent.is_none_or(|sent| now.since(sent) >= timeout_ms)
+    }
+
+    fn size(&self) -> u64 {
+        u64::try_from(self.transaction.bytes().len()).unwrap_or(u64::MAX)
     }
 
     pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> + '_ {
@@ -72,6 +90,9 @@ pub(super) struct PendingTransactions {
     quotas: Quotas<PublicKey>,
     /// The transactions to send at the next opportunity.
     pub(super) outbox: Vec<PendingSeq>,
+    window: ForwardWindow,
+    /// The transactions that wait for room in the window, oldest first. Some may have left that stage since.
+    held: VecDeque<PendingSeq>,
     /// When the pending transactions were last checked for timeouts and expiry.
     pub(super) swept_at: Tick,
 }
@@ -84,6 +105,8 @@ impl Default for PendingTransactions {
             last: PendingSeq::default(),
             quotas: Quotas::new(PENDING_CAPACITY),
             outbox: Vec::new(),
+            window: ForwardWindow::default(),
+            held: VecDeque::new(),
             swept_at: Tick::default(),
         }
     }
@@ -111,16 +134,49 @@ impl PendingTransactions {
         self.all.get(self.by_id.get(id)?)
     }
 
-    pub(super) fn mark_ordered(&mut self, id: &TransactionId) {
-        if let Some(pending) = self.by_id.get(id).and_then(|seq| self.all.get_mut(seq)) {
-            pending.unordered_since = None;
+    /// Makes a new transaction wait for room in the window.
+    pub(super) fn hold(&mut self, seq: PendingSeq, now: Tick) {
+        if let Some(pending) = self.all.get_mut(&seq) {
+            pending.stage = Stage::Held { arrived_at: now };
+            self.held.push_back(seq);
         }
     }
 
-    /// Since when the oldest transaction has waited to be committed.
-    pub(super) fn unordered_since(&self) -> Option<Tick> {
-        // `all` is in arrival order, so the first time found is the earliest.
-        self.all.values().find_map(|pending| pending.unordered_since)
+    /// Moves as many held transactions to the outbox as the window has room for.
+    pub(super) fn release_held(&mut self, now: Tick) {
+        while let Some(&seq) = self.held.front() {
+            if let Some(pending) = self.all.get_mut(&seq)
+                && let Stage::Held { arrived_at } = pending.stage
+            {
+                if !self.window.try_acquire(pending.size()) {
+                    return;
+                }
+                pending.stage = Stage::Released { arrived_at, since: now };
+                self.outbox.push(seq);
+            }
+            self.held.pop_front();
+        }
+    }
+
+    /// Records that a committed block has the transaction. `target_ms` is the time in which a window should commit.
+    pub(super) fn mark_committed(&mut self, id: &TransactionId, now: Tick, target_ms: u64) {
+        let Some(pending) = self.by_id.get(id).and_then(|seq| self.all.get_mut(seq)) else {
+            return;
+        };
+        if let Stage::Released { since, .. } = std::mem::replace(&mut pending.stage, Stage::Committed) {
+            self.window.release(pending.size());
+            self.window.adapt(pending.size(), now.since(since), target_ms, !self.held.is_empty());
+        }
+    }
+
+    /// Since when the leader has owed the oldest transaction: since it entered the window, and at the latest
+    /// `max_held_ms` after it arrived.
+    pub(super) fn owed_since(&self, max_held_ms: u64) -> Option<Tick> {
+        // Transactions enter the window in arrival order, so the first one found has waited longest.
+        self.all.values().find_map(|pending| match pending.stage {
+            Stage::Released { arrived_at, since } => Some(since.min(arrived_at.plus(max_held_ms))),
+            Stage::Exempt | Stage::Held { .. } | Stage::Committed => None,
+        })
     }
 
     /// Returns whether the quotas allow another request for this transaction from `caller`.
@@ -159,7 +215,7 @@ impl PendingTransactions {
             requests: vec![PendingRequest { ticket, charged_to: signer }],
             sent: None,
             send_count: 0,
-            unordered_since: None,
+            stage: Stage::Exempt,
         };
         (self.last, self.all.entry(self.last).or_insert(pending))
     }
@@ -168,6 +224,9 @@ impl PendingTransactions {
     pub(super) fn remove(&mut self, id: &TransactionId) -> Option<PendingTransaction> {
         let seq = self.by_id.remove(id)?;
         let pending = self.all.remove(&seq).expect("every indexed id has a pending transaction");
+        if matches!(pending.stage, Stage::Released { .. }) {
+            self.window.release(pending.size());
+        }
         let mut bytes = pending.transaction.bytes().len();
         for request in &pending.requests {
             self.quotas.release(&request.charged_to, bytes);
@@ -186,12 +245,24 @@ impl PendingTransactions {
         self.remove(id)
     }
 
-    /// Queues every pending transaction to be sent again, after a change of leader.
+    /// Queues every uncommitted transaction to be sent again, after a change of leader.
     pub(super) fn resend_all(&mut self) {
-        // `send_count` stays: the previous leader may have put the transaction in a block, and `remove_if_sent_once`
-        // must know that.
-        self.all.values_mut().for_each(|pending| pending.sent = None);
-        self.outbox = self.all.keys().copied().collect();
+        self.window = ForwardWindow::default();
+        self.outbox.clear();
+        self.held.clear();
+        for (seq, pending) in &mut self.all {
+            // `send_count` stays: the previous leader may have put the transaction in a block, and
+            // `remove_if_sent_once` must know that.
+            pending.sent = None;
+            match pending.stage {
+                Stage::Exempt => self.outbox.push(*seq),
+                Stage::Held { arrived_at } | Stage::Released { arrived_at, .. } => {
+                    pending.stage = Stage::Held { arrived_at };
+                    self.held.push_back(*seq);
+                }
+                Stage::Committed => {}
+            }
+        }
     }
 }
 

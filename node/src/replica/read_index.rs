@@ -11,7 +11,7 @@ use quipu_consensus::input::{Input as EngineInput, ReadTicket, SessionId, Tick};
 use quipu_crypto::id::{Height, Slot};
 
 use super::{Output, Replica, StepContext, Ticket, send_control_frame};
-use crate::limits::{MAX_PENDING_READS, READ_WAIT_MS};
+use crate::limits::{ENGINE_SETTINGS, MAX_PENDING_READS, READ_WAIT_MS};
 use crate::protocol::peer::PeerFrame;
 
 /// How long to wait for the response to a `ReadIndex` request before sending another, in milliseconds.
@@ -197,7 +197,12 @@ impl Replica {
     /// Retries the others if a retry is due.
     pub(super) fn expire_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
         let now = context.now;
-        let timeout_ms = READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2));
+        let timeout_ms = if self.is_bft() {
+            // A leader can delay a read for as long as work may wait, and keep its term.
+            self.timing.scaled(ENGINE_SETTINGS.stall_ms)
+        } else {
+            READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2))
+        };
         let late = move |since: &Tick| now.since(*since) >= timeout_ms;
         let reads = &mut self.reads;
         let mut expired: Vec<Ticket> = Vec::new();

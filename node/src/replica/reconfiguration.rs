@@ -53,9 +53,7 @@ impl Replica {
         tip.check_stored(block.block()).map_err(|invalid| ChangeRejection::Invalid(invalid.to_string()))?;
         addresses::check_distinct(tip.membership(), &requested)
             .map_err(|duplicate| ChangeRejection::Invalid(duplicate.to_string()))?;
-        let peers = self.engine.status().peers;
-        let liveness = PeerLiveness { own: self.slot, peers: &peers, now: context.now, rule: self.quorum_rule() };
-        liveness.check_change(tip.membership(), &requested)?;
+        self.check_liveness(context.now, tip.membership(), &requested)?;
         // The engine allows a change only once a block of this term and the previous change are committed.
         if proposal.change != AllowedChange::Joint {
             return Err(ChangeRejection::NotYet);
@@ -79,14 +77,24 @@ impl Replica {
         }
         let invalid = |error: &dyn std::error::Error| ChangeRejection::Invalid(error.to_string());
         addresses::check_distinct(tip.membership(), &request.request.membership).map_err(|error| invalid(&error))?;
+        // An honest leader waits for a learner to catch up, or for voters to respond. It then says so itself.
+        let is_possible = self.check_liveness(context.now, tip.membership(), &request.request.membership).is_ok();
         // The validity rules apply to blocks, so build an unsigned block just to check the request.
         let body = Body { items: Items::Membership(Box::new(tip.begin_change(request))), certificate: None };
         let parent = tip.header();
         let header = tip.next(parent.term, self.block_time(context), parent.proposer, parent.executed, &body);
         let block = Block::new(header, None, body).map_err(|error| invalid(&error))?;
         tip.check_except_signature(&block, &NoAncestors).map_err(|error| invalid(&error))?;
-        self.await_change(context.now);
+        if is_possible {
+            self.await_change(context.now);
+        }
         Ok(())
+    }
+
+    /// Checks that, as this node sees its peers, the chain would go on during and after the change.
+    fn check_liveness(&self, now: Tick, current: &Membership, requested: &Membership) -> Result<(), ChangeRejection> {
+        let peers = self.engine.peers();
+        PeerLiveness { own: self.slot, peers: &peers, now, rule: self.quorum_rule() }.check_change(current, requested)
     }
 
     /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader
@@ -130,7 +138,7 @@ impl Replica {
     }
 }
 
-/// The leader's view of which nodes are responsive.
+/// A node's view of which nodes are responsive.
 struct PeerLiveness<'a> {
     own: Slot,
     peers: &'a BTreeMap<Slot, PeerStatus>,

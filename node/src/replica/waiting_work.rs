@@ -4,7 +4,12 @@
 use quipu_consensus::input::{BftInput, Tick};
 use quipu_crypto::id::{Height, Term, TimeMs};
 
+use super::forward_window::TARGET_DELAY_MS;
 use super::{Output, Replica, StepContext};
+
+/// A transaction counts as work at the latest this long after it arrived, even if the window has held it back, in
+/// milliseconds. Otherwise a leader could commit one window every two seconds, and let the backlog grow for ever.
+const MAX_HELD_MS: u64 = 28_000;
 
 /// The work other than transactions, each with the time since which it has waited.
 #[derive(Debug, Default)]
@@ -48,10 +53,13 @@ impl Replica {
 
     /// Stops counting the transactions up to the block at `height` as waiting work. They stop at commit and not at
     /// execution, because the leader is not to blame if this node executes slowly.
-    pub(super) fn on_work_committed(&mut self, height: Height) {
+    pub(super) fn on_work_committed(&mut self, now: Tick, height: Height) {
+        let target_ms = self.timing.scaled(TARGET_DELAY_MS);
         let heights = (self.committed.height.next().get()..=height.get()).map(Height);
         for block in heights.filter_map(|height| self.engine.block(height)) {
-            block.block().transactions().iter().for_each(|transaction| self.waiting.mark_ordered(&transaction.id()));
+            for transaction in block.block().transactions() {
+                self.waiting.mark_committed(&transaction.id(), now, target_ms);
+            }
         }
     }
 
@@ -75,7 +83,7 @@ impl Replica {
         // restart the wait, and a leader could withhold the results forever.
         work.results = work.results.into_iter().chain([latest]).find(|(height, _)| header.executed.height < *height);
         let all = [
-            self.waiting.unordered_since(),
+            self.waiting.owed_since(self.timing.scaled(MAX_HELD_MS)),
             work.block_time.and_then(|(_, since)| since),
             work.change.map(|(_, since)| since),
             work.final_block,

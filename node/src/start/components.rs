@@ -54,6 +54,7 @@ use crate::sync::snapshot_server::SnapshotServer;
 use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
 use crate::threads::panics::guard_thread;
+use crate::validation::quorums::ReachedQuorums;
 use crate::validation::signature_cache::SignatureCache;
 use crate::validation::signature_pool::SignaturePool;
 use crate::validation::{MessageValidator, TipUpdate};
@@ -124,6 +125,7 @@ impl Components {
         let tip_updates = DropOldestQueue::new(CACHED_BLOCKS);
         let stored = startup.blocks.into_iter();
         let validator = MessageValidator::new(node.slot, Arc::clone(&shared.signature_cache), startup.base, stored);
+        let quorums = validator.quorums.clone();
         shared.spawn_validation(validator.with_engine(engine), validation, &tip_updates, ingress, &events);
         let node_handles = shared.monitoring_handles(&network, &ingress_gauge, &events);
         shared.spawn_disk_monitors(prepared, &events);
@@ -131,7 +133,7 @@ impl Components {
         let stages = Arc::clone(&shared.stages);
         let resources =
             WorkerResources { engine, clock, executor, watermark: watermark.file, evidence_files: evidence };
-        let environment = shared.spawn_workers(resources, &events, tip_updates, network.peers(), publisher);
+        let environment = shared.spawn_workers(resources, &events, tip_updates, quorums, network.peers(), publisher);
         let replica = Replica::new(startup.beginning).with_timing(prepared.extra.timing).with_governance(governance);
         let loop_exit = spawn_loop(ReplicaLoop::new(replica, environment, stages), inbox, port, inputs);
         Ok(Self { network, http, handles: node_handles, events, loop_exit })
@@ -456,6 +458,7 @@ impl SharedHandles {
         resources: WorkerResources,
         events: &Sender<LoopEvent>,
         tip_updates: DropOldestQueue<TipUpdate>,
+        quorums: ReachedQuorums,
         peers: Peers,
         publisher: MembershipPublisher,
     ) -> NodeEnvironment {
@@ -503,6 +506,7 @@ impl SharedHandles {
             executor: executions,
             fetcher,
             tip_updates,
+            quorums,
             peers,
             links_sampled_at: Instant::now(),
             membership: publisher,

@@ -8,18 +8,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use quipu_client::{Client, ClientSettings, KnownNetwork};
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::{Membership, Node};
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::store::{BlockCorruption, Store, StoreError};
 
 use super::{PreparedNode, StartError};
 use crate::config::node_dir;
 use crate::membership::MembershipAt;
 use crate::membership::keyring::Keyring;
+use crate::sync::answers::gather;
 
 /// Timeout of each request to the peers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,21 +62,13 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
         }
         return with_local_keys(prepared, node, None);
     }
-    // Try the next key first: once a rotation has completed, peers accept only that one.
-    let keys = || next.into_iter().chain([&prepared.key]);
     let membership_block = store.block(stored.height).map_err(store_error)?;
     let mut has_warned = false;
     loop {
-        for key in keys() {
-            if let Some(reported) = fetch_membership(prepared, membership_block.as_ref(), key).await
-                && let Some(node) = find_local_node(prepared, &reported.membership).cloned()
-            {
-                return with_local_keys(
-                    prepared,
-                    node,
-                    Some(reported).filter(|reported| reported.height > stored.height),
-                );
-            }
+        if let Some(reported) = fetch_membership(prepared, membership_block.as_ref()).await
+            && let Some(node) = find_local_node(prepared, &reported.membership).cloned()
+        {
+            return with_local_keys(prepared, node, Some(reported).filter(|reported| reported.height > stored.height));
         }
         if let Some(node) = listed {
             return with_local_keys(prepared, node, None);
@@ -148,20 +141,49 @@ pub(super) fn membership_at(store: &Store, at: Height) -> Result<MembershipAt, S
     Ok(MembershipAt { height, membership })
 }
 
-/// Asks the peers for the membership at their last executed block. Returns `None` if none accepts `key` and responds.
-async fn fetch_membership(prepared: &PreparedNode, trusted: Option<&Block>, key: &SecretKey) -> Option<MembershipAt> {
+/// Asks the peers for the membership at their last executed block. Returns `None` if none accepts a key of this node and
+/// responds.
+async fn fetch_membership(prepared: &PreparedNode, trusted: Option<&Block>) -> Option<MembershipAt> {
     let network = KnownNetwork::new(prepared.genesis.block()).with_trusted_membership(trusted?.clone());
     let network =
         network.with_contacts(&prepared.config.contacts).denying(&prepared.deny.keys()).without(prepared.incarnation);
-    if !prepared.genesis.is_bft() {
-        return ask_for_membership(network, key, false).await;
+    // The next key comes first: once a rotation has completed, peers accept only that one.
+    let keys = || prepared.next_key.iter().chain([&prepared.key]);
+    if prepared.genesis.is_bft() {
+        return fetch_proven_membership(prepared, &network, trusted?.membership()?, keys().collect()).await;
     }
-    // A proof may be out of date, so ask each known node, besides the contacts, and take the newest.
-    let peers = trusted?.membership()?.nodes.iter();
-    let peers = peers.filter(|node| node.incarnation != prepared.incarnation);
-    let sources = peers.map(|node| network.clone().only(&node.name)).chain([network.clone()]);
-    let proven = join_all(sources.map(|source| ask_for_membership(source, key, true))).await;
-    proven.into_iter().flatten().max_by_key(|proven| proven.height)
+    for key in keys() {
+        let reported = ask_for_membership(network.clone(), key, false).await;
+        if reported.as_ref().is_some_and(|reported| find_local_node(prepared, &reported.membership).is_some()) {
+            return reported;
+        }
+    }
+    None
+}
+
+/// A proof may be out of date, so this asks each node of the `known` membership, besides the contacts, with all `keys` at
+/// once. It takes the newest membership as soon as `f + 1` voters have answered.
+async fn fetch_proven_membership(
+    prepared: &PreparedNode,
+    network: &KnownNetwork,
+    known: &Membership,
+    keys: Vec<&SecretKey>,
+) -> Option<MembershipAt> {
+    let peers = known.nodes.iter().filter(|node| node.incarnation != prepared.incarnation);
+    let mut requests = Vec::new();
+    for peer in peers.map(Some).chain([None]) {
+        for key in &keys {
+            let source = peer.map_or_else(|| network.clone(), |peer| network.clone().only(&peer.name));
+            let slot = peer.map(|peer| peer.slot);
+            requests.push(async move { Some((slot, ask_for_membership(source, key, true).await?)) });
+        }
+    }
+    let dishonest = QuorumRule::Byzantine.tolerated(known.voters().count());
+    let is_enough = |answers: &[(Option<Slot>, MembershipAt)]| {
+        let has_answered = |voter: &&Node| answers.iter().any(|(slot, _)| *slot == Some(voter.slot));
+        known.voters().filter(has_answered).count() > dishonest
+    };
+    gather(requests, is_enough).await.into_iter().map(|(_, proven)| proven).max_by_key(|proven| proven.height)
 }
 
 /// Asks the first node of `network` that responds.

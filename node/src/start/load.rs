@@ -15,6 +15,7 @@ use quipu_consensus::message::Watermark;
 use quipu_consensus::output::VoteRecord;
 use quipu_consensus::paxos::{Paxos, PaxosRules};
 use quipu_consensus::raft::{Raft, RaftRules};
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
 use quipu_ledger::block::{Block, BlockKind, ExecutionCommitment, Header};
@@ -300,7 +301,8 @@ fn read_commitments<S: StartupStorage>(
     let mut commitments = BTreeMap::from([(executed.height, executed)]);
     let mut height = from.min(executed.height);
     while height < executed.height {
-        if let Some(commitment) = storage.executed_at(height)? {
+        // A node has no digest of the states before its snapshot.
+        if let Some(commitment) = storage.executed_at(height)?.filter(|own| own.state_digest != Hash::ZERO) {
             commitments.insert(height, commitment);
         }
         height = height.next();

@@ -7,6 +7,7 @@
 //!
 //! The ledger crate verifies the downloaded data, and [`SyncPeers`] chooses the peer to download from.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -98,9 +99,12 @@ pub(super) async fn run(
     let contacts = prepared.config.contacts.clone();
     let engine = prepared.extra.engine;
     let deny = prepared.deny.clone();
+    // Without that directory this is only a first look. The lag monitor will ask all peers.
+    let is_first_look = !dir.exists() && identity::find_local_node(prepared, &stored.membership).is_some();
     let (done, finished) = oneshot::channel();
     let spawned = thread::Builder::new().name("arrival".to_owned()).spawn(move || {
         let result = match SyncPeers::with_contacts(&membership, &contacts, &deny, slot, &key) {
+            Ok(peers) if is_first_look => job.run(store, peers.with_engine(engine).without_waiting_for_all()),
             Ok(peers) => job.run(store, peers.with_engine(engine)),
             Err(_) => Ok(Some(store)),
         };
@@ -201,11 +205,22 @@ struct SyncTimers {
     offered_at: Instant,
     /// How long the download may go without data.
     timeout: Duration,
+    /// When a peer first had no further headers for the current manifest.
+    at_tip_since: Option<Instant>,
+    /// The peers whose snapshots have waited in vain for a later header.
+    awaited: BTreeSet<PublicKey>,
 }
 
 impl SyncTimers {
     const fn new(now: Instant) -> Self {
-        Self { logged_at: now, progressed_at: now, offered_at: now, timeout: PROGRESS_TIMEOUT }
+        Self {
+            logged_at: now,
+            progressed_at: now,
+            offered_at: now,
+            timeout: PROGRESS_TIMEOUT,
+            at_tip_since: None,
+            awaited: BTreeSet::new(),
+        }
     }
 }
 
@@ -217,6 +232,8 @@ enum FetchOutcome {
     Manifest,
     /// The peer is not ready yet.
     NotReady,
+    /// The peer has no further certified headers.
+    AtTip,
     Nothing,
 }
 
@@ -325,7 +342,14 @@ impl StateSyncJob {
                     timers.progressed_at = now;
                     timers.timeout = PROGRESS_TIMEOUT;
                 }
-                Ok(FetchOutcome::Manifest) => timers.offered_at = now,
+                Ok(FetchOutcome::Manifest) => {
+                    timers.offered_at = now;
+                    timers.at_tip_since = None;
+                }
+                Ok(FetchOutcome::AtTip) => {
+                    timers.at_tip_since.get_or_insert(now);
+                    peers.environment().rest(POLL_INTERVAL);
+                }
                 Ok(FetchOutcome::NotReady) => {
                     timers.offered_at = now;
                     timers.timeout = SNAPSHOT_CREATION_TIMEOUT;
@@ -382,8 +406,9 @@ impl StateSyncJob {
         }
     }
 
-    /// Drops the current manifest and bans its signer if the snapshot does not fit on the disk or has stalled. A
-    /// manifest is unverified at this point, so it may describe anything. Returns whether it was dropped.
+    /// Drops the current manifest if the snapshot does not fit on the disk or has stalled, and bans its signer unless only
+    /// a header is missing. A manifest is unverified at this point, so it may describe anything. Returns whether it was
+    /// dropped.
     fn abandon_unusable_snapshot<O: SyncEnvironment>(
         &self,
         download: &mut SnapshotDownload,
@@ -396,10 +421,19 @@ impl StateSyncJob {
         };
         let now = peers.environment().now();
         let waited = now.saturating_duration_since(timers.progressed_at.max(timers.offered_at));
+        // New headers keep coming on a busy chain, but never reach the snapshot of a liar that claims a far height.
+        let waited_at_tip = timers.at_tip_since.map(|since| now.saturating_duration_since(since)).unwrap_or_default();
         if matches!(needed, NextFetch::Chunk(_)) && !self.ensure_disk_space(download, peers.environment())? {
             peers.ban_for_unusable_snapshot(signer, "not enough free disk space for the snapshot");
             download.forget_manifest()?;
             download.forget_other_chunks()?;
+        } else if matches!(needed, NextFetch::Headers(_)) && waited.max(waited_at_tip) >= STALLED_SNAPSHOT_TIMEOUT {
+            peers.skip_for_missing_header(signer, download.tip().height);
+            download.forget_manifest()?;
+            // Each peer gets its full time once. After that, the sync must be able to time out.
+            if !timers.awaited.insert(signer) {
+                return Ok(true);
+            }
         } else if *needed != NextFetch::Nothing && waited >= STALLED_SNAPSHOT_TIMEOUT {
             peers.ban_for_unusable_snapshot(signer, "the download has stalled");
             download.forget_manifest()?;
@@ -476,6 +510,12 @@ fn fetch_next<O: SyncEnvironment>(
         (Some(SyncResponse::Headers(Some(batch))), NextFetch::Headers(_)) => download.add_headers(*batch)?,
         (Some(SyncResponse::Blocks(blocks)), NextFetch::Blocks(..)) if !blocks.is_empty() => {
             download.add_blocks(blocks)?;
+        }
+        (Some(SyncResponse::Headers(None)), NextFetch::Headers(_)) => {
+            if !download.add_reported_results(&peers.reported_results())? {
+                peers.next_peer();
+                return Ok(FetchOutcome::AtTip);
+            }
         }
         (Some(SyncResponse::Later), NextFetch::Manifest | NextFetch::Chunk(_)) => return Ok(FetchOutcome::NotReady),
         (Some(SyncResponse::Chunk(None)), NextFetch::Chunk(_)) => {

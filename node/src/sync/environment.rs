@@ -2,6 +2,7 @@
 //!
 //! Tests substitute an environment with Byzantine peers and virtual time.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use quipu_ledger::snapshot::SnapshotDownload;
 use quipu_ledger::store::StoreError;
 use tokio::runtime::{Builder, Runtime};
 
+use super::answers::gather;
 use crate::membership::deny::DenyList;
 
 /// The sync client's request timeout. It is long because a chunk takes a while on a slow link.
@@ -62,6 +64,8 @@ pub struct NetworkEnvironment {
     /// Checked at each request, because a download can take hours.
     deny: DenyList,
     membership: Membership,
+    /// The number of answers after which a request for the statuses may end, if it need not wait for all.
+    pub(super) enough_statuses: Option<usize>,
 }
 
 impl NetworkEnvironment {
@@ -79,7 +83,7 @@ impl NetworkEnvironment {
         let context = runtime.enter();
         let client = Client::with_contacts(peers, contacts, key, settings)?;
         drop(context);
-        Ok(Self { client, runtime, deny, membership })
+        Ok(Self { client, runtime, deny, membership, enough_statuses: None })
     }
 }
 
@@ -95,15 +99,17 @@ impl SyncEnvironment for NetworkEnvironment {
             }
             self.runtime.spawn(call_with_progress_timeout(client, node, request, period))
         });
-        let tasks: Vec<_> = tasks.collect();
-        let responses = tasks.into_iter().map(|task| match self.runtime.block_on(task) {
-            Ok(Some(Ok(response))) => Some(response),
+        let requests = tasks.enumerate().map(async |(index, task)| match task.await {
+            Ok(Some(Ok(response))) => Some((index, response)),
             other => {
                 tracing::debug!(?other, "sync peer did not respond");
                 None
             }
         });
-        responses.collect()
+        let enough = self.enough_statuses.filter(|_| *request == RequestBody::Status).unwrap_or(usize::MAX);
+        let answers = self.runtime.block_on(gather(requests, |answers| answers.len() >= enough));
+        let mut answers = BTreeMap::from_iter(answers);
+        (0..nodes.len()).map(|index| answers.remove(&index)).collect()
     }
 
     fn close(self) {

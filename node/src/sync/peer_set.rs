@@ -17,6 +17,7 @@ use quipu_client::{ClientError, Endpoint, SeedNode};
 use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::snapshot::{CertifiedTip, InvalidSyncData, StateSyncError};
@@ -89,6 +90,14 @@ impl SyncPeers {
             ..Self::with_environment(peers, environment)
         })
     }
+
+    /// On a BFT chain, makes a request for the statuses end soon after `f + 1` peers have answered, so that a dead one
+    /// does not delay a start. A slow honest peer may go unheard, so a later check must wait for all.
+    pub(crate) fn without_waiting_for_all(mut self) -> Self {
+        let dishonest = QuorumRule::Byzantine.tolerated(self.voters.len());
+        self.environment.enough_statuses = (self.engine == EngineKind::Bft).then_some(dishonest.saturating_add(1));
+        self
+    }
 }
 
 impl<O: SyncEnvironment> SyncPeers<O> {
@@ -144,6 +153,15 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     pub(crate) fn reported_heights(&self) -> BTreeMap<Slot, Height> {
         let statuses = self.statuses().into_iter();
         statuses.map(|(slot, status)| (slot, status.executed.height)).collect()
+    }
+
+    /// The latest result that each responding peer reports, by its key, unverified. Only a BFT node has use for them.
+    pub(crate) fn reported_results(&self) -> BTreeMap<PublicKey, ExecutionCommitment> {
+        if self.engine != EngineKind::Bft {
+            return BTreeMap::new();
+        }
+        let key = |slot| self.peers.iter().find(|peer| peer.slot == slot).map(|peer| peer.key);
+        self.statuses().into_iter().filter_map(|(slot, status)| Some((key(slot)?, status.executed))).collect()
     }
 
     /// Why the peers may not have supplied what was asked for.
@@ -345,6 +363,21 @@ impl<O: SyncEnvironment> SyncPeers<O> {
         tracing::warn!(node, %height, "peer's snapshot is of a later protocol level, and no peer has the block that \
             would prove it; this program may need an upgrade; trying the next peer");
         self.ban(signer, &"its snapshot is of a later protocol level; upgrade this program");
+    }
+
+    /// Turns to the next peer, because no header that would verify the snapshot of `signer` follows the block `tip`.
+    /// The peer may well be honest.
+    pub(crate) fn skip_for_missing_header(&mut self, signer: PublicKey, tip: Height) {
+        let node = self.name(&signer);
+        let problem = format!(
+            "the chain ends at block {tip}, and the snapshot of {node} cannot be verified without a later one; if the \
+             chain stands still, start the other voters"
+        );
+        tracing::warn!(problem, "trying the next peer's snapshot");
+        self.last_problem = Some(problem);
+        let position = self.peers.iter().position(|peer| peer.key == signer);
+        self.cursor = position.unwrap_or(self.cursor);
+        self.next_peer();
     }
 
     fn ban(&mut self, peer: PublicKey, reason: &dyn Display) {

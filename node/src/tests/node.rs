@@ -28,6 +28,7 @@ use crate::start::load::StartupState;
 use crate::storage::executor::{ExecuteRequest, FetchRequest};
 use crate::storage::log_writer::LogJob;
 use crate::telemetry::latency::PipelineLatencies;
+use crate::validation::quorums::ReachedQuorums;
 use crate::validation::signature_cache::SignatureCache;
 use crate::validation::{MessageValidator, TipUpdate};
 
@@ -71,6 +72,7 @@ pub(super) struct TestEnvironment {
     entropy: Box<dyn Entropy>,
     index: TransactionIndex,
     tip_updates: DropOldestQueue<TipUpdate>,
+    quorums: ReachedQuorums,
     membership: MembershipPublisher,
 }
 
@@ -107,6 +109,7 @@ impl TestNode {
             entropy: options.entropy,
             index: options.index,
             tip_updates: tip_updates.clone(),
+            quorums: validator.quorums.clone(),
             membership: MembershipPublisher::new(own, committed, None),
         };
         let replica = Replica::new(state).with_governance(options.governance);
@@ -189,6 +192,10 @@ impl Environment for TestEnvironment {
 
     fn busy_links(&mut self) -> Vec<Slot> {
         std::mem::take(&mut self.busy_links)
+    }
+
+    fn reached_quorums(&self) -> &ReachedQuorums {
+        &self.quorums
     }
 
     fn update_validator(&mut self, update: TipUpdate) {

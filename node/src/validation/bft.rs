@@ -132,13 +132,18 @@ impl MessageValidator {
         Ok(response.granted)
     }
 
-    /// Returns whether the signatures are for a block that this node has proposed in its latest term.
-    fn validate_signed(&mut self, from: Slot, signed: &Signed) -> Result<bool, ValidationError> {
+    /// Returns whether the signatures are for a block that this node has proposed in its latest term. Removes them if
+    /// its certificate is complete: the engine then only notes that the voter keeps up.
+    fn validate_signed(&mut self, from: Slot, signed: &mut Signed) -> Result<bool, ValidationError> {
         let is_own =
             |tip: &Arc<ChainTip>| (tip.header().proposer, tip.id().term) == (self.slot, self.local_tip.id().term);
         let Some(tip) = self.tip_at(signed.block).filter(is_own) else {
             return Ok(false);
         };
+        if self.quorums.covers(signed.phase, signed.block) {
+            signed.signatures.clear();
+            return Ok(true);
+        }
         let statement = CommitSignature::statement(&tip);
         let digest = phase_digest(signed.phase, &statement);
         let keys: Vec<_> = voter_keys(from, tip.membership()).collect();

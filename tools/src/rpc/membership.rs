@@ -15,6 +15,9 @@ use crate::args::{GlobalArgs, ReaderArgs};
 use crate::error::CliError;
 use crate::session::Session;
 
+/// How long a change waits for a linearizable read before it tries a proven membership.
+const LINEARIZABLE_WAIT: Duration = Duration::from_secs(3);
+
 /// The active membership, as executed by a node.
 #[derive(Clone, Debug)]
 pub(crate) struct FetchedMembership {
@@ -57,6 +60,27 @@ impl FetchedMembership {
     /// Reads the active membership from any node.
     pub(crate) async fn read(client: &Client, timeout: Duration) -> Result<Self, CliError> {
         Self::from_block(client.reader(timeout).membership_block().await?)
+    }
+
+    /// Reads the membership at some certified block, which need not be the latest. That needs no quorum.
+    pub(crate) async fn read_proven(client: &Client, timeout: Duration) -> Option<Self> {
+        let in_force = client.certification(Height::ZERO, timeout).await.ok()?.in_force;
+        let recorded = client.reader(timeout).block(in_force.height).await.ok()?;
+        Self::from_block(recorded.block().clone()).ok().filter(|proven| proven.block.id() == in_force)
+    }
+
+    /// Like [`Self::read`], for a change of the membership. A BFT leader that holds reads up must not be able to prevent
+    /// its own removal, so a proven membership will do there. The nodes refuse a change that builds on an outdated one.
+    pub(crate) async fn read_or_proven(client: &Client, timeout: Duration) -> Result<Self, CliError> {
+        let proven = async {
+            tokio::time::sleep(LINEARIZABLE_WAIT.min(timeout.div_f32(2.0))).await;
+            Self::read_proven(client, timeout).await.filter(|proven| proven.rule() == QuorumRule::Byzantine)
+        };
+        tokio::select! {
+            biased;
+            read = Self::read(client, timeout) => read,
+            Some(proven) = proven => Ok(proven),
+        }
     }
 
     /// Connects to the network given on the command line and reads its membership.

@@ -1,7 +1,9 @@
 //! What the command line and the Rust client do differently on a BFT chain. `QUIPU_TEST_ENGINE=bft` runs the other
 //! tests on such chains.
 
+mod foreign_nodes;
 mod full_tier;
+mod quorum;
 mod routing;
 
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! What slow executors and slow links cost, in simulated time. Each test prints its figures.
 
 use quipu_consensus::block::Block as _;
+use quipu_crypto::id::Term;
 
 use super::block::{FULL, TestBlock};
 use super::host::MAX_BACKLOG_BLOCKS;
@@ -93,7 +94,7 @@ fn one_slow_follower_receives_few_blocks_twice() {
         for (bytes_per_second, percent, burst) in
             [(FULL, 80, 1), (4 * FULL, 80, 1), (4 * FULL, 80, 8), (4 * FULL, 200, 1)]
         {
-            assert!(under_load(voters, 1, bytes_per_second, percent, burst) <= 75);
+            assert!(under_load(voters, 1, bytes_per_second, percent, burst) <= 60);
         }
     }
 }
@@ -138,4 +139,26 @@ fn timeouts_rise_until_full_blocks_commit_and_fall_again() {
     world.network.downlinks.clear();
     world.run(630_000);
     assert_eq!(world.backoff(), raised - 1);
+}
+
+/// Regression: a node that saw only its own slow download took it for a stall, and ended a term every five seconds.
+#[test]
+fn a_node_that_catches_up_slowly_ends_no_term() {
+    for writes in [false, true] {
+        let mut world = World::open(Rules::Standard, 4, 1, &[]);
+        world.crash(4, 0);
+        world.grow(1, if writes { 4 } else { 12 }, FULL);
+        world.run(5_000);
+        limit(&mut world, &[4], FULL / 3);
+        world.start(4);
+        if writes {
+            world.write(4, 100);
+            // The learner knows no leader yet, so its client has turned to a voter.
+            let write = *world.process(4).work.writes.keys().next().unwrap();
+            world.host(1).process.work.admit(vec![write]);
+        }
+        world.expect(200_000, "it catches up", |world| world.process(4).commit.id == world.process(1).commit.id);
+        world.run(1_000);
+        assert_eq!(world.latest_term(), Term(1), "with a write: {writes}, after {} ms", world.network.now);
+    }
 }

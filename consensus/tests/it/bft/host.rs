@@ -130,8 +130,6 @@ impl Host<'_> {
 
     fn tick(&mut self) {
         self.network.schedule(self.network.now + self.process.tick_ms, self.node, Event::Tick);
-        self.step(Input::Tick);
-        self.execute();
         let clock = self.clock();
         let process = &mut *self.process;
         if let Some(oldest) = process.work.writes.values().next() {
@@ -141,6 +139,8 @@ impl Host<'_> {
         if std::mem::replace(&mut process.waiting_since, since) != since {
             self.step_bft(BftInput::Waiting { since });
         }
+        self.step(Input::Tick);
+        self.execute();
         if self.network.now >= self.process.forwarded_at + FORWARD_MS {
             self.forward();
         }

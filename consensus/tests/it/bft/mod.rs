@@ -21,5 +21,6 @@ mod liars;
 mod membership;
 mod mutants;
 mod reports;
+mod slow_liars;
 mod storage;
 mod twins;

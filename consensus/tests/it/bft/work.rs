@@ -11,6 +11,8 @@ use quipu_crypto::id::{Height, Slot};
 
 use super::block::{Contents, FULL, TestBlock, Write};
 use super::disk::Store;
+use super::host::MAX_BACKLOG_BLOCKS;
+use super::rules::tolerated;
 
 /// How a dishonest leader builds its blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,12 +65,21 @@ impl Work {
         self.mempool.extend(writes.into_iter().filter(|write| self.admitted.insert(*write)));
     }
 
-    /// The height that the leader and a quorum have executed, and that a certificate covers.
+    /// The height that the leader and a quorum have executed, and that a certificate covers. If the quorum lags far
+    /// behind, `f + 1` voters are enough.
     fn agreed_results(&self, store: &Store) -> Height {
         let certified = store.certificate.as_ref().map_or(Height::ZERO, |newest| newest.block.height);
         let tip = store.tip();
-        let is_agreed =
-            |height: &Height| StandardRules.is_quorum(&tip.members, &|slot| self.executed.get(&slot) >= Some(height));
+        let voters = &tip.members.voters;
+        let has_reached = |slot, height: Height| self.executed.get(&slot) >= Some(&height);
+        let by_quorum = |height| StandardRules.is_quorum(&tip.members, &|slot| has_reached(slot, height));
+        let is_agreed = |height: &Height| {
+            let count = voters.iter().filter(|slot| has_reached(**slot, *height)).count();
+            by_quorum(*height)
+                || (count > tolerated(voters.len())
+                    && height.0 > MAX_BACKLOG_BLOCKS
+                    && !by_quorum(Height(height.0 - MAX_BACKLOG_BLOCKS)))
+        };
         (tip.executed.0 + 1..=certified.min(store.executed).0).rev().map(Height).find(is_agreed).unwrap_or(tip.executed)
     }
 

@@ -171,7 +171,8 @@ fn known_state_hashes(
 ) -> Result<BTreeMap<Height, (Hash, Hash)>, StoreError> {
     let mut states = BTreeMap::from([(last.height, (last.state_digest, last.state_root))]);
     let mut height = below.height.next();
-    loop {
+    // No header names `last` if it comes from the voters' reports.
+    while height <= store.tip().height {
         let commitment = header(store, height)?.executed;
         if commitment.height >= last.height {
             break;

@@ -4,7 +4,7 @@
 //! saved by hash and can be reused with another peer's manifest. The node's own store is not replaced before
 //! [`SnapshotDownload::install`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,8 @@ use quipu_crypto::key::PublicKey;
 use super::backfill::{Backfill, expect_block, header};
 use super::chunk::Chunk;
 use super::{InvalidSyncData, StateSyncError, file_error};
-use crate::chain::block::Block;
+use crate::chain::block::{Block, ExecutionCommitment};
+use crate::chain::quorum::QuorumRule;
 use crate::chain::rules::ChainTip;
 use crate::execution::execute::replay_boundary;
 use crate::storage::atomic_file::{self, SyncMode, WriteOptions};
@@ -49,7 +50,8 @@ pub enum NextFetch {
 ///
 /// 1. Fetch a *snapshot*: the state after some height, in chunks, with a manifest signed by the sender.
 /// 2. Fetch the chain's *headers* in certified batches, following membership changes from the genesis, until one
-///    commits to the execution result at or above the snapshot's height.
+///    commits to the execution result at or above the snapshot's height. On a BFT chain that stands still, the voters'
+///    own reports can replace that header ([`Self::add_reported_results`]).
 /// 3. Fetch the *blocks* and results whose transactions may not have expired, to rebuild the replay-protection set.
 /// 4. [`Self::assemble`] loads the snapshot, executes the later blocks and checks the result.
 /// 5. [`Self::install`] replaces the node's store with the new one.
@@ -69,6 +71,8 @@ pub struct SnapshotDownload {
     committed: Height,
     /// The longest time that a transaction can outlive its block under any membership of the chain, in milliseconds.
     replay_window_ms: u64,
+    /// A result above the one in the last header, which enough voters have reported.
+    reported: Option<ExecutionCommitment>,
     /// See [`Self::set_min_free`].
     pub(super) min_free: Option<u64>,
 }
@@ -101,6 +105,7 @@ impl SnapshotDownload {
             missing: BTreeSet::new(),
             base,
             committed: committed_height(current)?,
+            reported: None,
             min_free: None,
         };
         if let Ok(bytes) = fs::read(dir.join(STAGED_MANIFEST_FILE)) {
@@ -142,10 +147,10 @@ impl SnapshotDownload {
         }
         // The snapshot can only be verified once a certified header commits to the result at its height or later.
         let tip = self.tip.id().height;
-        if self.tip.header().executed.height < snapshot_height || tip <= self.base || tip < self.committed {
+        let commitment_height = self.trusted_result().height;
+        if commitment_height < snapshot_height || tip <= self.base || tip < self.committed {
             return Ok(NextFetch::Headers(tip.next()));
         }
-        let commitment_height = self.tip.header().executed.height;
         let mut height = self.tip.id().height;
         while height > commitment_height.max(self.base) {
             if !self.store.has_body(height)? {
@@ -170,11 +175,50 @@ impl SnapshotDownload {
         self.store.append_headers(links, &verified.certificate, tip)?;
         self.tip = verified.tip;
         self.replay_window_ms = self.store.replay_window_ms()?;
+        self.reported = None;
+        self.restart_backfill()
+    }
+
+    /// On a BFT chain, trusts a result that no header names yet, if `f + 1` voters report it. `reports` has the latest
+    /// result of each peer, by the key that authenticated it. Returns whether the snapshot can now be verified.
+    ///
+    /// The header that would name the result may need this node's signature, so the node cannot wait for it. One of those
+    /// voters is honest, which is all that a certified header shows of its result too.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn add_reported_results(
+        &mut self,
+        reports: &BTreeMap<PublicKey, ExecutionCommitment>,
+    ) -> Result<bool, StateSyncError> {
+        let Some(signed) = self.manifest.as_ref().filter(|_| self.tip.header().is_bft()) else {
+            return Ok(false);
+        };
+        // The result must be of a certified block, and the voters must be those of the certified chain.
+        let useful = signed.manifest.height.max(self.trusted_result().height.next())..=self.tip.id().height;
+        let voters = || self.tip.membership().voters();
+        let results = || voters().filter_map(|voter| reports.get(&voter.key));
+        let dishonest = QuorumRule::Byzantine.tolerated(voters().count());
+        let is_agreed = |result: &ExecutionCommitment| results().filter(|other| *other == result).count() > dishonest;
+        let Some(agreed) = results().find(|result| useful.contains(&result.height) && is_agreed(result)) else {
+            return Ok(false);
+        };
+        self.reported = Some(*agreed);
+        self.restart_backfill()?;
+        Ok(true)
+    }
+
+    /// The latest result that is known to be right.
+    pub(super) fn trusted_result(&self) -> ExecutionCommitment {
+        self.reported.unwrap_or(self.tip.header().executed)
+    }
+
+    /// Makes the backfill start at the trusted result.
+    fn restart_backfill(&mut self) -> Result<(), StateSyncError> {
         self.backfill.forget();
-        let last = self.tip.header().executed;
+        let last = self.trusted_result();
         let first = self.base.next();
-        self.store.set_gap((last.height >= first).then_some(Gap { first, last }))?;
-        Ok(())
+        Ok(self.store.set_gap((last.height >= first).then_some(Gap { first, last }))?)
     }
 
     /// Starts downloading the snapshot that `sender` offers. Chunks that are already on disk are reused.
@@ -215,7 +259,7 @@ impl SnapshotDownload {
         let NextFetch::Blocks(first, last) = self.wanted()? else {
             return Ok(());
         };
-        if last <= self.tip.header().executed.height {
+        if last <= self.trusted_result().height {
             return self.backfill.add(received);
         }
         let mut blocks = Vec::new();

@@ -2,7 +2,8 @@
 //! executing the blocks up to the certified tip.
 //!
 //! The snapshot is trusted only after the local execution commitment has matched a certified one, at the first height
-//! at or above the snapshot's that a header commits to. Restoration is idempotent, so it can be repeated after a crash.
+//! at or above the snapshot's that a header commits to, or else one that enough voters have reported. Restoration is
+//! idempotent, so it can be repeated after a crash.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -73,7 +74,7 @@ impl SnapshotDownload {
             return Ok(RestoreOutcome::Deceived(self, signed, misbehaviour));
         }
         let misbehaviour = InvalidSyncData::State(manifest.height);
-        let certified = first_commitment_from(self.store(), manifest.height)?;
+        let certified = first_commitment_from(self.store(), manifest.height)?.unwrap_or(self.trusted_result());
         let loaded = self.load_snapshot(manifest)?;
         let loaded = loaded.filter(|(executed, _)| certified.height > executed.height || certified == *executed);
         let (Some((executed, lthash)), Some((governance, upgrades))) = (loaded, self.claimed_governance(manifest)?)
@@ -291,13 +292,12 @@ impl SnapshotDownload {
 }
 
 /// The first execution commitment in a header whose executed height is at least `height`.
-fn first_commitment_from(store: &Store, height: Height) -> Result<ExecutionCommitment, StoreError> {
-    let mut at = height.next();
-    loop {
-        let commitment = header(store, at)?.executed;
+fn first_commitment_from(store: &Store, height: Height) -> Result<Option<ExecutionCommitment>, StoreError> {
+    for at in height.next().get()..=store.tip().height.get() {
+        let commitment = header(store, Height(at))?.executed;
         if commitment.height >= height {
-            return Ok(commitment);
+            return Ok(Some(commitment));
         }
-        at = at.next();
     }
+    Ok(None)
 }

@@ -10,12 +10,17 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 use quipu_client::protocol::{NodeStatus, OrderingEngine};
+use quipu_crypto::key::SecretKey;
 use quipu_ledger::governance::Level;
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
+use quipu_ledger::membership::Node;
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::store::schema::RUNS_FORMAT_VERSION;
 use quipu_ledger::store::{Store, Tasks};
 use tokio::sync::{Mutex, oneshot};
 
+use super::signers::Signers;
+use crate::api::peer_statuses::PeerStatusCache;
 use crate::evidence::fork::find_saved_fork;
 use crate::inbox::LoopEvent;
 use crate::membership::CurrentMembership;
@@ -33,7 +38,8 @@ pub const MAX_READY_LAG: Duration = Duration::from_secs(2);
 /// A node warns if the chain's time is more than this many milliseconds ahead of its clock. It is twice what a follower
 /// accepts from a leader.
 pub const CHAIN_AHEAD_WARNING_MS: u64 = 2 * MAX_TIME_AHEAD_MS;
-/// How long the result of the lag check is reused.
+/// How long the result of the lag check and the other voters' statuses are reused. A voter also has this long to send its
+/// status, which keeps a probe within Kubernetes' default timeout of a second.
 const READINESS_CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Handles to an active node's components, for health checks and metrics.
@@ -70,8 +76,8 @@ impl NodeHandles {
 /// A failed health check, or a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedCheck {
-    /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock`,
-    /// `chain_time`, `fork`, `archive` or `task`.
+    /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader`, `quorum` or `lag`; in a warning,
+    /// `clock`, `chain_time`, `fork`, `archive` or `task`.
     pub part: &'static str,
     /// A human-readable explanation.
     pub reason: String,
@@ -104,6 +110,10 @@ struct HealthInner {
     running: OnceLock<NodeHandles>,
     /// The format that the store had when it was opened.
     opened_format: OnceLock<u32>,
+    /// The other voters' statuses. Unset if the node's key is not known.
+    voters: OnceLock<PeerStatusCache>,
+    /// The count of the last readiness check.
+    signers: parking_lot::Mutex<Option<Signers>>,
     /// The time and result of the last lag check.
     last_lag_check: Mutex<Option<(Instant, Result<(), FailedCheck>)>>,
 }
@@ -112,6 +122,16 @@ impl Health {
     /// Marks startup as complete. Later calls have no effect.
     pub fn set_running(&self, handles: NodeHandles) {
         let _first = self.0.running.set(handles);
+    }
+
+    /// Sets the key with which this node asks the other voters for their statuses.
+    pub(crate) fn set_key(&self, key: SecretKey) {
+        let _first = self.0.voters.set(PeerStatusCache::new(key, READINESS_CACHE_TTL));
+    }
+
+    /// The voters that could sign at the last readiness check.
+    pub(super) fn signers(&self) -> Option<Signers> {
+        self.0.signers.lock().clone()
     }
 
     /// Records the store's format for the time until the node is active, which may be hours during state sync.
@@ -184,7 +204,7 @@ impl Health {
     /// The readiness check: whether clients should be sent to this node.
     ///
     /// # Errors
-    /// The first check that fails, in the order startup, event loop, membership, disk, leader and lag.
+    /// The first check that fails, in the order startup, event loop, membership, disk, leader, lag and quorum.
     pub async fn ready(&self) -> Result<(), FailedCheck> {
         let Some(running) = self.running() else {
             let text = "the node is starting: it is opening its store, waiting to be added to the network, or syncing \
@@ -192,8 +212,36 @@ impl Health {
             return Err(FailedCheck::new("start", text));
         };
         self.alive()?;
-        let result = self.check_running(running).await;
-        result.map_err(|failed| failed.with_cause(running.store.tasks()))
+        let (result, signers) = tokio::join!(self.check_running(running), self.count_signers(running));
+        *self.0.signers.lock() = Some(signers.clone());
+        result.map_err(|failed| failed.with_cause(running.store.tasks()))?;
+        // Voters that cannot sign may still follow the leader and confirm reads.
+        if signers.has_quorum() {
+            return Ok(());
+        }
+        Err(FailedCheck::new("quorum", format!("no block can commit: {signers}")))
+    }
+
+    /// Counts the voters that some node reaches, unless their own status shows that they cannot sign.
+    async fn count_signers(&self, running: &NodeHandles) -> Signers {
+        let own = running.status.get();
+        let membership = running.members.now();
+        let links = running.status.links();
+        let is_asked = |slot| {
+            let is_linked = links.get(own.slot).and_then(|own| own.reaches(slot)) == Some(true);
+            is_linked && membership.voters().any(|voter| voter.slot == slot)
+        };
+        let statuses = match self.0.voters.get() {
+            Some(voters) => voters.get_or_fetch(&running.members, is_asked).await,
+            None => Arc::default(),
+        };
+        let obstacle = |voter: &Node| {
+            let status = [&own].into_iter().chain(&*statuses).find(|status| status.slot == voter.slot);
+            // A voter that is slow to send its status, or that only other nodes reach, still counts.
+            Signers::obstacle(status).filter(|_| status.is_some() || !links.is_reached(voter.slot))
+        };
+        let is_bft = running.status.engine() == OrderingEngine::Bft;
+        Signers::count(&membership, if is_bft { QuorumRule::Byzantine } else { QuorumRule::Majority }, &obstacle)
     }
 
     async fn check_running(&self, running: &NodeHandles) -> Result<(), FailedCheck> {

@@ -4,6 +4,7 @@
 use std::cell::Cell;
 
 use quipu_client::protocol::ResponseBody;
+use quipu_consensus::engine::EngineKind;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Slot, TimeMs};
 use quipu_fixtures::fixture::small_store;
@@ -244,7 +245,75 @@ fn a_snapshot_of_an_unreachable_height_is_given_up_when_its_download_stalls() {
     });
     let joined = join(vec![liar, honest()]);
     assert!(joined.whole && joined.took >= STALLED_SNAPSHOT_TIMEOUT);
-    assert_eq!(joined.left_out, [Slot(2)]);
+    assert_eq!(joined.left_out, [], "an honest peer's snapshot looks the same on a chain that stands still");
+}
+
+/// Regression: each new header of a busy chain counted as progress towards the snapshot.
+#[test]
+fn new_headers_do_not_keep_a_snapshot_of_an_unreachable_height() {
+    let chain = Chain::new();
+    let has_offered = Cell::new(false);
+    let calls = Cell::new(0);
+    // Until the honest peer has offered its snapshot, the chain grows by a block every few seconds.
+    let peer = |is_liar: bool| -> Manner<'_> {
+        let chain = &chain;
+        let has_offered = &has_offered;
+        let calls = &calls;
+        Box::new(move |_, mut answer| {
+            match &mut answer {
+                ResponseBody::Supply(SyncResponse::Image(signed)) if is_liar => {
+                    signed.manifest.height = Height::MAX;
+                    **signed = signed.manifest.clone().sign(&key(2));
+                }
+                ResponseBody::Supply(SyncResponse::Image(_)) => has_offered.set(true),
+                ResponseBody::Supply(SyncResponse::Headers(batch)) if !has_offered.get() => {
+                    calls.set(calls.get() + 1);
+                    *batch = batch.take().filter(|_| calls.get() % 2 == 0);
+                    if let Some(batch) = batch {
+                        batch.links.truncate(1);
+                        let header = codec::decode::<Header>(&batch.links[0].header, 512).unwrap();
+                        batch.certificate = chain.store.certificate(header.height).unwrap().unwrap();
+                    }
+                }
+                _ => {}
+            }
+            (Some(answer), 2 * SECOND)
+        })
+    };
+    let joined = join_with(&chain, u64::MAX, vec![peer(true), peer(false)]);
+    assert!(joined.whole && joined.took < 60 * SECOND, "{:?}", joined.took);
+}
+
+/// Regression: the voter that a halted chain needed could verify no snapshot, and banned both honest peers.
+#[test]
+fn on_a_halted_bft_chain_two_voters_of_four_vouch_for_a_snapshot_and_nobody_is_banned() {
+    let bft = Chain::halted(true);
+    let raft = Chain::halted(false);
+    for (chain, engine, false_reporters, is_installed) in [
+        (&bft, EngineKind::Bft, vec![], true),
+        (&bft, EngineKind::Bft, vec![Slot(3)], false),
+        // One peer's word would let a single dishonest node of three forge the state.
+        (&raft, EngineKind::Raft, vec![], false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let job = job(dir.path());
+        let own = chain.begun(&job.data, Height::ZERO);
+        let mut world = World::new(&chain.store, &job.dir, vec![honest(), honest()]);
+        world.false_reporters = false_reporters;
+        let mut peers = world.suppliers().with_engine(engine);
+        let download = SnapshotDownload::open(&job.dir, &own, &small_store()).unwrap();
+        let download = job.fetch(download, &own, &mut peers).unwrap();
+        assert_eq!((download.is_some(), left_out(&peers)), (is_installed, vec![]), "{engine}");
+        let Some(download) = download else {
+            let error = own.tasks().statuses().remove(CATCH_UP_TASK).unwrap().error.unwrap();
+            assert!(error.contains("if the chain stands still") && world.took() < 200 * SECOND, "{error}");
+            continue;
+        };
+        assert!(world.took() < SECOND);
+        download.install(own, &job.data, &[]).unwrap();
+        let store = Store::open_with(&job.data, &small_store()).unwrap();
+        assert_eq!(store.view().unwrap().executed(), chain.store.view().unwrap().executed());
+    }
 }
 
 /// Offers an image of `count` chunks that are as long as they may be and hold no state.

@@ -34,6 +34,8 @@ pub(crate) struct World<'w> {
     peers: Vec<Manner<'w>>,
     /// The peers that claim to be the leader.
     pub(crate) leaders: Vec<Slot>,
+    /// The peers that report another state than they have.
+    pub(crate) false_reporters: Vec<Slot>,
     /// No peer is reachable until this much time has passed.
     pub(crate) silent_for: Duration,
     /// The download directory.
@@ -53,6 +55,7 @@ impl<'w> World<'w> {
             peers,
             place: place.to_owned(),
             leaders: Vec::new(),
+            false_reporters: Vec::new(),
             silent_for: Duration::ZERO,
             begun: Instant::now(),
             passed: Cell::new(Duration::ZERO),
@@ -100,7 +103,10 @@ impl<'w> World<'w> {
     fn answer(&self, slot: Slot, call: &RequestBody) -> Option<ResponseBody> {
         let RequestBody::Supply(wanted) = call else {
             let leads = self.leaders.contains(&slot);
-            let executed = self.store.view().unwrap().executed().unwrap();
+            let mut executed = self.store.view().unwrap().executed().unwrap();
+            if self.false_reporters.contains(&slot) {
+                executed.state_digest = executed.results_chain;
+            }
             return Some(ResponseBody::Status(Box::new(status(slot, executed, leads.then_some(slot)))));
         };
         let manner = &self.peers[usize::try_from(slot.get()).unwrap() - 2];

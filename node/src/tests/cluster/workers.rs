@@ -25,9 +25,10 @@ impl Cluster {
 
     /// An executor that stands still executes one block.
     pub(crate) fn execute_one(&mut self, node: usize) {
-        let rest = self.running(node).stalled.as_mut().unwrap().split_off(1);
-        self.resume_execution(node);
-        self.running(node).stalled = Some(rest);
+        let request = self.running(node).stalled.as_mut().unwrap().pop_front().unwrap();
+        let result = self.execute(node, request);
+        self.handle(node, result);
+        self.deliver();
     }
 
     /// The disk of a node stands still until [`Self::resume_disk`]. A crash loses the writes that wait for it.

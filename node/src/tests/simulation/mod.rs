@@ -153,9 +153,9 @@ fn each_engine_goes_through_an_upgrade_and_a_nodes_new_key() {
 const MUTANTS: [(Mutant, EngineChoice, u64, &str); 6] = [
     (Mutant::SendBeforeBarrier, RAFT, 3, "I20"),
     (Mutant::LockOneWriteLate, BFT, 2, "I20"),
-    (Mutant::ExecutesBeforeLock, BFT, 2, "P6"),
+    (Mutant::ExecutesBeforeLock, BFT, 1, "P6"),
     (Mutant::ReadCountsEarlierRound, BFT, 2, "I18"),
-    (Mutant::LockAboveLogIsNoLoss, BFT, 1, "S4"),
+    (Mutant::LockAboveLogIsNoLoss, BFT, 17, "S4"),
     (Mutant::SignsWithoutSignedBlock, BFT, 4, "S2"),
 ];
 

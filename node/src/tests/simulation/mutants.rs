@@ -3,14 +3,14 @@
 //! The product has no switch for a fault. A mutant instead changes what passes between the product's parts, with the
 //! effect that the faulty line would have.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use quipu_consensus::bft_message::BftMessage;
 use quipu_consensus::block::Block as _;
-use quipu_consensus::engine::{BftStatus, Engine, EngineKind, EngineStatus, Proposal, UncheckedBlock};
+use quipu_consensus::engine::{BftStatus, Engine, EngineKind, EngineStatus, PeerStatus, Proposal, UncheckedBlock};
 use quipu_consensus::input::{BftInput, Entropy, Input, PersistSeq, Tick};
 use quipu_consensus::output::{BftOutput, LogOperation, Output};
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, Slot};
 
 use super::image::Image;
 use crate::protocol::block::ChainBlock;
@@ -145,6 +145,10 @@ impl Engine for MutantEngine {
             status.durable = self.block(self.durable).map_or(status.durable, ChainBlock::id);
         }
         status
+    }
+
+    fn peers(&self) -> BTreeMap<Slot, PeerStatus> {
+        self.engine.peers()
     }
 
     fn proposal(&self) -> Option<Proposal> {

@@ -14,7 +14,7 @@ use super::super::image::{LogWrite, place};
 use super::super::wall_clock::correct_before_a_second_voter;
 use super::*;
 use crate::event_loop::environment::OutboundFrame;
-use crate::limits::READ_WAIT_MS;
+use crate::limits::{ENGINE_SETTINGS, READ_WAIT_MS};
 use crate::protocol::any_frame::{AnyFrame, Versions};
 use crate::protocol::peer_v3::PeerFrameV3;
 use crate::storage::log_writer::{LogJob, LogWriteRequest};
@@ -156,9 +156,11 @@ impl Host {
 
     /// Passes on the responses to reads. After a tick, no read may be left that has timed out.
     fn collect_reads(&mut self, has_ticked: bool, effects: &mut Effects) -> InvariantResult {
+        let is_bft = self.node.replica().engine_kind() == EngineKind::Bft;
+        let limit_ms = if is_bft { ENGINE_SETTINGS.stall_ms } else { READ_WAIT_MS };
         for mut read in std::mem::take(&mut self.reads) {
             let Ok(is_confirmed) = read.response.try_recv() else {
-                if let Some(since) = read.since.filter(|since| has_ticked && self.now - since >= READ_WAIT_MS) {
+                if let Some(since) = read.since.filter(|since| has_ticked && self.now - since >= limit_ms) {
                     let detail = format!("read {} waits at {} since {since}, it is {}", read.call, self.slot, self.now);
                     return violation("answer", detail);
                 }

@@ -17,7 +17,7 @@ use crate::{fixture, load};
 /// The promised `5f + 2` seconds, doubled for a busy test machine.
 const WRITE_BOUND: Duration = Duration::from_secs(14);
 
-fn found(names: &[&str]) -> Site {
+pub(super) fn found(names: &[&str]) -> Site {
     let mut site = Site::new();
     names.iter().for_each(|name| site.init(name, &free_address(), &[]));
     let names = Vec::from_iter(names.iter().map(ToString::to_string));

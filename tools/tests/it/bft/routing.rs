@@ -19,18 +19,18 @@ use crate::load::put;
 use crate::run::network::Network;
 
 const ORGANISATIONS: [&str; 4] = ["a", "b", "c", "d"];
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const BUSY: ResponseBody = ResponseBody::Rejected(Rejection::Busy { retry_after_ms: u64::MAX });
 
 /// Founds a network with a voter of each of [`ORGANISATIONS`], and the organisation `e` without one.
-fn found(network: &Network) {
+pub(super) fn found(network: &Network) {
     let organisations = [&ORGANISATIONS.map(|name| (name, 1))[..], &[("e", 0)]].concat();
     super::describe(network, &organisations).sign("--name trade --engine bft --approvals 1");
 }
 
 /// Founds the network, and starts scripted voters. `respond` gets the organisation's name, and returns `None` to
 /// leave a request unanswered.
-fn voters(
+pub(super) fn voters(
     network: &Network,
     respond: impl Fn(&'static str, Request) -> Option<ResponseBody> + Clone + Send + Sync + 'static,
 ) -> [quipu_node::network::Network; 4] {
@@ -61,7 +61,7 @@ fn voters(
 }
 
 /// A client with the key in `file` that is connected to all voters, and a transaction.
-async fn connect(network: &Network, file: &str) -> (Client, SignedTransaction) {
+pub(super) async fn connect(network: &Network, file: &str) -> (Client, SignedTransaction) {
     let genesis = network.genesis("");
     let key = network.secret_key(file);
     // These timeouts never expire, as with a node that keeps answering other requests.
@@ -74,7 +74,7 @@ async fn connect(network: &Network, file: &str) -> (Client, SignedTransaction) {
     (client, signed_by(&key, genesis.network_id(), expires_at, vec![put("default", "key")]))
 }
 
-fn executed(transaction: &SignedTransaction, height: u64) -> ResponseBody {
+pub(super) fn executed(transaction: &SignedTransaction, height: u64) -> ResponseBody {
     ResponseBody::Executed(TransactionStatus {
         id: transaction.id(),
         version: version_at(height, 0),
@@ -88,7 +88,7 @@ async fn a_client_without_a_node_of_its_own_passes_a_silent_and_a_busy_voter() {
     let network = Network::none();
     let _voters = voters(&network, |name, request| match (name, request) {
         ("a", Request::Submit(_)) => None,
-        ("c", Request::Submit(transaction)) => Some(executed(&transaction, 1)),
+        ("c" | "d", Request::Submit(transaction)) => Some(executed(&transaction, 1)),
         _ => Some(BUSY),
     });
     let (client, transaction) = connect(&network, "e.key").await;

@@ -20,8 +20,8 @@ use crate::storage::store::{Store, read_meta};
 pub struct Gap {
     /// The first height of the range.
     pub first: Height,
-    /// The execution commitment at the last height of the range, taken from a later header. Backfilled results must
-    /// match it.
+    /// The execution commitment at the last height of the range, taken from a later header or from the voters' reports.
+    /// Backfilled results must match it.
     pub last: ExecutionCommitment,
 }
 

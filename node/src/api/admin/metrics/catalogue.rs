@@ -14,6 +14,7 @@ use quipu_ledger::store::{StoreStats, TaskStatus};
 use super::linked::LinkedScrape;
 use super::sample::{ArchiveScrape, NodeScrape, PeerLink, Scrape};
 use super::{Metric, MetricKind, MetricSample, MetricValue, histogram_value, seconds};
+use crate::api::admin::signers::Signers;
 use crate::network::SessionStats;
 use crate::telemetry::archive::ArchiveStats;
 use crate::telemetry::logging::dropped_lines;
@@ -103,6 +104,14 @@ pub const CATALOGUE: &[Metric] = &[
         "Current consensus term; it increases with every election.",
         |scrape| status(scrape, |status| status.term.get()),
     ),
+    gauge(
+        "quipu_signing_voters",
+        "Voters that can sign a block: some node reaches them, and they report no full disk, lost writes or state sync.",
+        |scrape| signers(scrape, |signers| signers.able),
+    ),
+    gauge("quipu_quorum_voters", "Voters that must sign a block for it to commit.", |scrape| {
+        signers(scrape, |signers| signers.quorum)
+    }),
     gauge("quipu_is_leader", "1 if this node is the leader.", |scrape| {
         status(scrape, |status| status.leader == Some(status.slot))
     }),
@@ -520,6 +529,11 @@ fn signed_millis_as_seconds(ms: i64) -> MetricValue {
 
 fn node<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(&NodeScrape) -> V) -> Vec<MetricSample> {
     scrape.node.iter().flat_map(|node| one(read(node))).collect()
+}
+
+fn signers(scrape: &Scrape, read: impl Fn(&Signers) -> usize) -> Vec<MetricSample> {
+    let signers = scrape.node.as_ref().and_then(|node| node.signers.as_ref());
+    signers.map(|signers| one(u64::try_from(read(signers)).unwrap_or(u64::MAX))).unwrap_or_default()
 }
 
 fn status<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(&NodeStatus) -> V) -> Vec<MetricSample> {

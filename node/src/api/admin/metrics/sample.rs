@@ -15,6 +15,7 @@ use quipu_ledger::store::{StoreStats, TaskStatus};
 
 use super::linked::LinkedScrape;
 use crate::api::admin::health::{FailedCheck, Health, NodeHandles};
+use crate::api::admin::signers::Signers;
 use crate::collections::fair::Capacity;
 use crate::network::SessionStats;
 use crate::telemetry::archive::ArchiveStats;
@@ -44,6 +45,7 @@ pub(super) struct NodeScrape {
     pub(super) results: (u64, u64),
     pub(super) leader_changes: u64,
     pub(super) bft: Option<BftStatus>,
+    pub(super) signers: Option<Signers>,
     pub(super) members: Arc<Membership>,
     pub(super) stages: Vec<StageLatencySample>,
     /// The number of verified signatures, and the time spent verifying them.
@@ -119,6 +121,7 @@ impl Scrape {
                     chain_ahead_ms: running.status.chain_ahead_ms(),
                     results: running.status.results(),
                     leader_changes: running.status.leader_changes(),
+                    signers: health.signers(),
                     bft: running.status.bft.lock().clone(),
                     stages: running.stages.read().as_slice().to_vec(),
                     signatures: running.verified.spent(),

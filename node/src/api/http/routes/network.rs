@@ -4,38 +4,31 @@
 //! many clients ask. A node that does not respond is listed as `unreachable`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quipu_client::protocol::{
     ChainGovernance, ClockStatus, Consistency, DiskStatus, LinkTable, MisbehavingNode, NodeLinks, NodeStatus,
     RequestBody, ResponseBody,
 };
-use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::id::Slot;
-use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
 use quipu_ledger::policy::Policy;
 use quipu_ledger::rule_list::CompiledRules;
 use serde::Serialize;
-use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 use utoipa::ToSchema;
 
 use crate::api::http::block_cache::node_name;
 use crate::api::http::params::Params;
 use crate::api::http::policies::is_upgraded;
 use crate::api::http::{Api, ApiResult};
-use crate::membership::CurrentMembership;
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{INTERNAL, Problem};
 
-/// Deadline of a status request to another node.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the statuses of the other nodes are cached.
-const STATUS_CACHE_TTL: Duration = Duration::from_secs(1);
+/// The deadline of a status request to another node, and how long the statuses are cached.
+pub(in crate::api::http) const STATUS_PERIOD: Duration = Duration::from_secs(1);
 
 /// The network and its current membership.
 #[derive(Debug, Serialize, ToSchema)]
@@ -269,7 +262,7 @@ pub(in crate::api::http) async fn nodes(api: Api, memory: MemoryReservation, par
     params.reject_unknown()?;
     let own = api.service.status.get();
     let members = api.service.members.now();
-    let others = api.peer_statuses.get_or_fetch(&api.service.members, own.slot.get()).await;
+    let others = api.peer_statuses.get_or_fetch(&api.service.members, |slot| slot != own.slot).await;
     let links = api.service.status.links();
     let status = |node: &Node| {
         let others = others.iter().find(|status| status.slot == node.slot);
@@ -283,57 +276,6 @@ pub(in crate::api::http) async fn nodes(api: Api, memory: MemoryReservation, par
     };
     let nodes = members.nodes.iter().map(status).collect();
     memory.json(&NodesView { nodes })
-}
-
-/// Fetches and caches the statuses of the other nodes. It authenticates with this node's key.
-pub(in crate::api::http) struct PeerStatusCache {
-    key: SecretKey,
-    cached: Mutex<Option<(Instant, Arc<[NodeStatus]>)>>,
-}
-
-impl PeerStatusCache {
-    pub(in crate::api::http) fn new(key: SecretKey) -> Self {
-        let cached = Mutex::default();
-        Self { key, cached }
-    }
-
-    /// Returns the statuses of the other nodes that responded, from the cache if it is fresh.
-    async fn get_or_fetch(&self, current: &CurrentMembership, own_slot: u32) -> Arc<[NodeStatus]> {
-        let mut cached = self.cached.lock().await;
-        if let Some((_, statuses)) = cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < STATUS_CACHE_TTL) {
-            return Arc::clone(statuses);
-        }
-        let members = current.now();
-        let denied = current.deny().slots(&members);
-        let others: Vec<Endpoint> = members
-            .nodes
-            .iter()
-            .filter(|node| node.slot.get() != own_slot && !denied.contains(&node.slot))
-            .map(Into::into)
-            .collect();
-        let statuses: Arc<[NodeStatus]> = self.fetch_statuses(others, current.contacts()).await.into();
-        *cached = Some((Instant::now(), Arc::clone(&statuses)));
-        statuses
-    }
-
-    async fn fetch_statuses(&self, others: Vec<Endpoint>, contacts: &[SeedNode]) -> Vec<NodeStatus> {
-        let slots: Vec<_> = others.iter().map(|node| node.slot).collect();
-        let Ok(client) = Client::with_contacts(others, contacts, &self.key, ClientSettings::default()) else {
-            return Vec::new();
-        };
-        let mut requests = JoinSet::new();
-        for slot in slots {
-            let client = client.clone();
-            requests.spawn(async move { client.call_node(slot, RequestBody::Status, STATUS_TIMEOUT).await });
-        }
-        let responses = requests.join_all().await;
-        client.close().await;
-        let status = |response| match response {
-            Ok(ResponseBody::Status(status)) => Some(*status),
-            _ => None,
-        };
-        responses.into_iter().filter_map(status).collect()
-    }
 }
 
 impl StatusView {

@@ -6,7 +6,7 @@ use quipu_crypto::key::SecretKey;
 use quipu_fixtures::fixture::{body_of, certificate, small_store, vote};
 use quipu_fixtures::generated::names::put_bytes;
 use quipu_genesis::{NodeFile, ceremony, development};
-use quipu_ledger::block::{Block, Body, Header, Items};
+use quipu_ledger::block::{BFT_HEADER_VERSION, Block, Body, Header, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store};
@@ -18,7 +18,7 @@ use crate::network::tests::key;
 
 /// The last block. The two headers below it have the same execution commitment.
 pub(crate) const LAST: Height = Height(101);
-/// The founders.
+/// The founders. A BFT chain has a fourth.
 const NODES: [u32; 3] = [1, 2, 3];
 /// The key of the member who writes.
 const WRITER: u32 = 100;
@@ -33,8 +33,17 @@ pub(crate) struct Chain {
 
 impl Chain {
     pub(crate) fn new() -> Self {
+        Self::build(false, true)
+    }
+
+    /// A chain that has halted under load, so that no header names the results of its last three blocks.
+    pub(crate) fn halted(is_bft: bool) -> Self {
+        Self::build(is_bft, false)
+    }
+
+    fn build(is_bft: bool, is_idle: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let genesis = genesis();
+        let genesis = genesis(is_bft);
         let store = store(&dir.path().join("data"), &genesis);
         let mut tip = ChainTip::genesis(&genesis).unwrap();
         let mut executor = Executor::open(&store).unwrap();
@@ -48,7 +57,7 @@ impl Chain {
             let (items, executed) = match height {
                 Height(1) => (Items::Votes(votes(&tip)), tip.header().executed),
                 // An idle leader names what came of the last transactions.
-                LAST => (Items::Transactions(Vec::new()), executor.executed()),
+                LAST if is_idle => (Items::Transactions(Vec::new()), executor.executed()),
                 // Else not with every block.
                 _ if height.get().is_multiple_of(3) => {
                     (Items::Transactions(vec![put(&tip, time)]), executor.executed())
@@ -82,8 +91,8 @@ impl Chain {
     }
 }
 
-fn genesis() -> Block {
-    let nodes = NODES.map(|number| NodeFile {
+fn genesis(is_bft: bool) -> Block {
+    let nodes = NODES.into_iter().chain(is_bft.then_some(4)).map(|number| NodeFile {
         name: format!("node{number}"),
         key: key(number).public(),
         incarnation: Incarnation([u8::try_from(number).unwrap(); 16]),
@@ -91,7 +100,13 @@ fn genesis() -> Block {
     });
     let time = TimeMs(1_700_000_000_000);
     let administrator = SecretKey::from_seed([200; 32]);
-    let document = development::genesis("test", time, &nodes, &administrator, key(WRITER).public()).unwrap();
+    let nodes = Vec::from_iter(nodes);
+    let mut document = development::genesis("test", time, &nodes, &administrator, key(WRITER).public()).unwrap();
+    if is_bft {
+        document.format = BFT_HEADER_VERSION;
+        document.approvals.clear();
+        ceremony::sign(&mut document, development::ORGANISATION, &administrator).unwrap();
+    }
     ceremony::require_complete(&document).unwrap().block()
 }
 
@@ -100,8 +115,11 @@ fn store(data: &std::path::Path, genesis: &Block) -> Store {
 }
 
 fn votes(tip: &ChainTip) -> Vec<SignatureEntry> {
-    let voted = [NODES[0], NODES[1]].map(|number| vote(tip, Term(1), Slot(NODES[0]), Slot(number), &key(number)));
-    voted.into()
+    quorum(tip.header()).map(|number| vote(tip, Term(1), Slot(NODES[0]), Slot(number), &key(number))).collect()
+}
+
+fn quorum(header: &Header) -> impl Iterator<Item = u32> + use<> {
+    NODES.into_iter().take(if header.is_bft() { 3 } else { 2 })
 }
 
 fn put(tip: &ChainTip, time: TimeMs) -> SignedTransaction {
@@ -113,6 +131,6 @@ fn put(tip: &ChainTip, time: TimeMs) -> SignedTransaction {
 }
 
 fn certificate_of(header: &Header) -> Certificate {
-    let signers = [NODES[0], NODES[1]].map(|number| (number, false, key(number)));
+    let signers = Vec::from_iter(quorum(header).map(|number| (number, false, key(number))));
     certificate(header, header.term, &signers)
 }

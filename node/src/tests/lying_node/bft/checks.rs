@@ -1,5 +1,6 @@
 //! The checks that a replica makes before it appends a block without a certificate: results, backlog, time and level.
 
+use quipu_consensus::bft_message::Signed;
 use quipu_ledger::block::Body;
 use quipu_ledger::governance::Level;
 
@@ -186,4 +187,19 @@ fn the_median_of_the_clocks_counts_only_if_honest_readings_outnumber_the_liars()
     cluster.clocks_ahead.insert(0, 60_000);
     lie(&mut cluster, TimeMs(0));
     assert_eq!(error_ms(&cluster), 60_000, "three readings are enough");
+}
+
+#[test]
+fn a_leader_does_not_verify_a_signature_that_arrives_after_its_certificate() {
+    let (mut cluster, _, _) = with_liar(Founding::bft(4, 0), 3);
+    for is_late in [true, false] {
+        if !is_late {
+            cluster.stall_disk(0);
+        }
+        cluster.put(LEADER, "key", "value");
+        let block = cluster.last_block(LEADER);
+        let of_other_phase = cluster.liars_signature(Commit, &block);
+        cluster.lie(&[LEADER], &encode(BftMessage::Signed(Signed { phase: Prepare, ..of_other_phase })));
+        assert_eq!(cluster.engines.faulty.is_empty(), is_late);
+    }
 }

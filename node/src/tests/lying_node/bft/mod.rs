@@ -3,6 +3,7 @@
 mod attacks;
 mod checks;
 mod frames;
+mod padding;
 mod seeded;
 mod waiting_work;
 

@@ -223,12 +223,12 @@ fn run_seed(seed: u64) -> Vec<&'static str> {
         }
         run.check(cluster);
     });
+    assert!(time <= PROMISED_MS, "a write took {time} ms");
     assert_safe(&cluster, &honest);
 
     let (kept, abandoned): (Vec<_>, Vec<_>) = run.forged.iter().partition(|block| has(&cluster, 4, block));
     let facts = [
         ("writes went on at every node", true),
-        ("a write took over 7 s", time > PROMISED_MS),
         ("a forged block entered the chain", !kept.is_empty()),
         (
             "a block with a prepare certificate was replaced",
@@ -237,13 +237,10 @@ fn run_seed(seed: u64) -> Vec<&'static str> {
         ("the voters changed", cluster.last_block(4).membership_height() > Height::ZERO),
         ("the liar was accused", cluster.accused.iter().any(|(by, _)| *by != liar)),
     ];
-    if time > PROMISED_MS {
-        println!("seed {seed}: a write took {time} ms");
-    }
     facts.into_iter().filter_map(|(name, holds)| holds.then_some(name)).collect()
 }
 
 #[test]
 fn seeds_with_a_lying_voter_leave_one_chain_that_takes_writes() {
-    run_seeds(by_tier(8, 200), run_seed);
+    run_seeds(by_tier(8, 2_000), run_seed);
 }

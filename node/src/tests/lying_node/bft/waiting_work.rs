@@ -3,6 +3,7 @@
 use crate::protocol::peer_extension::{ExtendedPeerFrame, UpgradeBlockers};
 use quipu_client::protocol::ChangeRejection;
 use quipu_consensus::bft_message::Complaint;
+use quipu_ledger::block::Body;
 use quipu_ledger::governance::Level;
 
 use super::*;
@@ -118,4 +119,102 @@ fn a_leader_cannot_prevent_its_removal_by_withholding_either_block() {
         cluster.run(6_000);
         assert_eq!(cluster.term(VICTIM), term, "no work is left");
     }
+}
+
+/// Regression: a leader that showed each commit certificate two blocks late denied all reads, and kept its term.
+#[test]
+fn a_leader_that_shows_commit_certificates_late_serves_every_read_or_loses_its_term() {
+    for (period_ms, is_deposed) in [(900, false), (2_500, true)] {
+        let (mut cluster, mut tip) = established();
+        let mut hidden = std::collections::VecDeque::new();
+        let mut reads = Vec::new();
+        for _ in 0..5 {
+            if cluster.term(0) == Term(1) {
+                let certificate = None;
+                tip = cluster.build_body(&tip, Body { items: EMPTY, certificate }, |_| ());
+                assert!(cluster.certify(&HONEST, &tip));
+                hidden.push_back(Arc::clone(&tip));
+                if hidden.len() > 2 {
+                    cluster.reveal(&HONEST, Commit, &hidden.pop_front().unwrap());
+                }
+            }
+            for _ in 0..period_ms / 100 {
+                reads.push(cluster.read(VICTIM));
+                cluster.run(100);
+            }
+        }
+        assert_eq!(cluster.term(0) > Term(1), is_deposed);
+        cluster.reveal(&HONEST, Commit, &tip);
+        cluster.run(10);
+        assert!(reads.iter().all(|read| cluster.confirmed(VICTIM, *read)), "a block every {period_ms} ms");
+    }
+}
+
+/// Regression: naming results needed the slowest honest voter, however far a liar had put it behind.
+#[test]
+fn results_are_named_without_a_voter_that_a_liar_has_put_far_behind() {
+    let (mut cluster, mut tip) = established();
+    cluster.stall_execution(VICTIM);
+    for _ in 0..60 {
+        tip = cluster.build(&tip, EMPTY, |_| ());
+        assert!(cluster.commit(&HONEST, &tip));
+    }
+    let liar = cluster.liar().node;
+    cluster.kill(liar);
+    let ticket = cluster.put(0, "key", "needs a receipt");
+    for _ in 0..20 {
+        cluster.execute_one(VICTIM);
+        cluster.run(200);
+    }
+    let named = cluster.tip_at(committed(&cluster, 0)).header().executed.height;
+    assert!(named >= cluster.receipt(0, ticket).version.height && named > cluster.executed(VICTIM).height);
+    assert_eq!(cluster.term(0), Term(2));
+}
+
+/// Regression: the followers counted the request as work, although the leader had to wait.
+#[test]
+fn a_promotion_counts_as_work_only_once_the_learner_has_caught_up() {
+    for is_caught_up in [false, true] {
+        let (mut cluster, _, _) = with_liar(Founding::bft(4, 1), LEADER);
+        if !is_caught_up {
+            cluster.kill(4);
+        }
+        cluster.run(5_000);
+        cluster.ask_to_change(VICTIM, |membership| membership.nodes[4].role = NodeRole::Voter);
+        cluster.run(2_500);
+        assert_eq!(cluster.term(0) > Term(1), is_caught_up);
+    }
+}
+
+/// The liar's next block has the transactions that were forwarded to it since the last call. Returns their number.
+fn commit_forwarded(cluster: &mut Cluster) -> usize {
+    let forwarded = cluster.liar().heard.drain(..).flat_map(|(_, frame)| match frame {
+        PeerFrame::Forward(transactions) => transactions,
+        _ => Vec::new(),
+    });
+    let mut transactions = Vec::from_iter(forwarded.map(|bytes| SignedTransaction::decode(bytes.into_vec()).unwrap()));
+    transactions.dedup_by_key(|transaction| transaction.id());
+    let count = transactions.len();
+    let executed = cluster.executed(0);
+    let block = cluster.build(&cluster.last_block(0), Items::Transactions(transactions), |it| it.executed = executed);
+    assert!(cluster.commit(&HONEST, &block));
+    count
+}
+
+/// Regression: a backlog that took longer than two seconds deposed each leader, and was sent again to the next.
+#[test]
+fn a_backlog_is_forwarded_through_a_window_and_ends_a_term_only_after_thirty_seconds() {
+    let (mut cluster, _) = established();
+    let document = "d".repeat(140_000);
+    (0..22).for_each(|number| _ = cluster.put(VICTIM, &number.to_string(), &document));
+    for _ in 0..19 {
+        cluster.run(1_500);
+        assert_eq!((commit_forwarded(&mut cluster), cluster.term(0)), (1, Term(1)));
+    }
+    cluster.run(1_400);
+    assert_eq!(cluster.term(0), Term(1));
+    cluster.run(200);
+    assert_eq!(cluster.term(0), Term(2));
+    cluster.run(100);
+    assert!((0..22).all(|number| cluster.value(VICTIM, &number.to_string()).is_some()));
 }

@@ -41,7 +41,7 @@ pub(super) async fn applied_at(
 pub(super) async fn await_stable_membership(client: &Client, timeout: Duration) -> Result<FetchedMembership, CliError> {
     let mut backoff = Backoff::new(timeout);
     loop {
-        let current = FetchedMembership::read(client, timeout.min(READ_TIMEOUT)).await?;
+        let current = FetchedMembership::read_or_proven(client, timeout.min(READ_TIMEOUT)).await?;
         if current.membership.outgoing.is_empty() {
             return Ok(current);
         }
@@ -64,7 +64,7 @@ pub(super) async fn submit_change(
     let client = session.client_for(&before.membership)?;
     let deadline = Instant::now().checked_add(timeout).unwrap_or_else(Instant::now);
     let read = async |timeout| {
-        let current = FetchedMembership::read(&client, timeout).await?;
+        let current = FetchedMembership::read_or_proven(&client, timeout).await?;
         Ok((current.height(), current.request()))
     };
     let accepted = Cell::new(false);

@@ -1,17 +1,19 @@
-//! The network checks of `doctor`: whether the peers are reachable with this node's key, the clock skew against them,
-//! and whether they run the same version.
+//! The network checks of `doctor`: whether the peers are reachable with this node's key, whether a quorum can sign, the
+//! clock skew against the peers, and whether they run the same version.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, maybe_done};
 use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus, SyncPhase};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, ReadError};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file;
-use quipu_ledger::membership::{Node, NodeRole};
+use quipu_ledger::membership::{Membership, Node, NodeRole};
 use quipu_ledger::quorum::QuorumRule;
 use quipu_node::api::admin::health::CHAIN_AHEAD_WARNING_MS;
+use quipu_node::api::admin::signers::Signers;
 use quipu_node::clock;
 use quipu_node::config::KEY_FILE;
 use quipu_node::start::PreparedNode;
@@ -52,26 +54,31 @@ pub(super) fn run_checks(
     let contacts = &prepared.config.contacts;
     let settings = ClientSettings::default;
     let rule = QuorumRule::of(prepared.genesis.format());
-    let (probes, chain_time, tolerance) = block_on(async {
+    let (probes, chain_time, membership) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
         let bootstrap_client = Client::for_network(network, &key, settings())?;
         bootstrap_client.resolve_names().await;
-        let (membership, client) = match FetchedMembership::read(&bootstrap_client, REQUEST_TIMEOUT).await {
-            Ok(FetchedMembership { membership, .. }) => {
+        // Without a quorum no linearizable read succeeds, and that is when the count of the voters matters most.
+        let proven = FetchedMembership::read_proven(&bootstrap_client, REQUEST_TIMEOUT);
+        let read = FetchedMembership::read(&bootstrap_client, REQUEST_TIMEOUT);
+        let (membership, client) = match or_else(read, proven).await {
+            Some(FetchedMembership { membership, .. }) => {
                 let endpoints = membership.nodes.iter().map(Endpoint::from).collect();
                 let client = Client::with_contacts(endpoints, contacts, &key, settings())?;
                 client.resolve_names().await;
                 (membership, client)
             }
-            Err(_) => (prepared.genesis.membership().clone(), bootstrap_client.clone()),
+            None => (prepared.genesis.membership().clone(), bootstrap_client.clone()),
         };
         let probes = join_all(membership.nodes.iter().map(|node| probe_node(&client, node))).await;
         let is_reachable = probes.iter().any(|probe| probe.result.is_ok());
         let chain_time = if is_reachable { bootstrap_client.chain_time(REQUEST_TIMEOUT).await } else { None };
         client.close().await;
         bootstrap_client.close().await;
-        Ok((probes, chain_time, Tolerance::of(&membership, rule)))
+        Ok((probes, chain_time, membership))
     })?;
+    let tolerance = Tolerance::of(&membership, rule);
+    let quorum = check_quorum(&probes, &membership, rule, running);
     let reports = probes.iter().map(|it| (it.node.slot, it.node.name.as_str(), it.links.as_ref()));
     let connectivity = Connectivity::new(&Vec::from_iter(reports));
     let voters = probes.iter().filter(|probe| probe.node.role == NodeRole::Voter);
@@ -84,6 +91,7 @@ pub(super) fn run_checks(
         diagnoses.push(Diagnosis::warning("membership", "the network does not list this node", advice));
     }
     diagnoses.extend(others.iter().map(check_peer));
+    diagnoses.extend((!others.is_empty()).then_some(quorum));
     if !others.is_empty() {
         let ahead = others.iter().filter_map(|probe| probe.result.as_ref().ok()?.2);
         diagnoses.push(check_clock_skew(ahead.collect()));
@@ -104,6 +112,42 @@ pub(super) fn run_checks(
         diagnoses.extend(shards::check_node(&prepared.dir, &prepared.genesis, key, contacts, global, identity)?);
     }
     Ok(diagnoses)
+}
+
+/// The result of `first` if it succeeds, and otherwise that of `second`, which runs meanwhile.
+async fn or_else<T, E>(
+    first: impl Future<Output = Result<T, E>>,
+    second: impl Future<Output = Option<T>>,
+) -> Option<T> {
+    let mut second = pin!(maybe_done(second));
+    let meanwhile = async {
+        second.as_mut().await;
+        std::future::pending().await
+    };
+    let result = tokio::select! {
+        result = first => result,
+        never = meanwhile => never,
+    };
+    result.ok().or_else(|| second.take_output()?)
+}
+
+/// Checks that enough voters can sign. A node that is not running yet may be the first of a new network.
+fn check_quorum(probes: &[NodeProbe], membership: &Membership, rule: QuorumRule, running: bool) -> Diagnosis {
+    const CHECK: &str = "quorum";
+    let is_reached = |slot| probes.iter().flat_map(|probe| &probe.links).any(|links| links.is_reached(slot));
+    let obstacle = |voter: &Node| {
+        let probe = probes.iter().find(|probe| probe.node.slot == voter.slot);
+        let status = probe.and_then(|probe| probe.result.as_ref().ok()).map(|(status, ..)| status);
+        // A voter that only other nodes reach still counts.
+        Signers::obstacle(status).filter(|_| status.is_some() || !is_reached(voter.slot))
+    };
+    let signers = Signers::count(membership, rule, &obstacle);
+    let advice = "no block commits until enough of them work again; run `quipu doctor` on their machines";
+    match (signers.has_quorum(), running) {
+        (true, _) => Diagnosis::passed(CHECK, signers.to_string()),
+        (false, true) => Diagnosis::failed(CHECK, signers.to_string(), advice),
+        (false, false) => Diagnosis::warning(CHECK, signers.to_string(), advice),
+    }
 }
 
 async fn probe_node(client: &Client, node: &Node) -> NodeProbe {
@@ -174,7 +218,13 @@ fn check_peer(probe: &NodeProbe) -> Diagnosis {
     match &probe.result {
         Ok((status, round_trip, _)) => {
             let text = format!("{name} at {address}: {}, {:.1} ms away", status.role, round_trip.as_secs_f64() * 1e3);
-            Diagnosis::passed(CHECK, text)
+            match Signers::obstacle(Some(status)) {
+                Some(obstacle) => {
+                    let advice = "it signs nothing meanwhile; have its operator run `quipu doctor`";
+                    Diagnosis::warning(CHECK, format!("{text}, but it {obstacle}"), advice)
+                }
+                None => Diagnosis::passed(CHECK, text),
+            }
         }
         Err(ReadError::Client(ClientError::Refused { code, .. })) => {
             let advice = "this node's key is not in the network's membership; see `quipu node list`";
