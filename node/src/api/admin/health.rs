@@ -204,7 +204,7 @@ impl Health {
     /// The readiness check: whether clients should be sent to this node.
     ///
     /// # Errors
-    /// The first check that fails, in the order startup, event loop, membership, disk, leader, lag and quorum.
+    /// The first check that fails, in the order startup, event loop, membership, disk, leader, quorum and lag.
     pub async fn ready(&self) -> Result<(), FailedCheck> {
         let Some(running) = self.running() else {
             let text = "the node is starting: it is opening its store, waiting to be added to the network, or syncing \
@@ -214,12 +214,16 @@ impl Health {
         self.alive()?;
         let (result, signers) = tokio::join!(self.check_running(running), self.count_signers(running));
         *self.0.signers.lock() = Some(signers.clone());
-        result.map_err(|failed| failed.with_cause(running.store.tasks()))?;
-        // Voters that cannot sign may still follow the leader and confirm reads.
-        if signers.has_quorum() {
-            return Ok(());
-        }
-        Err(FailedCheck::new("quorum", format!("no block can commit: {signers}")))
+        let result = match result {
+            _ if signers.has_quorum() => result,
+            Err(failed) if failed.part == "leader" => {
+                Err(FailedCheck::new("leader", format!("{}; {signers}", failed.reason)))
+            }
+            Err(failed) if failed.part != "lag" => Err(failed),
+            // Voters that cannot sign may still follow the leader and confirm reads.
+            _ => Err(FailedCheck::new("quorum", format!("no block can commit: {signers}"))),
+        };
+        result.map_err(|failed| failed.with_cause(running.store.tasks()))
     }
 
     /// Counts the voters that some node reaches, unless their own status shows that they cannot sign.

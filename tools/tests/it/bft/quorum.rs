@@ -44,8 +44,9 @@ mod full_tier {
                 assert!(!is_named || (doctor.code != Some(0) && quorum["verdict"] == "wrong"), "{quorum}");
                 is_named
             });
-            wait_until("the node's readiness fails for that reason", || get("/readyz").json()["part"] == "quorum");
-            assert_has(&text(&get("/readyz").json()["reason"]), count);
+            wait_until("the node's readiness fails for that reason", || {
+                get("/readyz").json()["reason"].as_str().is_some_and(|reason| reason.contains(count))
+            });
             let able = count.split(' ').next().unwrap();
             assert_has(&String::from_utf8_lossy(&get("/metrics").body), &format!("\nquipu_signing_voters {able}\n"));
         }
