@@ -545,9 +545,8 @@ impl Replica {
                 out.push(Output::Send { to, session, class, frame, after });
             }
             EngineOutput::Commit { upto } => {
-                // `on_work_committed` starts from the previous commit height, so it must run before that is updated.
                 if self.is_bft() && !self.waiting.is_empty() {
-                    self.on_work_committed(context.now, upto.height);
+                    self.on_work_committed(context.now, self.committed.height, upto.height);
                 }
                 assert!(upto.height >= self.committed.height, "the engine's commit height decreased");
                 self.chain.discard_below(upto.height);

@@ -236,7 +236,7 @@ impl Replica {
         // A waiting block is judged in every iteration, so its transactions are read only if the answer depends on them.
         let is_behind = has_expiring_items(&block.block().body().items)
             && (lags_by(MAX_TIME_BEHIND_MS) || (lags_by(MAX_TIME_AHEAD_MS) && outlives()));
-        let must_wait = !block.is_opening() && (self.must_pace(header.height) || self.shuns(context, header.proposer));
+        let must_wait = !block.is_opening() && (self.must_pace(header.height) || self.shuns(header.proposer));
         (!is_ahead && !is_behind && !must_wait).then_some(Verdict::Pass)
     }
 }

@@ -196,6 +196,9 @@ impl Replica {
             return;
         }
         self.waiting.swept_at = context.now;
+        if self.is_bft() {
+            self.find_committed_work(context.now);
+        }
         let executed_time = self.executed_time;
         let time = self.time(context.now);
         // If the outbox is not empty, no leader is reachable, so there is no point in adding resends.

@@ -89,14 +89,14 @@ impl Replica {
 
     /// Whether this node shuns `leader`. It shuns at most `f` voters, so the chain goes on even if honest leaders exceed
     /// their allowances.
-    pub(super) fn shuns(&self, context: &StepContext<'_>, leader: Slot) -> bool {
+    pub(super) fn shuns(&self, leader: Slot) -> bool {
         let voters = self.chain.committed_tip().membership().voters().count();
-        self.padding.is_shunned(leader, self.time(context.now), self.quorum_rule().tolerated(voters))
+        self.padding.is_shunned(leader, self.executed_time, self.quorum_rule().tolerated(voters))
     }
 
     /// Asks for the next term if this node shuns the leader. Runs at every tick.
     pub(super) fn shun_padding_leader(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
-        if let Some(leader) = self.leader.filter(|leader| self.shuns(context, *leader)) {
+        if let Some(leader) = self.leader.filter(|leader| self.shuns(*leader)) {
             self.step_engine(context, EngineInput::Distrust { leader }, out);
         }
     }

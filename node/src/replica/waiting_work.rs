@@ -51,11 +51,20 @@ impl Replica {
         (self.engine.status().term, self.chain.committed_tip().membership_height())
     }
 
-    /// Stops counting the transactions up to the block at `height` as waiting work. They stop at commit and not at
-    /// execution, because the leader is not to blame if this node executes slowly.
-    pub(super) fn on_work_committed(&mut self, now: Tick, height: Height) {
+    /// A transaction may be submitted after its block has committed here, and before that is executed. The search is
+    /// costly, so this is called now and then, and searches only if a transaction is getting late.
+    pub(super) fn find_committed_work(&mut self, now: Tick) {
+        let is_late = |since| now.since(since) >= self.timing.scaled(TARGET_DELAY_MS);
+        if self.waiting.owed_since(self.timing.scaled(MAX_HELD_MS)).is_some_and(is_late) {
+            self.on_work_committed(now, self.execution_quorum.executed_height(), self.committed.height);
+        }
+    }
+
+    /// Stops counting the transactions in the blocks above `after` and up to `last` as waiting work. They stop at commit
+    /// and not at execution, because the leader is not to blame if this node executes slowly.
+    pub(super) fn on_work_committed(&mut self, now: Tick, after: Height, last: Height) {
         let target_ms = self.timing.scaled(TARGET_DELAY_MS);
-        let heights = (self.committed.height.next().get()..=height.get()).map(Height);
+        let heights = (after.next().get()..=last.get()).map(Height);
         for block in heights.filter_map(|height| self.engine.block(height)) {
             for transaction in block.block().transactions() {
                 self.waiting.mark_committed(&transaction.id(), now, target_ms);

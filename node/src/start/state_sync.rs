@@ -205,7 +205,7 @@ struct SyncTimers {
     offered_at: Instant,
     /// How long the download may go without data.
     timeout: Duration,
-    /// When a peer first had no further headers for the current manifest.
+    /// Since when the current manifest has waited for headers at the end of the chain.
     at_tip_since: Option<Instant>,
     /// The peers whose snapshots have waited in vain for a later header.
     awaited: BTreeSet<PublicKey>,
@@ -269,7 +269,7 @@ impl StateSyncJob {
         // busy machine.
         crate::threads::priority::lower_thread_priority();
         let download = SnapshotDownload::open(&self.dir, &local_store, &self.store_options)?;
-        let Some(download) = self.fetch(download, &local_store, &mut peers)? else {
+        let Some(download) = self.fetch(download, &local_store, &mut peers, newest)? else {
             return Ok(Some(local_store));
         };
         let tip = download.tip();
@@ -296,12 +296,13 @@ impl StateSyncJob {
     }
 
     /// Downloads the snapshot and builds a store from it. Returns `None` if no peer supplies it or the sync is
-    /// cancelled.
+    /// cancelled. `newest` is the height that the peers have reported.
     fn fetch<O: SyncEnvironment>(
         &self,
         mut download: SnapshotDownload,
         local_store: &Store,
         peers: &mut SyncPeers<O>,
+        newest: Height,
     ) -> Result<Option<SnapshotDownload>, StateSyncError> {
         let mut timers = SyncTimers::new(peers.environment().now());
         let mut source = None;
@@ -322,6 +323,9 @@ impl StateSyncJob {
                 download.forget_pending();
             }
             let needed = download.wanted()?;
+            if matches!(needed, NextFetch::Headers(first) if first > newest) {
+                timers.at_tip_since.get_or_insert(now);
+            }
             self.report_progress(&download, &needed, &mut timers.logged_at, now);
             if self.abandon_unusable_snapshot(&mut download, &needed, peers, &mut timers)? {
                 continue;

@@ -112,6 +112,10 @@ impl SnapshotDownload {
             download.manifest = SignedManifest::decode(&bytes).ok();
             download.find_missing_chunks();
         }
+        // The voters' reports do not outlast a restart, but the gap that ends at their result does.
+        if download.store.gap().is_some_and(|gap| gap.last.height > download.trusted_result().height) {
+            download.restart_backfill()?;
+        }
         Ok(download)
     }
 

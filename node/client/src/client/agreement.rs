@@ -26,8 +26,9 @@ use crate::{Client, ClientError};
 
 /// At first only as many voters are asked as must agree. The others are asked after this time.
 const SPARE_VOTER_DELAY: Duration = Duration::from_millis(200);
-/// The pause before a voter is asked again, and between two rounds.
+/// The pause between two rounds, and before a busy voter is asked again. That one doubles up to the limit.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the first round waits for a silent voter. It doubles with each round that takes so long.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -135,21 +136,25 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether so few voters have answered that no agreement was possible, and all of them have said the same.
-    fn lacks_voters(&self, first: &Claim) -> bool {
+    /// Whether so few voters have answered that no agreement was possible.
+    fn lacks_voters(&self) -> bool {
         let voters = self.candidates.keys().filter(|node| self.router.is_voter(**node));
-        voters.count() < self.router.agreement() && self.candidates.values().all(|it| it.claim.has_same_content(first))
+        voters.count() < self.router.agreement()
     }
 }
 
 /// Asks one node until it makes a claim. Returns `None` if it is down, or will never be able to answer.
 async fn ask(router: &RequestRouter, node: usize, body: &AnyRequestBody, deadline: Instant) -> Option<ResponseBody> {
     let mut request = EncodedRequest::new(body, false);
+    let mut pause = RETRY_PAUSE;
     loop {
         match router.attempt(router.nodes.get(node)?, &request, deadline).await.1? {
             Ok(response) if Claim::of(&response).is_some() => return Some(response),
             Ok(ResponseBody::Unavailable(Unavailable::NotKnownHere { .. } | Unavailable::NotAMember)) => return None,
-            Ok(_) => sleep(RETRY_PAUSE).await,
+            Ok(_) => {
+                sleep(pause).await;
+                pause = pause.saturating_mul(2).min(MAX_RETRY_PAUSE);
+            }
             Err(AttemptError::TimedOut(_)) => request.double_timeout(),
             Err(_) => return None,
         }
@@ -175,20 +180,19 @@ async fn seek_agreement(
     response: &ResponseBody,
     deadline: Instant,
 ) -> Verdict {
-    let Some(first) = Claim::of(response) else {
-        return Verdict::Agreed(response.clone());
-    };
+    let first = Claim::of(response);
     let mut round_timeout = ROUND_TIMEOUT;
     let mut round = Round::start(router, question, Some(node), deadline);
     round.add(node, response.clone());
     let mut is_contradicted = false;
     loop {
         let result = timeout_at(deadline.min(instant_after(round_timeout)), round.run()).await;
-        is_contradicted |= round.candidates.values().any(|it| !it.claim.has_same_content(&first));
+        is_contradicted |=
+            round.candidates.values().any(|it| first.as_ref().is_none_or(|first| !it.claim.has_same_content(first)));
         match result {
             Ok(Some(agreed)) => return Verdict::Agreed(agreed),
             _ if Instant::now() >= deadline => return Verdict::Disputed,
-            Ok(None) if !is_contradicted && round.lacks_voters(&first) => return Verdict::Unchecked,
+            Ok(None) if !is_contradicted && round.lacks_voters() => return Verdict::Unchecked,
             Ok(None) => sleep(RETRY_PAUSE).await,
             Err(_) => round_timeout = round_timeout.saturating_mul(2),
         }
@@ -237,35 +241,46 @@ impl Client {
         deadline: Instant,
     ) -> Result<ResponseBody, ClientError> {
         let Routed { response, foreign } = routed;
-        let Some(((router, node), question)) = foreign.and_then(|foreign| Some((foreign, Question::of(request)?)))
-        else {
+        // A busy node claims nothing.
+        let question = Question::of(request).filter(|_| Claim::of(&response).is_some());
+        let Some(((router, node), submission)) = foreign.zip(question) else {
             return Ok(response);
         };
-        let agreement = async {
-            match self.check(&router, &question, node, &response, deadline).await {
-                Verdict::Agreed(agreed) => return Some(agreed),
+        let unresolved = |rejection| ClientError::Unresolved { id, rejection, tried: vec![dispute(&router, node)] };
+        let ResponseBody::Executed(status) = &response else {
+            return match self.check(&router, &submission, node, &response, deadline).await {
+                Verdict::Agreed(agreed) => Ok(agreed),
                 // No receipt can prove a rejection.
-                Verdict::Unchecked if matches!(response, ResponseBody::Rejected(_)) => {
+                Verdict::Unchecked => {
                     self.warn_of_unchecked(&router, node);
-                    return Some(response.clone());
+                    Ok(response)
                 }
-                Verdict::Unchecked | Verdict::Disputed => sleep_until(deadline).await,
+                Verdict::Disputed => Err(unresolved(None)),
+            };
+        };
+        let agreement = async {
+            let mut rejection = None;
+            // A lookup costs the voters less. If they lack the transaction, they must get it.
+            for question in [&Question::about_outcome(id), &submission] {
+                match self.check(&router, question, node, &response, deadline).await {
+                    Verdict::Agreed(agreed @ ResponseBody::Executed(_)) => return Ok(agreed),
+                    // That is not final, because the first node may be right, and the voter may lag.
+                    Verdict::Agreed(ResponseBody::Rejected(agreed)) => rejection = Some(Box::new(agreed)),
+                    Verdict::Agreed(_) | Verdict::Unchecked | Verdict::Disputed => {}
+                }
             }
-            None
+            sleep_until(deadline).await;
+            Err(unresolved(rejection))
         };
         let has_receipt = async {
-            let ResponseBody::Executed(status) = &response else { return false };
             sleep(SPARE_VOTER_DELAY).await;
             let receipt = self.receipt(id, deadline.saturating_duration_since(Instant::now())).await;
-            receipt.is_ok_and(|receipt| {
-                (status.id, status.version, status.outcome) == (id, receipt.version, receipt.outcome)
-            })
+            receipt.is_ok_and(|it| (status.id, status.version, status.outcome) == (id, it.version, it.outcome))
         };
-        let confirmed = tokio::select! {
+        tokio::select! {
             agreed = Box::pin(agreement) => agreed,
-            true = Box::pin(has_receipt) => Some(response.clone()),
-        };
-        confirmed.ok_or_else(|| ClientError::Unresolved { id, rejection: None, tried: vec![dispute(&router, node)] })
+            true = Box::pin(has_receipt) => Ok(response.clone()),
+        }
     }
 
     /// Seeks agreement. The client's membership may be out of date, so that it lacks the client's organisation or most

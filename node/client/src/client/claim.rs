@@ -1,9 +1,10 @@
 //! What a response claims about the ledger, in a form in which the responses of two nodes can be compared.
 
-use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::id::{Height, TimeMs, TransactionId};
 
 use crate::protocol::{
     AnyRequestBody, Consistency, ExtendedRequestBody, ExtendedResponseBody, Rejection, RequestBody, ResponseBody,
+    Unavailable,
 };
 
 /// How to check the response to one request against other nodes.
@@ -24,6 +25,11 @@ impl Question {
             AnyRequestBody::Extended(body) => consistency_of(body)?,
         };
         Some(Self { request, must_be_fresh: consistency == Consistency::Linearizable })
+    }
+
+    /// Asks for the outcome of a transaction, without sending it.
+    pub(super) const fn about_outcome(id: TransactionId) -> Self {
+        Self { request: AnyRequestBody::Base(RequestBody::Lookup { id, expires_at: None }), must_be_fresh: true }
     }
 
     /// The same question about the state after the block at `height`, if it can be asked.
@@ -97,6 +103,12 @@ impl Claim {
     pub(super) fn of(response: &ResponseBody) -> Option<Self> {
         let mut content = response.clone();
         let height = match &mut content {
+            // These two end a request, so a liar must not be able to cause them alone.
+            ResponseBody::Unavailable(Unavailable::NotAllowed) => Height::ZERO,
+            ResponseBody::Unavailable(Unavailable::Invalid(reason)) => {
+                reason.clear();
+                Height::ZERO
+            }
             ResponseBody::Unavailable(_) | ResponseBody::Pending | ResponseBody::Rejected(Rejection::Busy { .. }) => {
                 return None;
             }

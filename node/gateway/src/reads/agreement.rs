@@ -29,13 +29,17 @@ pub(super) async fn confirm(
     let hasher = RandomState::new();
     let mut supporters = BTreeMap::<u64, BTreeSet<usize>>::new();
     let mut is_agreed = |answer: &Answer| {
-        let same = supporters.entry(hasher.hash_one((answer.status, content(answer)))).or_default();
+        let same =
+            supporters.entry(hasher.hash_one((answer.status, answer.content_headers(), content(answer)))).or_default();
         same.insert(answer.node);
         (same.len() >= needed, supporters.len() > 1)
     };
     is_agreed(&first);
     let rounds = if is_strict { STRICT_ROUNDS } else { 1 };
-    let order = (0..nodes.len()).cycle().skip(first.node).take(nodes.len().saturating_mul(rounds)).skip(1);
+    // Each round begins with the first node, and ends with those that have failed, which may take long to fail again.
+    let mut order = Vec::from_iter(0..nodes.len());
+    order.sort_by_key(|index| (*index != first.node, nodes.has_failed(*index)));
+    let order = order.into_iter().cycle().take(nodes.len().saturating_mul(rounds)).skip(1);
     let start = first.node;
     let mut last = first;
     let mut is_contradicted = false;

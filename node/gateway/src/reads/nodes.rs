@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -51,6 +51,8 @@ struct Node {
     url: String,
     /// The slot that it claims, if it has shown since its last failure that it belongs to the right network.
     slot: Mutex<Option<Slot>>,
+    /// Whether its last request has failed.
+    has_failed: AtomicBool,
 }
 
 /// A node's result or problem.
@@ -78,7 +80,7 @@ impl Nodes {
         section: String,
         is_configured: bool,
     ) -> Arc<Self> {
-        let node = |url: &String| Node { url: url.clone(), slot: Mutex::new(None) };
+        let node = |url: &String| Node { url: url.clone(), slot: Mutex::new(None), has_failed: AtomicBool::new(false) };
         Arc::new(Self {
             network,
             client: client.clone(),
@@ -120,8 +122,11 @@ impl Nodes {
         target: &Target,
         memory: &mut MemoryReservation,
     ) -> Option<Answer> {
-        let answer = timeout(patience(target), self.ask(index, self.nodes.get(index)?, target, memory)).await;
-        answer.ok()?.ok().filter(Answer::is_final)
+        self.attempt(index, self.nodes.get(index)?, target, memory).await.ok().filter(Answer::is_final)
+    }
+
+    pub(super) fn has_failed(&self, index: usize) -> bool {
+        self.nodes.get(index).is_none_or(|node| node.has_failed.load(Ordering::Relaxed))
     }
 
     /// Makes later requests start at the node after that of `stream`.
@@ -140,8 +145,7 @@ impl Nodes {
             let mut causes = Vec::new();
             let order = self.nodes.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
             for (index, node) in order.take(self.nodes.len()) {
-                let attempt = timeout(patience(target), self.ask(index, node, target, memory)).await;
-                match attempt.unwrap_or_else(|_| Err("no answer in time".into())) {
+                match self.attempt(index, node, target, memory).await {
                     Ok(answer) if answer.is_final() => {
                         self.preferred.store(index, Ordering::Relaxed);
                         return Ok(answer);
@@ -150,10 +154,7 @@ impl Nodes {
                         lacks_leader |= answer.field("code") == "no_leader";
                         last = Some(answer);
                     }
-                    Err(error) => {
-                        *node.slot.lock() = None;
-                        causes.push(format!("{}: {}", node.url, root_cause(&*error)));
-                    }
+                    Err(error) => causes.push(format!("{}: {}", node.url, root_cause(&*error))),
                 }
             }
             if !lacks_leader || started.elapsed() >= ELECTION_WAIT {
@@ -166,6 +167,24 @@ impl Nodes {
     fn unreachable(&self, causes: &[String]) -> Problem {
         let cause = if causes.is_empty() { "no `urls` are set".to_owned() } else { causes.join("; ") };
         unavailable(format!("{cause}; see [{}] in the gateway's configuration, which is read at start", self.section))
+    }
+
+    /// Asks one node within the time limit, and remembers whether it has failed.
+    async fn attempt(
+        &self,
+        index: usize,
+        node: &Node,
+        target: &Target,
+        memory: &mut MemoryReservation,
+    ) -> Result<Answer, Failure> {
+        let patience = if target.has_parameter("wait") { WAITING_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
+        let answer = timeout(patience, self.ask(index, node, target, memory)).await;
+        let answer = answer.unwrap_or_else(|_| Err("no answer in time".into()));
+        node.has_failed.store(answer.is_err(), Ordering::Relaxed);
+        if answer.is_err() {
+            *node.slot.lock() = None;
+        }
+        answer
     }
 
     async fn ask(
@@ -249,6 +268,11 @@ impl Answer {
         Self { is_unconfirmed: true, ..self }
     }
 
+    /// The relayed headers that are part of the result.
+    pub(super) fn content_headers(&self) -> [Option<&HeaderValue>; 3] {
+        ["content-type", "quipu-version", "quipu-in-doubt"].map(|name| self.headers.get(name))
+    }
+
     pub(super) fn is_json(&self) -> bool {
         self.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"))
     }
@@ -277,10 +301,6 @@ impl Answer {
 
 pub(super) fn warn_of_unconfirmed(response: &mut Response) {
     response.headers_mut().insert(WARNING_HEADER, HeaderValue::from_static(UNCONFIRMED));
-}
-
-fn patience(target: &Target) -> Duration {
-    if target.has_parameter("wait") { WAITING_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT }
 }
 
 pub(super) fn unavailable(detail: impl Into<String>) -> Problem {

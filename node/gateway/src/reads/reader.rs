@@ -40,11 +40,19 @@ struct Shard {
 }
 
 impl Reader {
-    /// Reads the target. On a BFT chain, an answer that is not from the gateway's own node is checked against others.
     pub(super) async fn fetch(&mut self) -> Result<Answer, Problem> {
-        let answer = self.nodes.fetch(&self.target, &mut self.memory).await?;
-        let ledger = Box::pin(self.visibility.member.ledgers.get(self.nodes.network)).await;
-        let needed = ledger.map_or(1, |ledger| ledger.client.nodes_needed(self.nodes.own_slot(answer.node)));
+        self.fetch_checked(&self.target.clone(), self.is_strict).await
+    }
+
+    /// On a BFT chain, an answer that is not from the gateway's own node is checked against the other nodes.
+    async fn fetch_checked(&mut self, target: &Target, is_strict: bool) -> Result<Answer, Problem> {
+        let answer = self.nodes.fetch(target, &mut self.memory).await?;
+        let ledgers = &self.visibility.member.ledgers;
+        let Ok(ledger) = Box::pin(ledgers.get(self.nodes.network)).await else {
+            // That shard's engine is unknown, but is likely to be the same.
+            return Ok(if ledgers.first().genesis.is_bft() { answer.unconfirmed() } else { answer });
+        };
+        let needed = ledger.client.nodes_needed(self.nodes.own_slot(answer.node));
         if needed == 1 || !answer.is_final() {
             return Ok(answer);
         }
@@ -52,20 +60,21 @@ impl Reader {
         if answer.stream.is_some() {
             return Ok(answer.unconfirmed());
         }
-        Box::pin(confirm(&self.nodes, &self.target, &mut self.memory, answer, needed, self.is_strict)).await
+        Box::pin(confirm(&self.nodes, target, &mut self.memory, answer, needed, is_strict)).await
     }
 
     /// The client for `namespace`, if that is sharded. The lookup needs a leader, but a local read must work without
     /// one, so it uses the node's local, unverified answer if the lookup is slow.
     pub(super) async fn shards(&mut self, namespace: &Namespace) -> Result<Option<Shards>, Problem> {
-        let mut lookup = pin!(self.visibility.member.shards(namespace));
+        let member = Arc::clone(&self.visibility.member);
+        let mut lookup = pin!(member.shards(namespace));
         if self.target.is_local() {
             if let Ok(shards) = timeout(LOCAL_LOOKUP_WAIT, &mut lookup).await {
                 return shards;
             }
             let mut ring = Target::fixed("/?consistency=local");
             ring.path = format!("/v1/shards/{namespace}");
-            if self.nodes.fetch(&ring, &mut self.memory).await?.field("code") == "not_sharded" {
+            if self.fetch_checked(&ring, true).await?.field("code") == "not_sharded" {
                 return Ok(None);
             }
         }
@@ -135,7 +144,7 @@ impl Reader {
     }
 
     async fn other_shards(&mut self) -> Result<Vec<Shard>, Problem> {
-        let governance = self.nodes.fetch(&Target::fixed("/v1/governance"), &mut self.memory).await?;
+        let governance = self.fetch_checked(&Target::fixed("/v1/governance"), true).await?;
         if governance.status != StatusCode::OK {
             return Err(unavailable(format!("cannot list the shards: {}", governance.field("detail"))));
         }

@@ -131,7 +131,11 @@ pub(super) async fn history(
     if let Some(fields) = page.as_object_mut() {
         fields.insert("shard".to_owned(), shards.ledgers().name(reader.nodes.network).into());
     }
-    reader.memory.json(&page)
+    let mut response = reader.memory.json(&page)?;
+    if answer.is_unconfirmed {
+        super::nodes::warn_of_unconfirmed(&mut response);
+    }
+    Ok(response)
 }
 
 /// Refuses unknown parameters, and `unsupported`, which the route takes for other namespaces.

@@ -58,7 +58,7 @@ fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
     world.disk = disk;
     let mut suppliers = world.suppliers();
     let arrival = SnapshotDownload::open(&place, &own, &small_store()).unwrap();
-    let arrival = job(dir.path()).fetch(arrival, &own, &mut suppliers).unwrap();
+    let arrival = job(dir.path()).fetch(arrival, &own, &mut suppliers, LAST).unwrap();
     if let Some(arrival) = &arrival {
         assert_eq!(arrival.tip(), chain.store.tip());
     }
@@ -253,12 +253,10 @@ fn a_snapshot_of_an_unreachable_height_is_given_up_when_its_download_stalls() {
 fn new_headers_do_not_keep_a_snapshot_of_an_unreachable_height() {
     let chain = Chain::new();
     let has_offered = Cell::new(false);
-    let calls = Cell::new(0);
     // Until the honest peer has offered its snapshot, the chain grows by a block every few seconds.
     let peer = |is_liar: bool| -> Manner<'_> {
         let chain = &chain;
         let has_offered = &has_offered;
-        let calls = &calls;
         Box::new(move |_, mut answer| {
             match &mut answer {
                 ResponseBody::Supply(SyncResponse::Image(signed)) if is_liar => {
@@ -266,22 +264,23 @@ fn new_headers_do_not_keep_a_snapshot_of_an_unreachable_height() {
                     **signed = signed.manifest.clone().sign(&key(2));
                 }
                 ResponseBody::Supply(SyncResponse::Image(_)) => has_offered.set(true),
-                ResponseBody::Supply(SyncResponse::Headers(batch)) if !has_offered.get() => {
-                    calls.set(calls.get() + 1);
-                    *batch = batch.take().filter(|_| calls.get() % 2 == 0);
-                    if let Some(batch) = batch {
-                        batch.links.truncate(1);
-                        let header = codec::decode::<Header>(&batch.links[0].header, 512).unwrap();
-                        batch.certificate = chain.store.certificate(header.height).unwrap().unwrap();
-                    }
+                ResponseBody::Supply(SyncResponse::Headers(Some(batch))) if !has_offered.get() => {
+                    batch.links.truncate(1);
+                    let header = codec::decode::<Header>(&batch.links[0].header, 512).unwrap();
+                    batch.certificate = chain.store.certificate(header.height).unwrap().unwrap();
                 }
                 _ => {}
             }
             (Some(answer), 2 * SECOND)
         })
     };
-    let joined = join_with(&chain, u64::MAX, vec![peer(true), peer(false)]);
-    assert!(joined.whole && joined.took < 60 * SECOND, "{:?}", joined.took);
+    let dir = tempfile::tempdir().unwrap();
+    let job = job(dir.path());
+    let own = chain.begun(&job.data, Height::ZERO);
+    let world = World::new(&chain.store, &job.dir, vec![peer(true), peer(false)]);
+    let download = SnapshotDownload::open(&job.dir, &own, &small_store()).unwrap();
+    let download = job.fetch(download, &own, &mut world.suppliers(), Height(3)).unwrap();
+    assert!(download.is_some() && world.took() < 60 * SECOND, "{:?}", world.took());
 }
 
 /// Regression: the voter that a halted chain needed could verify no snapshot, and banned both honest peers.
@@ -302,7 +301,7 @@ fn on_a_halted_bft_chain_two_voters_of_four_vouch_for_a_snapshot_and_nobody_is_b
         world.false_reporters = false_reporters;
         let mut peers = world.suppliers().with_engine(engine);
         let download = SnapshotDownload::open(&job.dir, &own, &small_store()).unwrap();
-        let download = job.fetch(download, &own, &mut peers).unwrap();
+        let download = job.fetch(download, &own, &mut peers, LAST).unwrap();
         assert_eq!((download.is_some(), left_out(&peers)), (is_installed, vec![]), "{engine}");
         let Some(download) = download else {
             let error = own.tasks().statuses().remove(CATCH_UP_TASK).unwrap().error.unwrap();

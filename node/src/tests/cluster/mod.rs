@@ -411,7 +411,13 @@ impl Cluster {
 
     /// A client of `node` submits a transaction, and nothing is delivered yet.
     fn submit(&mut self, node: usize, operation: Operation) -> Ticket {
-        let transaction = self.sign(operation).verify().unwrap();
+        let transaction = self.sign(operation);
+        self.submit_signed(node, transaction)
+    }
+
+    /// Like [`Self::submit`], for the transaction that was signed last.
+    pub(crate) fn submit_signed(&mut self, node: usize, transaction: SignedTransaction) -> Ticket {
+        let transaction = transaction.verify().unwrap();
         let ticket = Ticket(self.tickets);
         let client = Submitter::Client { key: self.client.public(), reply: self.responder(node, ticket) };
         self.admit(node, transaction, client);

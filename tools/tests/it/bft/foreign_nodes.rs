@@ -37,6 +37,8 @@ async fn a_false_or_stale_value_and_a_false_outcome_do_not_count() {
         Some(match (name, request) {
             ("a", Request::Call(RequestBody::Get { key, .. })) => match &key[..] {
                 b"stale" => value(50, 50),
+                b"refused" => ResponseBody::Unavailable(Unavailable::NotAllowed),
+                b"pending" => ResponseBody::Pending,
                 b"ahead" => value(9_999, 9_999),
                 _ => value(666, tip.load(Ordering::Relaxed)),
             },
@@ -59,7 +61,7 @@ async fn a_false_or_stale_value_and_a_false_outcome_do_not_count() {
     let get = async |key: &str, timeout| {
         client.reader(timeout).get_at(&namespace, key.as_bytes(), None, Consistency::Linearizable).await
     };
-    for key in ["false", "stale", "ahead"] {
+    for key in ["false", "stale", "ahead", "refused", "pending"] {
         let (entry, height) = get(key, TIMEOUT).await.unwrap();
         assert!((100..666).contains(&height.get()) && entry.unwrap().version.height == height, "{key}: {height}");
     }

@@ -89,6 +89,7 @@ async fn a_client_without_a_node_of_its_own_passes_a_silent_and_a_busy_voter() {
     let _voters = voters(&network, |name, request| match (name, request) {
         ("a", Request::Submit(_)) => None,
         ("c" | "d", Request::Submit(transaction)) => Some(executed(&transaction, 1)),
+        (_, Request::Call(RequestBody::Lookup { .. })) => Some(ResponseBody::NotFound { height: Height::ZERO }),
         _ => Some(BUSY),
     });
     let (client, transaction) = connect(&network, "e.key").await;

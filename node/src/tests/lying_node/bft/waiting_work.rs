@@ -72,6 +72,17 @@ fn slow_execution_a_held_upgrade_a_served_block_and_an_invalid_change_end_no_ter
 }
 
 #[test]
+fn a_transaction_that_arrives_between_its_commit_and_its_execution_ends_no_term() {
+    let (mut cluster, tip) = established();
+    cluster.stall_execution(VICTIM);
+    let transaction = cluster.sign(put_operation("key", "ordered"));
+    let block = cluster.build(&tip, Items::Transactions(vec![transaction.clone()]), |_| ());
+    assert!(cluster.commit(&HONEST, &block));
+    cluster.submit_signed(VICTIM, transaction);
+    assert!(!is_deposed(&mut cluster, |_, _, _| ()));
+}
+
+#[test]
 fn frozen_results_end_the_term() {
     let (mut cluster, tip) = established();
     let block = write_on(&mut cluster, &tip, |_| ());
