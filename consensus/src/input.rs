@@ -91,7 +91,7 @@ pub enum Input<B> {
         block: B,
         /// The peers whose clients wait for this block. They are notified as soon as it commits. Other peers learn of
         /// the commit with the next blocks or on the next tick, because a separate message costs as much as a small
-        /// block.
+        /// block. For the BFT engine, an empty set stands for all peers.
         awaited_by: BTreeSet<Slot>,
     },
     /// All writes up to `seq` are complete, and durable if they asked for a sync.

@@ -1,9 +1,10 @@
 //! The candidate and the leader: counting votes, proposing blocks, and turning signatures into certificates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
+use super::commit_notices::CommitNotices;
 use super::{Bft, BftBlock, BftRules, WINDOW};
 use crate::bft_message::{BftMessage, Branch, Phase, QuorumCertificate, Signed, Vote, VoterSignature};
 use crate::block::Configuration;
@@ -19,6 +20,7 @@ pub(super) struct Leadership {
     signatures: BTreeMap<(Height, Phase), BTreeMap<Slot, Vec<VoterSignature>>>,
     /// The highest block that each voter has signed, in time or not.
     last_signed: BTreeMap<Slot, Height>,
+    pub(super) notices: CommitNotices,
 }
 
 /// The voter whose turn it is to open `term`, if `members` is the committed membership. Voters take turns in the order
@@ -79,8 +81,12 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         }
         self.truncate(lock.height.next());
         self.pending = Default::default();
-        self.leadership =
-            Some(Leadership { since: lock.height, signatures: BTreeMap::new(), last_signed: BTreeMap::new() });
+        self.leadership = Some(Leadership {
+            since: lock.height,
+            signatures: BTreeMap::new(),
+            last_signed: BTreeMap::new(),
+            notices: CommitNotices::default(),
+        });
         // Only this function reports a leader, because the host needs the votes. `report_role` must see no change.
         self.reported = self.standing();
         let votes = votes.into_iter().collect();
@@ -110,7 +116,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     /// Appends a block that the host has built, and sends it without waiting for the disk (see S6).
-    pub(super) fn on_own_block(&mut self, block: B) {
+    pub(super) fn on_own_block(&mut self, block: B, awaited_by: BTreeSet<Slot>) {
         let fits = |proposal: Proposal| {
             (proposal.term, proposal.opening) == (block.id().term, block.is_opening())
                 && block.configuration().is_none_or(|next| self.membership.is_valid_change(proposal.change, &next))
@@ -124,6 +130,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let proposal =
             BftMessage::Propose(Branch { blocks: vec![block.clone()], certificates: parent.into_iter().collect() });
         self.broadcast(self.followers(), &proposal);
+        self.record_proposal(&block, awaited_by);
         self.switch_to(vec![block]);
     }
 
@@ -159,6 +166,9 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         // Choose the recipients first, so that a node gets the certificate that commits its removal, and no later one.
         let mut members = self.connected();
         members.retain(|peer| self.is_member(*peer));
+        if phase == Phase::Commit {
+            self.postpone_commit_notices(block.height, &mut members);
+        }
         self.take_certificate(&certificate, &mut Vec::new());
         self.broadcast(members, &BftMessage::Certified(certificate));
     }

@@ -15,6 +15,7 @@
 //! 6. **Report waiting work** ([`BftInput::Waiting`]) before each [`Input::Tick`], if it has changed.
 
 mod chain;
+mod commit_notices;
 mod download;
 mod invariants;
 mod leader;

@@ -65,6 +65,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.count_votes();
         // Statuses go before the requests below, because a peer ignores a new session until it has a status.
         self.send_heartbeats();
+        self.send_commit_notices(None);
         self.advance_reads();
         self.start_downloads();
         self.serve_requests();
@@ -85,7 +86,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
                 self.on_repair_request(from, request);
             }
             Input::Receive { message: Message::Found(response), .. } => self.on_repair_response(response),
-            Input::Propose { block, .. } => self.on_own_block(block),
+            Input::Propose { block, awaited_by } => self.on_own_block(block, awaited_by),
             Input::Persisted { seq } => self.on_persisted(seq),
             Input::PersistFailed { .. } => self.halt = Some(Halt::WriteFailed),
             Input::Loaded { fetch, previous, blocks } => self.on_loaded(fetch, previous, blocks),
@@ -155,6 +156,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             BftMessage::Fetch(request) => peer.upload.request = Some(request),
             BftMessage::Blocks(branch) => self.on_blocks(from, &branch),
             BftMessage::ReadRequest(number) => {
+                self.send_commit_notices(Some(from));
                 if let Some(lock) = self.reported_lock() {
                     self.send(from, BftMessage::ReadResponse(number, lock));
                 }

@@ -324,7 +324,13 @@ impl Replica {
             self.request_signatures_if_due(context.now);
         }
         self.restart_pacing();
-        let awaited_by = self.proposer.awaiting.clone();
+        let mut awaited_by = self.proposer.awaiting.clone();
+        // With BFT an empty set stands for all nodes. The proof of a step needs the results of a quorum at once.
+        if self.is_bft() && step > executed {
+            awaited_by.clear();
+        } else if self.is_bft() && block.block().header().has_transactions() {
+            awaited_by.insert(self.slot);
+        }
         // While the mempool has transactions left, these peers may also be waiting for the next block.
         if self.mempool.is_empty() {
             self.proposer.awaiting.clear();

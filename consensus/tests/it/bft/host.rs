@@ -35,6 +35,8 @@ pub(super) struct Machine {
     pub(super) clock_jumps_ms: u64,
     pub(super) lie: Option<Lie>,
     pub(super) ignores_vouching: bool,
+    /// Whether it says that only its own clients wait for its blocks, so that its peers get commit certificates late.
+    pub(super) postpones_commits: bool,
     pub(super) received_bytes: u64,
     pub(super) served_reads: u64,
     /// The longest time that a write has waited.
@@ -264,7 +266,8 @@ impl Host<'_> {
             let block = self.oracle.seal(contents);
             self.process.known.insert(block.id);
             self.process.paced_from = store.executed;
-            self.step(Input::Propose { block, awaited_by: BTreeSet::new() });
+            let awaited_by = BTreeSet::from_iter(self.machine.postpones_commits.then_some(self.slot));
+            self.step(Input::Propose { block, awaited_by });
         }
     }
 

@@ -122,6 +122,7 @@ impl Run {
             world.oracle.liars.insert(slot(*liar));
             world.machines[*liar].lie = lie;
         }
+        world.machines.iter_mut().for_each(|machine| machine.postpones_commits = seed % 8 < 4);
         let view = Rc::new(Cell::new((0, Some(1))));
         let seen = Rc::clone(&view);
         let senders = liars.clone();

@@ -99,6 +99,7 @@ fn an_honest_leader_does_not_outrun_its_own_execution() {
     }
     assert_eq!(cluster.tip(leader).since(cluster.executed(leader).height), 32);
     cluster.resume_execution(leader);
+    cluster.run(10);
     assert_eq!(cluster.value(0, "key").unwrap(), b"36");
 }
 
@@ -202,4 +203,19 @@ fn a_leader_does_not_verify_a_signature_that_arrives_after_its_certificate() {
         cluster.lie(&[LEADER], &encode(BftMessage::Signed(Signed { phase: Prepare, ..of_other_phase })));
         assert_eq!(cluster.engines.faulty.is_empty(), is_late);
     }
+}
+
+#[test]
+fn a_node_whose_clients_do_not_wait_learns_of_a_commit_with_the_next_block_a_read_or_a_tick() {
+    let (mut cluster, _) = start(Founding::bft(4, 0), EngineKind::Bft);
+    let values = |cluster: &Cluster| [0, 2, 3].map(|node| cluster.value(node, "key").unwrap()[0]);
+    cluster.put(0, "key", "a");
+    assert_eq!(&values(&cluster), b"avv");
+    cluster.put(0, "key", "b");
+    assert_eq!(&values(&cluster), b"baa");
+    let read = cluster.read(2);
+    assert!(cluster.confirmed(2, read));
+    assert_eq!(&values(&cluster), b"bba");
+    cluster.run(10);
+    assert_eq!(&values(&cluster), b"bbb");
 }
