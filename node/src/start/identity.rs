@@ -62,10 +62,15 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
         }
         return with_local_keys(prepared, node, None);
     }
-    let membership_block = store.block(stored.height).map_err(store_error)?;
+    // A proof must start from a certified block. The stored one may wait for this node's own signature.
+    let committed = store.commit_hint().map_err(store_error)?.max(store.view().map_err(store_error)?.height());
+    let known_up_to = if prepared.genesis.is_bft() { committed.min(stored.height) } else { stored.height };
+    let known = membership_at(store, known_up_to).map_err(store_error)?;
+    let membership_block = store.block(known.height).map_err(store_error)?;
     let mut has_warned = false;
     loop {
         if let Some(reported) = fetch_membership(prepared, membership_block.as_ref()).await
+            && (reported.height >= stored.height || listed.is_none())
             && let Some(node) = find_local_node(prepared, &reported.membership).cloned()
         {
             return with_local_keys(prepared, node, Some(reported).filter(|reported| reported.height > stored.height));
