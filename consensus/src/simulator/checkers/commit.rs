@@ -74,9 +74,10 @@ impl Oracle {
         view_of: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
     ) -> InvariantResult {
         let leads = node.status.is_some_and(|status| (status.role, status.term) == (Role::Leader, upto.term));
-        // A whole node takes several inputs in one step, so it can commit and then step down.
+        // A whole node takes several inputs in one step, so it can commit and then learn of a later term.
         let has_led = self.nodes.get(&node.slot).is_some_and(|history| history.leader_term == Some(upto.term));
-        if !leads && !has_led {
+        let is_deposed = has_led && node.status.is_some_and(|status| status.term > upto.term);
+        if !leads && !is_deposed {
             let status = node.status.map(|status| (status.role, status.term));
             return violation(
                 "I7",

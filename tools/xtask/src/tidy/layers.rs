@@ -49,7 +49,7 @@ const LAYERS: &[Layers] = &[
             "collections",
         ],
     },
-    Layers { source: "node/src", parent: &["api"], order: &["admin", "http", "service"] },
+    Layers { source: "node/src", parent: &["api"], order: &["admin", "http", "service", "peer_statuses"] },
     Layers {
         source: "node/ring/src",
         parent: &[],
