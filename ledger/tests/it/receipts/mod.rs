@@ -213,7 +213,7 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
 }
 
 /// Of a chain that is longer than what is remembered of it in one piece, in which one piece begins with the end of a
-/// change of members, and another one with the beginning.
+/// change of members, and another one with the beginning. A third change is in the middle of a piece.
 #[test]
 fn every_distance_between_blocks_can_be_shown() {
     let mut chain = Chain::founded(1);
@@ -221,12 +221,13 @@ fn every_distance_between_blocks_can_be_shown() {
     while chain.tip.id().height < Height(2200) {
         match chain.tip.id().height.get() {
             1021 => chain.change(with_newcomer(3), &by(&[0, 1])),
-            2047 => chain.change(with_newcomer(4), &by(&[0, 1])),
+            1499 => chain.change(with_newcomer(4), &by(&[0, 1])),
+            2047 => chain.change(with_newcomer(5), &by(&[0, 1])),
             height if height % 90 == 0 => ids.push(chain.put(&by(&[0, 1]))),
             _ => chain.idle(),
         }
     }
-    let heights = [1, 800, 1023, 1024, 1025, 2047, 2048, 2049, 2100];
+    let heights = [1, 800, 1023, 1024, 1025, 1500, 1502, 1503, 2047, 2048, 2049, 2100];
     for id in ids {
         for since in heights.map(|height| Some(Height(height))).into_iter().chain([None]) {
             for newest in [false, true] {

@@ -43,6 +43,10 @@ impl Store {
         fork: Height,
         fork_hashes: &[Hash],
     ) -> Result<Vec<Hash>, StoreError> {
+        // A header needs no path to its own block, which is not among the leaves of its `chain_root`.
+        if height >= fork.plus(u64::try_from(fork_hashes.len()).unwrap_or(u64::MAX)) {
+            return Ok(Vec::new());
+        }
         let executed = fork.min(self.0.position.lock().executed);
         let (mut subtree_roots, mut rest) = self.subtrees_below(executed)?;
         rest.extend(self.chain_leaves(executed.get(), fork.since(executed))?);
