@@ -290,6 +290,11 @@ impl BlockCache {
 }
 
 impl CachedBlock {
+    /// The name that the sender of one of its transactions has here, unless that key is no member's.
+    pub(super) fn sender_name(&self, transaction: &SignedTransaction) -> Option<&str> {
+        self.members.member(&transaction.body().sender).map(|member| member.name.as_str())
+    }
+
     fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>, level: Level) -> Self {
         let event_json = block.transactions().iter().map(|_| EventJson::default()).collect();
         Self { block, outcomes, members, level, explanations: BTreeMap::new(), tree: OnceLock::new(), event_json }

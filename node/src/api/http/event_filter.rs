@@ -1,11 +1,12 @@
 //! The filters of event streams and of the list of transactions.
 
-use quipu_client::protocol::Consistency;
+use std::collections::BTreeSet;
+
+use quipu_client::protocol::{Consistency, Unavailable};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::asset::{Account, FoundInstruction};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Name, Owner, Policy};
-use quipu_ledger::transaction::SignedTransaction;
 
 use super::block_cache::{CachedBlock, Status};
 use super::instruction::NamedAccounts;
@@ -17,12 +18,22 @@ use crate::server::problem::{NOT_FOUND, Problem};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct EventFilter {
     /// Matches only transactions from this sender.
-    pub(super) member: Option<PublicKey>,
+    pub(super) member: Option<Sender>,
+    /// Every key that the name in `member` has had, as far as [`Self::prepare`] has looked them up.
+    keys_of_name: BTreeSet<PublicKey>,
     /// Matches only transactions with an operation in this namespace, or an instruction whose balances it holds.
     pub(super) namespace: Option<Namespace>,
     pub(super) status: Option<Status>,
     /// Matches only transactions with such an instruction in `namespace`.
     instruction: Option<InstructionFilter>,
+}
+
+/// A sender, as a subscriber has given it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Sender {
+    Key(PublicKey),
+    /// The member that has this name at the transaction's block, whichever key it has then.
+    Name(String),
 }
 
 /// One instruction must satisfy all parts that are given.
@@ -38,8 +49,12 @@ impl EventFilter {
     pub(super) async fn from_params(api: &Api, params: &mut Params) -> Result<Self, Problem> {
         let member = params.take_bytes("member")?;
         let filter = Self::of_namespace_and_status(params)?;
+        let member = match member {
+            Some(member) => Some(resolve_member(api, &String::from_utf8_lossy(&member)).await?),
+            None => None,
+        };
         Ok(Self {
-            member: member.map(|member| resolve_member(api, &member)).transpose()?,
+            member,
             instruction: InstructionFilter::from_params(api, params, filter.namespace.as_ref()).await?,
             ..filter
         })
@@ -58,10 +73,31 @@ impl EventFilter {
         *self == Self::default()
     }
 
+    /// Looks up what [`Self::matches`] needs for this block. A key that is no member's there counts for the names that it
+    /// has had, so that a transaction which failed because of a rotation or a revocation is found too.
+    pub(super) async fn prepare(&mut self, api: &Api, cached: &CachedBlock) -> Result<(), Unavailable> {
+        let Some(Sender::Name(name)) = &self.member else {
+            return Ok(());
+        };
+        if cached.block.transactions().iter().any(|it| cached.sender_name(it).is_none()) {
+            let mut names = api.names.lock().await;
+            names.update(&api.blocks.memberships, cached.height()).await?;
+            self.keys_of_name = names.members.get(name).cloned().unwrap_or_default();
+        }
+        Ok(())
+    }
+
     /// Whether the transaction at `position` is selected.
     pub(super) fn matches(&self, cached: &CachedBlock, position: usize) -> bool {
-        let Some(body) = cached.block.transactions().get(position).map(SignedTransaction::body) else {
+        let Some(transaction) = cached.block.transactions().get(position) else {
             return false;
+        };
+        let body = transaction.body();
+        let is_sender = |sender: &Sender| match sender {
+            Sender::Key(key) => *key == body.sender,
+            Sender::Name(name) => cached
+                .sender_name(transaction)
+                .map_or_else(|| self.keys_of_name.contains(&body.sender), |it| it == name),
         };
         let uses_namespace = |namespace: &Namespace| {
             let mut instructions = cached.instructions(position).iter();
@@ -73,7 +109,7 @@ impl EventFilter {
                 }
             }
         };
-        self.member.is_none_or(|sender| sender == body.sender)
+        self.member.as_ref().is_none_or(is_sender)
             && self.status.is_none_or(|status| status == cached.outcome(position).0)
             && self.namespace.as_ref().is_none_or(uses_namespace)
     }
@@ -119,13 +155,17 @@ impl InstructionFilter {
     }
 }
 
-/// Resolves a member's name, or a public key in text form, to a key.
-fn resolve_member(api: &Api, member: &[u8]) -> Result<PublicKey, Problem> {
-    let text = String::from_utf8_lossy(member);
-    let members = api.service.members.now();
-    let named = members.members.iter().find(|listed| listed.name == text);
-    named
-        .map(|member| member.key)
-        .or_else(|| text.parse().ok())
-        .ok_or_else(|| Problem::new(NOT_FOUND, format!("there is no member '{text}'")))
+/// Takes `text` for the name of a current or former member, or else for a public key.
+pub(super) async fn resolve_member(api: &Api, text: &str) -> Result<Sender, Problem> {
+    if api.service.members.now().members.iter().any(|member| member.name == text) {
+        return Ok(Sender::Name(text.to_owned()));
+    }
+    let executed = *api.service.status.watch_executed().borrow();
+    let mut names = api.names.lock().await;
+    names.update(&api.blocks.memberships, executed).await?;
+    if names.members.contains_key(text) {
+        return Ok(Sender::Name(text.to_owned()));
+    }
+    let unknown = |_| Problem::new(NOT_FOUND, format!("this ledger has never had a member '{text}'"));
+    text.parse().map(Sender::Key).map_err(unknown)
 }

@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_crypto::id::Height;
-use quipu_crypto::key::PublicKey;
 use quipu_ledger::asset::FoundInstruction;
 use quipu_ledger::operation::{Namespace, Operation};
 use tokio::sync::{Notify, broadcast};
 
 use super::Api;
 use super::block_cache::CachedBlock;
-use super::event_filter::{EventFilter, balances_of};
+use super::event_filter::{EventFilter, Sender, balances_of};
 
 /// Heights that a group's channel buffers. A subscriber that lags further must scan the blocks itself.
 const CHANNEL_CAPACITY: usize = 64;
@@ -38,7 +37,7 @@ struct SubscriberGroups {
     /// The height of the next block to announce.
     next: Height,
     /// Groups by sender and namespace. The empty string, which is not a valid namespace, stands for any namespace.
-    by_sender: HashMap<Option<PublicKey>, HashMap<String, SubscriberGroup>>,
+    by_sender: HashMap<Option<Sender>, HashMap<String, SubscriberGroup>>,
 }
 
 struct SubscriberGroup {
@@ -76,7 +75,7 @@ impl Subscriptions {
         if groups.by_sender.is_empty() {
             groups.next = groups.next.max(executed.next());
         }
-        let of_sender = groups.by_sender.entry(filter.member).or_default();
+        let of_sender = groups.by_sender.entry(filter.member.clone()).or_default();
         let group = of_sender.entry(filter.namespace_key().to_owned()).or_insert_with(|| SubscriberGroup {
             heights: broadcast::Sender::new(CHANNEL_CAPACITY),
             subscribers: 0,
@@ -149,11 +148,19 @@ impl SubscriberGroups {
             if let Some(groups) = self.by_sender.get_mut(&None) {
                 notify_namespaces(groups, &body.operations, instructions, height);
             }
-            if let Some(groups) = self.by_sender.get_mut(&Some(body.sender)) {
+            let notify = |groups: &mut HashMap<String, SubscriberGroup>| {
                 if let Some(anywhere) = groups.get_mut("") {
                     anywhere.notify(height);
                 }
                 notify_namespaces(groups, &body.operations, instructions, height);
+            };
+            self.by_sender.get_mut(&Some(Sender::Key(body.sender))).map(notify);
+            if let Some(name) = cached.sender_name(transaction) {
+                self.by_sender.get_mut(&Some(Sender::Name(name.to_owned()))).map(notify);
+            } else {
+                // The key may be a former one of any name. The subscribers' filters find out.
+                let by_name = self.by_sender.iter_mut().filter(|(sender, _)| matches!(sender, Some(Sender::Name(_))));
+                by_name.for_each(|(_, groups)| notify(groups));
             }
         }
     }

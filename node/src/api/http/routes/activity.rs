@@ -3,11 +3,9 @@
 //! No index covers the filters, so the route scans blocks. Each request does a bounded part of the scan, and its cursor
 //! says where it stopped, even if nothing matched.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quipu_crypto::id::Height;
-use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::BlockKind;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::Version;
@@ -16,9 +14,9 @@ use quipu_ledger::store::{Store, StoreError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::block_cache::{CachedBlock, Item, Status};
+use crate::api::http::block_cache::{Item, Status};
 use crate::api::http::cursor::{DescendingPage, start_of};
-use crate::api::http::event_filter::EventFilter;
+use crate::api::http::event_filter::{EventFilter, resolve_member};
 use crate::api::http::params::Params;
 use crate::api::http::policies::is_companion;
 use crate::api::http::{Api, ApiResult, spec};
@@ -74,7 +72,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     let filter = EventFilter::of_namespace_and_status(&mut params)?;
     let member = params.take_parsed("member")?;
     let page = DescendingPage::open(&api, params).await?;
-    let mut scan = Scan { api: &api, filter, member: None, page, found: Vec::new(), bytes_read: 0 };
+    let mut scan = Scan { api: &api, filter, page, found: Vec::new(), bytes_read: 0 };
     scan.resolve_names(member).await?;
     let started = Instant::now();
     while let Some(height) = scan.page.first_height() {
@@ -92,8 +90,6 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
 struct Scan<'a> {
     api: &'a Api,
     filter: EventFilter,
-    /// The name that the sender must have, and every key that has had it.
-    member: Option<(String, BTreeSet<PublicKey>)>,
     /// Its `before` moves down as transactions are examined.
     page: DescendingPage,
     found: Vec<ActivityItem>,
@@ -103,25 +99,19 @@ struct Scan<'a> {
 impl Scan<'_> {
     /// Adds `member` to the filter. Fails if the chain has never had that member, or the filter's namespace.
     async fn resolve_names(&mut self, member: Option<String>) -> Result<(), Problem> {
-        if member.is_none() && self.filter.namespace.is_none() {
-            return Ok(());
+        if let Some(member) = member {
+            self.filter.member = Some(resolve_member(self.api, &member).await?);
         }
-        let unknown =
-            |kind: &str, name: &str| Problem::new(NOT_FOUND, format!("this ledger has never had a {kind} '{name}'"));
+        let Some(namespace) = &self.filter.namespace else {
+            return Ok(());
+        };
         let mut names = self.api.names.lock().await;
         names.update(&self.api.blocks.memberships, self.page.executed).await?;
-        if let Some(namespace) = &self.filter.namespace
-            && !names.namespaces.contains(namespace)
+        if !names.namespaces.contains(namespace)
             && namespace.as_str() != SYSTEM_NAMESPACE
             && !self.api.service.read_store(|| is_companion(&self.api.service.store, namespace))?
         {
-            return Err(unknown("namespace", namespace.as_str()));
-        }
-        if let Some(name) = member {
-            match names.members.get(&name) {
-                Some(keys) => self.member = Some((name, keys.clone())),
-                None => self.filter.member = Some(name.parse().map_err(|_| unknown("member", &name))?),
-            }
+            return Err(Problem::new(NOT_FOUND, format!("this ledger has never had a namespace '{namespace}'")));
         }
         Ok(())
     }
@@ -141,6 +131,7 @@ impl Scan<'_> {
         let _permit = permits.acquire().await;
         let cached = api.blocks.read_explained(height)?;
         let cached = cached.ok_or_else(|| Problem::new(NOT_FOUND, format!("this node lacks block {height}")))?;
+        self.filter.prepare(api, &cached).await?;
         self.bytes_read = self.bytes_read.saturating_add(cached.block.size());
         let positions = 0..cached.block.header().item_count;
         for ((index, transaction), position) in cached.block.transactions().iter().enumerate().zip(positions).rev() {
@@ -149,7 +140,7 @@ impl Scan<'_> {
                 continue;
             }
             self.page.before = version;
-            if self.filter.matches(&cached, index) && self.has_wanted_name(&cached, &transaction.body().sender) {
+            if self.filter.matches(&cached, index) {
                 self.found.push(ActivityItem {
                     height: height.into(),
                     position: position.into(),
@@ -180,13 +171,5 @@ impl Scan<'_> {
             self.page.before = start_of(height);
         }
         Ok(None)
-    }
-
-    /// A key that was no member's at the block counts for the names that it has had, so that a transaction which
-    /// failed because of a revocation is found too.
-    fn has_wanted_name(&self, cached: &CachedBlock, sender: &PublicKey) -> bool {
-        self.member.as_ref().is_none_or(|(name, keys)| {
-            keys.contains(sender) && cached.members.member(sender).is_none_or(|member| member.name == *name)
-        })
     }
 }

@@ -16,6 +16,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse as _;
 use futures_util::StreamExt as _;
+use quipu_client::protocol::Unavailable;
 use quipu_crypto::id::Height;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
@@ -267,6 +268,12 @@ impl EventStream {
                 // The id of the last skipped block makes it resume here, not earlier.
                 return ControlFlow::Break(self.cursor.height.previous().filter(|_| scanned > 0).map(id_only_event));
             };
+            match self.filter.prepare(&self.api, &cached).await {
+                Ok(()) => {}
+                // The lookup goes on where it stopped.
+                Err(Unavailable::Busy) => continue,
+                Err(_) => return ControlFlow::Break(None),
+            }
             let certified = api.blocks.is_certified(cached.height()) == Ok(true);
             let chunk = self.cursor.next_chunk(&cached, &self.filter, self.kinds, certified);
             if !chunk.is_empty() {
