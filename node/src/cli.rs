@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
+use quipu_crypto::key_file::KeyFileError;
 use quipu_crypto::key_file::redact;
 use quipu_node::VERSION;
 use quipu_node::config::{
@@ -194,7 +195,8 @@ impl Cli {
             Command::Run { dir, passphrase, log } => run(&dir, passphrase.read(true)?.as_deref(), log.as_deref()),
             Command::Rotate { dir, address, passphrase } => {
                 owner::check_node(&dir)?;
-                let public = node_dir::generate_next_key(&dir, address, passphrase.read(true)?.as_deref())?;
+                let public = node_dir::generate_next_key(&dir, address, passphrase.read(true)?.as_deref());
+                let public = public.map_err(|error| explain_next_key(&dir, error))?;
                 share_next_key(&dir);
                 let file = dir.join(NEXT_PUBLIC_FILE);
                 print_stdout(&format!(
@@ -262,6 +264,20 @@ impl InitArgs {
     }
 }
 
+/// The usual advice for a key file that exists is to move it away, but this one may be the key that the network lists.
+fn explain_next_key(dir: &Path, error: node_dir::InitError) -> anyhow::Error {
+    let node_dir::InitError::Key(KeyFileError::Exists { path }) = error else {
+        return error.into();
+    };
+    anyhow::anyhow!(
+        "{} already exists; nothing was changed. If `quipu node list` shows the key in {}, start the node, which then \
+         makes it the current key. Otherwise register that file with `quipu node rotate`, or remove {NEXT_KEY_FILE} to \
+         generate another key",
+        path.display(),
+        dir.join(NEXT_PUBLIC_FILE).display(),
+    )
+}
+
 /// In a directory that a group shares, the node may run as another user than the one who created the next key. So that
 /// key gets the group and the mode of the current one.
 fn share_next_key(dir: &Path) {
@@ -281,6 +297,7 @@ fn share_next_key(dir: &Path) {
 
 fn run(dir: &Path, passphrase: Option<&str>, log: Option<&str>) -> anyhow::Result<()> {
     signals::ignore_harmless();
+    let stop = signals::StopSignals::block()?;
     owner::check_node(dir)?;
     let runtime = quipu_client::transport::runtime().context("cannot start the async runtime")?;
     // Before the configuration is read, so that no later change to it is missed.
@@ -291,17 +308,14 @@ fn run(dir: &Path, passphrase: Option<&str>, log: Option<&str>) -> anyhow::Resul
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
     runtime.spawn(signals::reload_on(hangups, reloader));
     raise_open_file_limit();
-    let result = runtime.block_on(async {
-        let stop = signals::shutdown_signal()?;
-        start::run(prepared, logs, stop).await.map_err(anyhow::Error::from)
-    });
+    let result = runtime.block_on(start::run(prepared, logs, stop.arrival()?));
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
     match result? {
-        ExitReason::Stopped => {
+        ExitReason::BeginsAgain if !stop.has_arrived() => Err(restart_process()),
+        ExitReason::BeginsAgain | ExitReason::Stopped => {
             tracing::info!("node stopped");
             Ok(())
         }
-        ExitReason::BeginsAgain => Err(restart_process()),
     }
 }
 

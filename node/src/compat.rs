@@ -764,7 +764,7 @@ mod entry_points {
     impl LagMonitor {
         #[doc(hidden)]
         pub fn run(&self) {
-            self.watch(EngineKind::Raft, None);
+            self.watch(EngineKind::Raft, None, None);
         }
     }
 

@@ -7,6 +7,7 @@
 
 pub mod addresses;
 pub(crate) mod deny;
+pub(crate) mod key_choice;
 pub mod keyring;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ use quipu_ledger::quorum::QuorumRule;
 use tokio::sync::watch;
 
 use self::deny::DenyList;
+use self::key_choice::{HeldKeys, KeyChoice, NextKeyFile, choose};
 use crate::diagnostics::peer_names;
 use crate::network::{ConnectionDirectory, PeerAddress};
 use crate::telemetry::status;
@@ -103,6 +105,7 @@ pub struct LocalNodeKeys {
 #[derive(Debug)]
 pub struct MembershipPublisher {
     own: LocalNodeKeys,
+    next_key_file: NextKeyFile,
     members: watch::Sender<Arc<Membership>>,
     directory: watch::Sender<Arc<ConnectionDirectory>>,
     contacts: Arc<[SeedNode]>,
@@ -125,7 +128,13 @@ impl MembershipPublisher {
     /// membership learned from peers.
     #[must_use]
     pub fn new(own: LocalNodeKeys, committed: MembershipAt, from_peers: Option<MembershipAt>) -> Self {
+        let path = own.next_key_file.clone();
         let publisher = Self {
+            next_key_file: if own.next_key.is_some() {
+                NextKeyFile::loading(path)
+            } else {
+                NextKeyFile::unloaded(path)
+            },
             own,
             members: watch::Sender::new(Arc::clone(&committed.membership)),
             directory: watch::Sender::new(Arc::default()),
@@ -140,6 +149,12 @@ impl MembershipPublisher {
         };
         publisher.publish();
         publisher
+    }
+
+    /// Sets the version of the next key's file that the node has loaded, which may be older than the present one.
+    pub(crate) fn with_next_key_file(mut self, file: NextKeyFile) -> Self {
+        self.next_key_file = file;
+        self
     }
 
     /// Adds the configured contacts: each is a further address of the node with its key, and is dialled first.
@@ -184,9 +199,13 @@ impl MembershipPublisher {
         }
     }
 
-    /// Publishes a new committed membership and the uncommitted one, if any. Returns the effect on this node.
+    /// Publishes a new committed membership and the uncommitted one, if any. Returns the effect on this node, and
+    /// adopts its next key if that is due.
     pub fn change(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) -> MembershipEffect {
-        let effect = self.effect_on_this_node(&committed.membership, next.as_deref());
+        let lists_this_node = |membership: &Membership| membership.in_slot(self.own.slot).next().is_some();
+        let is_settled = next.is_none() && committed.membership.outgoing.is_empty();
+        let is_removed =
+            is_settled && !lists_this_node(&committed.membership) && lists_this_node(&self.committed.membership);
         if committed.height != self.committed.height {
             let until = Instant::now().checked_add(REMOVAL_GRACE_PERIOD).unwrap_or_else(Instant::now);
             let former = std::mem::replace(&mut self.committed, committed);
@@ -195,26 +214,38 @@ impl MembershipPublisher {
         self.from_peers.take_if(|learned| learned.height <= self.committed.height);
         self.next = next;
         self.publish();
-        effect
+        if is_removed { MembershipEffect::Gone } else { self.follow_key_choice() }
     }
 
-    fn effect_on_this_node(&self, committed: &Membership, next: Option<&Membership>) -> MembershipEffect {
-        let own = &self.own;
-        let lists_this_node = |membership: &Membership| membership.in_slot(own.slot).next().is_some();
-        let committed_key = committed.node(own.slot).map(|node| node.key);
-        let upcoming_key = next.and_then(|next| next.node(own.slot)).map(|node| node.key).or(committed_key);
-        let settled = next.is_none() && committed.outgoing.is_empty();
-        let holds_key = |key| key == own.key || Some(key) == own.next_key;
-        if settled && committed_key.is_some_and(|key| key != own.key && holds_key(key)) {
-            return MembershipEffect::OtherKey;
+    fn follow_key_choice(&self) -> MembershipEffect {
+        // The blocks that a lagging node appends may be older than the membership that its peers have proven.
+        let memberships = match &self.from_peers {
+            Some(proven) => [Some(&proven.membership), None],
+            None => [Some(&self.committed.membership), self.next.as_ref()],
+        };
+        let nodes = memberships.into_iter().flatten().flat_map(|it| it.outgoing.iter().chain(&it.nodes));
+        let listed = Vec::from_iter(nodes.filter(|node| node.slot == self.own.slot).map(|node| node.key));
+        let file = &self.next_key_file;
+        let choice = choose(HeldKeys { current: self.own.key, next: self.own.next_key }, &listed);
+        // A node that started on its peers' proof already uses the key in that file, and has no other.
+        let uses_next = choice == KeyChoice::AdoptNext || self.own.next_key.is_none();
+        // Startup may not find the commit in the store yet, so the files change before the restart.
+        if uses_next
+            && self.from_peers.is_none()
+            && let Err(error) = file.adopt()
+        {
+            tracing::error!(%error, "cannot replace the retired key with the next one");
         }
-        // Restart only if no next key was loaded. A file with the wrong key would otherwise cause a restart at every
-        // change.
-        if upcoming_key.is_some_and(|key| !holds_key(key)) && own.next_key.is_none() && own.next_key_file.exists() {
-            return MembershipEffect::OtherKey;
+        match choice {
+            KeyChoice::Current | KeyChoice::NotListed => MembershipEffect::Kept,
+            KeyChoice::AdoptNext => MembershipEffect::OtherKey,
+            KeyChoice::NeedsNext(_) | KeyChoice::Missing(_) if file.is_new() => MembershipEffect::OtherKey,
+            KeyChoice::NeedsNext(key) | KeyChoice::Missing(key) => {
+                tracing::error!(%key, file = %file.path().display(),
+                    "the membership gives this node a key that it lacks; put that key into this file, and restart it");
+                MembershipEffect::Kept
+            }
         }
-        let is_removed = settled && !lists_this_node(committed) && lists_this_node(&self.committed.membership);
-        if is_removed { MembershipEffect::Gone } else { MembershipEffect::Kept }
     }
 
     /// Ends the previous membership's grace period when it is due, and applies a new deny list. Call it periodically.

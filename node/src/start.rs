@@ -44,10 +44,12 @@ use crate::config::{
 use crate::diagnostics::slow_writes::SlowWriteThreshold;
 use crate::inbox::ExitReason;
 use crate::membership::deny::DenyList;
+use crate::membership::key_choice::NextKeyFile;
 use crate::network::NetworkError;
 use crate::server::tls::Certificate;
 use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;
+use crate::sync::membership_query::MembershipQuery;
 use crate::telemetry::logging::LogFilter;
 
 /// Name of the file that a running node holds a lock on.
@@ -190,12 +192,23 @@ pub struct PreparedNode {
     key: SecretKey,
     /// The next key, if a key rotation has been prepared.
     next_key: Option<SecretKey>,
+    next_key_file: NextKeyFile,
 }
 
 impl PreparedNode {
     /// The public keys of this node's key files.
     fn own_keys(&self) -> Vec<PublicKey> {
         self.next_key.iter().chain([&self.key]).map(SecretKey::public).collect()
+    }
+
+    fn membership_query(&self) -> MembershipQuery {
+        MembershipQuery {
+            genesis: self.genesis.block(),
+            contacts: self.config.contacts.clone(),
+            deny: self.deny.clone(),
+            incarnation: self.incarnation,
+            keys: self.next_key.iter().chain([&self.key]).cloned().collect(),
+        }
     }
 
     fn quorum_rule(&self) -> QuorumRule {
@@ -239,8 +252,9 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
             found: incarnation,
         });
     }
-    let next_path = dir.join(NEXT_KEY_FILE);
-    let next_key = if next_path.exists() { Some(key_file::read(&next_path, passphrase)?) } else { None };
+    let next_key_file = NextKeyFile::loading(dir.join(NEXT_KEY_FILE));
+    let next_path = next_key_file.path();
+    let next_key = if next_path.exists() { Some(key_file::read(next_path, passphrase)?) } else { None };
     let prepared = PreparedNode {
         dir: dir.to_owned(),
         slow_write: SlowWriteThreshold::new(extra.timing.slow_write_ms),
@@ -252,6 +266,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         deny: DenyList::default(),
         key,
         next_key,
+        next_key_file,
     };
     check_deny(dir, &prepared.extra.deny, &prepared.own_keys())?;
     prepared.deny.replace(&prepared.extra.deny);

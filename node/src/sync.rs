@@ -6,5 +6,7 @@ pub(crate) mod answers;
 pub mod backfill;
 pub(crate) mod environment;
 pub mod lag_monitor;
+pub(crate) mod membership_query;
 pub mod peer_set;
+pub(crate) mod rejoin;
 pub mod snapshot_server;

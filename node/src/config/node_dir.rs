@@ -168,16 +168,31 @@ pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &NewConfig
 }
 
 /// Generates the node's next key, and returns the public file for `quipu node rotate`. If `address` is given, it
-/// replaces the node's address in that file.
+/// replaces the node's address in that file. If an earlier call was killed before it wrote the public file, this one
+/// keeps that call's key.
 ///
 /// # Errors
 /// Returns an [`InitError`]. An existing next key is left unchanged.
 pub fn generate_next_key(dir: &Path, address: Option<String>, passphrase: Option<&str>) -> Result<NodeFile, InitError> {
     let current = NodeFile::read(&dir.join(PUBLIC_FILE)).map_err(public_error)?;
-    let key = SecretKey::generate().map_err(|error| InitError::Random(error.to_string()))?;
+    let key_path = dir.join(NEXT_KEY_FILE);
+    let public_path = dir.join(NEXT_PUBLIC_FILE);
+    let key = if key_path.exists() {
+        let key = key_file::read(&key_path, passphrase).ok().filter(|_| !public_path.exists());
+        // The current public file has this key if an adoption was interrupted.
+        let key = key.filter(|key| key.public() != current.key);
+        key.ok_or(key_file::KeyFileError::Exists { path: key_path })?
+    } else {
+        let key = SecretKey::generate().map_err(|error| InitError::Random(error.to_string()))?;
+        // A public file without its key must not be taken for the new key's.
+        if public_path.exists() {
+            fs::remove_file(&public_path).map_err(file_error(&public_path))?;
+        }
+        key_file::write(&key_path, &key, passphrase)?;
+        key
+    };
     let public = NodeFile { key: key.public(), address: address.unwrap_or(current.address), ..current };
-    key_file::write(&dir.join(NEXT_KEY_FILE), &key, passphrase)?;
-    public.write(&dir.join(NEXT_PUBLIC_FILE)).map_err(public_error)?;
+    public.write(&public_path).map_err(public_error)?;
     Ok(public)
 }
 
@@ -186,7 +201,8 @@ pub fn generate_next_key(dir: &Path, address: Option<String>, passphrase: Option
 /// # Errors
 /// If the files cannot be renamed. The function is idempotent, so it can be retried.
 pub fn adopt_next_key(dir: &Path) -> Result<(), InitError> {
-    for (from, to) in [(NEXT_KEY_FILE, KEY_FILE), (NEXT_PUBLIC_FILE, PUBLIC_FILE)] {
+    // The key is last, because a node repeats the adoption for as long as it has a next key.
+    for (from, to) in [(NEXT_PUBLIC_FILE, PUBLIC_FILE), (NEXT_KEY_FILE, KEY_FILE)] {
         let from = dir.join(from);
         let to = dir.join(to);
         match fs::rename(&from, &to) {

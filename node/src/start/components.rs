@@ -50,6 +50,7 @@ use crate::storage::watermark::WatermarkFile;
 use crate::storage::{disk_monitor, executor, scrubber};
 use crate::sync::backfill::Backfiller;
 use crate::sync::lag_monitor::LagMonitor;
+use crate::sync::rejoin::Rejoin;
 use crate::sync::snapshot_server::SnapshotServer;
 use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
@@ -85,6 +86,7 @@ impl Components {
             membership: Arc::clone(startup.base.membership()),
         };
         let publisher = MembershipPublisher::new(local_keys(prepared, identity), committed, peer_membership.clone())
+            .with_next_key_file(prepared.next_key_file.clone())
             .with_contacts(&prepared.config.contacts)
             .with_deny(&prepared.deny, prepared.quorum_rule());
         let (events, event_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
@@ -129,7 +131,7 @@ impl Components {
         shared.spawn_validation(validator.with_engine(engine), validation, &tip_updates, ingress, &events);
         let node_handles = shared.monitoring_handles(&network, &ingress_gauge, &events);
         shared.spawn_disk_monitors(prepared, &events);
-        shared.spawn_history_threads(prepared, node.slot, keys.in_use(), &events);
+        shared.spawn_history_threads(prepared, identity, &events);
         let stages = Arc::clone(&shared.stages);
         let resources =
             WorkerResources { engine, clock, executor, watermark: watermark.file, evidence_files: evidence };
@@ -399,7 +401,9 @@ impl SharedHandles {
     }
 
     /// Spawns the lag monitor and, if they are needed, the backfiller, the archiver and the pruner.
-    fn spawn_history_threads(&self, prepared: &PreparedNode, slot: Slot, key: &SecretKey, events: &Sender<LoopEvent>) {
+    fn spawn_history_threads(&self, prepared: &PreparedNode, identity: &NodeIdentity, events: &Sender<LoopEvent>) {
+        let slot = identity.node.slot;
+        let key = identity.keys.in_use();
         let history = prepared.config.history;
         let (archive, reader) = self.archive.clone().unzip();
         let monitor = LagMonitor {
@@ -413,7 +417,12 @@ impl SharedHandles {
         };
         let engine = prepared.extra.engine;
         let status = Arc::clone(&self.status);
-        spawn_guarded("behind", move || monitor.watch(engine, Some(&status)));
+        let rejoin = Rejoin {
+            query: prepared.membership_query(),
+            next_key_file: prepared.next_key_file.clone(),
+            from_peers: identity.peer_membership.clone(),
+        };
+        spawn_guarded("behind", move || monitor.watch(engine, Some(&status), Some(&rejoin)));
         if self.store.gap().is_some() {
             let backfiller = Backfiller {
                 store: self.store.clone(),

@@ -1,82 +1,67 @@
 //! Discovery of the node's identity at startup: its slot, and which of its keys the network knows.
 //!
-//! The node looks up its incarnation in the memberships of its own chain. It asks its peers if it is not listed there,
-//! because it was added later, or if a key rotation may have completed while it was down. The membership that they
-//! report is trusted only for making connections. The voter set always comes from the chain. On a BFT chain they
-//! must also prove it, or one dishonest peer could keep the node from starting.
+//! The node looks up its incarnation in the memberships of its own chain. It asks its peers for a proven membership if it
+//! is not listed there, because it was added later, if a key rotation may have completed while it was down, or if it has
+//! restarted because it could not catch up.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::{Client, ClientSettings, KnownNetwork};
-use quipu_crypto::id::{Height, Slot};
+use quipu_crypto::id::Height;
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::{Membership, Node};
-use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::store::{BlockCorruption, Store, StoreError};
 
-use super::{PreparedNode, StartError};
-use crate::config::node_dir;
+use super::{PreparedNode, StartError, state_sync};
 use crate::membership::MembershipAt;
+use crate::membership::key_choice::{HeldKeys, KeyChoice, choose};
 use crate::membership::keyring::Keyring;
-use crate::sync::answers::gather;
+use crate::sync::membership_query::Patience;
 
-/// Timeout of each request to the peers.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between attempts while no peer knows this node.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's membership record and keys.
 pub(super) struct NodeIdentity {
-    /// The node's record in the latest known membership.
+    /// The node's newest record with the key that it uses.
     pub(super) node: Node,
     /// The node's keys. The one in use is the one in `node`.
     pub(super) keys: Keyring,
-    /// The membership reported by peers, if it is newer than the one in the local chain.
+    /// The membership reported by peers, if it is newer than the committed one in the local chain.
     pub(super) peer_membership: Option<MembershipAt>,
 }
 
-/// This node's status according to the local chain.
-enum LocalMembershipStatus {
-    Listed(Node),
-    /// The node was removed by the committed block at this height.
-    Removed(Height),
-    NeverListed,
-}
-
-/// Finds the node's identity. If the node is not a member yet, waits until it has been added.
+/// Finds the node's identity, and adopts the next key if that is due. If the node is not a member yet, waits until it has
+/// been added.
 pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeIdentity, StartError> {
     let store_error =
         |error: StoreError| StartError::Store { data: store.dir().to_owned(), message: error.to_string() };
     let stored = membership_at(store, store.tip().height).map_err(store_error)?;
-    let listed = match search_local_chain(prepared, store).map_err(store_error)? {
-        LocalMembershipStatus::Removed(height) => return Err(StartError::Removed { height }),
-        LocalMembershipStatus::Listed(node) => Some(node),
-        LocalMembershipStatus::NeverListed => None,
-    };
-    let next = prepared.next_key.as_ref();
-    if let Some(node) = listed.clone().filter(|node| next.is_none_or(|next| next.public() == node.key)) {
-        if next.is_some() {
-            node_dir::adopt_next_key(&prepared.dir)?;
-        }
-        return with_local_keys(prepared, node, None);
+    let committed = committed_membership(store, &stored).map_err(store_error)?;
+    if let Some(height) = removal_height(prepared, store, &committed).map_err(store_error)? {
+        return Err(StartError::Removed { height });
     }
-    // A proof must start from a certified block. The stored one may wait for this node's own signature.
-    let committed = store.commit_hint().map_err(store_error)?.max(store.view().map_err(store_error)?.height());
-    let known_up_to = if prepared.genesis.is_bft() { committed.min(stored.height) } else { stored.height };
-    let known = membership_at(store, known_up_to).map_err(store_error)?;
-    let membership_block = store.block(known.height).map_err(store_error)?;
+    let local = records(prepared, &[&committed, &stored]);
+    let is_stuck = state_sync::download_dir(prepared).exists();
+    let is_listed = local.iter().any(|node| node.key == prepared.key.public());
+    // With a next key, a rotation may have completed while the node was down.
+    if is_listed && prepared.next_key.is_none() && !is_stuck {
+        return settle(prepared, &local, None);
+    }
+    let patience = if is_stuck { Patience::AllPeers } else { Patience::SomeVoters };
+    let trusted = trusted_block(store, &committed).map_err(store_error)?.unwrap_or_else(|| prepared.genesis.block());
+    let query = prepared.membership_query();
     let mut has_warned = false;
     loop {
-        if let Some(reported) = fetch_membership(prepared, membership_block.as_ref()).await
-            && (reported.height >= stored.height || listed.is_none())
-            && let Some(node) = find_local_node(prepared, &reported.membership).cloned()
-        {
-            return with_local_keys(prepared, node, Some(reported).filter(|reported| reported.height > stored.height));
+        if let Some(proven) = query.fetch(&trusted, patience).await.filter(|proven| proven.height > committed.height) {
+            let newer = records(prepared, &[&proven]);
+            if !newer.is_empty() {
+                return settle(prepared, &newer, Some(proven));
+            }
         }
-        if let Some(node) = listed {
-            return with_local_keys(prepared, node, None);
+        if !local.is_empty() {
+            return settle(prepared, &local, None);
         }
         if !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(incarnation = %prepared.incarnation,
@@ -87,22 +72,57 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
     }
 }
 
-/// Builds the identity for `node`. Fails unless one of the local keys is the key in that record.
-fn with_local_keys(
+/// The block from which proofs start. It must be certified, and a joint membership may wait for this node's signature.
+fn trusted_block(store: &Store, committed: &MembershipAt) -> Result<Option<Block>, StoreError> {
+    match committed.height.previous().filter(|_| !committed.membership.outgoing.is_empty()) {
+        Some(before) => store.block(membership_at(store, before)?.height),
+        None => store.block(committed.height),
+    }
+}
+
+/// Builds the identity from the node's `records`, of which there is at least one. Fails unless the node holds one of their
+/// keys.
+fn settle(
     prepared: &PreparedNode,
-    node: Node,
+    records: &[Node],
     peer_membership: Option<MembershipAt>,
 ) -> Result<NodeIdentity, StartError> {
-    let PreparedNode { key, next_key, .. } = prepared;
-    let (in_use, next) = match next_key {
-        Some(next) if next.public() == node.key => (next, Some(key)),
-        next => (key, next.as_ref()),
+    let listed = Vec::from_iter(records.iter().map(|node| node.key));
+    let held = HeldKeys { current: prepared.key.public(), next: prepared.next_key.as_ref().map(SecretKey::public) };
+    let keys = match (choose(held, &listed), &prepared.next_key) {
+        (KeyChoice::AdoptNext, Some(next)) => {
+            // Until its own chain lists the next key, the node needs the old one to start without its peers.
+            if peer_membership.is_none() {
+                prepared.next_key_file.adopt()?;
+            }
+            Keyring::new(next.clone(), None)
+        }
+        (_, next) => Keyring::new(prepared.key.clone(), next.clone()),
     };
-    let keys = Keyring::new(in_use.clone(), next.cloned());
-    if keys.find(&node.key).is_none() {
-        return Err(StartError::OtherKey { node: node.name, expected: node.key, found: key.public() });
+    let found = keys.in_use().public();
+    match records.iter().rfind(|node| node.key == found) {
+        Some(node) => Ok(NodeIdentity { node: node.clone(), keys, peer_membership }),
+        None => {
+            let newest = records.last().expect("the caller has found a record");
+            Err(StartError::OtherKey { node: newest.name.clone(), expected: newest.key, found })
+        }
     }
-    Ok(NodeIdentity { node, keys, peer_membership })
+}
+
+/// This node's records in `memberships`, oldest first.
+fn records(prepared: &PreparedNode, memberships: &[&MembershipAt]) -> Vec<Node> {
+    let nodes = memberships.iter().flat_map(|at| at.membership.outgoing.iter().chain(&at.membership.nodes));
+    nodes.filter(|node| node.incarnation == prepared.incarnation).cloned().collect()
+}
+
+/// The newest membership in the store that is known to be committed. `stored` is the last one there.
+fn committed_membership(store: &Store, stored: &MembershipAt) -> Result<MembershipAt, StoreError> {
+    let committed = store.commit_hint()?.max(store.view()?.height());
+    match stored.height.previous().filter(|_| committed < stored.height) {
+        // A leader appends a membership only after the one before it has committed.
+        Some(before) => membership_at(store, before),
+        None => Ok(stored.clone()),
+    }
 }
 
 /// The record with this data directory's incarnation. In a joint membership the outgoing record is preferred, because
@@ -112,27 +132,22 @@ pub(super) fn find_local_node<'m>(prepared: &PreparedNode, membership: &'m Membe
     nodes.find(|node| node.incarnation == prepared.incarnation)
 }
 
-/// Searches the local chain's membership blocks, newest first, for one that lists this node.
-fn search_local_chain(prepared: &PreparedNode, store: &Store) -> Result<LocalMembershipStatus, StoreError> {
-    let committed = store.commit_hint()?;
+/// The height of the block that removed this node, if the `committed` membership lacks it and an earlier one has it.
+fn removal_height(
+    prepared: &PreparedNode,
+    store: &Store,
+    committed: &MembershipAt,
+) -> Result<Option<Height>, StoreError> {
     let mut removed = None;
-    let mut at = store.tip().height;
-    loop {
-        let current = membership_at(store, at)?;
-        if let Some(node) = find_local_node(prepared, &current.membership) {
-            return Ok(
-                removed.map_or_else(|| LocalMembershipStatus::Listed(node.clone()), LocalMembershipStatus::Removed)
-            );
-        }
-        // An uncommitted removal may still be truncated, so the node remains a member until it commits.
-        if current.height <= committed {
-            removed = Some(current.height);
-        }
-        match current.height.previous() {
-            Some(below) => at = below,
-            None => return Ok(LocalMembershipStatus::NeverListed),
-        }
+    let mut current = committed.clone();
+    while find_local_node(prepared, &current.membership).is_none() {
+        let Some(below) = current.height.previous() else {
+            return Ok(None);
+        };
+        removed = Some(current.height);
+        current = membership_at(store, below)?;
     }
+    Ok(removed)
 }
 
 /// The membership in force at a height of the stored chain.
@@ -144,70 +159,4 @@ pub(super) fn membership_at(store: &Store, at: Height) -> Result<MembershipAt, S
     let membership = membership.ok_or(StoreError::DamagedBlock { height, damage: corruption })?;
     let membership = Arc::new(membership.clone());
     Ok(MembershipAt { height, membership })
-}
-
-/// Asks the peers for the membership at their last executed block. Returns `None` if none accepts a key of this node and
-/// responds.
-async fn fetch_membership(prepared: &PreparedNode, trusted: Option<&Block>) -> Option<MembershipAt> {
-    let network = KnownNetwork::new(prepared.genesis.block()).with_trusted_membership(trusted?.clone());
-    let network =
-        network.with_contacts(&prepared.config.contacts).denying(&prepared.deny.keys()).without(prepared.incarnation);
-    // The next key comes first: once a rotation has completed, peers accept only that one.
-    let keys = || prepared.next_key.iter().chain([&prepared.key]);
-    if prepared.genesis.is_bft() {
-        return fetch_proven_membership(prepared, &network, trusted?.membership()?, keys().collect()).await;
-    }
-    for key in keys() {
-        let reported = ask_for_membership(network.clone(), key, false).await;
-        if reported.as_ref().is_some_and(|reported| find_local_node(prepared, &reported.membership).is_some()) {
-            return reported;
-        }
-    }
-    None
-}
-
-/// A proof may be out of date, so this asks each node of the `known` membership, besides the contacts, with all `keys` at
-/// once. It takes the newest membership as soon as `f + 1` voters have answered.
-async fn fetch_proven_membership(
-    prepared: &PreparedNode,
-    network: &KnownNetwork,
-    known: &Membership,
-    keys: Vec<&SecretKey>,
-) -> Option<MembershipAt> {
-    let peers = known.nodes.iter().filter(|node| node.incarnation != prepared.incarnation);
-    let mut requests = Vec::new();
-    for peer in peers.map(Some).chain([None]) {
-        for key in &keys {
-            let source = peer.map_or_else(|| network.clone(), |peer| network.clone().only(&peer.name));
-            let slot = peer.map(|peer| peer.slot);
-            requests.push(async move { Some((slot, ask_for_membership(source, key, true).await?)) });
-        }
-    }
-    let dishonest = QuorumRule::Byzantine.tolerated(known.voters().count());
-    let is_enough = |answers: &[(Option<Slot>, MembershipAt)]| {
-        let has_answered = |voter: &&Node| answers.iter().any(|(slot, _)| *slot == Some(voter.slot));
-        known.voters().filter(has_answered).count() > dishonest
-    };
-    gather(requests, is_enough).await.into_iter().map(|(_, proven)| proven).max_by_key(|proven| proven.height)
-}
-
-/// Asks the first node of `network` that responds.
-async fn ask_for_membership(network: KnownNetwork, key: &SecretKey, needs_proof: bool) -> Option<MembershipAt> {
-    let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
-    let fetch = async {
-        let reader = client.reader(REQUEST_TIMEOUT);
-        let height = reader.last_block().await.ok()?.block().header().membership;
-        let recorded = reader.block(height).await.ok()?;
-        if needs_proof {
-            let proven = client.certification(height, REQUEST_TIMEOUT).await.ok()?.in_force;
-            if proven != recorded.block().id() || proven.height != height {
-                return None;
-            }
-        }
-        let membership = Arc::new(recorded.block().membership()?.clone());
-        Some(MembershipAt { height, membership })
-    };
-    let reported = fetch.await;
-    client.close().await;
-    reported
 }

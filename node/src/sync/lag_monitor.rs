@@ -5,6 +5,8 @@
 //! block have pruned it. The monitor queries no peer while the local chain grows, and backs off while the tip does not
 //! move. It restarts the node only if certified headers prove that it lags, because otherwise one Byzantine peer could
 //! stop the whole network. The startup code then decides again whether to download a snapshot.
+//!
+//! It also restarts a node that is stuck because keys or addresses have changed; see [`Rejoin`].
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,12 +16,14 @@ use crossbeam_channel::Sender;
 use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::snapshot::StateSyncError;
 use quipu_ledger::store::Store;
 
 use crate::inbox::{ExitReason, LoopEvent};
 use crate::membership::CurrentMembership;
 use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
+use crate::sync::rejoin::Rejoin;
 use crate::telemetry::status::SharedStatus;
 
 /// The name under which state sync and the monitor report to [`Store::tasks`].
@@ -33,6 +37,9 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Maximum number of headers to verify as proof that the node is far behind.
 const MAX_LAG_PROOF_BLOCKS: u64 = 16_384;
 
+/// The log message before a restart for state sync.
+const NEEDS_SNAPSHOT: &str = "node cannot catch up by replication; restarting for state sync";
+
 /// Detects that the node needs a state snapshot to catch up.
 pub struct LagMonitor {
     /// The local store, whose tip is monitored.
@@ -45,7 +52,7 @@ pub struct LagMonitor {
     pub key: SecretKey,
     /// The lag, in blocks, from which a snapshot is preferred to replication. 0 disables snapshots.
     pub far: u64,
-    /// The state-sync directory. If it exists, the next start attempts state sync.
+    /// The state-sync directory. If it exists, the next start asks for the membership and attempts state sync.
     pub mark: PathBuf,
     /// The event loop's queue, for the restart request.
     pub events: Sender<LoopEvent>,
@@ -84,7 +91,7 @@ struct Circumstances {
 impl LagMonitor {
     /// Monitors the tip until the process exits or a restart has been requested. Without a `status`, no leader counts
     /// as known.
-    pub(crate) fn watch(&self, engine: EngineKind, status: Option<&SharedStatus>) {
+    pub(crate) fn watch(&self, engine: EngineKind, status: Option<&SharedStatus>, rejoin: Option<&Rejoin>) {
         let tasks = self.store.tasks();
         let started = Instant::now();
         // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
@@ -115,12 +122,14 @@ impl LagMonitor {
             }
             interval = interval.max(MIN_CHECK_INTERVAL).saturating_mul(2).min(MAX_CHECK_INTERVAL);
             checked_at = Instant::now();
-            let reason = match (self.ask_peers(engine, far, own.leader), &sync_failure) {
+            let newer = rejoin.and_then(|rejoin| rejoin.newer_than(&self.store));
+            let lag = self.ask_peers(engine, &newer.unwrap_or_else(|| self.members.now()), far, own.leader);
+            let reason = match (lag, &sync_failure) {
                 (Ok(lag), failure) if lag.needs_snapshot() && own.has_certificates && own.has_snapshots => {
                     match failure.as_ref().filter(|_| started.elapsed() < SYNC_RETRY_DELAY) {
                         Some(failure) => Some(format!("its peers have pruned block {}, and {failure}", own.tip.next())),
                         None => match fs::create_dir_all(&self.mark) {
-                            Ok(()) => return self.restart(own.tip),
+                            Ok(()) => return self.restart(own.tip, NEEDS_SNAPSHOT),
                             Err(error) => Some(format!("cannot create {}: {error}", self.mark.display())),
                         },
                     }
@@ -128,6 +137,14 @@ impl LagMonitor {
                 (Ok(lag), _) => explain(lag, own),
                 (Err(error), _) => Some(format!("cannot ask its peers: {error}")),
             };
+            // A stale peer can make a node that knows no leader look up to date.
+            if (reason.is_some() || own.leader.is_none())
+                && let Some(cause) = rejoin.and_then(|rejoin| rejoin.reason_to_restart(&self.store, self.slot))
+                && self.store.tip().height == own.tip
+                && fs::create_dir_all(&self.mark).is_ok()
+            {
+                return self.restart(own.tip, cause);
+            }
             // A block may just have been on its way, so a reason counts only if the tip stays for another interval.
             match (std::mem::replace(&mut was_stuck, reason.is_some()), reason) {
                 (true, Some(reason)) => {
@@ -150,13 +167,18 @@ impl LagMonitor {
         }
     }
 
-    fn ask_peers(&self, engine: EngineKind, far: Option<u64>, leader: Option<Slot>) -> Result<Lag, String> {
+    fn ask_peers(
+        &self,
+        engine: EngineKind,
+        membership: &Membership,
+        far: Option<u64>,
+        leader: Option<Slot>,
+    ) -> Result<Lag, String> {
         let members = &self.members;
-        let membership = self.members.now();
         if membership.nodes.iter().all(|node| node.slot == self.slot) {
             return Ok(Lag::None);
         }
-        let peers = SyncPeers::with_contacts(&membership, members.contacts(), members.deny(), self.slot, &self.key);
+        let peers = SyncPeers::with_contacts(membership, members.contacts(), members.deny(), self.slot, &self.key);
         let mut peers = peers.map_err(|error| error.to_string())?.with_engine(engine);
         // A leader that joined after this node's last block cannot be asked.
         let leader = leader.filter(|leader| membership.nodes.iter().any(|node| node.slot == *leader));
@@ -165,8 +187,8 @@ impl LagMonitor {
         lag.map_err(|error| error.to_string())
     }
 
-    fn restart(&self, tip: Height) {
-        tracing::warn!(%tip, "node cannot catch up by replication; restarting for state sync");
+    fn restart(&self, tip: Height, message: &str) {
+        tracing::warn!(%tip, "{message}");
         let _ignored = self.events.send(LoopEvent::Stop(ExitReason::BeginsAgain));
     }
 }
@@ -214,7 +236,9 @@ fn measure_lag<O: SyncEnvironment>(
 fn explain(lag: Lag, own: Circumstances) -> Option<String> {
     let (newest, is_proven, is_pruned) = match lag {
         Lag::None | Lag::Far => return None,
-        Lag::Isolated => return Some("no peer answers; `quipu doctor` checks each of them".to_owned()),
+        Lag::Isolated => {
+            return Some("no peer answers, or none accepts its key; `quipu doctor` checks each of them".to_owned());
+        }
         Lag::Behind { newest, is_proven, is_pruned } => (newest, is_proven, is_pruned),
     };
     let cause = if own.is_disk_full {

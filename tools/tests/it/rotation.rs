@@ -1,11 +1,16 @@
 //! Node key rotation: clients that have only the genesis follow it, and reject a node that cannot prove its key.
 
 use std::fs;
+use std::time::Duration;
 
+use quipu_genesis::NodeFile;
+use quipu_testkit::http::Connection;
 use quipu_testkit::wait_until;
+use rustix::process::Signal;
 
-use crate::run::daemon::{daemon, free_address};
-use crate::run::quipu;
+use crate::run::daemon::{self, daemon, free_address};
+use crate::run::network::Network;
+use crate::run::{Rows as _, quipu};
 use crate::site::Site;
 
 /// Rotates a node's key, and waits until the node runs with the new one.
@@ -29,6 +34,7 @@ fn clients_and_new_nodes_follow_the_rotation_of_every_key() {
     site.put("before");
     for name in ["a", "b", "c"] {
         rotate(&site, name);
+        wait_until("the key files are current", || has_adopted(&site, name));
     }
     site.put("after");
     forget(&site);
@@ -87,4 +93,101 @@ fn a_node_of_another_network_is_not_believed() {
         message.contains("the node's proof of that key is not valid")
     });
     assert!(!ours.path(".cache").exists());
+}
+
+/// Whether `node.key` is the key that the network lists, and no next key is left.
+fn has_adopted(site: &Site, name: &str) -> bool {
+    let key = site.secret_key(&format!("{name}/node.key")).public().to_string();
+    site.ok("node list --timeout 60s")["nodes"].row("name", name)["key"] == key
+        && site.key(name) == key
+        && !site.path(&format!("{name}/node.next.key")).exists()
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier"]
+    fn a_sole_voter_rotates_twice_and_after_an_abandoned_key() {
+        let mut site = Site::of(&["a"]);
+        daemon(site.dir(), &["rotate", "--dir", "a"]).expect(0);
+        site.start_all();
+        site.put("key");
+        daemon(site.dir(), &["rotate", "--dir", "a"]).complains(1, "start the node");
+        // The running node has loaded the key that is now given up.
+        fs::remove_file(site.path("a/node.next.key")).unwrap();
+        for _ in 0..2 {
+            rotate(&site, "a");
+            site.ok("tx put key value --wait certified --timeout 60s");
+            assert!(has_adopted(&site, "a"));
+        }
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn a_node_that_is_cut_off_during_its_rotation_and_those_of_its_peers_rejoins() {
+        let mut site = Site::of(&["a", "b", "c", "d"]);
+        site.start_all();
+        site.put("key");
+        site.signal("d", Signal::STOP);
+        daemon(site.dir(), &["rotate", "--dir", "d"]).expect(0);
+        site.ok("node rotate d d/node.next.pub.toml --timeout 60s");
+        ["a", "b", "c"].iter().for_each(|name| rotate(&site, name));
+        site.signal("d", Signal::CONT);
+        wait_until("the node has adopted its key", || has_adopted(&site, "d"));
+        site.kill("a");
+        site.kill("b");
+        site.start("a");
+        site.put("needs-d");
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn sigterm_ends_a_node_at_any_moment_of_its_own_restart() {
+        let site = Site::of(&["a"]);
+        let mut node = daemon::start(site.dir(), "a");
+        for delay in [0, 5, 10, 20, 50, 100, 200] {
+            site.put("key");
+            wait_until("the last rotation is complete", || has_adopted(&site, "a"));
+            daemon(site.dir(), &["rotate", "--dir", "a"]).expect(0);
+            let count = || node.log().matches("restarting to use it").count();
+            let before = count();
+            std::thread::scope(|scope| {
+                scope.spawn(|| site.run("node rotate a a/node.next.pub.toml --timeout 2s"));
+                while count() == before {
+                    node.assert_running();
+                }
+                std::thread::sleep(Duration::from_millis(delay));
+                node.stop();
+            });
+            node.restart();
+        }
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn events_follow_a_members_name_through_rotations_and_rules_protect_the_name() {
+        let network = Network::up(1);
+        let address = NodeFile::read(&network.path("node1/node.pub.toml")).unwrap().address;
+        let subscribe = |query| Connection::open(&address).unwrap().subscribe(&format!("/v1/events?{query}"), &[]);
+        let ids = |mut stream: Connection| {
+            let events = std::iter::repeat_with(|| stream.event().unwrap()).filter(|event| event.name == "transaction");
+            Vec::from_iter(events.take(3).map(|event| event.data["id"].clone()))
+        };
+        network.ok_all(&["key generate 0.key", "key generate 1.key", "key generate 2.key"]);
+        network.ok("member add ann 0.key --role writer");
+        let live = subscribe("member=ann&namespace=default");
+        let mut written = vec![network.ok("tx put a 0 --key 0.key")["id"].take()];
+        for key in ["1.key", "2.key"] {
+            network.ok_all(&[&format!("member rotate ann {key}"), "tx put by-another 1"]);
+            written.push(network.ok(&format!("tx put a 1 --key {key}"))["id"].take());
+        }
+        assert_eq!(ids(live), written);
+        network.ok("member revoke ann");
+        assert_eq!(ids(subscribe("member=ann&from=1")), written);
+
+        network.write("rules.toml", "[rule.owner]\ncheck = 'new.owner == sender.member'\nmessage = 'Not yours.'\n");
+        network.ok_all(&["namespace add coins --writers everyone", "rules set rules.toml --namespace coins"]);
+        network.run("member add ann 0.key").fails(1, "name_reused");
+    }
 }

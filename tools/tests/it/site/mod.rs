@@ -86,6 +86,10 @@ impl Site {
         self.running.remove(name).unwrap().kill();
     }
 
+    pub(crate) fn signal(&self, name: &str, signal: rustix::process::Signal) {
+        self.running[name].signal(signal);
+    }
+
     /// Makes a node read its configuration again, and waits until it has logged `text`.
     pub(crate) fn reload(&self, name: &str, text: &str) {
         self.running[name].wait_for_log("role, term or leader changed");

@@ -1,0 +1,139 @@
+//! Which of its key files a node uses. Startup and the running node both decide that here, so they cannot disagree.
+//!
+//! A node uses `node.key` for as long as the newest membership that it knows lists that key. Once it lists only the
+//! next key, the node *adopts* that one: it renames `node.next.key` to `node.key`, which destroys the retired key.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use quipu_crypto::key::PublicKey;
+
+use crate::config::node_dir::{InitError, adopt_next_key};
+
+/// The public keys of a node's key files.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeldKeys {
+    pub(crate) current: PublicKey,
+    pub(crate) next: Option<PublicKey>,
+}
+
+/// What a node must do about its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyChoice {
+    /// The node connects with its current key, and holds every key that it needs.
+    Current,
+    /// The node can connect with its current key, but a rotation also needs signatures by this key, which it lacks.
+    NeedsNext(PublicKey),
+    /// The current key is retired, and the next key takes its place.
+    AdoptNext,
+    /// The node holds none of its keys. This one is the newest.
+    Missing(PublicKey),
+    /// The membership does not have the node.
+    NotListed,
+}
+
+/// Chooses among the `held` keys. `listed` has the node's keys in the newest committed membership that it knows, and in
+/// an uncommitted one after that, oldest first. An uncommitted change may yet be truncated, so it retires no key.
+pub(crate) fn choose(held: HeldKeys, listed: &[PublicKey]) -> KeyChoice {
+    let Some(newest) = listed.last().copied() else {
+        return KeyChoice::NotListed;
+    };
+    // Both files have the same key if the operator has copied it before the node adopted it.
+    if listed.contains(&held.current) && held.next != Some(held.current) {
+        let holds_newest = newest == held.current || Some(newest) == held.next;
+        return if holds_newest { KeyChoice::Current } else { KeyChoice::NeedsNext(newest) };
+    }
+    if held.next.is_some_and(|next| listed.contains(&next)) { KeyChoice::AdoptNext } else { KeyChoice::Missing(newest) }
+}
+
+/// The file of the next key, and the version of it that the node has loaded. The key may be encrypted, so a running node
+/// loads a new one by restarting. It does that at most once for each version, even if the file has the wrong key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NextKeyFile {
+    path: PathBuf,
+    loaded: Option<FileVersion>,
+}
+
+/// The inode, and the time of the last modification in seconds and nanoseconds.
+type FileVersion = (u64, i64, i64);
+
+impl NextKeyFile {
+    /// Call this before the file is read, so that no later change is missed.
+    pub(crate) fn loading(path: PathBuf) -> Self {
+        Self { loaded: version(&path), path }
+    }
+
+    /// For a node that has loaded no next key.
+    pub(crate) const fn unloaded(path: PathBuf) -> Self {
+        Self { path, loaded: None }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whether the file exists, and holds the key that the node has loaded.
+    fn is_loaded(&self) -> bool {
+        self.loaded.is_some() && version(&self.path) == self.loaded
+    }
+
+    /// Makes the loaded key the current one. Does nothing if the file is gone or has another key by now.
+    pub(crate) fn adopt(&self) -> Result<(), InitError> {
+        self.path.parent().filter(|_| self.is_loaded()).map_or(Ok(()), adopt_next_key)
+    }
+
+    /// Whether the file was created or replaced after the node read its keys.
+    pub(crate) fn is_new(&self) -> bool {
+        version(&self.path).is_some_and(|version| Some(version) != self.loaded)
+    }
+}
+
+fn version(path: &Path) -> Option<FileVersion> {
+    let file = path.metadata().ok()?;
+    Some((file.ino(), file.mtime(), file.mtime_nsec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::key::SecretKey;
+
+    use super::KeyChoice::*;
+    use super::*;
+
+    #[test]
+    fn the_choice_of_key_follows_from_the_files_and_the_membership() {
+        let [old, new, other] = [1, 2, 3].map(|seed| SecretKey::from_seed([seed; 32]).public());
+        let table: [(&str, _, _, &[PublicKey], _); 13] = [
+            ("no rotation", old, None, &[old], Current),
+            ("prepared", old, Some(new), &[old], Current),
+            ("under way", old, Some(new), &[old, new], Current),
+            ("under way, not loaded", old, None, &[old, new], NeedsNext(new)),
+            ("under way, an abandoned key loaded", old, Some(other), &[old, new], NeedsNext(new)),
+            ("complete", old, Some(new), &[new], AdoptNext),
+            ("complete, and the next one under way", old, Some(new), &[new, other], AdoptNext),
+            ("complete, not loaded", old, None, &[new], Missing(new)),
+            ("complete, and copied by hand", new, Some(new), &[new], AdoptNext),
+            ("adopted", new, None, &[new], Current),
+            ("adopted, but the commit was not stored", new, None, &[old, new], Current),
+            ("adopted, and the next one prepared", new, Some(other), &[old, new], Current),
+            ("not added yet", old, Some(new), &[], NotListed),
+        ];
+        for (case, current, next, listed, expected) in table {
+            assert_eq!(choose(HeldKeys { current, next }, listed), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn only_another_file_than_the_loaded_one_is_new() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("next");
+        let before = NextKeyFile::loading(path.clone());
+        assert!(!before.is_new() && !before.is_loaded());
+        std::fs::write(&path, "one").unwrap();
+        let after = NextKeyFile::loading(path.clone());
+        assert!(before.is_new() && !after.is_new() && after.is_loaded());
+        std::fs::write(dir.path().join("other"), "two").unwrap();
+        std::fs::rename(dir.path().join("other"), &path).unwrap();
+        assert!(after.is_new() && !after.is_loaded());
+    }
+}
