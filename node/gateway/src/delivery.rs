@@ -41,6 +41,7 @@ pub(crate) use self::record::Fingerprint;
 use self::record::{Record, State};
 use self::store::Store;
 pub(crate) use self::store::StoreError;
+use crate::member::Member;
 use crate::reply::{self, Reply};
 use crate::write::Write;
 use crate::{audit, log};
@@ -95,9 +96,10 @@ impl Deliveries {
         headers: &HeaderMap,
         fingerprint: Fingerprint,
         amend: Amend,
-        ledgers: &Ledgers,
+        member: &Member,
         plan: impl Future<Output = Result<Write, Problem>>,
     ) -> Result<(Reply, bool), Problem> {
+        let ledgers = &member.ledgers;
         let Some(key) = Key::of(caller, headers)? else {
             return Ok((deliver(caller, None, amend, ledgers, plan.await?).await?.0, false));
         };
@@ -146,6 +148,7 @@ impl Deliveries {
                 Err(problem) => unsigned(problem.into()),
             };
             match &slot {
+                _ if member.rotation.explains(&reply) => (reply, End::Open),
                 Some(slot) => Box::pin(slot.agree(caller, reply, end)).await?,
                 None => (reply, end),
             }

@@ -36,6 +36,7 @@ mod planner;
 mod private;
 mod reads;
 mod reply;
+mod rotation;
 mod scope;
 mod server;
 mod state;

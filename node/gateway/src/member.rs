@@ -17,6 +17,7 @@ use crate::config::Access;
 use crate::delivery::marker::Markers;
 use crate::planner::Planner;
 use crate::reply;
+use crate::rotation::Rotation;
 
 /// How long reads rely on a layout that may still change.
 const MAX_READ_AGE: Duration = Duration::from_secs(1);
@@ -26,6 +27,7 @@ const MAX_LAYOUTS: usize = 4096;
 pub(crate) struct Member {
     pub(crate) ledgers: Ledgers,
     pub(crate) planner: Box<dyn Planner>,
+    pub(crate) rotation: Rotation,
     markers: Arc<OnceLock<Markers>>,
     layouts: Mutex<BTreeMap<Namespace, Layout>>,
 }
@@ -56,7 +58,13 @@ impl Layout {
 
 impl Member {
     pub(crate) fn new(planner: Box<dyn Planner>, markers: Arc<OnceLock<Markers>>) -> Self {
-        Self { ledgers: planner.ledgers().clone(), planner, markers, layouts: Mutex::default() }
+        Self {
+            ledgers: planner.ledgers().clone(),
+            planner,
+            rotation: Rotation::default(),
+            markers,
+            layouts: Mutex::default(),
+        }
     }
 
     /// Where the gateway keeps markers, if it does.

@@ -20,6 +20,7 @@ use crate::member::Member;
 use crate::private::PrivateValues;
 use crate::reads::Upstreams;
 use crate::reply::{self, SIGNER_UNAVAILABLE};
+use crate::rotation::{self, NEXT_KEY_SUFFIX};
 use crate::server::Settings;
 
 #[derive(Clone)]
@@ -41,7 +42,7 @@ pub(crate) struct GatewayState {
 }
 
 /// The member of one version of a key file.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct KeySlot {
     version: FileVersion,
     /// Just before `version` was last read.
@@ -78,22 +79,47 @@ impl Gateway {
         })
     }
 
-    /// Opens a key at its first use, and again if its file has changed: the file may now hold another member's key.
-    /// Any check of the file after `received_at` suffices, so a burst of requests shares one.
+    /// The member for a key of the configuration. If a next key lies beside that key, it takes over as soon as the nodes
+    /// refuse the current one and accept it.
     pub(crate) async fn open_key(&self, key: &str, received_at: Instant) -> Result<Arc<Member>, String> {
-        let slot = {
-            let mut members = self.members.lock();
-            let slot = members.entry(key.to_owned()).or_default();
-            if slot.checked_at <= Some(received_at) {
-                slot.checked_at = Some(Instant::now());
-                let version = file_version(key.strip_prefix(AGENT_PREFIX).unwrap_or(key).as_ref());
-                if slot.version != version {
-                    slot.version = version;
-                    slot.member = Arc::default();
-                }
+        let current = self.open(key, &self.slot(key, received_at).member).await;
+        let next_key = format!("{key}{NEXT_KEY_SUFFIX}");
+        let slot = self.slot(&next_key, received_at);
+        if let Ok(current) = &current {
+            current.rotation.set_has_next(slot.version.is_some());
+        }
+        if slot.version.is_none() {
+            return current;
+        }
+        let next = match self.open(&next_key, &slot.member).await {
+            Ok(next) => next,
+            Err(error) => {
+                tracing::warn!(key = next_key, error, "cannot open the next key");
+                return current;
             }
-            Arc::clone(&slot.member)
         };
+        let is_due = Box::pin(rotation::takes_over(&next, current.as_deref().ok(), received_at)).await;
+        if is_due { Ok(next) } else { current }
+    }
+
+    /// The slot of a key file. It is emptied if the file has changed, which may now hold another member's key. Any check
+    /// of the file after `received_at` suffices, so a burst of requests shares one.
+    fn slot(&self, key: &str, received_at: Instant) -> KeySlot {
+        let mut members = self.members.lock();
+        let slot = members.entry(key.to_owned()).or_default();
+        if slot.checked_at <= Some(received_at) {
+            slot.checked_at = Some(Instant::now());
+            let version = file_version(key.strip_prefix(AGENT_PREFIX).unwrap_or(key).as_ref());
+            if slot.version != version {
+                slot.version = version;
+                slot.member = Arc::default();
+            }
+        }
+        slot.clone()
+    }
+
+    /// Opens a key at its first use.
+    async fn open(&self, key: &str, slot: &OnceCell<Arc<Member>>) -> Result<Arc<Member>, String> {
         let open = || async {
             let connect = Arc::clone(&self.settings.connect);
             let key = key.to_owned();

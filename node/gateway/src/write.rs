@@ -30,7 +30,7 @@ use crate::config::Access;
 use crate::delivery::{Amend, Fingerprint, fingerprint, payment_id};
 use crate::member::Member;
 use crate::planner::{Draft, PlanOptions, Planned};
-use crate::reply::Reply;
+use crate::reply::{Reply, unavailable};
 use crate::scope;
 use crate::state::Gateway;
 
@@ -172,9 +172,12 @@ impl WriteRequest {
         loop {
             // Pinned here, so that the futures below hold a reference to it instead of a copy each.
             let plan = pin!(plan());
-            let delivery = (self.gateway.deliveries).run(caller, headers, request, amend, &member.ledgers, plan);
+            let delivery = (self.gateway.deliveries).run(caller, headers, request, amend, member, plan);
             let (reply, is_replay) = delivery.await.unwrap_or_else(|problem| (problem.into(), false));
             member.record_write(namespaces, reply.status == StatusCode::OK);
+            if !is_replay && member.rotation.explains(&reply) {
+                return Err(unavailable("the member's key was rotated during this request"));
+            }
             if !reply.needs_new_plan() || retries.next().is_none() {
                 return Ok((reply, is_replay));
             }

@@ -37,7 +37,7 @@ pub(crate) fn payment(amount: usize) -> Request {
 pub(crate) struct Caller(SocketAddr, String);
 
 impl Caller {
-    fn of(gateway: &Gateway) -> Self {
+    pub(crate) fn of(gateway: &Gateway) -> Self {
         Self(gateway.address, format!("Bearer {}", gateway.token))
     }
 

@@ -1,13 +1,13 @@
 //! Checks who has put a marker. The namespace's writers may have been others at that time than they are now.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_client::protocol::Unavailable;
 use quipu_client::{ReadError, Reader};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::block::{Block, Header};
+use quipu_ledger::block::{Block, Header, Items};
 use quipu_ledger::codec;
 use quipu_ledger::limits::MAX_HEADER_BYTES;
 use quipu_ledger::membership::{Member, Membership};
@@ -23,7 +23,19 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct OwnMembers {
     keys: BTreeSet<PublicKey>,
     names: BTreeSet<[String; 2]>,
+    /// For each key that is no member's, the membership block in which to look for it next. `None` once it was found, or
+    /// the genesis was reached.
+    searches: BTreeMap<PublicKey, Option<Height>>,
+    /// The keys that such a search has found.
+    former_keys: BTreeSet<PublicKey>,
+    /// The key files of the configuration that have held a current or former member's key.
+    identified: BTreeSet<String>,
+    /// The other key files, as the log has last named them.
+    pub(super) reported: Vec<String>,
 }
+
+/// A key file of the configuration, and its key if it can be opened.
+pub(super) type KeyFile = (String, Option<PublicKey>);
 
 impl OwnMembers {
     pub(super) fn add(&mut self, keys: &[PublicKey], membership: &Membership) {
@@ -31,8 +43,16 @@ impl OwnMembers {
         self.names.extend(keys.iter().filter_map(|key| membership.member(key)).map(names));
     }
 
+    /// Returns those of `files` that have held no member's key since the gateway started.
+    pub(super) fn unidentified(&mut self, files: &[KeyFile], membership: &Membership) -> Vec<String> {
+        let is_known = |key: PublicKey| membership.member(&key).is_some() || self.former_keys.contains(&key);
+        let of_members = files.iter().filter(|(_, key)| key.is_some_and(is_known));
+        self.identified.extend(of_members.map(|(file, _)| file.clone()));
+        files.iter().map(|(file, _)| file).filter(|file| !self.identified.contains(*file)).cloned().collect()
+    }
+
     /// The key outlasts a revocation, and the names outlast a key rotation.
-    fn contains(&self, member: &Member) -> bool {
+    pub(super) fn contains(&self, member: &Member) -> bool {
         self.keys.contains(&member.key) || self.names.contains(&names(member))
     }
 }
@@ -49,6 +69,33 @@ pub(super) enum Author {
 }
 
 impl Markers {
+    /// Finds the name that `key` had before it was rotated or revoked, from the membership block at `newest` backwards.
+    /// If this is cancelled, the next call continues the work.
+    pub(super) async fn learn_former_name(
+        &self,
+        reader: &Reader,
+        key: PublicKey,
+        newest: Height,
+    ) -> Result<(), ReadError> {
+        let mut next = *self.own.lock().searches.entry(key).or_insert(Some(newest));
+        while let Some(height) = next {
+            let recorded = reader.block(height).await?;
+            let Items::Membership(record) = &recorded.block().body().items else {
+                return Err(ReadError::Mismatch);
+            };
+            let mut own = self.own.lock();
+            // Heights must decrease, so that a faulty node cannot cause an endless loop.
+            next = record.before().filter(|before| *before < height);
+            if let Some(member) = record.membership().member(&key) {
+                own.names.insert(names(member));
+                own.former_keys.insert(key);
+                next = None;
+            }
+            own.searches.insert(key, next);
+        }
+        Ok(())
+    }
+
     /// Who has sent the `put` of a marker that has this version.
     pub(super) async fn author(&self, reader: &Reader, put: &Operation, version: Version) -> Result<Author, ReadError> {
         let (signed, members) = match reader.block(version.height).await {

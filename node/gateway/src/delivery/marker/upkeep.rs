@@ -4,11 +4,12 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_client::linked::Ledger;
 use quipu_client::protocol::Entry;
-use quipu_client::{ReadOptions, WriteError};
+use quipu_client::{ReadError, ReadOptions, WriteError};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::membership::{Grant, Membership};
@@ -16,6 +17,7 @@ use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::result::Reason;
 use tokio::time::{sleep, timeout};
 
+use super::author::{KeyFile, OwnMembers};
 use super::{Marker, Markers, PREFIX};
 use crate::delivery::record::now;
 use crate::member::Member;
@@ -85,16 +87,19 @@ async fn keep_checking(gateway: &Gateway, markers: &Markers) {
 /// Whether the namespace is safe, or why not. `None` if the ledger does not answer.
 async fn check(gateway: &Gateway, markers: &Markers) -> Option<Result<(), String>> {
     let verdict = async {
-        for key in gateway.auth.keys() {
-            let _logged_at_its_use = gateway.open_key(&key, Instant::now()).await;
-        }
+        let open = async |file: String| {
+            // A key that cannot be opened is logged at its use.
+            let key = gateway.open_key(&file, Instant::now()).await.ok().map(|member| public_key(&member));
+            (file, key)
+        };
+        let files = join_all(gateway.auth.keys().into_iter().map(open)).await;
         // These include the members of removed callers, so that revoking a token does not stop the others' writes.
         let members = gateway.open_members();
         let keys = Vec::from_iter(members.iter().map(|member| public_key(member)));
         // Any one answer suffices: a revoked member gets none.
         let mut verdicts = FuturesUnordered::new();
         for member in &members {
-            verdicts.push(inspect(member, markers, &keys));
+            verdicts.push(inspect(member, markers, &keys, &files));
         }
         loop {
             if let Ok(verdict) = verdicts.next().await? {
@@ -109,23 +114,47 @@ fn public_key(member: &Member) -> PublicKey {
     member.ledgers.first().signer().public()
 }
 
-async fn inspect(member: &Member, markers: &Markers, own: &[PublicKey]) -> Result<Result<(), String>, Failure> {
+async fn inspect(
+    member: &Member,
+    markers: &Markers,
+    keys: &[PublicKey],
+    files: &[KeyFile],
+) -> Result<Result<(), String>, Failure> {
     let client = &member.ledgers.first().client;
     let namespace = &markers.namespace;
-    let membership = client.membership(CHECK_TIMEOUT).await?;
+    let reader = client.reader(CHECK_TIMEOUT);
+    let block = reader.membership_block().await?;
+    let membership = block.membership().ok_or(ReadError::Mismatch)?;
     let is_plain = client.policy(namespace, CHECK_TIMEOUT).await?.is_none()
         && client.rules(namespace, None, CHECK_TIMEOUT).await?.0.is_empty()
         && member.ledgers.shards(namespace).await?.is_none();
     if !is_plain {
         return Ok(Err("it has a policy, rules or shards; add a namespace without them".to_owned()));
     }
-    markers.own.lock().add(own, &membership);
-    Ok(check_writers(&membership, namespace, own))
+    for key in files.iter().filter_map(|(_, key)| *key).filter(|key| membership.member(key).is_none()) {
+        markers.learn_former_name(&reader, key, block.header().height).await?;
+    }
+    let mut own = markers.own.lock();
+    own.add(keys, membership);
+    let unidentified = own.unidentified(files, membership);
+    let verdict = check_writers(membership, namespace, &own, unidentified.len());
+    if verdict.is_ok() && std::mem::replace(&mut own.reported, unidentified.clone()) != unidentified {
+        for file in unidentified {
+            tracing::warn!(file, "this file has no member's key, so its callers cannot write");
+        }
+    }
+    Ok(verdict)
 }
 
-/// Fails unless the members who may write `namespace` are some of those with the keys `own`.
-fn check_writers(membership: &Membership, namespace: &Namespace, own: &[PublicKey]) -> Result<(), String> {
-    let ours = membership.members.iter().filter(|member| own.contains(&member.key));
+/// Fails unless the members who may write `namespace` are the gateway's `own`. Each `unidentified` key file may be that
+/// of one other writer, whose name the gateway cannot know until that file has its key.
+fn check_writers(
+    membership: &Membership,
+    namespace: &Namespace,
+    own: &OwnMembers,
+    unidentified: usize,
+) -> Result<(), String> {
+    let ours = membership.members.iter().filter(|member| own.contains(member));
     let grants = Vec::from_iter(ours.map(|member| format!("member:{}", member.name))).join(",");
     let refuse = |cause: &str, command: &str| {
         Err(format!("{cause}; run `quipu namespace {command} {namespace} --writers {grants}`"))
@@ -135,10 +164,12 @@ fn check_writers(membership: &Membership, namespace: &Namespace, own: &[PublicKe
     };
     let members = membership.members.iter();
     let writers = Vec::from_iter(members.filter(|member| membership.may_write(member, namespace)));
-    let other = match writers.iter().find(|member| !own.contains(&member.key)) {
+    let other = match writers.iter().filter(|member| !own.contains(member)).nth(unidentified) {
         _ if rights.writers.contains(&Grant::Everyone) => "every member".to_owned(),
         Some(other) => format!("the member '{}', which is not one of this gateway's,", other.name),
-        None if writers.is_empty() => return refuse("none of the gateway's members may write it", "set-writers"),
+        None if !writers.iter().any(|member| own.contains(member)) => {
+            return refuse("none of the gateway's members may write it", "set-writers");
+        }
         None => return Ok(()),
     };
     let cause = format!("{other} may write it, and so could block or forge requests");

@@ -127,6 +127,66 @@ mod full_tier {
         assert_eq!(check("third"), Value::Null);
     }
 
+    #[test]
+    #[ignore = "full tier"]
+    fn the_rotation_or_loss_of_one_key_stops_no_other_caller_and_a_next_key_takes_over() {
+        let network = Network::up(1);
+        network.ok_all(&["key generate other.key", "member add other other.key --role writer"]);
+        network.ok("namespace add markers --writers member:client,member:other");
+        fs::create_dir(network.path("gateway")).unwrap();
+        let line = "gateway token add other --dir gateway --key other.key --access write --namespace default";
+        let token = text(&network.ok(line)["token"]);
+        let (mut gateway, client) = start(&network, "gateway", &words(OPTION));
+        let other = Caller(gateway.address, format!("Bearer {token}"));
+        let number = AtomicUsize::new(0);
+        let put = |caller: &Caller| {
+            let key = number.fetch_add(1, Ordering::Relaxed).to_string();
+            caller.try_once(&key, &puts(&["a"])).unwrap().status
+        };
+        // The gateway checks the namespace every second.
+        let stays_served = |caller: &Caller| {
+            let since = std::time::Instant::now();
+            while since.elapsed().as_millis() < 2500 {
+                assert_eq!(put(caller), 200);
+            }
+        };
+
+        for _ in 0..2 {
+            network.ok("key generate other.key.next");
+            assert_eq!(put(&other), 200);
+            network.ok("member rotate other other.key.next");
+            assert_eq!(put(&other), 200);
+            gateway.restart();
+            assert_eq!((put(&other), put(&client)), (200, 200));
+            fs::rename(network.path("other.key.next"), network.path("other.key")).unwrap();
+            assert_eq!(put(&other), 200);
+        }
+
+        network.ok_all(&["key generate late.key", "member rotate other late.key"]);
+        stays_served(&client);
+        assert_eq!(put(&other), 403);
+        gateway.restart();
+        assert_eq!(put(&client), 200);
+        assert!(!gateway.log().contains("has no member's key"), "a former key makes no room for a stranger");
+
+        // The file is replaced before the rotation.
+        network.ok("key generate early.key");
+        fs::rename(network.path("early.key"), network.path("other.key")).unwrap();
+        gateway.restart();
+        assert_eq!(put(&client), 200);
+        wait_until("the log names the file", || gateway.log().contains("has no member's key"));
+        network.ok("member rotate other other.key");
+        stays_served(&other);
+        fs::remove_file(network.path("other.key")).unwrap();
+        stays_served(&client);
+        assert_eq!(gateway.get("/readyz").status, 200);
+
+        // A key file that has been identified makes no room for a stranger.
+        network.ok_all(&["key generate third.key", "member add third third.key"]);
+        network.ok("namespace set-writers markers --writers member:client,member:other,member:third");
+        wait_until("the stranger is noticed", || put(&client) == 503);
+    }
+
     fn count_markers(network: &Network) -> usize {
         network.ok("scan --namespace markers")["entries"].rows().len()
     }
