@@ -26,7 +26,7 @@ use crate::output::table::table;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{Session, unexpected_response};
 
-/// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
+/// Manage nodes: list, add, promote, demote, remove, rotate keys, transfer leadership.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List the nodes with their slots, roles, organisations, addresses and keys.
@@ -40,6 +40,10 @@ pub(crate) enum NodeCommand {
     ///
     /// The learners must be running and have caught up with the chain. Needs the administrators' approval.
     Promote(NodeNamesArgs),
+    /// Demote voters to learners.
+    ///
+    /// They go on replicating the chain, and can be promoted again. Needs the administrators' approval.
+    Demote(NodeNamesArgs),
     /// Remove nodes from the network.
     ///
     /// They receive no more blocks, but their copies of the chain stay readable. Needs the administrators' approval.
@@ -107,7 +111,7 @@ impl NodeCommand {
             Self::Add(add) => Some((&add.files, None)),
             Self::Replace(args) => Some((std::slice::from_ref(&args.file), Some(&args.name))),
             Self::Remove(_) => Some((&[], None)),
-            Self::List(_) | Self::Promote(_) | Self::Rotate(_) | Self::TransferLeader(_) => None,
+            Self::List(_) | Self::Promote(_) | Self::Demote(_) | Self::Rotate(_) | Self::TransferLeader(_) => None,
         }
     }
 
@@ -115,12 +119,8 @@ impl NodeCommand {
         match self {
             Self::List(identity) => list(global, identity, output),
             Self::Add(add) => add.run(global, output),
-            Self::Promote(args) => args.asking.request_change(global, output, |membership, _| {
-                args.names.iter().try_for_each(|name| {
-                    find(membership, name)?.role = NodeRole::Voter;
-                    Ok(())
-                })
-            }),
+            Self::Promote(args) => args.set_role(global, output, NodeRole::Voter),
+            Self::Demote(args) => args.set_role(global, output, NodeRole::Learner),
             Self::Remove(args) => args.asking.request_change(global, output, |membership, _| {
                 args.names.iter().try_for_each(|name| remove_node(membership, name).map(drop))
             }),
@@ -149,6 +149,17 @@ impl NodeCommand {
             }),
             Self::TransferLeader(transfer) => transfer.run(global, output),
         }
+    }
+}
+
+impl NodeNamesArgs {
+    fn set_role(&self, global: &GlobalArgs, output: Output, role: NodeRole) -> Result<(), CliError> {
+        self.asking.request_change(global, output, |membership, _| {
+            self.names.iter().try_for_each(|name| {
+                find(membership, name)?.role = role;
+                Ok(())
+            })
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks of the names that a membership change introduces, which need the chain's policies and history.
 //!
 //! Keys and accounts are owned by name, so a new holder of a former member's or organisation's name also receives
-//! what it owned. On a chain without policies, only organisations own anything: private values, which need rules.
+//! what it owned. That needs a policy or rules, which can take any name for an owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use clap::Args;
 use quipu_client::Client;
 use quipu_client::protocol::ChainGovernance;
 use quipu_ledger::governance::Level;
-use quipu_ledger::membership::Membership;
+use quipu_ledger::membership::{Membership, Node};
 use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::rule_list::RULES_PREFIX;
 
@@ -53,13 +53,14 @@ pub(super) fn reuse_text(owner: &Owner) -> String {
 }
 
 /// Returns the names that the change from `before` to `after` gives to a new holder, if they can own something. Fails
-/// if the change lists the companion of a namespace with a policy.
+/// if the change lists the companion of a namespace with a policy, or adds a node that has had a slot before.
 pub(crate) async fn check_names(
     client: &Client,
     before: &FetchedMembership,
     after: &Membership,
     timeout: Duration,
 ) -> Result<Vec<Owner>, CliError> {
+    refuse_former_nodes(client, before, after, timeout).await?;
     let mut added = owners(after);
     let current = owners(&before.membership);
     added.retain(|owner| !current.contains(owner));
@@ -70,12 +71,10 @@ pub(crate) async fn check_names(
         return Ok(Vec::new());
     }
     let governance = read_governance(client, before, timeout).await?;
-    if governance.policies.is_empty() {
-        if governance.level < Level::RULES || system_records(client, RULES_PREFIX, timeout).await?.is_empty() {
-            return Ok(Vec::new());
-        }
-        added.retain(|owner| matches!(owner, Owner::Organisation(_)));
-        reused.clear();
+    if governance.policies.is_empty()
+        && (governance.level < Level::RULES || system_records(client, RULES_PREFIX, timeout).await?.is_empty())
+    {
+        return Ok(Vec::new());
     }
     refuse_companions(&governance, &before.membership, after)?;
     let mut earlier = before.clone();
@@ -88,6 +87,31 @@ pub(crate) async fn check_names(
     }
     reused.sort_unstable();
     Ok(reused)
+}
+
+/// A node that finds its removal in the chain stops there, so it could never reach a later slot.
+async fn refuse_former_nodes(
+    client: &Client,
+    before: &FetchedMembership,
+    after: &Membership,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let added = Vec::from_iter(after.nodes.iter().filter(|node| before.membership.node(node.slot).is_none()));
+    let mut next = (!added.is_empty()).then(|| before.clone());
+    while let Some(earlier) = next {
+        let had = |node: &&&Node| earlier.membership.nodes.iter().any(|former| former.incarnation == node.incarnation);
+        if let Some(node) = added.iter().find(had) {
+            let text = format!(
+                "the directory of node '{}' has been in this network before, and a removed node cannot rejoin",
+                node.name
+            );
+            return Err(CliError::general("former_node", text).hint(
+                "nothing was changed; create a new node with `quipu-node init` or `quipu backup restore`, and add that",
+            ));
+        }
+        next = earlier.previous(client, timeout).await?;
+    }
+    Ok(())
 }
 
 /// Everyone in `membership` who can own something.

@@ -67,31 +67,41 @@ pub(super) async fn submit_change(
         let current = FetchedMembership::read_or_proven(&client, timeout).await?;
         Ok((current.height(), current.request()))
     };
+    let was_sent = Cell::new(false);
     let accepted = Cell::new(false);
     let mut sender = ChangeSender::new(&client, before, signed);
     let send = async |timeout| {
+        was_sent.set(true);
         let rejection = sender.send(timeout).await?;
         accepted.set(accepted.get() || rejection.is_none());
         Ok(rejection)
     };
     let mut outcome = await_outcome(before.height(), signed.request.hash(), deadline, read, send).await;
-    if let Err(failure) = &mut outcome
-        && failure.code == "overtaken"
-        && let Ok(current) = FetchedMembership::read(&client, timeout).await
-        && let Ok(Some(height)) = applied_at(&client, &current, signed, timeout).await
-    {
-        failure.message =
-            format!("this request was already applied, in block {height}, and other changes have followed");
-        failure.hint.clear();
+    if outcome.as_ref().is_err_and(|failure| failure.code == "overtaken") {
+        let applied = async {
+            let current = FetchedMembership::read_or_proven(&client, timeout).await?;
+            applied_at(&client, &current, signed, timeout).await
+        };
+        match (applied.await, &mut outcome) {
+            (Ok(Some(height)), _) if was_sent.get() => outcome = Ok(height),
+            (Ok(Some(height)), Err(failure)) => {
+                failure.message =
+                    format!("this request was already applied, in block {height}, and other changes have followed");
+                failure.hint.clear();
+            }
+            (Err(_), _) if was_sent.get() => outcome = Err(unresolved_error()),
+            _ => {}
+        }
     }
     client.close().await;
     let removes_own_key = key_holder(&signed.request.membership, &session.connection_key().public()).is_none();
     let lacks_approvals =
         u32::try_from(signed.approvals.len()).is_ok_and(|have| have < before.membership.parameters.approvals);
+    let is_failed_read = |failure: &CliError| failure.exit == ExitKind::Unavailable && failure.code != "unresolved";
     match outcome {
         Ok(height) => Ok(Some(height)),
         Err(failure) if failure.code == "stranger" && accepted.get() && removes_own_key => Ok(None),
-        Err(failure) if failure.is_from_agent() && accepted.get() => {
+        Err(failure) if accepted.get() && (failure.is_from_agent() || is_failed_read(&failure)) => {
             Err(failure.add_hint("the change was already sent, and may still take effect"))
         }
         Err(failure) if failure.code == "invalid_change" && lacks_approvals => Err(failure.hint(APPROVALS_HINT)),
@@ -122,14 +132,17 @@ async fn await_outcome(
         };
         match request {
             Some((request, true)) if request == hash => return Ok(height),
-            Some((request, false)) if request == hash => {}
+            Some((request, false)) if request == hash => last_rejection = None,
             _ if height > before => return Err(overtaken_error(height)),
             _ => match send(remaining).await {
                 Ok(temporary) => last_rejection = temporary,
                 Err(_) if is_cut_short(&last_rejection) => {}
                 // An earlier send can take effect between the read and this send, which is then refused as stale.
-                Err(_) if read(remaining).await.is_ok_and(|(height, _)| height > before) => {}
-                Err(failure) => return Err(failure),
+                Err(failure) => match read(remaining).await {
+                    Ok((height, _)) if height <= before => return Err(failure),
+                    // Without that read, the refusal says nothing about the outcome.
+                    Ok(_) | Err(_) => last_rejection = None,
+                },
             },
         }
         sleep(POLL_INTERVAL).await;
@@ -152,12 +165,18 @@ pub(super) fn overtaken_error(height: Height) -> CliError {
 mod tests {
     use super::*;
 
+    /// The height that stands for a failed read.
+    const FAILS: u64 = u64::MAX;
+
     /// Follows a request whose every send is refused, while reads find these membership heights in turn.
     fn follow_refused(heights: &[u64]) -> Result<Height, CliError> {
         let hash = Hash::ZERO;
         let mut heights = heights.iter().copied();
         let read = async |_| {
             let height = heights.next().unwrap();
+            if height == FAILS {
+                return Err(CliError::general("unreachable", "no answer"));
+            }
             Ok((Height(height), (height > 0).then_some((hash, true))))
         };
         let send = async |_| Err(CliError::general("invalid_change", "stale"));
@@ -168,6 +187,8 @@ mod tests {
     #[test]
     fn a_change_that_took_effect_while_it_was_sent_again_is_not_reported_as_refused() {
         assert_eq!(follow_refused(&[0, 7, 7]), Ok(Height(7)));
+        assert_eq!(follow_refused(&[0, FAILS, 7]), Ok(Height(7)));
+        assert_eq!(follow_refused(&[0, FAILS, FAILS]).unwrap_err().code, "unreachable");
         assert_eq!(follow_refused(&[0, 0]).unwrap_err().code, "invalid_change");
     }
 
