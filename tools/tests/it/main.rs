@@ -54,6 +54,7 @@ mod lying_node;
 mod membership;
 mod mirror;
 mod network;
+mod operations;
 mod operator;
 mod output_files;
 mod packages;

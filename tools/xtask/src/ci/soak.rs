@@ -1,4 +1,5 @@
-//! Repeats the seeded tests with new seeds: the simulators, the property tests, the sweeps and the chaos tests.
+//! Repeats the seeded tests with new seeds: the simulators, the property tests, the sweeps, the chaos tests and the
+//! random operations.
 //!
 //! The profile `soak` in `.config/nextest.toml` selects the tests. Each round has the depth of the quick tier.
 
@@ -10,6 +11,9 @@ use super::Suite;
 
 /// How long the full tier tries new seeds.
 pub(super) const FULL_TIER_MINUTES: u64 = 3;
+
+/// The seeded tests that are too long for the quick tier, even at its depth.
+const RANDOM_OPERATIONS: &str = "every_operation_works_in_any_order";
 
 /// More than the number of consecutive seeds that one test runs in a round. It is prime, so that the rounds reach every
 /// offset of a sampled sweep.
@@ -29,10 +33,12 @@ impl Suite<'_> {
         let mut seed = quipu_testkit::number(FIRST_SEED, now.saturating_mul(SEEDS_IN_A_ROUND));
         loop {
             let failed_before = self.count.failed;
-            let mut runner = self.test_runner(None);
-            runner.envs(seed_variables(seed));
-            runner.envs([(QUICK, "1"), ("NEXTEST_PROFILE", "soak")]);
-            self.run_tests(&format!("soak, {FIRST_SEED}={seed}"), runner)?;
+            for ignored in [None, Some(RANDOM_OPERATIONS)] {
+                let mut runner = self.test_runner(ignored);
+                runner.envs(seed_variables(seed));
+                runner.envs([(QUICK, "1"), ("NEXTEST_PROFILE", "soak")]);
+                self.run_tests(&format!("soak, {FIRST_SEED}={seed}"), runner)?;
+            }
             if self.count.failed > failed_before {
                 println!("To repeat this round: {FIRST_SEED}={seed} cargo xtask soak 0");
                 println!("Then make a regression test of it; see docs/contributing.md, \"Seeds\".");
