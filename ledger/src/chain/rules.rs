@@ -166,7 +166,7 @@ impl ChainTip {
         if block.signature().is_some() {
             return Err(BlockValidationError::WrongGenesis("signature"));
         }
-        check_membership_of(header, membership)?;
+        check_membership_of(header, None, membership)?;
         if !membership.outgoing.is_empty() {
             return Err(BlockValidationError::WrongGenesis("outgoing voters"));
         }

@@ -127,6 +127,12 @@ pub enum MembershipChangeError {
 /// # Errors
 /// The first check that fails.
 pub fn check_membership(membership: &Membership) -> Result<(), MembershipError> {
+    check_successor(None, membership)
+}
+
+/// [`check_membership`] for the successor of the valid membership `before`. Checking a key takes as long as checking a
+/// signature, so this skips the keys of earlier members.
+fn check_successor(before: Option<&Membership>, membership: &Membership) -> Result<(), MembershipError> {
     check_nodes("nodes", &membership.nodes, membership)?;
     check_nodes("outgoing nodes", &membership.outgoing, membership)?;
     if membership.voters().next().is_none() {
@@ -137,7 +143,7 @@ pub fn check_membership(membership: &Membership) -> Result<(), MembershipError> 
         return Err(MembershipError::SlotToCome(node.slot));
     }
     check_organisations(membership)?;
-    check_members(membership)?;
+    check_members(before, membership)?;
     let namespaces = &membership.namespaces;
     check_count("namespaces", namespaces.len(), MAX_MEMBERS)?;
     check_sorted("namespaces", namespaces, |rights| &rights.name, |rights| rights.name.to_string())?;
@@ -155,9 +161,13 @@ pub fn check_membership(membership: &Membership) -> Result<(), MembershipError> 
     Ok(())
 }
 
-/// Checks that a membership is well-formed, and allowed in the chain format of `header`.
-pub(super) fn check_membership_of(header: &Header, membership: &Membership) -> Result<(), BlockValidationError> {
-    check_membership(membership)?;
+/// Checks that a membership is well-formed, and allowed in the chain format of `header`. `before` is the one in force.
+pub(super) fn check_membership_of(
+    header: &Header,
+    before: Option<&Membership>,
+    membership: &Membership,
+) -> Result<(), BlockValidationError> {
+    check_successor(before, membership)?;
     if header.is_bft() && !membership.parameters.certificates {
         return Err(BlockValidationError::CertificatesRequired);
     }
@@ -198,13 +208,15 @@ fn check_organisations(membership: &Membership) -> Result<(), MembershipError> {
     organisations.iter().try_for_each(|organisation| check_key(&organisation.name, &organisation.key))
 }
 
-fn check_members(membership: &Membership) -> Result<(), MembershipError> {
+fn check_members(before: Option<&Membership>, membership: &Membership) -> Result<(), MembershipError> {
     let members = &membership.members;
     check_count("members", members.len(), MAX_MEMBERS)?;
     check_sorted("members", members, |member| &member.key, |member| member.name.clone())?;
     check_unique("members", "name", members, |member| member.name.clone(), |member| member.name.clone())?;
     for member in members {
-        check_key(&member.name, &member.key)?;
+        if before.is_none_or(|before| before.member(&member.key).is_none()) {
+            check_key(&member.name, &member.key)?;
+        }
         check_organisation_exists(&member.name, &member.organisation, membership)?;
         check_sorted("roles", &member.roles, |role| role, |_| member.name.clone())?;
     }
@@ -299,7 +311,7 @@ impl ChainTip {
             MembershipRecord::Genesis(_) => Err(MembershipChangeError::GenesisAgain.into()),
             MembershipRecord::Joint { membership, request } => {
                 self.check_joint(block.header().time, membership, request)?;
-                check_membership_of(block.header(), &request.request.membership)
+                check_membership_of(block.header(), Some(&self.in_force.membership), &request.request.membership)
             }
             MembershipRecord::Final { membership, joint, request, certificate } => {
                 self.check_final(membership, *joint, *request, certificate, ancestors)
