@@ -69,15 +69,20 @@ pub const PROMOTION_MS: u64 = 2_000;
 pub(crate) const UPGRADE_WAIT_MS: u64 = 600;
 /// The maximum number of upgrades that the leader keeps meanwhile.
 pub(crate) const MAX_HELD_UPGRADES: usize = 16;
-/// A block with fewer bytes of transactions than this is built only when all earlier blocks are committed.
+/// A block with fewer bytes of transactions than this waits until all earlier blocks are committed, or for
+/// `SMALL_BLOCK_INTERVAL_MS` after the last one.
 pub const SMALL_BLOCK_BYTES: usize = 32 * 1024;
 /// A leader with this many committed but unexecuted blocks delays the next block, so that it grows larger.
 pub const UNEXECUTED_BLOCKS: u64 = 3;
 /// The limit on that delay, in milliseconds. Followers can respond to their clients without waiting for the leader's
 /// execution.
 pub const EXECUTION_WAIT_MS: u64 = 50;
-/// A leader with this many uncommitted blocks proposes only full blocks.
+/// A leader with this many uncommitted blocks proposes only full blocks, or one in each `SMALL_BLOCK_INTERVAL_MS`.
 pub const UNCOMMITTED_BLOCKS: u64 = 4;
+/// If a commit takes longer than this many milliseconds, the links are long, and the next block does not wait for it.
+pub(crate) const SMALL_BLOCK_INTERVAL_MS: u64 = 10;
+/// The limit on such uncommitted blocks. It suffices for commits that take 300 ms.
+pub(crate) const UNCOMMITTED_SMALL_BLOCKS: u64 = 30;
 
 /// The capacity of the ingress queue.
 pub const INGRESS_CAPACITY: Capacity = Capacity { items: 8_192, bytes: 64 * 1024 * 1024 };

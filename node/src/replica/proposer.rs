@@ -23,8 +23,8 @@ use quipu_ledger::vote::{EngineId, VoteStatement};
 use super::{Output, Replica, StepContext};
 use crate::collections::id_map::IdSet;
 use crate::limits::{
-    CACHED_TRANSACTIONS, EXECUTION_WAIT_MS, IDLE_COMMITMENT_DELAY_MS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS,
-    UNEXECUTED_BLOCKS,
+    CACHED_TRANSACTIONS, EXECUTION_WAIT_MS, IDLE_COMMITMENT_DELAY_MS, SMALL_BLOCK_BYTES, SMALL_BLOCK_INTERVAL_MS,
+    UNCOMMITTED_BLOCKS, UNCOMMITTED_SMALL_BLOCKS, UNEXECUTED_BLOCKS,
 };
 use crate::protocol::block::{ChainBlock, decode_vote_entries, to_configuration};
 
@@ -255,14 +255,18 @@ impl Replica {
 
     /// Returns whether a block is due. A full block never waits. Others wait for the disk and for execution. A small
     /// block also waits until earlier blocks are committed, because every block has a fixed cost on every node, and
-    /// transactions that arrive in the meantime can join it.
+    /// transactions that arrive in the meantime can join it. That wait is short, or it would double the latency on long
+    /// links.
     fn is_block_due(&self, context: &StepContext<'_>) -> bool {
         if self.mempool.is_empty() {
             return self.is_empty_block_due(context);
         }
         let uncommitted = self.chain.tip().id().height.since(self.committed.height);
         let bytes = self.mempool.bytes();
-        let pipeline_allows = uncommitted == 0 || (uncommitted < UNCOMMITTED_BLOCKS && bytes >= SMALL_BLOCK_BYTES);
+        let has_waited = context.now.since(self.proposer.last_built_at) >= SMALL_BLOCK_INTERVAL_MS;
+        let pipeline_allows = uncommitted == 0
+            || (uncommitted < UNCOMMITTED_BLOCKS && bytes >= SMALL_BLOCK_BYTES)
+            || (uncommitted < UNCOMMITTED_SMALL_BLOCKS && has_waited && bytes < SMALL_BLOCK_BYTES);
         bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && pipeline_allows && !self.is_execution_backlogged(context))
     }
 
