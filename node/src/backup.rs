@@ -26,6 +26,7 @@ pub use crate::compat::in_backup::*;
 use crate::config::{ConfigFile, NodeSettings};
 use crate::limits::LONG_POLL_TIMEOUT;
 use crate::telemetry::status::SharedStatus;
+use crate::threads::priority::lower_thread_priority;
 
 const TASK: &str = "backup";
 
@@ -101,11 +102,10 @@ impl BackupService {
         })
     }
 
-    /// Runs the backup on a low-priority thread of its own, because it reads the whole store.
+    /// Runs the backup on a thread of its own, because it reads the whole store.
     fn spawn(&self, id: [u8; 16]) {
         let inner = Arc::clone(&self.0);
         let work = move || {
-            crate::threads::priority::lower_thread_priority();
             let mut state = BackupState::Failed("the backup thread panicked; see the node's log".to_owned());
             let _the_caller_tries_again = inner.store.tasks().attempt(TASK, || {
                 state = inner.create_backup(id);
@@ -131,7 +131,11 @@ impl BackupServiceInner {
 
     fn create_backup(&self, id: [u8; 16]) -> BackupState {
         let node = self.status.get().name;
-        let progress = &mut |done, total| self.publish_state(id, BackupState::Running { done, total });
+        let progress = &mut |done, total| {
+            // The checkpoint has been made by now, so the rest only reads and copies files.
+            lower_thread_priority();
+            self.publish_state(id, BackupState::Running { done, total });
+        };
         match self.backup_dir.create_backup(&self.store, &node, clock::wall(), progress) {
             Ok((dir, manifest)) => {
                 let standing = manifest.standing;

@@ -13,6 +13,7 @@ use quipu_ledger::store::{Store, StoreError};
 use crate::archive::NodeArchive;
 use crate::clock;
 use crate::config::HistoryConfig;
+use crate::threads::priority::at_low_priority;
 
 /// How often to check for blocks to prune.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -43,7 +44,6 @@ pub(crate) struct Pruner<'a> {
 impl Pruner<'_> {
     /// Prunes periodically, until the process exits. A failure only delays pruning.
     pub(crate) fn run(&self) {
-        crate::threads::priority::lower_thread_priority();
         let mut pause = self.interval();
         loop {
             thread::sleep(pause);
@@ -63,7 +63,7 @@ impl Pruner<'_> {
         let confirm = |below| {
             let Some(archive) = self.archive else { return below };
             let started = Instant::now();
-            let confirmed = archive.confirm_below(store, below);
+            let confirmed = at_low_priority(|| archive.confirm_below(store, below)).unwrap_or(Height::ZERO);
             pause = pause.max(pause_after_check(started.elapsed(), store.pruned()..below, confirmed));
             confirmed
         };

@@ -18,7 +18,7 @@ use crate::clock;
 use crate::config::ScrubRate;
 use crate::storage::corruption::CorruptionReporter;
 use crate::telemetry::process;
-use crate::threads::priority::lower_thread_priority;
+use crate::threads::priority::at_low_priority;
 
 const TASK: &str = "scrubber";
 /// How often to check whether a block has been repaired.
@@ -27,6 +27,9 @@ const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// block's header is unreadable.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A smaller or pruned block counts as this many bytes, which take about as much CPU time to check as any block does. So
+/// the rate limit is a CPU budget too.
+const MIN_BLOCK_BYTES: u64 = 8 * 1024;
 /// How far the scrubber may catch up after falling behind its rate limit.
 const MAX_CATCH_UP: Duration = Duration::from_millis(100);
 /// The scrubber sleeps this many times as long as it waited for a CPU, because such waiting means that it delayed other
@@ -39,7 +42,6 @@ const MIN_SLEEP: Duration = Duration::from_millis(5);
 
 /// Runs the scrubber until the event loop is gone. `scratch` is a directory for its exclusive use.
 pub fn run(store: &Store, rate: ScrubRate, corruption: &CorruptionReporter, scratch: &Path) {
-    lower_thread_priority();
     // The block at which the pass has failed, and when it first failed there.
     let mut stuck: Option<((Height, Hash), Instant)> = None;
     loop {
@@ -50,7 +52,8 @@ pub fn run(store: &Store, rate: ScrubRate, corruption: &CorruptionReporter, scra
             position: stuck.map(|(position, _)| position),
             has_repaired: false,
         };
-        let mut outcome = pass.run(rate);
+        let mut outcome = at_low_priority(|| pass.run(rate))
+            .unwrap_or_else(|error| ScrubOutcome::Failed(format!("cannot start a thread: {error}")));
         // Flush the repaired blocks. Otherwise they stay in the memtable, and the next pass finds the corrupt copies on
         // disk again.
         if pass.has_repaired
@@ -117,7 +120,7 @@ impl ScrubPass<'_> {
         loop {
             self.position = Some((height, hash));
             match self.check_block(height, hash) {
-                Ok(bytes) => throttle.spend(bytes),
+                Ok(bytes) => throttle.spend(bytes.max(MIN_BLOCK_BYTES)),
                 Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
                     return ScrubOutcome::Failed(format!("cannot read block {height}: {error}"));
                 }

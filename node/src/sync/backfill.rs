@@ -48,7 +48,6 @@ pub struct Backfiller {
 impl Backfiller {
     /// Downloads blocks until none is missing. Turns to `archive` whenever no peer supplies the next block.
     pub(crate) fn fill_gap(&self, archive: Option<&CachingReader>) {
-        crate::threads::priority::lower_thread_priority();
         let Some(total) = self.store.gap().map(|gap| gap.last.height) else {
             return;
         };
@@ -111,7 +110,9 @@ impl Backfiller {
             self.check_disk()?;
             let recorded = archive.unchecked(height)?;
             let block = BackfillBlock { block: recorded.block().encode(), outcomes: recorded.outcomes().to_vec() };
+            let start = Instant::now();
             let added = backfill.add(vec![block]);
+            thread::sleep(start.elapsed());
             added.map_err(|error| format!("cannot add block {height} from the archive: {error}"))?;
             self.store.tasks().succeeded(TASK);
         }
