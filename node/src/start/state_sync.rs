@@ -48,10 +48,12 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_CREATION_TIMEOUT: Duration = Duration::from_secs(900);
 /// If a manifest was received but no data follows for this long, another peer's snapshot is tried.
 const STALLED_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How many chunks are requested at once, so that a long link stays full. It is what a peer reserves memory for.
+const CHUNKS_IN_FLIGHT: usize = 8;
 /// Pause before a request or check is repeated.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum wait for the UDP port to be released.
-const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum wait for the UDP port to be released. QUIC keeps it for several round trips, which are long on a busy machine.
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between progress messages in the log.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -505,6 +507,7 @@ fn fetch_next<O: SyncEnvironment>(
         NextFetch::Headers(first) => SyncRequest::Headers { first },
         NextFetch::Blocks(first, last) => SyncRequest::Blocks { first, last },
     };
+    peers.prefetch(download.missing_chunks().take(CHUNKS_IN_FLIGHT).map(|hash| SyncRequest::Chunk { hash }));
     match (peers.ask(request), needed) {
         (Some(SyncResponse::Image(signed)), NextFetch::Manifest) => {
             download.add_manifest(*signed, &source)?;

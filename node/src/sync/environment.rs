@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::id::Slot;
@@ -15,6 +16,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::snapshot::SnapshotDownload;
 use quipu_ledger::store::StoreError;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinHandle;
 
 use super::answers::gather;
 use crate::membership::deny::DenyList;
@@ -33,6 +35,10 @@ pub trait SyncEnvironment {
     /// Sends `request` to all `nodes` concurrently. Returns their responses in the same order, with `None` for a node
     /// that fails or makes no progress for `period`.
     fn ask(&self, nodes: &[Slot], request: &RequestBody, period: Duration) -> Vec<Option<ResponseBody>>;
+
+    /// Starts `requests` at `node`, so that [`Self::ask`] later finds their responses on the way. Cancels the requests
+    /// of an earlier call that are not among them.
+    fn prefetch(&self, _node: Slot, _requests: &[RequestBody], _period: Duration) {}
 
     /// The current monotonic time.
     fn now(&self) -> Instant {
@@ -66,6 +72,14 @@ pub struct NetworkEnvironment {
     membership: Membership,
     /// The number of answers after which a request for the statuses may end, if it need not wait for all.
     pub(super) enough_statuses: Option<usize>,
+    prefetched: Mutex<Vec<StartedRequest>>,
+}
+
+/// A request in flight.
+struct StartedRequest {
+    node: Slot,
+    request: RequestBody,
+    task: JoinHandle<Option<Result<ResponseBody, ClientError>>>,
 }
 
 impl NetworkEnvironment {
@@ -83,22 +97,27 @@ impl NetworkEnvironment {
         let context = runtime.enter();
         let client = Client::with_contacts(peers, contacts, key, settings)?;
         drop(context);
-        Ok(Self { client, runtime, deny, membership, enough_statuses: None })
+        Ok(Self { client, runtime, deny, membership, enough_statuses: None, prefetched: Mutex::default() })
+    }
+
+    /// Sends a request, unless it has been prefetched or the node is denied.
+    fn start(&self, node: Slot, request: &RequestBody, period: Duration) -> StartedRequest {
+        let mut prefetched = self.prefetched.lock();
+        let request = request.clone();
+        let task = if self.deny.slots(&self.membership).contains(&node) {
+            self.runtime.spawn(async { None })
+        } else if let Some(index) = prefetched.iter().position(|it| it.node == node && it.request == request) {
+            return prefetched.remove(index);
+        } else {
+            self.runtime.spawn(call_with_progress_timeout(self.client.clone(), node, request.clone(), period))
+        };
+        StartedRequest { node, request, task }
     }
 }
 
 impl SyncEnvironment for NetworkEnvironment {
     fn ask(&self, nodes: &[Slot], request: &RequestBody, period: Duration) -> Vec<Option<ResponseBody>> {
-        let denied = self.deny.slots(&self.membership);
-        let tasks = nodes.iter().map(|node| {
-            let client = self.client.clone();
-            let node = *node;
-            let request = request.clone();
-            if denied.contains(&node) {
-                return self.runtime.spawn(async { None });
-            }
-            self.runtime.spawn(call_with_progress_timeout(client, node, request, period))
-        });
+        let tasks = nodes.iter().map(|node| self.start(*node, request, period).task);
         let requests = tasks.enumerate().map(async |(index, task)| match task.await {
             Ok(Some(Ok(response))) => Some((index, response)),
             other => {
@@ -110,6 +129,12 @@ impl SyncEnvironment for NetworkEnvironment {
         let answers = self.runtime.block_on(gather(requests, |answers| answers.len() >= enough));
         let mut answers = BTreeMap::from_iter(answers);
         (0..nodes.len()).map(|index| answers.remove(&index)).collect()
+    }
+
+    fn prefetch(&self, node: Slot, requests: &[RequestBody], period: Duration) {
+        let wanted = requests.iter().map(|request| self.start(node, request, period)).collect();
+        let unwanted = std::mem::replace(&mut *self.prefetched.lock(), wanted);
+        unwanted.iter().for_each(|started| started.task.abort());
     }
 
     fn close(self) {

@@ -1,7 +1,7 @@
 //! Peer selection for state sync and backfill: one peer at a time, with rotation and bans.
 //!
-//! The caller verifies each response before it sends the next request, so invalid data can be attributed to a peer,
-//! which is then banned. A peer that is slow or cannot help is tried again after all the others. The methods block, and
+//! The caller verifies each response before it takes the next one, so invalid data can be attributed to a peer, which is
+//! then banned. A peer that is slow or cannot help is tried again after all the others. The methods block, and
 //! must not be called from within a Tokio runtime. All I/O goes through [`SyncEnvironment`].
 
 #[cfg(test)]
@@ -271,6 +271,17 @@ impl<O: SyncEnvironment> SyncPeers<O> {
                 self.next_peer();
                 None
             }
+        }
+    }
+
+    /// Starts the `requests` that the caller will [`Self::ask`] next at the current peer, and cancels earlier ones.
+    pub(crate) fn prefetch(&self, requests: impl Iterator<Item = SyncRequest>) {
+        if let Some(peer) = self.current() {
+            self.environment.prefetch(
+                peer.slot,
+                &Vec::from_iter(requests.map(RequestBody::Supply)),
+                SYNC_REQUEST_TIMEOUT,
+            );
         }
     }
 

@@ -313,6 +313,11 @@ impl SnapshotDownload {
         self.store.free_space()
     }
 
+    /// The chunks that are still missing, in the order in which [`Self::wanted`] asks for them.
+    pub fn missing_chunks(&self) -> impl Iterator<Item = Hash> {
+        self.missing.iter().copied()
+    }
+
     /// The snapshot's total number of chunks, and the number still missing.
     #[must_use]
     pub fn chunks(&self) -> (usize, usize) {
