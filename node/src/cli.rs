@@ -270,8 +270,8 @@ fn explain_next_key(dir: &Path, error: node_dir::InitError) -> anyhow::Error {
         return error.into();
     };
     anyhow::anyhow!(
-        "{} already exists; nothing was changed. If `quipu node list` shows the key in {}, start the node, which then \
-         makes it the current key. Otherwise register that file with `quipu node rotate`, or remove {NEXT_KEY_FILE} to \
+        "{} already exists; nothing was changed. If `quipu node list` shows the key in {}, the node makes it the current \
+         key: wait a few seconds, or start the node if it is stopped. Otherwise register that file with `quipu node rotate`, or remove {NEXT_KEY_FILE} to \
          generate another key",
         path.display(),
         dir.join(NEXT_PUBLIC_FILE).display(),

@@ -9,6 +9,7 @@ pub mod addresses;
 pub(crate) mod deny;
 pub(crate) mod key_choice;
 pub mod keyring;
+pub(crate) mod name_index;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,6 +26,7 @@ use tokio::sync::watch;
 
 use self::deny::DenyList;
 use self::key_choice::{HeldKeys, KeyChoice, NextKeyFile, choose};
+use self::name_index::NameIndex;
 use crate::diagnostics::peer_names;
 use crate::network::{ConnectionDirectory, PeerAddress};
 use crate::telemetry::status;
@@ -47,13 +49,20 @@ pub struct CurrentMembership {
     membership: watch::Receiver<Arc<Membership>>,
     contacts: Arc<[SeedNode]>,
     deny: DenyList,
+    /// What all memberships so far have listed. The clones of a handle share it.
+    pub(crate) names: Arc<tokio::sync::Mutex<NameIndex>>,
 }
 
 impl CurrentMembership {
     /// Creates a handle whose membership never changes.
     #[must_use]
     pub fn fixed(membership: Arc<Membership>) -> Self {
-        Self { membership: watch::channel(membership).1, contacts: Arc::default(), deny: DenyList::default() }
+        Self {
+            membership: watch::channel(membership).1,
+            contacts: Arc::default(),
+            deny: DenyList::default(),
+            names: Arc::default(),
+        }
     }
 
     /// Returns the last committed membership.
@@ -179,6 +188,7 @@ impl MembershipPublisher {
             membership: self.members.subscribe(),
             contacts: Arc::clone(&self.contacts),
             deny: self.deny.clone(),
+            names: Arc::default(),
         }
     }
 
@@ -291,8 +301,15 @@ fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[SeedNode], own_s
     let mut peers = Vec::new();
     // A node that is rotating its key still connects with the outgoing one.
     let nodes = memberships.iter().flat_map(|membership| membership.outgoing.iter().chain(&membership.nodes));
-    for peer in nodes.filter(|node| node.slot != own_slot).flat_map(|node| addresses(node, contacts)) {
-        if !peers.contains(&peer) {
+    // If it moves as well, it may already listen at its new address, and the change may need its vote.
+    let moving = memberships.iter().flat_map(|membership| {
+        membership.outgoing.iter().filter_map(|old| {
+            let address = membership.node(old.slot)?.address.clone();
+            Some(PeerAddress { slot: old.slot, key: old.key, address })
+        })
+    });
+    for peer in nodes.flat_map(|node| addresses(node, contacts)).chain(moving) {
+        if peer.slot != own_slot && !peers.contains(&peer) {
             peers.push(peer);
         }
     }

@@ -407,6 +407,9 @@ impl From<Unavailable> for CliError {
                 "no responding node has the whole chain; `quipu network status` shows which nodes are still \
                      backfilling",
             ),
+            Unavailable::NotAMember => {
+                failure.hint("if the nodes of the genesis have been removed, name a current one with --contact")
+            }
             Unavailable::NotAdministrator { .. } => {
                 failure.hint("pass that administrator's key file with --administrator")
             }

@@ -44,6 +44,7 @@ mod known_network;
 mod links;
 mod locks;
 mod long_poll;
+mod node_follower;
 mod paging;
 mod policies;
 mod reader;
@@ -53,6 +54,7 @@ mod router;
 pub mod rules;
 mod seed_node;
 mod settle;
+mod shortcuts;
 mod submit;
 #[cfg(feature = "private")]
 mod tenure;
@@ -61,8 +63,8 @@ mod values;
 mod verified;
 mod writer;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -72,6 +74,7 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::signer::{KeySigner, SignerError};
 use quipu_ledger::membership;
 use quipu_ledger::transaction::SignedTransaction;
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use self::agreement::Routed;
@@ -235,6 +238,8 @@ struct ClientInner {
     network: Option<tokio::sync::Mutex<KnownNetwork>>,
     /// Why the last attempt to follow a membership change failed.
     key_rotation_error: Mutex<Option<String>>,
+    /// The task that keeps the list of nodes current, from the first response on.
+    node_follower: OnceLock<AbortHandle>,
     expiry: Mutex<ExpiryBasis>,
     /// Whether the client has warned that it trusts a node.
     has_warned: AtomicBool,
@@ -364,6 +369,7 @@ impl Client {
             router: RwLock::new(Arc::new(router)),
             network: network.map(tokio::sync::Mutex::new),
             key_rotation_error: Mutex::new(None),
+            node_follower: OnceLock::new(),
             expiry: Mutex::default(),
             has_warned: AtomicBool::new(false),
             has_warned_of_unchecked: AtomicBool::new(false),
@@ -531,6 +537,7 @@ impl Client {
 
     /// Closes all connections, and waits briefly until the nodes have been notified.
     pub async fn close(&self) {
+        self.stop_following_nodes();
         let router = self.router();
         let notified = join_all(router.nodes.iter().map(RemoteNode::disconnect));
         // The sockets would also wait out QUIC's draining period, which is about 90 ms even on loopback.
@@ -551,6 +558,7 @@ impl Client {
         let body = request.body;
         match self.route(request, deadline).await? {
             Routed { response, foreign: None } => Ok(response),
+            routed if body.is_shortcut() => Box::pin(self.check_shortcut(body, routed, deadline)).await,
             routed => Box::pin(self.check_read(body, routed, deadline)).await,
         }
     }
@@ -600,7 +608,13 @@ impl Client {
                     }
                 };
                 match result {
-                    Ok(routed) => return Ok(routed),
+                    Ok(routed) => {
+                        // A caller that names a node relies on the list of nodes that it has given.
+                        if only.is_none() {
+                            self.follow_nodes();
+                        }
+                        return Ok(routed);
+                    }
                     // If there is a response, it only says that no node could serve the request.
                     Err(RoutingError::GaveUp) => {
                         return self.give_up(attempts, router.key).map(|response| Routed { response, foreign: None });

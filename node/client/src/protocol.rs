@@ -32,7 +32,11 @@ pub use self::extended_response::{
 };
 #[doc(hidden)]
 pub use self::extension::AnyRequestBody;
-pub use self::extension::{CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, ExtendedRequestBody, MAX_VALUE_KEYS};
+pub(crate) use self::extension::owners_in;
+pub use self::extension::{
+    CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5, ExtendedRequestBody, Listed, MAX_RANGE_BLOCKS,
+    MAX_VALUE_KEYS,
+};
 pub use self::links::{LinkTable, MAX_LINKED_NODES, NodeLinks, OrderingEngine};
 use self::metrics::{BoundedVec, MAX_STAGES, ProcessUsage, StageLatencySample};
 pub use self::sync::{SyncRequest, SyncResponse};

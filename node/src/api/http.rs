@@ -25,7 +25,6 @@ mod hash_index;
 mod instruction;
 mod link_state;
 mod memberships;
-mod name_index;
 mod names;
 mod openapi;
 mod operation;
@@ -57,7 +56,7 @@ use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tower_http::cors::{AllowOrigin, CorsLayer};
 
@@ -65,7 +64,6 @@ use self::auth::AccessControl;
 use self::block_cache::BlockCache;
 use self::hash_index::BlockHashIndex;
 pub use self::instruction::instructions_json;
-use self::name_index::NameIndex;
 #[doc(hidden)]
 pub use self::openapi::document as node_document;
 pub use self::operation::{operations_json, outlines_json};
@@ -129,7 +127,6 @@ struct ApiState {
     stalls: watch::Sender<()>,
     peer_statuses: PeerStatusCache,
     hashes: BlockHashIndex,
-    names: Mutex<NameIndex>,
     /// A single permit for long scans of the chain, so that they run one at a time.
     scan_permit: Semaphore,
     /// The same for scans of pruned blocks, so that a slow archive does not delay the other scans.
@@ -181,7 +178,6 @@ impl Api {
             stalls: watch::Sender::new(()),
             peer_statuses: PeerStatusCache::new(node_info.key.clone(), routes::network::STATUS_PERIOD),
             hashes: BlockHashIndex::default(),
-            names: Mutex::default(),
             scan_permit: Semaphore::new(1),
             archive_scan_permit: Semaphore::new(1),
             rule_lists: RuleListCache::default(),

@@ -8,6 +8,7 @@ mod link_records;
 mod proofs;
 mod scans;
 mod shards;
+mod shortcuts;
 mod sync;
 mod values;
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use quinn::Incoming;
-use quipu_client::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CloseCode};
+use quipu_client::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5, CloseCode};
 use quipu_client::transport::close::close;
 use quipu_client::transport::quic;
 use quipu_client::transport::tls::{negotiated_protocol, proven_key};
@@ -24,8 +24,17 @@ use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::PEER_ALPN_3;
 
 /// The protocols that a node accepts. It picks the first one that the other side offers.
-pub(crate) const PROTOCOLS: [&[u8]; 8] =
-    [PEER_ALPN_3, PEER_ALPN_2, PEER_ALPN, BULK_ALPN, CLIENT_ALPN_4, CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN];
+pub(crate) const PROTOCOLS: [&[u8]; 9] = [
+    PEER_ALPN_3,
+    PEER_ALPN_2,
+    PEER_ALPN,
+    BULK_ALPN,
+    CLIENT_ALPN_5,
+    CLIENT_ALPN_4,
+    CLIENT_ALPN_3,
+    CLIENT_ALPN_2,
+    CLIENT_ALPN,
+];
 
 /// Accepts connections until the network is closed.
 pub(crate) async fn run(context: Arc<NetworkContext>) {
@@ -73,7 +82,9 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
         return;
     };
     match alpn.as_slice() {
-        CLIENT_ALPN | CLIENT_ALPN_2 | CLIENT_ALPN_3 | CLIENT_ALPN_4 => serve_client(&context, key, connection).await,
+        CLIENT_ALPN | CLIENT_ALPN_2 | CLIENT_ALPN_3 | CLIENT_ALPN_4 | CLIENT_ALPN_5 => {
+            serve_client(&context, key, connection).await
+        }
         PEER_ALPN | PEER_ALPN_2 | PEER_ALPN_3 => {
             if let Some(slot) = authorise_peer(&context, key, &connection) {
                 let dialler = RemotePeer { slot, key, dialled: None };

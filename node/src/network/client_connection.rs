@@ -218,9 +218,11 @@ impl ClientConnection {
 fn max_response_bytes(body: &AnyRequestBody) -> u32 {
     let bytes = match body {
         AnyRequestBody::Base(body) => max_base_response_bytes(body),
-        AnyRequestBody::Extended(ExtendedRequestBody::Levels | ExtendedRequestBody::Detail { .. }) => {
-            SMALL_RESPONSE_BYTES
-        }
+        AnyRequestBody::Extended(
+            ExtendedRequestBody::Levels
+            | ExtendedRequestBody::Detail { .. }
+            | ExtendedRequestBody::MembershipSummary { .. },
+        ) => SMALL_RESPONSE_BYTES,
         AnyRequestBody::Extended(_) => MAX_RESPONSE_BYTES,
     };
     u32::try_from(bytes).unwrap_or(u32::MAX)

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Entry, Unavailable};
 use quipu_client::{Client, ReadError, ReadOptions};
 use quipu_crypto::hash::Hash;
@@ -116,19 +117,20 @@ impl FetchedMembership {
         }
     }
 
-    /// Whether this membership or an earlier one satisfies `test`.
+    /// Whether this membership or an earlier one satisfies `test`. `timeout` bounds the whole search.
     pub(crate) async fn ever(
         &self,
         client: &Client,
         timeout: Duration,
         test: &dyn Fn(&Membership) -> bool,
     ) -> Result<bool, CliError> {
+        let deadline = Backoff::new(timeout);
         let mut next = Some(self.clone());
         while let Some(fetched) = next {
             if test(&fetched.membership) {
                 return Ok(true);
             }
-            next = fetched.previous(client, timeout).await?;
+            next = fetched.previous(client, deadline.remaining()).await?;
         }
         Ok(false)
     }

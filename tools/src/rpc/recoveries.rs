@@ -3,30 +3,60 @@
 //!
 //! The text output of a chain without recoveries has no additional line.
 
+use quipu_client::linked::Backoff;
+use quipu_client::protocol::{MEMBERSHIP_PROOF, RequestBody, ResponseBody};
 use quipu_client::{ReadError, Reader};
+use quipu_crypto::id::{Height, Term};
 use quipu_genesis::text::printable;
-use quipu_ledger::recorded::RecordedBlock;
-use quipu_ledger::recovery::RecoverySummary;
+use quipu_ledger::block::Block;
+use quipu_ledger::codec;
+use quipu_ledger::limits::MAX_RECEIPT_BYTES;
+use quipu_ledger::receipt::{Certification, VerifiedCertification};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoverySummary};
 use serde_json::{Value, json};
 
 use crate::error::CliError;
 use crate::output::format::time_text;
 use crate::rpc::membership::previous_height;
 
-/// Returns the recoveries up to `recorded`, oldest first, by following the membership blocks backwards.
-pub(crate) async fn up_to(reader: &Reader, recorded: &RecordedBlock) -> Result<Vec<RecoverySummary>, CliError> {
-    let mut recoveries = Vec::new();
-    let mut next = Some(recorded.block().header().membership);
-    while let Some(height) = next {
-        let membership = match reader.block(height).await {
+/// Returns the recoveries up to the membership block at `in_force`, oldest first. `term` is that of a block under this
+/// membership. The reader's timeout bounds all requests together.
+pub(crate) async fn up_to(
+    reader: &Reader,
+    genesis: &Block,
+    in_force: Height,
+    term: Term,
+) -> Result<Vec<RecoverySummary>, CliError> {
+    // Every recovery raises the term at least this much.
+    if term < Term(RECOVERY_TERM_JUMP) {
+        return Ok(Vec::new());
+    }
+    let deadline = Backoff::new(reader.timeout());
+    let proof = proof_from_genesis(reader, genesis).await;
+    let proven_to = proof.as_ref().map_or(Height::ZERO, |proof| proof.in_force.height);
+    let mut recoveries = proof.map(|proof| proof.recoveries).unwrap_or_default();
+    recoveries.retain(|recovery| recovery.height <= in_force);
+    // The newest memberships may have no certificate yet.
+    let mut next = Some(in_force);
+    while let Some(height) = next.filter(|height| *height > proven_to) {
+        let membership = match reader.client().reader(deadline.remaining()).block(height).await {
             Err(ReadError::NotExecuted { .. }) => break,
             read => read?,
         };
         recoveries.extend(RecoverySummary::of(membership.block()));
         next = previous_height(membership.block());
     }
-    recoveries.reverse();
+    recoveries.sort_by_key(|recovery| recovery.height);
     Ok(recoveries)
+}
+
+/// A proof of the newest certified block. It skips ordinary changes, but cannot skip a recovery.
+async fn proof_from_genesis(reader: &Reader, genesis: &Block) -> Option<VerifiedCertification> {
+    let request = RequestBody::Prove { id: MEMBERSHIP_PROOF, newest: true, since: None };
+    let ResponseBody::Proof { receipt } = reader.call(request).await.ok()? else {
+        return None;
+    };
+    codec::decode::<Certification>(&receipt, MAX_RECEIPT_BYTES).ok()?.verify(genesis, None).ok()
 }
 
 pub(crate) fn to_json(recoveries: &[RecoverySummary]) -> Value {

@@ -21,6 +21,7 @@ mod site;
 
 // Tests.
 mod addresses;
+mod aged;
 mod agent;
 mod archive;
 mod archive_storage;

@@ -166,6 +166,44 @@ mod full_tier {
 
     #[test]
     #[ignore = "full tier"]
+    fn one_of_two_voters_can_move_and_cannot_get_a_retired_key_back() {
+        let mut site = Site::of(&["a", "b"]);
+        site.start_all();
+        site.put("before");
+        let retired = site.read_text("b/node.pub.toml");
+        let old = NodeFile::read(&site.path("b/node.pub.toml")).unwrap().address;
+        let new = free_address();
+        site.configure("b", |config| config.replace(&old, &new));
+        daemon(site.dir(), &["rotate", "--dir", "b", "--address", &new]).expect(0);
+        site.ok("node rotate b b/node.next.pub.toml --timeout 60s");
+        site.put("after");
+        site.write("retired.pub.toml", retired);
+        site.run("node rotate b retired.pub.toml").fails(1, "retired_key");
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn a_running_client_follows_the_replacement_of_all_its_nodes() {
+        let mut site = Site::of(&["a"]);
+        site.start_all();
+        site.put("before");
+        let mut watch = crate::run::command(site.dir(), &["watch", "--network", ".", "--transactions"]);
+        watch.stdout(fs::File::create(site.path("watched")).unwrap());
+        let _watch = quipu_testkit::Process::adopt(watch.spawn().unwrap());
+        site.init("b", &free_address(), &[]);
+        site.ok("node add b/node.pub.toml --timeout 60s");
+        site.start("b");
+        site.ok("node promote b --timeout 60s");
+        // No other command here has a reason to save a membership.
+        wait_until("the watch knows the new node", || site.path(".cache/quipu/networks").exists());
+        site.ok("node remove a --timeout 60s");
+        site.kill("a");
+        site.put("after-replacement");
+        wait_until("the watch goes on", || site.read_text("watched").contains("after-replacement"));
+    }
+
+    #[test]
+    #[ignore = "full tier"]
     fn events_follow_a_members_name_through_rotations_and_rules_protect_the_name() {
         let network = Network::up(1);
         let address = NodeFile::read(&network.path("node1/node.pub.toml")).unwrap().address;

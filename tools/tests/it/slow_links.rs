@@ -11,14 +11,14 @@ use crate::site::Site;
 use crate::site::link::{Links, Quality};
 
 /// Makes a node that clients and other nodes reach over a link of this quality. Returns the address that bypasses the link.
-fn init_behind(site: &mut Site, links: &Links, name: &str, quality: Quality) -> String {
+pub(crate) fn init_behind(site: &mut Site, links: &Links, name: &str, quality: Quality) -> String {
     let direct = free_address();
     site.init(name, &links.to(&direct, quality), &["--listen", &direct]);
     direct
 }
 
 /// Imports that many values of 2 kB that do not compress, at `contact`.
-fn fill(site: &Site, contact: &str, count: usize) {
+pub(crate) fn fill(site: &Site, contact: &str, count: usize) {
     let mut rows = "key,value\n".to_owned();
     for index in 0..count {
         let value: Vec<u8> = rand::random_iter().take(1_000).collect();
@@ -153,4 +153,42 @@ fn measure(quality: Quality, timing: &str) -> String {
     let join = started.elapsed();
     assert!(site.log("d").contains("state sync complete"), "{}", site.log("d"));
     format!("{elections} elections under load, fail-overs {failovers:.2?}, join {join:.1?}\n{commits}{load}")
+}
+
+#[test]
+#[ignore = "a benchmark: it prints figures and takes minutes"]
+fn measure_concurrent_writers_and_bulk_reads_on_long_links() {
+    let quality = Quality::lossless(150, 400_000_000);
+    let mut site = Site::new();
+    let links = Links::new();
+    let contacts = ["a", "b", "c"].map(|name| {
+        let direct = init_behind(&mut site, &links, name, quality);
+        format!("{}@{direct}", site.key(name))
+    });
+    site.found();
+    site.start_all();
+    let near = format!("--contact {}", contacts.join(","));
+    site.put("first");
+    println!("{}", site.run(&format!("bench --clients 16 --seconds 12 {near}")).expect(0).out);
+    drop(site);
+
+    let mut site = Site::new();
+    let direct = init_behind(&mut site, &links, "a", quality);
+    site.found();
+    site.start_all();
+    let contact = format!("{}@{direct}", site.key("a"));
+    site.ok(&format!("bench --clients 1 --transactions 5000 --contact {contact}"));
+    for (place, options) in [("near", format!(" --contact {contact}")), ("far", String::new())] {
+        let started = Instant::now();
+        site.run(&format!("watch --from 1 --limit 1000{options}")).expect(0);
+        println!("watching 1,000 tiny blocks from {place}: {:.1?}", started.elapsed());
+    }
+
+    fill(&site, &contact, 20_000);
+    init_behind(&mut site, &links, "b", quality);
+    site.configure("b", |config| config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20"));
+    site.ok("node add b/node.pub.toml --timeout 120s");
+    site.start("b");
+    wait_until("the node has joined", || site.log("b").contains("state sync complete"));
+    println!("{}", site.log("b"));
 }

@@ -1,4 +1,7 @@
 //! Reads a range of blocks in order, with many requests in flight.
+//!
+//! A request asks for as many blocks as fit into [`REQUEST_BYTES`], judging by the last response. So the bytes in flight
+//! do not depend on the size of the blocks, and tiny blocks fill a long link too.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -9,15 +12,17 @@ use tokio::task::JoinHandle;
 
 use super::reader::{BlockResponse, Reader};
 use crate::backoff::Backoff;
-use crate::protocol::Unavailable;
+use crate::protocol::{ExtendedRequestBody, ExtendedResponseBody, MAX_RANGE_BLOCKS, Unavailable};
 use crate::{ClientError, ReadError};
 
-/// The default number of requests in flight. A block has at most 1 MiB.
+/// The default number of requests in flight. A response has at most about 1 MiB.
 const DEFAULT_WINDOW: usize = 32;
+/// The size of response that a request aims at. It is half of the node's limit, because the next blocks may be larger.
+const REQUEST_BYTES: usize = 512 * 1024;
 
 /// A pipelined stream of blocks, from [`Reader::blocks`] or [`Reader::encoded_blocks`].
 ///
-/// Each block is fetched and decoded by a task of its own, so the requests continue while the caller works on an
+/// Each response is fetched and decoded by a task of its own, so the requests continue while the caller works on an
 /// earlier block. A request to a busy node is repeated until the reader's timeout. Dropping the stream cancels the
 /// requests.
 #[derive(Debug)]
@@ -25,10 +30,31 @@ pub struct BlockReader<T = RecordedBlock> {
     reader: Reader,
     /// The heights that have not been requested yet.
     heights: RangeInclusive<u64>,
-    /// The requests in flight, lowest height first.
-    pending: VecDeque<JoinHandle<Result<T, ReadError>>>,
+    /// The requests in flight, lowest heights first.
+    pending: VecDeque<(RangeInclusive<u64>, JoinHandle<Fetched<T>>)>,
+    /// The results that have arrived, and precede those of `pending`.
+    ready: VecDeque<Result<T, ReadError>>,
     window: usize,
+    /// How many blocks the next request asks for.
+    blocks_per_request: usize,
+    /// Blocks up to this height are requested one by one, because the node has declined a range of them.
+    singly_to: Option<u64>,
     decode: fn(BlockResponse) -> Result<T, ReadError>,
+}
+
+/// The outcome of one request.
+#[derive(Debug)]
+enum Fetched<T> {
+    /// The results for the first of the requested heights, which may be none, and the size of those blocks.
+    Blocks { results: Vec<Result<T, ReadError>>, bytes: usize },
+    /// The node does not serve ranges.
+    Unsupported,
+}
+
+impl<T> Fetched<T> {
+    fn error(error: ReadError) -> Self {
+        Self::Blocks { results: vec![Err(error)], bytes: REQUEST_BYTES }
+    }
 }
 
 impl Reader {
@@ -56,13 +82,16 @@ impl<T: Send + 'static> BlockReader<T> {
             reader: reader.clone(),
             heights: heights.start().get()..=heights.end().get(),
             pending: VecDeque::new(),
+            ready: VecDeque::new(),
             window: DEFAULT_WINDOW,
+            blocks_per_request: 1,
+            singly_to: None,
             decode,
         }
     }
 
     /// Limits the requests in flight; the default is 32, and zero is treated as one. They share one connection, so on
-    /// a slow link the reader's timeout must suffice for that many blocks.
+    /// a slow link the reader's timeout must suffice for that many responses of 1 MiB.
     #[must_use]
     pub fn with_window(mut self, requests: usize) -> Self {
         self.window = requests.max(1);
@@ -72,26 +101,89 @@ impl<T: Send + 'static> BlockReader<T> {
     /// Returns the result for the next height, or `None` after the last one. An error concerns only that height, so a
     /// caller that needs every block must stop at it. The method is cancel safe.
     pub async fn next(&mut self) -> Option<Result<T, ReadError>> {
-        let room = self.window.saturating_sub(self.pending.len());
-        for height in self.heights.by_ref().take(room) {
+        while self.ready.is_empty() {
+            self.fill_window();
+            let joined = (&mut self.pending.front_mut()?.1).await;
+            let (heights, _) = self.pending.pop_front()?;
+            let failure = |error| Fetched::error(ClientError::Setup(format!("cannot fetch a block: {error}")).into());
+            self.accept(heights, joined.unwrap_or_else(failure));
+        }
+        self.ready.pop_front()
+    }
+
+    fn fill_window(&mut self) {
+        while self.pending.len() < self.window
+            && let Some(first) = self.heights.next()
+        {
+            let is_single = self.singly_to.is_some_and(|last| first <= last);
+            let more = if is_single { 0 } else { self.blocks_per_request.saturating_sub(1) };
+            let last = self.heights.by_ref().take(more).last().unwrap_or(first);
             let reader = self.reader.clone();
             let decode = self.decode;
-            let request = async move { decode(fetch(&reader, Height(height)).await?) };
-            self.pending.push_back(tokio::spawn(request));
+            let request = async move { fetch(&reader, Height(first), Height(last), decode).await };
+            self.pending.push_back((first..=last, tokio::spawn(request)));
         }
-        let joined = self.pending.front_mut()?.await;
-        self.pending.pop_front();
-        Some(joined.unwrap_or_else(|error| Err(ClientError::Setup(format!("cannot fetch a block: {error}")).into())))
+    }
+
+    /// Takes the response to the request for `heights`. If it lacks some of them, the requests start again from there.
+    fn accept(&mut self, mut heights: RangeInclusive<u64>, fetched: Fetched<T>) {
+        match fetched {
+            Fetched::Unsupported => self.singly_to = Some(u64::MAX),
+            Fetched::Blocks { results, .. } if results.is_empty() => self.singly_to = Some(*heights.end()),
+            Fetched::Blocks { results, bytes } => {
+                let fitting = REQUEST_BYTES.saturating_mul(results.len()).checked_div(bytes).unwrap_or_default();
+                // One small block among large ones must not make the next request much too long.
+                let longest = results.len().saturating_mul(32).min(MAX_RANGE_BLOCKS);
+                self.blocks_per_request = fitting.clamp(1, longest);
+                self.ready.extend(results.into_iter().zip(&mut heights).map(|(result, _)| result));
+            }
+        }
+        if let Some(first_lacking) = heights.next() {
+            self.pending.drain(..).for_each(|(_, task)| task.abort());
+            self.heights = first_lacking..=*self.heights.end();
+        }
     }
 }
 
 impl<T> Drop for BlockReader<T> {
     fn drop(&mut self) {
-        self.pending.iter().for_each(JoinHandle::abort);
+        self.pending.iter().for_each(|(_, task)| task.abort());
     }
 }
 
-async fn fetch(reader: &Reader, height: Height) -> Result<BlockResponse, ReadError> {
+async fn fetch<T>(
+    reader: &Reader,
+    first: Height,
+    last: Height,
+    decode: fn(BlockResponse) -> Result<T, ReadError>,
+) -> Fetched<T> {
+    let responses = if first == last {
+        fetch_one(reader, first).await.map(|response| Some(vec![response]))
+    } else {
+        fetch_range(reader, first, last).await
+    };
+    match responses {
+        Ok(Some(responses)) => Fetched::Blocks {
+            bytes: responses.iter().map(|response| response.bytes.len()).sum(),
+            results: responses.into_iter().map(decode).collect(),
+        },
+        Ok(None) => Fetched::Unsupported,
+        Err(error) => Fetched::error(error),
+    }
+}
+
+async fn fetch_range(reader: &Reader, first: Height, last: Height) -> Result<Option<Vec<BlockResponse>>, ReadError> {
+    match reader.client().shortcut(ExtendedRequestBody::Blocks { first, last }, reader.node, reader.timeout()).await? {
+        Some(ExtendedResponseBody::Blocks(blocks)) => {
+            let numbered = (first.get()..=last.get()).map(Height).zip(blocks);
+            Ok(Some(numbered.map(|(height, block)| BlockResponse::of_range(height, block)).collect()))
+        }
+        Some(_) => Err(ReadError::Mismatch),
+        None => Ok(None),
+    }
+}
+
+async fn fetch_one(reader: &Reader, height: Height) -> Result<BlockResponse, ReadError> {
     let mut backoff = Backoff::new(reader.timeout());
     loop {
         match reader.block_response(Some(height)).await {

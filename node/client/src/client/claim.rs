@@ -82,7 +82,10 @@ const fn consistency_of(body: &ExtendedRequestBody) -> Option<Consistency> {
         ExtendedRequestBody::Detail { .. }
         | ExtendedRequestBody::CountKeys { .. }
         | ExtendedRequestBody::Values { .. }
-        | ExtendedRequestBody::TransactionIds(_) => Some(Consistency::Local),
+        | ExtendedRequestBody::TransactionIds(_)
+        | ExtendedRequestBody::MembershipSummary { .. }
+        | ExtendedRequestBody::EverListed { .. }
+        | ExtendedRequestBody::Blocks { .. } => Some(Consistency::Local),
         ExtendedRequestBody::Levels
         | ExtendedRequestBody::Supply { .. }
         | ExtendedRequestBody::Links

@@ -108,9 +108,9 @@ impl Client {
     async fn read_expiry_basis(&self, timeout: Duration) -> Option<TimeMs> {
         let known_limit_ms = self.verifier().await.ok().and_then(|known| known.max_lifetime_ms());
         let time = tokio::time::timeout(timeout, self.chain_time(timeout));
-        let (time, membership) = tokio::join!(time, self.membership(timeout));
+        let (time, limit_ms) = tokio::join!(time, self.max_lifetime_ms(timeout));
         let time = time.ok().flatten();
-        let limit_ms = membership.ok().map(|membership| membership.parameters.max_lifetime_ms);
+        let limit_ms = limit_ms.ok();
         let mut basis = self.0.expiry.lock();
         *basis = ExpiryBasis {
             chain_time: time.max(basis.chain_time).filter(|time| *time > wall_time()),

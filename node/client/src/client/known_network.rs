@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{Height, Incarnation};
+use quipu_crypto::id::{BlockId, Height, Incarnation};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::atomic_file::{self, SyncMode, WriteOptions};
 use quipu_ledger::block::Block;
@@ -23,7 +23,7 @@ use super::contacts::apply_contacts;
 use super::remote_node::RemoteNode;
 use super::router::{Affinity, RequestRouter, RouterNodes};
 use crate::protocol::{AnyRequestBody, MEMBERSHIP_PROOF, RequestBody, ResponseBody};
-use crate::{ClientError, SeedNode};
+use crate::{ClientError, Endpoint, SeedNode};
 
 /// Timeout for the membership proof. It is short because the node is not authenticated yet.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,6 +42,9 @@ pub struct KnownNetwork {
     /// Nodes to use instead of those in `membership`, until a key mismatch leads to a proof.
     reported: Option<Vec<membership::Node>>,
     contacts: Vec<SeedNode>,
+    /// Whether a node has proven `membership` to this client as its newest. Contacts that it does not list are then
+    /// probably retired, and come last.
+    is_proven: bool,
     cache: Option<PathBuf>,
     selection: NodeSelection,
     denied: Vec<PublicKey>,
@@ -95,6 +98,7 @@ impl KnownNetwork {
             genesis,
             reported: None,
             contacts: Vec::new(),
+            is_proven: false,
             cache: None,
             selection: NodeSelection::All,
             denied: Vec::new(),
@@ -204,8 +208,10 @@ impl KnownNetwork {
         let mut members = Vec::from_iter(listed.iter().filter(is_selected));
         members.sort_by_key(|node| is_bft && node.role != membership::NodeRole::Voter);
         let members = members.into_iter().map(Into::into).collect();
-        let nodes = seeds.chain(apply_contacts(members, &self.contacts));
-        let mut nodes = Vec::from_iter(nodes.filter(|node| !self.denied.contains(&node.endpoint.key)));
+        let mut nodes = Vec::from_iter(apply_contacts(members, &self.contacts));
+        let position = if self.is_proven { nodes.len() } else { 0 };
+        nodes.splice(position..position, seeds);
+        nodes.retain(|node| !self.denied.contains(&node.endpoint.key));
         if !is_bft {
             return RouterNodes::trusted(nodes);
         }
@@ -291,30 +297,62 @@ impl KnownNetwork {
         router: &RequestRouter,
         index: usize,
     ) -> Result<(), KeyProofError> {
-        let in_force = self.verify(&request_from(router, index, self.proof_request(), PROOF_TIMEOUT).await?)?.in_force;
+        let in_force = self.prove_membership(router, index).await?;
         let had_report = self.reported.take().is_some();
         if in_force.height <= self.membership.header().height {
-            return had_report.then_some(()).ok_or(KeyProofError::NoKeyChange);
+            let moves_contacts = !std::mem::replace(&mut self.is_proven, true) && !self.contacts.is_empty();
+            return (had_report || moves_contacts).then_some(()).ok_or(KeyProofError::NoKeyChange);
         }
-        let height = Some(in_force.height);
-        let block = match request_from(router, index, RequestBody::Block { height }, BLOCK_TIMEOUT).await? {
-            ResponseBody::Block { block: Some(block), .. } => Block::decode(&block).ok(),
-            _ => None,
-        };
-        let block = block.filter(|block| block.id() == in_force);
-        self.membership = block.ok_or(KeyProofError::NoMembershipBlock)?;
+        self.adopt(fetch_membership(router, index, in_force).await?);
+        Ok(())
+    }
+
+    /// The newest membership block that the node at `index` proves.
+    pub(super) async fn prove_membership(
+        &self,
+        router: &RequestRouter,
+        index: usize,
+    ) -> Result<BlockId, KeyProofError> {
+        Ok(self.verify(&request_from(router, index, self.proof_request(), PROOF_TIMEOUT).await?)?.in_force)
+    }
+
+    /// Whether `block` is a later membership than the known one, and lists other nodes, keys or addresses.
+    pub(super) fn has_other_nodes(&self, block: &Block) -> bool {
+        let endpoints =
+            |block: &Block| Vec::from_iter(block.membership().iter().flat_map(|it| &it.nodes).map(Endpoint::from));
+        block.header().height > self.membership.header().height && endpoints(block) != endpoints(&self.membership)
+    }
+
+    /// Switches to the proven membership in `block`, and saves it in the cache.
+    pub(super) fn adopt(&mut self, block: Block) {
+        self.membership = block;
+        self.reported = None;
+        self.is_proven = true;
         if let Some(file) = &self.cache
             && let Err(error) = write_block(file, &self.membership)
         {
             tracing::warn!(file = %file.display(), %error, "could not save the network's new keys");
         }
-        Ok(())
     }
 
     fn invalid_proof(&self, error: InvalidProofReason) -> KeyProofError {
         let cache = self.cache.clone().filter(|file| file.exists());
         KeyProofError::Invalid { fault: error, cache }
     }
+}
+
+/// Reads the proven membership block `id` from the node at `index`.
+pub(super) async fn fetch_membership(
+    router: &RequestRouter,
+    index: usize,
+    id: BlockId,
+) -> Result<Block, KeyProofError> {
+    let request = RequestBody::Block { height: Some(id.height) };
+    let block = match request_from(router, index, request, BLOCK_TIMEOUT).await? {
+        ResponseBody::Block { block: Some(block), .. } => Block::decode(&block).ok(),
+        _ => None,
+    };
+    block.filter(|block| block.id() == id).ok_or(KeyProofError::NoMembershipBlock)
 }
 
 async fn request_from(

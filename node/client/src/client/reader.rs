@@ -8,7 +8,7 @@ use quipu_ledger::governance::system_namespace;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::sync::HeaderBatch;
+use quipu_ledger::sync::{BackfillBlock, HeaderBatch};
 
 use crate::protocol::{
     Consistency, Entry, NodeMetrics, NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse,
@@ -25,7 +25,7 @@ use crate::{Client, ReadError};
 #[derive(Clone, Debug)]
 pub struct Reader {
     client: Client,
-    node: Option<Slot>,
+    pub(super) node: Option<Slot>,
     timeout: Duration,
 }
 
@@ -84,6 +84,10 @@ impl BlockResponse {
             bytes: block.ok_or(ReadError::NotExecuted { wanted, executed })?.into_vec(),
             outcomes,
         })
+    }
+
+    pub(super) fn of_range(height: Height, BackfillBlock { block, outcomes }: BackfillBlock) -> Self {
+        Self { height, bytes: block, outcomes }
     }
 
     pub(super) fn decode(self) -> Result<RecordedBlock, ReadError> {

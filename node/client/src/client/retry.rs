@@ -153,6 +153,13 @@ impl<'a> RetryState<'a> {
         RetryAction::TryNextNode
     }
 
+    /// Makes [`Self::give_up`] report the protocol error of `node`, whatever other nodes have responded.
+    pub(crate) fn end_with_protocol_error(&mut self, node: usize, detail: String) {
+        self.nodes.iter_mut().for_each(|(_, state)| *state = NodeAttemptState::Untried);
+        self.last_response = None;
+        self.set_node_state(node, NodeAttemptState::Protocol(detail));
+    }
+
     fn on_response(&mut self, node: usize, response: ResponseBody) -> RetryAction {
         match &response {
             ResponseBody::Rejected(Rejection::Busy { .. }) | ResponseBody::Unavailable(Unavailable::Busy)

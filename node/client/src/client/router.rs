@@ -169,6 +169,7 @@ impl RequestRouter {
         deadline: Instant,
         follow_from: Option<Instant>,
     ) -> Result<(usize, ResponseBody), RoutingError> {
+        let is_shortcut = request.is_shortcut();
         let mut request = EncodedRequest::new(request, attempts.returns_busy());
         let mut timed_out = false;
         let may_be_censored = self.affinity != Affinity::Leader && request.is_submission;
@@ -213,6 +214,11 @@ impl RequestRouter {
                 attempts.on_deadline(index, sent, pending_error(&node.endpoint.address));
                 return Err(RoutingError::GaveUp);
             };
+            // An older node serves the requests that a shortcut replaces, so the client stays with it.
+            if is_shortcut && let Err(AttemptError::Protocol(detail)) = result {
+                attempts.end_with_protocol_error(index, detail);
+                return Err(RoutingError::GaveUp);
+            }
             timed_out |= matches!(result, Err(AttemptError::TimedOut(_)));
             let count = eligible();
             let other = index.saturating_add(1).checked_rem(count).unwrap_or_default();

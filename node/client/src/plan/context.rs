@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_crypto::id::TimeMs;
+use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::asset::{Account, AssetDefinition};
 use quipu_ledger::display::{escape_inline, quoted};
@@ -12,7 +12,6 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name, Owner};
 
-use super::owners::PastOwners;
 use super::{DraftAction, PlanError};
 use crate::client::{Assets, Client, ReadError, wall_time};
 
@@ -28,7 +27,10 @@ pub struct AssetContext {
     pub timeout: Duration,
     /// `None` if the context is offline.
     pub(super) client: Option<Client>,
-    pub(super) past_owners: PastOwners,
+    /// The height of the block that holds `membership`.
+    pub(super) membership_height: Height,
+    /// Whether an earlier membership lists an unknown owner, for each one that was looked up.
+    pub(super) former_owners: BTreeMap<Owner, bool>,
     namespaces: BTreeMap<Namespace, Assets>,
     definitions: BTreeMap<(Namespace, Name), AssetDefinition>,
     /// The issuers who have taken over any of those assets.
@@ -43,7 +45,7 @@ impl AssetContext {
         Ok(Self {
             timeout,
             client: Some(client.clone()),
-            past_owners: PastOwners::before(&block),
+            membership_height: block.header().height,
             ..Self::offline(membership.clone(), sender)
         })
     }
@@ -56,7 +58,8 @@ impl AssetContext {
             sender,
             timeout: Duration::ZERO,
             client: None,
-            past_owners: PastOwners::default(),
+            membership_height: Height::ZERO,
+            former_owners: BTreeMap::new(),
             namespaces: BTreeMap::new(),
             definitions: BTreeMap::new(),
             later_issuers: BTreeMap::new(),

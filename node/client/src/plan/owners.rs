@@ -3,18 +3,14 @@
 //! A bare name is a member or an organisation, depending on the current membership. The two have separate ids, so the
 //! ledger does not recognise a payment that is repeated after the name has passed from one to the other.
 
-use std::collections::BTreeSet;
-
-use quipu_crypto::id::Height;
 use quipu_ledger::asset::InstructionId;
-use quipu_ledger::block::{Block, Items};
-use quipu_ledger::membership::Membership;
-use quipu_ledger::policy::{Name, Owner};
+use quipu_ledger::policy::Owner;
 
 use super::PlanError;
 use super::context::AssetContext;
 use super::draft::{Draft, DraftAction};
 use super::prepared::Prepared;
+use crate::protocol::Listed;
 
 /// The kinds of owner that the text of an account can mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,57 +40,20 @@ pub fn namesakes(owner: &Owner) -> [Owner; 2] {
     [Owner::Member, Owner::Organisation].map(|kind| kind(owner.name().clone()))
 }
 
-/// The members and the organisations.
-pub(super) fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> {
-    let members = membership.members.iter();
-    let organisations = membership.organisations.iter();
-    let members = members.map(|it| Name::new(&it.name).map(Owner::Member));
-    let organisations = organisations.map(|it| Name::new(&it.name).map(Owner::Organisation));
-    members.chain(organisations).flatten()
-}
-
-/// The owners in earlier memberships, which are read backwards as far as necessary.
-#[derive(Clone, Debug, Default)]
-pub(super) struct PastOwners {
-    owners: BTreeSet<Owner>,
-    /// The height of the next membership block to read. `None` if there is nothing more to read.
-    unread: Option<Height>,
-}
-
-impl PastOwners {
-    /// Starts at the membership before the one in `block`.
-    pub(super) fn before(block: &Block) -> Self {
-        let owners = BTreeSet::new();
-        let unread = previous_membership(block);
-        Self { owners, unread }
-    }
-}
-
-/// The height of the membership before the one in `block`. It must be lower, so that a faulty node cannot cause an endless
-/// loop.
-fn previous_membership(block: &Block) -> Option<Height> {
-    match &block.body().items {
-        Items::Membership(record) => record.before().filter(|before| *before < block.header().height),
-        _ => None,
-    }
-}
-
 impl AssetContext {
     /// Whether an earlier membership lists `owner`, but not the current one. This only improves messages, so the
-    /// search ends at a membership that cannot be read.
+    /// answer is no if the nodes give none.
     pub async fn has_left(&mut self, owner: &Owner) -> bool {
-        if owner.is_listed_in(&self.membership) {
+        let Some(client) = self.client.as_ref().filter(|_| !owner.is_listed_in(&self.membership)) else {
             return false;
+        };
+        if let Some(known) = self.former_owners.get(owner) {
+            return *known;
         }
-        let past = &mut self.past_owners;
-        while !past.owners.contains(owner)
-            && let Some((client, height)) = self.client.as_ref().zip(past.unread.take())
-            && let Ok(earlier) = client.reader(self.timeout).block(height).await
-        {
-            past.owners.extend(earlier.block().membership().into_iter().flat_map(owners_in));
-            past.unread = previous_membership(earlier.block());
-        }
-        past.owners.contains(owner)
+        let found = client.ever_listed(&[Listed::Owner(owner.clone())], self.membership_height, self.timeout).await;
+        let has_left = found.is_ok_and(|found| !found.is_empty());
+        self.former_owners.insert(owner.clone(), has_left);
+        has_left
     }
 
     /// Says that a former owner has left.

@@ -10,10 +10,10 @@ use quipu_ledger::policy::{Detail, Name, Owner};
 use super::PlanError;
 use super::context::AssetContext;
 use super::draft::Draft;
-use super::owners::owners_in;
 use super::prepared::Prepared;
 use super::text::{read_amount, read_owner};
 use crate::client::claims::CONCURRENT_READS;
+use crate::protocol::owners_in;
 
 /// A refund as the user writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,10 +11,11 @@ use quipu_ledger::governance::{Governance, Level};
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Policy;
 use quipu_ledger::shard::BucketSet;
+use quipu_ledger::sync::BackfillBlock;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{Entry, LinkTable, MAX_RESPONSE_BYTES, MAX_VALUE_KEYS, ResponseBody};
+use super::{Entry, LinkTable, MAX_RANGE_BLOCKS, MAX_RESPONSE_BYTES, MAX_VALUE_KEYS, ResponseBody};
 
 /// The response to the extended request of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +44,17 @@ pub enum ExtendedResponseBody {
     TransactionIds(#[serde(deserialize_with = "codec::at_most::<_, _, 2>")] Vec<TransactionId>),
     /// The URL, or `None` if the node serves no HTTP.
     HttpUrl(Option<String>),
+    /// The current membership.
+    MembershipSummary {
+        /// The height of its block.
+        height: Height,
+        /// The maximum lifetime of a transaction.
+        max_lifetime_ms: u64,
+    },
+    /// The answer for each entry, in their order.
+    EverListed(#[serde(deserialize_with = "codec::at_most::<_, _, MAX_VALUE_KEYS>")] Vec<bool>),
+    /// The blocks, lowest first.
+    Blocks(#[serde(deserialize_with = "codec::at_most::<_, _, MAX_RANGE_BLOCKS>")] Vec<BackfillBlock>),
 }
 
 /// One page of the keys that a shard has in some of its buckets.

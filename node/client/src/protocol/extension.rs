@@ -6,13 +6,15 @@
 //! [`ExtendedRequestBody`]. A client sends that only if `/2` was negotiated, because a node closes the connection on a
 //! request that it cannot decode. For the same reason, a variant that is added after a release needs another ALPN.
 
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, Incarnation};
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::asset::{Account, StatementFilter};
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::governance::Level;
 use quipu_ledger::id_prefix::IdPrefix;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Version};
-use quipu_ledger::policy::Name;
+use quipu_ledger::policy::{Name, Owner};
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::shard::BucketSet;
 use serde::{Deserialize, Serialize};
@@ -28,7 +30,13 @@ pub const CLIENT_ALPN_3: &[u8] = b"quipu-client/3";
 /// ALPN of client connections that also carry [`ExtendedRequestBody::TransactionIds`] and
 /// [`ExtendedRequestBody::HttpUrl`].
 pub const CLIENT_ALPN_4: &[u8] = b"quipu-client/4";
-/// Maximum number of keys in [`ExtendedRequestBody::Values`].
+/// ALPN of client connections that also carry the *shortcuts*: [`ExtendedRequestBody::MembershipSummary`],
+/// [`ExtendedRequestBody::EverListed`] and [`ExtendedRequestBody::Blocks`]. Each saves bytes or round trips, and a client
+/// gets the same answer from an older node by other requests.
+pub const CLIENT_ALPN_5: &[u8] = b"quipu-client/5";
+/// Maximum number of blocks in the response to [`ExtendedRequestBody::Blocks`].
+pub const MAX_RANGE_BLOCKS: usize = 2048;
+/// Maximum number of keys in [`ExtendedRequestBody::Values`], and of entries in [`ExtendedRequestBody::EverListed`].
 pub const MAX_VALUE_KEYS: usize = 2048;
 /// Marks an extended request. No variant of [`RequestBody`] has this index.
 const EXTENSION_TAG: u8 = 0x7f;
@@ -141,6 +149,58 @@ pub enum ExtendedRequestBody {
     TransactionIds(IdPrefix),
     /// Reads the URL of the responding node's HTTP API and explorer. It needs [`CLIENT_ALPN_4`].
     HttpUrl,
+    /// Reads what a client needs of the current membership, without its lists.
+    MembershipSummary {
+        /// The consistency level.
+        consistency: Consistency,
+    },
+    /// Asks whether any membership so far has listed each of `entries`.
+    EverListed {
+        /// What to look for.
+        #[serde(deserialize_with = "codec::at_most::<_, _, MAX_VALUE_KEYS>")]
+        entries: Vec<Listed>,
+        /// Considers only the memberships up to this height.
+        up_to: Height,
+    },
+    /// Reads blocks and their outcomes from `first` upwards, as many as fit into about 1 MiB. The response is empty if the
+    /// node has not executed `last`, or has pruned `first`.
+    Blocks {
+        /// The height of the first block.
+        first: Height,
+        /// The height of the last one.
+        last: Height,
+    },
+}
+
+/// Something that a membership can list.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Listed {
+    /// The name of a member or an organisation.
+    Owner(Owner),
+    /// The key of a member.
+    MemberKey(PublicKey),
+    /// The key of a node.
+    NodeKey(PublicKey),
+    /// The data directory of a node.
+    Directory(Incarnation),
+}
+
+impl Listed {
+    /// Everything of these kinds in `membership`.
+    pub fn all_in(membership: &Membership) -> impl Iterator<Item = Self> {
+        let keys = membership.members.iter().map(|member| Self::MemberKey(member.key));
+        let nodes =
+            membership.nodes.iter().flat_map(|node| [Self::NodeKey(node.key), Self::Directory(node.incarnation)]);
+        owners_in(membership).map(Self::Owner).chain(keys).chain(nodes)
+    }
+}
+
+/// The members and the organisations.
+pub(crate) fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> {
+    let members = membership.members.iter().map(|it| Name::new(&it.name).map(Owner::Member));
+    let organisations = membership.organisations.iter().map(|it| Name::new(&it.name).map(Owner::Organisation));
+    members.chain(organisations).flatten()
 }
 
 /// A request body of either protocol version.
@@ -176,12 +236,21 @@ impl AnyRequestBody {
     pub(crate) const fn required_protocols(&self) -> &'static [&'static [u8]] {
         match self {
             Self::Base(_) => &[],
+            _ if self.is_shortcut() => &[CLIENT_ALPN_5],
             Self::Extended(ExtendedRequestBody::StatementLines { .. } | ExtendedRequestBody::Values { .. }) => {
-                &[CLIENT_ALPN_3, CLIENT_ALPN_4]
+                &[CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5]
             }
-            Self::Extended(ExtendedRequestBody::TransactionIds(_) | ExtendedRequestBody::HttpUrl) => &[CLIENT_ALPN_4],
-            Self::Extended(_) => &[CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4],
+            Self::Extended(ExtendedRequestBody::TransactionIds(_) | ExtendedRequestBody::HttpUrl) => {
+                &[CLIENT_ALPN_4, CLIENT_ALPN_5]
+            }
+            Self::Extended(_) => &[CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5],
         }
+    }
+
+    /// Whether the request is one of the shortcuts of [`CLIENT_ALPN_5`].
+    pub(crate) const fn is_shortcut(&self) -> bool {
+        use ExtendedRequestBody::{Blocks, EverListed, MembershipSummary};
+        matches!(self, Self::Extended(MembershipSummary { .. } | EverListed { .. } | Blocks { .. }))
     }
 
     /// Whether the request is a long poll.

@@ -80,8 +80,7 @@ impl EventFilter {
             return Ok(());
         };
         if cached.block.transactions().iter().any(|it| cached.sender_name(it).is_none()) {
-            let mut names = api.names.lock().await;
-            names.update(&api.blocks.memberships, cached.height()).await?;
+            let names = api.service.names(cached.height()).await?;
             self.keys_of_name = names.members.get(name).cloned().unwrap_or_default();
         }
         Ok(())
@@ -161,8 +160,7 @@ pub(super) async fn resolve_member(api: &Api, text: &str) -> Result<Sender, Prob
         return Ok(Sender::Name(text.to_owned()));
     }
     let executed = *api.service.status.watch_executed().borrow();
-    let mut names = api.names.lock().await;
-    names.update(&api.blocks.memberships, executed).await?;
+    let names = api.service.names(executed).await?;
     if names.members.contains_key(text) {
         return Ok(Sender::Name(text.to_owned()));
     }

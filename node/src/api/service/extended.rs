@@ -86,6 +86,13 @@ impl ClientService {
             ExtendedRequestBody::HttpUrl => {
                 ExtendedResponseBody::HttpUrl(self.status.http_url.get().cloned()).to_response()
             }
+            ExtendedRequestBody::MembershipSummary { consistency } => {
+                self.serve_read(consistency, || self.membership_summary()).await
+            }
+            ExtendedRequestBody::EverListed { entries, up_to } => {
+                self.ever_listed(&entries, up_to).await.unwrap_or_else(ResponseBody::Unavailable)
+            }
+            ExtendedRequestBody::Blocks { first, last } => self.serve_from_store(|| self.block_range(first, last)),
             _ => invalid("this node does not support the request"),
         }
     }

@@ -55,7 +55,9 @@ impl Show {
                 error => error.into(),
             })?;
             let origins = OriginFetcher::new(&session, reader.timeout()).of_block(recorded.block()).await?;
-            let recoveries = recoveries::up_to(&reader, &recorded).await?;
+            let header = recorded.block().header();
+            let recoveries =
+                recoveries::up_to(&reader, &session.genesis.block(), header.membership, header.term).await?;
             let json = detailed_json(&recorded, &origins);
             let text = header_text(recorded.block()) + &transaction_lines(&recorded, &origins);
             let changes = read_changes(&reader, &recorded).await?;

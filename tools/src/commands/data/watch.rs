@@ -23,8 +23,8 @@ use crate::session::keys::until_declined;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of one request. A node responds to `Await` within 5 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// How many blocks are requested at once. On a slow link, all of them must arrive within the timeout of a request.
-const BLOCKS_IN_FLIGHT: usize = 4;
+/// On a slow link, this many responses of up to 1 MiB must arrive within the timeout of a request.
+const REQUESTS_IN_FLIGHT: usize = 4;
 /// The pause after a node has not had the next block.
 const LAG_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout of the search for a node that follows the chain.
@@ -90,7 +90,7 @@ impl Watch {
                 continue;
             }
             let last = end.and_then(Height::previous).map_or(last, |wanted| wanted.min(last));
-            let mut blocks = reader.blocks(next..=last).with_window(BLOCKS_IN_FLIGHT);
+            let mut blocks = reader.blocks(next..=last).with_window(REQUESTS_IN_FLIGHT);
             loop {
                 // The stream has already asked for the block, so its time counts as the first attempt.
                 let backoff = Backoff::new(retry_timeout);

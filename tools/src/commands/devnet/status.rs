@@ -178,7 +178,10 @@ impl NetworkOverview {
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
             let reader = client.reader(timeout);
             if let Ok(last) = reader.last_block().await {
-                self.recoveries = recoveries::up_to(&reader, &last).await.unwrap_or_default();
+                let header = last.block().header();
+                let genesis = session.genesis.block();
+                self.recoveries =
+                    recoveries::up_to(&reader, &genesis, header.membership, header.term).await.unwrap_or_default();
             }
             client.close().await;
             result.map(|()| self)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_client::protocol::LinkTable;
+use quipu_client::protocol::Listed;
 use quipu_genesis::text::{write_grants, write_lifetime};
 use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
@@ -140,8 +141,11 @@ pub(crate) fn buckets(shards: &ShardSet) -> Vec<String> {
 pub(crate) async fn refuse_revoked(shards: &ShardSet, shard: &Shard, timeout: Duration) -> Result<(), CliError> {
     for other in shards.responding() {
         let members = shard.current.membership.members.iter();
-        for member in members.filter(|member| other.current.membership.member(&member.key).is_none()) {
-            if other.current.ever(&other.session.client, timeout, &|old| old.member(&member.key).is_some()).await? {
+        let absent = Vec::from_iter(members.filter(|member| other.current.membership.member(&member.key).is_none()));
+        let keys = Vec::from_iter(absent.iter().map(|member| Listed::MemberKey(member.key)));
+        let revoked = other.session.client.ever_listed(&keys, other.current.height(), timeout).await?;
+        for member in absent {
+            if revoked.contains(&Listed::MemberKey(member.key)) {
                 let member = printable(&member.name);
                 let there = &other.name;
                 let here = &shard.name;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use quipu_testkit::http::Connection;
 use quipu_testkit::{Process, wait_for, wait_until};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ use crate::load::{connect, put};
 use crate::run::{Rows as _, number, text};
 
 /// The pause between the writes of one writer, which leaves most of the machine to the operations.
-const PAUSE: Duration = Duration::from_millis(400);
+const PAUSE: Duration = Duration::from_millis(1_000);
 
 #[derive(Default)]
 struct Progress {
@@ -29,6 +29,14 @@ struct Progress {
     keys: Mutex<Vec<String>>,
     client_puts: AtomicUsize,
     payments: AtomicUsize,
+    /// Ends the writers' pauses.
+    hurry: (Mutex<()>, Condvar),
+}
+
+impl Progress {
+    fn pause(&self) {
+        self.hurry.1.wait_for(&mut self.hurry.0.lock(), PAUSE);
+    }
 }
 
 pub(super) struct Load {
@@ -84,6 +92,7 @@ impl Load {
     pub(super) fn wait_for_progress(&self) {
         let counters = [&self.progress.client_puts, &self.progress.payments];
         let before = counters.map(|counter| counter.load(Ordering::Relaxed));
+        self.progress.hurry.1.notify_all();
         for ((what, counter), before) in ["the client puts", "the gateways pay"].into_iter().zip(counters).zip(before) {
             wait_until(what, || {
                 assert!(!self.writers.iter().any(JoinHandle::is_finished), "a writer has failed");
@@ -132,7 +141,7 @@ fn write_through_client([genesis, key]: &[std::path::PathBuf; 2], progress: &Pro
                 }
                 Err(error) => println!("{key} is not acknowledged: {error}"),
             }
-            tokio::time::sleep(PAUSE).await;
+            progress.pause();
         }
         client.close().await;
     });
@@ -150,7 +159,7 @@ fn write_through_gateways(callers: &[Caller; 2], progress: &Progress) {
         }
         progress.keys.lock().push(key);
         progress.payments.fetch_add(1, Ordering::Relaxed);
-        thread::sleep(PAUSE);
+        progress.pause();
     }
 }
 

@@ -261,9 +261,7 @@ impl Consortium {
     pub(super) fn move_node(&mut self, name: &str) {
         let old = self.public_file(name).address;
         let new = free_address();
-        // Its peers cannot dial it during the change, so no other voter may be stopped.
-        let absentee = self.absentee(Some(name)).filter(|absentee| absentee == name);
-        self.while_stopped(absentee.as_deref(), |it| {
+        self.with_absentee(Some(name), |it| {
             it.note(&format!("set listen = {new} in {name}/node.toml"));
             it.configure(name, |config| config.replace(&format!("listen = \"{old}\""), &format!("listen = \"{new}\"")));
             it.register_next_key(name, &format!(" --address {new}"));

@@ -52,6 +52,12 @@ impl Links {
         traffic[from].outbound.load(Ordering::Relaxed) + traffic[to].inbound.load(Ordering::Relaxed)
     }
 
+    /// Bytes that `node` has received and sent through its relays.
+    pub(crate) fn traffic(&self, node: &str) -> [usize; 2] {
+        let traffic = &self.1.lock().unwrap()[node];
+        [&traffic.inbound, &traffic.outbound].map(|bytes| bytes.load(Ordering::Relaxed))
+    }
+
     /// Returns an address that leads to `node` over a link of this quality.
     pub(crate) fn to(&self, node: &str, quality: Quality) -> String {
         let front = self.0.block_on(bind());

@@ -105,8 +105,7 @@ impl Scan<'_> {
         let Some(namespace) = &self.filter.namespace else {
             return Ok(());
         };
-        let mut names = self.api.names.lock().await;
-        names.update(&self.api.blocks.memberships, self.page.executed).await?;
+        let names = self.api.service.names(self.page.executed).await?;
         if !names.namespaces.contains(namespace)
             && namespace.as_str() != SYSTEM_NAMESPACE
             && !self.api.service.read_store(|| is_companion(&self.api.service.store, namespace))?

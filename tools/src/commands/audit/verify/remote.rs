@@ -19,8 +19,8 @@ use crate::error::CliError;
 use crate::rpc::queried_node::RemoteAccess;
 use crate::session::runtime;
 
-/// Number of blocks requested concurrently.
-const BLOCKS_IN_FLIGHT: usize = 16;
+/// Number of concurrent requests for blocks.
+const REQUESTS_IN_FLIGHT: usize = 16;
 /// Maximum number of fetched batches waiting to be verified.
 const PREFETCH_BATCHES: usize = 2;
 
@@ -116,7 +116,7 @@ async fn fetch(node: &Reader, last: Height, level: Level, sender: &Sender<Batch>
             return Ok(());
         }
     }
-    let mut blocks = node.encoded_blocks(next..=last).with_window(BLOCKS_IN_FLIGHT);
+    let mut blocks = node.encoded_blocks(next..=last).with_window(REQUESTS_IN_FLIGHT);
     while let Some(bytes) = blocks.next().await
         && !matches!(bytes, Err(ReadError::NotExecuted { .. }))
     {

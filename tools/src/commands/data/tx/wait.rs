@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quipu_client::ProofError;
 use quipu_client::linked::{Ledger, Shards};
 use quipu_client::protocol::TransactionStatus;
-use quipu_client::{ProofError, Reader};
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::link::Link;
 use quipu_ledger::receipt::VerifiedCertification;
 use quipu_ledger::system::system_key;
@@ -166,14 +166,15 @@ async fn certified(session: &Session, proof: &VerifiedCertification, timeout: Du
     // A proof that starts from a known membership does not show earlier recoveries.
     let recovered = match proof.recoveries.last() {
         Some(last) => Some(last.height),
-        None => last_recovery(&session.client.reader(timeout), height).await,
+        None => last_recovery(session, proof.in_force, timeout).await,
     };
     CertificationStatus::Certified { height, recovered }
 }
 
-/// The height of the last forced recovery up to the block at `height`.
-async fn last_recovery(reader: &Reader, height: Height) -> Option<Height> {
-    let recoveries = recoveries::up_to(reader, &reader.block(height).await.ok()?).await;
+/// The height of the last forced recovery up to the membership block `in_force`.
+async fn last_recovery(session: &Session, in_force: BlockId, timeout: Duration) -> Option<Height> {
+    let reader = session.client.reader(timeout);
+    let recoveries = recoveries::up_to(&reader, &session.genesis.block(), in_force.height, in_force.term).await;
     Some(recoveries.ok()?.last()?.height)
 }
 

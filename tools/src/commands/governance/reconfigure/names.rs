@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::Client;
-use quipu_client::protocol::ChainGovernance;
+use quipu_client::protocol::{ChainGovernance, Listed};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::{Membership, Node};
 use quipu_ledger::policy::{Name, Owner, Policy};
@@ -53,7 +53,7 @@ pub(super) fn reuse_text(owner: &Owner) -> String {
 }
 
 /// Returns the names that the change from `before` to `after` gives to a new holder, if they can own something. Fails
-/// if the change lists the companion of a namespace with a policy, or adds a node that has had a slot before.
+/// if the change lists the companion of a namespace with a policy, or brings back a former node or node key.
 pub(crate) async fn check_names(
     client: &Client,
     before: &FetchedMembership,
@@ -61,6 +61,7 @@ pub(crate) async fn check_names(
     timeout: Duration,
 ) -> Result<Vec<Owner>, CliError> {
     refuse_former_nodes(client, before, after, timeout).await?;
+    refuse_retired_keys(client, before, after, timeout).await?;
     let mut added = owners(after);
     let current = owners(&before.membership);
     added.retain(|owner| !current.contains(owner));
@@ -77,14 +78,9 @@ pub(crate) async fn check_names(
         return Ok(Vec::new());
     }
     refuse_companions(&governance, &before.membership, after)?;
-    let mut earlier = before.clone();
-    while !added.is_empty()
-        && let Some(previous) = earlier.previous(client, timeout).await?
-    {
-        let former = owners(&previous.membership);
-        reused.extend(added.extract_if(.., |owner| former.contains(owner)));
-        earlier = previous;
-    }
+    let entries = Vec::from_iter(added.iter().cloned().map(Listed::Owner));
+    let former = client.ever_listed(&entries, before.height(), timeout).await?;
+    reused.extend(added.into_iter().filter(|owner| former.contains(&Listed::Owner(owner.clone()))));
     reused.sort_unstable();
     Ok(reused)
 }
@@ -97,21 +93,37 @@ async fn refuse_former_nodes(
     timeout: Duration,
 ) -> Result<(), CliError> {
     let added = Vec::from_iter(after.nodes.iter().filter(|node| before.membership.node(node.slot).is_none()));
-    let mut next = (!added.is_empty()).then(|| before.clone());
-    while let Some(earlier) = next {
-        let had = |node: &&&Node| earlier.membership.nodes.iter().any(|former| former.incarnation == node.incarnation);
-        if let Some(node) = added.iter().find(had) {
-            let text = format!(
-                "the directory of node '{}' has been in this network before, and a removed node cannot rejoin",
-                node.name
-            );
-            return Err(CliError::general("former_node", text).hint(
-                "nothing was changed; create a new node with `quipu-node init` or `quipu backup restore`, and add that",
-            ));
-        }
-        next = earlier.previous(client, timeout).await?;
-    }
-    Ok(())
+    let directory = |node: &Node| Listed::Directory(node.incarnation);
+    let entries = Vec::from_iter(added.iter().copied().map(directory));
+    let former = client.ever_listed(&entries, before.height(), timeout).await?;
+    let Some(node) = added.iter().find(|node| former.contains(&directory(node))) else {
+        return Ok(());
+    };
+    let text = format!(
+        "the directory of node '{}' has been in this network before, and cannot rejoin in another slot",
+        node.name
+    );
+    Err(CliError::general("former_node", text)
+        .hint("nothing was changed; create a new node with `quipu-node init` or `quipu backup restore`, and add that"))
+}
+
+/// A node destroys a key when it retires it. If the change needed that node's signature, the chain would stop for good.
+async fn refuse_retired_keys(
+    client: &Client,
+    before: &FetchedMembership,
+    after: &Membership,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let is_rotated = |node: &&Node| before.membership.node(node.slot).is_some_and(|old| old.key != node.key);
+    let rotated = Vec::from_iter(after.nodes.iter().filter(is_rotated));
+    let keys = Vec::from_iter(rotated.iter().map(|node| Listed::NodeKey(node.key)));
+    let retired = client.ever_listed(&keys, before.height(), timeout).await?;
+    let Some(node) = rotated.iter().find(|node| retired.contains(&Listed::NodeKey(node.key))) else {
+        return Ok(());
+    };
+    let text = format!("the key {} has been retired, so node '{}' probably no longer has it", node.key, node.name);
+    Err(CliError::general("retired_key", text)
+        .hint("nothing was changed; run `quipu-node rotate` on the node, and submit the new node.next.pub.toml"))
 }
 
 /// Everyone in `membership` who can own something.

@@ -1,0 +1,111 @@
+//! The shortcuts of [`CLIENT_ALPN_5`](crate::protocol::CLIENT_ALPN_5), and the longer ways to their answers.
+//!
+//! A lying node gains nothing from a shortcut. Its answer is believed or checked exactly like the answers that it replaces.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::block::Items;
+use tokio::time::Instant;
+
+use super::Routed;
+use crate::backoff::Backoff;
+use crate::protocol::{
+    AnyRequestBody, Consistency, ExtendedRequestBody, ExtendedResponseBody, Listed, MAX_VALUE_KEYS, ResponseBody,
+    Unavailable,
+};
+use crate::{Client, ClientError, ReadError};
+
+/// How long the client waits for other voters to confirm the answer to a shortcut.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Client {
+    /// Sends a shortcut. `None` means that the caller must take the longer way.
+    pub(super) async fn shortcut(
+        &self,
+        request: ExtendedRequestBody,
+        node: Option<Slot>,
+        timeout: Duration,
+    ) -> Result<Option<ExtendedResponseBody>, ReadError> {
+        let mut backoff = Backoff::new(timeout);
+        loop {
+            match self.read_extended(request.clone(), node, backoff.remaining()).await {
+                Err(ReadError::Client(ClientError::Protocol { .. })) => return Ok(None),
+                Err(ReadError::Unavailable(Unavailable::Busy)) if backoff.wait().await => {}
+                result => return result.map(Some),
+            }
+        }
+    }
+
+    /// Checks the answer of another organisation's node. The other voters may be too old to confirm it.
+    pub(super) async fn check_shortcut(
+        &self,
+        body: &AnyRequestBody,
+        routed: Routed,
+        deadline: Instant,
+    ) -> Result<ResponseBody, ClientError> {
+        let deadline = deadline.min(super::instant_after(CONFIRMATION_TIMEOUT));
+        let checked = self.check_read(body, routed, deadline).await;
+        checked.map_err(|error| ClientError::Protocol { node: "another voter".to_owned(), detail: error.to_string() })
+    }
+
+    /// The maximum lifetime of a transaction in milliseconds, as a node reports it.
+    pub(super) async fn max_lifetime_ms(&self, timeout: Duration) -> Result<u64, ReadError> {
+        let request = ExtendedRequestBody::MembershipSummary { consistency: Consistency::Linearizable };
+        match self.shortcut(request, None, timeout).await? {
+            Some(ExtendedResponseBody::MembershipSummary { max_lifetime_ms, .. }) => Ok(max_lifetime_ms),
+            Some(_) => Err(ReadError::Mismatch),
+            None => Ok(self.membership(timeout).await?.parameters.max_lifetime_ms),
+        }
+    }
+
+    /// Returns those of `entries` that the membership block at `up_to`, or an earlier one, lists.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the nodes have not answered within `timeout`. A node before version 0.5 must send every membership
+    /// in that time.
+    pub async fn ever_listed(
+        &self,
+        entries: &[Listed],
+        up_to: Height,
+        timeout: Duration,
+    ) -> Result<BTreeSet<Listed>, ReadError> {
+        let deadline = Backoff::new(timeout);
+        let mut found = BTreeSet::new();
+        for part in entries.chunks(MAX_VALUE_KEYS) {
+            let request = ExtendedRequestBody::EverListed { entries: part.to_vec(), up_to };
+            match self.shortcut(request, None, deadline.remaining()).await? {
+                Some(ExtendedResponseBody::EverListed(answers)) if answers.len() == part.len() => {
+                    found
+                        .extend(part.iter().zip(answers).filter(|(_, is_listed)| *is_listed).map(|(it, _)| it.clone()));
+                }
+                Some(_) => return Err(ReadError::Mismatch),
+                None => return self.search_memberships(entries, up_to, &deadline).await,
+            }
+        }
+        Ok(found)
+    }
+
+    /// [`Self::ever_listed`], by reading the memberships backwards as far as necessary.
+    async fn search_memberships(
+        &self,
+        entries: &[Listed],
+        up_to: Height,
+        deadline: &Backoff,
+    ) -> Result<BTreeSet<Listed>, ReadError> {
+        let mut unseen = BTreeSet::from_iter(entries.iter().cloned());
+        let mut found = BTreeSet::new();
+        let mut next = Some(up_to);
+        while let Some(height) = next.filter(|_| !unseen.is_empty()) {
+            let block = self.read_block(height, deadline.remaining()).await?;
+            let Items::Membership(record) = &block.body().items else {
+                return Err(ReadError::Mismatch);
+            };
+            found.extend(Listed::all_in(record.membership()).filter(|entry| unseen.remove(entry)));
+            // Heights must decrease, so that a faulty node cannot cause an endless loop.
+            next = record.before().filter(|before| *before < height);
+        }
+        Ok(found)
+    }
+}
