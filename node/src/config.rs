@@ -142,6 +142,7 @@ pub struct DiskConfig {
     /// least `memory.write_buffers_mib`, so that buffered writes can still be flushed; 0 disables the limit.
     pub min_free_mib: u64,
     /// Rate at which all stored blocks are re-read to detect corruption, in MiB per second; 0 disables scrubbing.
+    /// A block counts as at least 8 KiB, which bounds the CPU time.
     pub scrub_mib_per_second: u64,
 }
 

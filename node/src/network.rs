@@ -166,8 +166,8 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// Handles any request other than a submission. The future is dropped if the client disconnects.
     fn call(&self, caller: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>>;
 
-    /// Handles a request of `quipu-client/2`. By default, a request for sync data is passed to [`Self::call`], and the
-    /// response to any other is *busy*, so the client tries another node.
+    /// Handles a request of `quipu-client/2`. By default, a request for sync data is passed to [`Self::call`], and a
+    /// shortcut is refused. The response to any other is *busy*, so the client tries another node.
     fn call_extended(
         &self,
         caller: PublicKey,
@@ -175,6 +175,13 @@ pub trait RequestHandler: Send + Sync + 'static {
     ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         match call {
             ExtendedRequestBody::Supply { request, .. } => self.call(caller, RequestBody::Supply(request)),
+            // The client then sends the requests that the shortcut replaces.
+            ExtendedRequestBody::MembershipSummary { .. }
+            | ExtendedRequestBody::EverListed { .. }
+            | ExtendedRequestBody::Blocks { .. } => {
+                let refusal = Unavailable::Invalid("this node does not support the request".to_owned());
+                Box::pin(std::future::ready(ResponseBody::Unavailable(refusal)))
+            }
             _ => Box::pin(std::future::ready(ResponseBody::Unavailable(Unavailable::Busy))),
         }
     }

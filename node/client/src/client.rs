@@ -239,7 +239,7 @@ struct ClientInner {
     /// Why the last attempt to follow a membership change failed.
     key_rotation_error: Mutex<Option<String>>,
     /// The task that keeps the list of nodes current, from the first response on.
-    node_follower: OnceLock<AbortHandle>,
+    node_follower: OnceLock<Option<AbortHandle>>,
     expiry: Mutex<ExpiryBasis>,
     /// Whether the client has warned that it trusts a node.
     has_warned: AtomicBool,
@@ -558,7 +558,6 @@ impl Client {
         let body = request.body;
         match self.route(request, deadline).await? {
             Routed { response, foreign: None } => Ok(response),
-            routed if body.is_shortcut() => Box::pin(self.check_shortcut(body, routed, deadline)).await,
             routed => Box::pin(self.check_read(body, routed, deadline)).await,
         }
     }

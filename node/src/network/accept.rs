@@ -83,7 +83,7 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
     };
     match alpn.as_slice() {
         CLIENT_ALPN | CLIENT_ALPN_2 | CLIENT_ALPN_3 | CLIENT_ALPN_4 | CLIENT_ALPN_5 => {
-            serve_client(&context, key, connection).await
+            serve_client(&context, key, connection).await;
         }
         PEER_ALPN | PEER_ALPN_2 | PEER_ALPN_3 => {
             if let Some(slot) = authorise_peer(&context, key, &connection) {

@@ -120,6 +120,10 @@ impl SnapshotServerInner {
         let mut progress = Progress::new(Instant::now());
         let mut last_read = Ok(());
         while let Ok(SnapshotRequest { chunk, reply }) = requests.recv_timeout(IDLE_TIMEOUT) {
+            // The peer has been told to ask again, because the request has waited too long.
+            if reply.is_closed() {
+                continue;
+            }
             let response = build_response(&snapshot, &signed, chunk).map_err(|error| error.to_string());
             let served = match &response {
                 Ok(ResponseBody::Supply(SyncResponse::Chunk(Some(_)))) => {

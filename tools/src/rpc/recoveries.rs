@@ -27,18 +27,22 @@ pub(crate) async fn up_to(
     in_force: Height,
     term: Term,
 ) -> Result<Vec<RecoverySummary>, CliError> {
-    // Every recovery raises the term at least this much.
-    if term < Term(RECOVERY_TERM_JUMP) {
+    // Every recovery raises the term this much, and all elections together raise it less.
+    let count = usize::try_from(term.get().div_euclid(RECOVERY_TERM_JUMP)).unwrap_or(usize::MAX);
+    if count == 0 {
         return Ok(Vec::new());
     }
     let deadline = Backoff::new(reader.timeout());
-    let proof = proof_from_genesis(reader, genesis).await;
-    let proven_to = proof.as_ref().map_or(Height::ZERO, |proof| proof.in_force.height);
+    let proof = proof_from_genesis(&reader.client().reader(reader.timeout().div_f32(2.0)), genesis).await;
     let mut recoveries = proof.map(|proof| proof.recoveries).unwrap_or_default();
     recoveries.retain(|recovery| recovery.height <= in_force);
-    // The newest memberships may have no certificate yet.
+    if recoveries.len() == count {
+        return Ok(recoveries);
+    }
+    // The last recovery has no certificate yet, or the proof is of a branch that it has abandoned.
+    recoveries.clear();
     let mut next = Some(in_force);
-    while let Some(height) = next.filter(|height| *height > proven_to) {
+    while let Some(height) = next.filter(|_| recoveries.len() < count) {
         let membership = match reader.client().reader(deadline.remaining()).block(height).await {
             Err(ReadError::NotExecuted { .. }) => break,
             read => read?,
@@ -46,7 +50,7 @@ pub(crate) async fn up_to(
         recoveries.extend(RecoverySummary::of(membership.block()));
         next = previous_height(membership.block());
     }
-    recoveries.sort_by_key(|recovery| recovery.height);
+    recoveries.reverse();
     Ok(recoveries)
 }
 

@@ -30,7 +30,7 @@ const STEPS_BEFORE_BISECTION: u64 = 16;
 /// The length of a sample, in entries for each step so far. A bisection then costs about as much as those steps.
 const SAMPLED_ENTRIES_PER_STEP: u64 = 16;
 /// How many entries of a sample are in memory at once.
-const ENTRIES_PER_READ: usize = 256;
+const ENTRIES_PER_READ: u16 = 256;
 
 /// The outcome of a scan at an earlier height.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -255,8 +255,8 @@ impl<'s> HistoricalReader<'s> {
         needs_successor: bool,
         indexes: &Range<u64>,
     ) -> Result<Option<HistoricalEntry>, StoreError> {
-        for from in indexes.clone().step_by(ENTRIES_PER_READ) {
-            let to = indexes.end.min(from.saturating_add(ENTRIES_PER_READ as u64));
+        for from in indexes.clone().step_by(ENTRIES_PER_READ.into()) {
+            let to = indexes.end.min(from.saturating_add(ENTRIES_PER_READ.into()));
             for (index, bytes) in (from..).zip(self.view.entries(from, to)?) {
                 let entry = JournalEntry::decode(&bytes).map_err(|_| self.view.missing_entry_error(self.height))?;
                 let is_from_key = entry.key.as_ref().is_none_or(|own| own.as_bytes() <= key);

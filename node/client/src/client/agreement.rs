@@ -24,6 +24,8 @@ use super::router::{RequestRouter, instant_after};
 use crate::protocol::{AnyRequestBody, ResponseBody, Unavailable};
 use crate::{Client, ClientError};
 
+/// How long the client waits for other voters to confirm the answer to a shortcut.
+const SHORTCUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// At first only as many voters are asked as must agree. The others are asked after this time.
 const SPARE_VOTER_DELAY: Duration = Duration::from_millis(200);
 /// The pause between two rounds, and before a busy voter is asked again. That one doubles up to the limit.
@@ -222,8 +224,14 @@ impl Client {
         else {
             return Ok(response);
         };
+        let is_shortcut = request.is_shortcut();
+        let deadline = if is_shortcut { deadline.min(super::instant_after(SHORTCUT_TIMEOUT)) } else { deadline };
         match Box::pin(self.check(&router, &question, node, &response, deadline)).await {
             Verdict::Agreed(agreed) => Ok(agreed),
+            // The other voters may be too old to confirm it. They can confirm the requests that it replaces.
+            _ if is_shortcut => {
+                Err(ClientError::Protocol { node: "another voter".to_owned(), detail: dispute(&router, node) })
+            }
             Verdict::Unchecked => {
                 self.warn_of_unchecked(&router, node);
                 Ok(response)

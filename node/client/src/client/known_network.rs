@@ -105,7 +105,7 @@ impl KnownNetwork {
         }
     }
 
-    /// Adds nodes to try first. A contact with the key of a known node gives that node an additional address.
+    /// Adds nodes to try first, until a node has proven a membership without them. A contact with the key of a known node gives that node an additional address.
     #[must_use]
     pub fn with_contacts(mut self, contacts: &[SeedNode]) -> Self {
         self.contacts.extend_from_slice(contacts);
@@ -187,8 +187,8 @@ impl KnownNetwork {
         &self.contacts
     }
 
-    /// The selected nodes for a client with `key`, contacts first. On a BFT chain, the nodes of the key's organisation
-    /// come before those, and learners last.
+    /// The selected nodes for a client with `key`. On a BFT chain, the nodes of the key's organisation come first, and
+    /// learners last.
     pub(super) fn routes(&self, key: &PublicKey) -> RouterNodes {
         let is_selected = |node: &&membership::Node| match &self.selection {
             NodeSelection::All => true,
@@ -316,11 +316,10 @@ impl KnownNetwork {
         Ok(self.verify(&request_from(router, index, self.proof_request(), PROOF_TIMEOUT).await?)?.in_force)
     }
 
-    /// Whether `block` is a later membership than the known one, and lists other nodes, keys or addresses.
+    /// Whether `block` is a later membership than the known one, and lists other nodes, roles, keys or addresses.
     pub(super) fn has_other_nodes(&self, block: &Block) -> bool {
-        let endpoints =
-            |block: &Block| Vec::from_iter(block.membership().iter().flat_map(|it| &it.nodes).map(Endpoint::from));
-        block.header().height > self.membership.header().height && endpoints(block) != endpoints(&self.membership)
+        let [new, known] = [block, &self.membership].map(|block| block.membership().map(|it| &it.nodes));
+        block.header().height > self.membership.header().height && new != known
     }
 
     /// Switches to the proven membership in `block`, and saves it in the cache.

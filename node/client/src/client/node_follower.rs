@@ -24,13 +24,13 @@ impl Client {
     /// Starts the task, unless it is running or the client cannot verify a membership.
     pub(super) fn follow_nodes(&self) {
         if self.0.network.is_some() {
-            self.0.node_follower.get_or_init(|| tokio::spawn(run(Arc::downgrade(&self.0))).abort_handle());
+            self.0.node_follower.get_or_init(|| Some(tokio::spawn(run(Arc::downgrade(&self.0))).abort_handle()));
         }
     }
 
-    /// Ends the task, which would otherwise connect again.
+    /// Ends the task, or keeps it from starting. It would otherwise connect again.
     pub(super) fn stop_following_nodes(&self) {
-        if let Some(task) = self.0.node_follower.get() {
+        if let Some(task) = self.0.node_follower.get_or_init(|| None) {
             task.abort();
         }
     }
@@ -79,6 +79,10 @@ async fn run(client: Weak<ClientInner>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(client) = client.upgrade().map(Client) else { return };
+        // Without certificates the membership cannot change.
+        if client.verifier().await.is_err() {
+            return;
+        }
         let router = client.router();
         let preferred = router.preferred.load(Ordering::Relaxed);
         for index in (preferred..router.nodes.len()).chain(0..preferred) {

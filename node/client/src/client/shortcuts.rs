@@ -7,18 +7,10 @@ use std::time::Duration;
 
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Items;
-use tokio::time::Instant;
 
-use super::Routed;
 use crate::backoff::Backoff;
-use crate::protocol::{
-    AnyRequestBody, Consistency, ExtendedRequestBody, ExtendedResponseBody, Listed, MAX_VALUE_KEYS, ResponseBody,
-    Unavailable,
-};
+use crate::protocol::{Consistency, ExtendedRequestBody, ExtendedResponseBody, Listed, MAX_VALUE_KEYS, Unavailable};
 use crate::{Client, ClientError, ReadError};
-
-/// How long the client waits for other voters to confirm the answer to a shortcut.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Sends a shortcut. `None` means that the caller must take the longer way.
@@ -31,23 +23,13 @@ impl Client {
         let mut backoff = Backoff::new(timeout);
         loop {
             match self.read_extended(request.clone(), node, backoff.remaining()).await {
-                Err(ReadError::Client(ClientError::Protocol { .. })) => return Ok(None),
+                Err(
+                    ReadError::Client(ClientError::Protocol { .. }) | ReadError::Unavailable(Unavailable::Invalid(_)),
+                ) => return Ok(None),
                 Err(ReadError::Unavailable(Unavailable::Busy)) if backoff.wait().await => {}
                 result => return result.map(Some),
             }
         }
-    }
-
-    /// Checks the answer of another organisation's node. The other voters may be too old to confirm it.
-    pub(super) async fn check_shortcut(
-        &self,
-        body: &AnyRequestBody,
-        routed: Routed,
-        deadline: Instant,
-    ) -> Result<ResponseBody, ClientError> {
-        let deadline = deadline.min(super::instant_after(CONFIRMATION_TIMEOUT));
-        let checked = self.check_read(body, routed, deadline).await;
-        checked.map_err(|error| ClientError::Protocol { node: "another voter".to_owned(), detail: error.to_string() })
     }
 
     /// The maximum lifetime of a transaction in milliseconds, as a node reports it.

@@ -222,7 +222,10 @@ impl Node {
         let limit = *self.block_timeout.lock();
         let started = Instant::now();
         let result = timeout(limit, blocks.next()).await;
-        *self.block_timeout.lock() = started.elapsed().saturating_mul(2).clamp(REQUEST_TIMEOUT, MAX_BLOCK_TIMEOUT);
+        // Most blocks have arrived with an earlier one, and say nothing about the link. So the limit falls slowly.
+        let waited = started.elapsed();
+        let next_limit = waited.saturating_mul(2).max(limit.saturating_sub(waited.div_f32(4.0)));
+        *self.block_timeout.lock() = next_limit.clamp(REQUEST_TIMEOUT, MAX_BLOCK_TIMEOUT);
         let tried = || vec![format!("{}: no block within {limit:.0?}", self.name())];
         let result = result.map_err(|_| ReadError::from(ClientError::Unreachable { tried: tried() }))?;
         result.transpose().map_err(|error| match error {

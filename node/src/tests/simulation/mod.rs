@@ -155,8 +155,8 @@ const MUTANTS: [(Mutant, EngineChoice, u64, &str); 6] = [
     (Mutant::LockOneWriteLate, BFT, 2, "I20"),
     (Mutant::ExecutesBeforeLock, BFT, 1, "P6"),
     (Mutant::ReadCountsEarlierRound, BFT, 2, "I18"),
-    (Mutant::LockAboveLogIsNoLoss, BFT, 17, "S4"),
-    (Mutant::SignsWithoutSignedBlock, BFT, 1, "S2"),
+    (Mutant::LockAboveLogIsNoLoss, BFT, 19, "S4"),
+    (Mutant::SignsWithoutSignedBlock, BFT, 4, "S2"),
 ];
 
 #[test]
