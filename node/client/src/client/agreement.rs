@@ -225,7 +225,7 @@ impl Client {
             return Ok(response);
         };
         let is_shortcut = request.is_shortcut();
-        let deadline = if is_shortcut { deadline.min(super::instant_after(SHORTCUT_TIMEOUT)) } else { deadline };
+        let deadline = if is_shortcut { deadline.min(instant_after(SHORTCUT_TIMEOUT)) } else { deadline };
         match Box::pin(self.check(&router, &question, node, &response, deadline)).await {
             Verdict::Agreed(agreed) => Ok(agreed),
             // The other voters may be too old to confirm it. They can confirm the requests that it replaces.

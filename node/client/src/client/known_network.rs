@@ -23,7 +23,7 @@ use super::contacts::apply_contacts;
 use super::remote_node::RemoteNode;
 use super::router::{Affinity, RequestRouter, RouterNodes};
 use crate::protocol::{AnyRequestBody, MEMBERSHIP_PROOF, RequestBody, ResponseBody};
-use crate::{ClientError, Endpoint, SeedNode};
+use crate::{ClientError, SeedNode};
 
 /// Timeout for the membership proof. It is short because the node is not authenticated yet.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);

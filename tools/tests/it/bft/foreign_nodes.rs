@@ -129,8 +129,8 @@ mod full_tier {
             format!("http://{}", config["http"]["listen"].as_str().unwrap())
         };
         let [own, b, c] = ["a1", "b1", "c1"].map(url);
-        let token =
-            text(&network.ok("--network genesis.toml gateway token add app --dir gateway --key a.key")["token"]);
+        let add = "gateway token add app --dir gateway --key a.key --namespace default --access read";
+        let token = text(&network.ok(&format!("--network genesis.toml {add}"))["token"]);
         let settings = network.read_text("gateway/gateway.toml");
         let read_at = |urls: &[&String]| {
             network.write("gateway/gateway.toml", format!("{settings}\n[reads]\nurls = {}\n", json!(urls)));

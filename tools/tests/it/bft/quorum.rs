@@ -57,7 +57,7 @@ mod full_tier {
     fn a_removal_is_requested_from_a_proven_membership_while_no_read_is_confirmed() {
         let mut site = found(&["a", "b", "c", "d"]);
         site.start_all();
-        site.ok("parameter set max-lifetime 10min");
+        site.ok("parameter set max-lifetime 7min");
         wait_until("all nodes have executed the change", || {
             let nodes = site.status();
             nodes.iter().all(|node| node["executed"] == nodes[0]["height"] && node["certified"] == node["height"])
