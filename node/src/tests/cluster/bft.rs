@@ -46,6 +46,15 @@ fn voter_signature(block: &ChainTip, (slot, signature): (Slot, Signature)) -> Vo
     VoterSignature { slot, outgoing, signature }
 }
 
+/// Whether the signers of `known` and the voter `also` are two thirds of each voter set at `block`.
+fn is_quorum(block: &ChainTip, known: &QuorumCertificate, also: Option<Slot>) -> bool {
+    let members = block.membership();
+    let has_signed =
+        |voter: &&&Node| also == Some(voter.slot) || known.signatures.iter().any(|each| each.slot == voter.slot);
+    let is_enough = |voters: Vec<&Node>| 3 * voters.iter().filter(has_signed).count() >= 2 * voters.len();
+    is_enough(members.voters().collect()) && is_enough(members.outgoing.iter().collect())
+}
+
 /// The signatures of `certificate`, in the form that a block carries.
 pub(crate) fn for_ledger(block: &ChainTip, certificate: &QuorumCertificate) -> Certificate {
     let entries = certificate.signatures.iter().map(|each| entry(block, (each.slot, each.signature)));
@@ -195,10 +204,13 @@ impl Cluster {
     /// Like [`Self::signatures`], if two thirds of each voter set have signed.
     pub(crate) fn quorum(&self, phase: Phase, block: &ChainTip) -> Option<QuorumCertificate> {
         let all = self.signatures(phase, block);
-        let members = block.membership();
-        let has_signed = |voter: &&&Node| all.signatures.iter().any(|each| each.slot == voter.slot);
-        let is_enough = |voters: Vec<&Node>| 3 * voters.iter().filter(has_signed).count() >= 2 * voters.len();
-        (is_enough(members.voters().collect()) && is_enough(members.outgoing.iter().collect())).then_some(all)
+        is_quorum(block, &all, None).then_some(all)
+    }
+
+    /// Whether `node` can hold a commit certificate for `block`. A leader may not have sent its own signature yet.
+    pub(crate) fn can_certify(&self, node: usize, block: &ChainTip) -> bool {
+        let has_signed = self.lock(node).height >= block.id().height;
+        is_quorum(block, &self.signatures(Phase::Commit, block), has_signed.then(|| self.slot(node)))
     }
 
     /// Like [`Self::forge`], with the present time and the newest commit certificate that the liar can make.

@@ -134,7 +134,7 @@ impl Host {
     }
 
     /// Checks a block that enters the log. If it advances the execution commitment, a majority must have executed that
-    /// height while the genesis membership is in force. So must this node, except with BFT, where others vouch for it.
+    /// height while the genesis membership is in force. So must this node, except with BFT, where `f + 1` voters suffice.
     fn check_named_results(&self, header: &Header) -> InvariantResult {
         let names = header.executed.height;
         if names == self.log[&self.tip()].1 {
@@ -143,10 +143,11 @@ impl Host {
         let executed = self.derived.borrow().last.height;
         let clients = self.setup.clients.borrow();
         let has = |other: &Slot| clients.record.reached.get(other).is_some_and(|height| *height >= names);
-        let majority = clients.slots.iter().filter(|other| has(other)).count() > clients.slots.len() / 2;
+        let too_few = if self.is_bft() { (clients.slots.len() - 1) / 3 } else { clients.slots.len() / 2 };
+        let is_vouched_for = clients.slots.iter().filter(|other| has(other)).count() > too_few;
         // Whose majority it is later on, the rules say.
         let founded = header.membership == Height::ZERO;
-        if (names > executed && !self.is_bft()) || (founded && !majority) {
+        if (names > executed && !self.is_bft()) || (founded && !is_vouched_for) {
             let detail =
                 format!("{} takes {}, which names {names}; it has executed {executed}", self.slot, header.height);
             return violation("named", detail);

@@ -93,7 +93,11 @@ fn false_certificates(cluster: &Cluster, phase: Phase, block: &ChainTip) -> [Quo
 /// have committed and reported.
 fn assert_safe(cluster: &Cluster, honest: &[usize]) {
     let blocks = cluster.history.blocks.values().filter_map(ChainBlock::tip);
-    let certified = Vec::from_iter(blocks.filter(|block| cluster.quorum(Commit, block).is_some()));
+    let is_certified = |block: &&Arc<ChainTip>| {
+        let has_committed = |node: &usize| committed(cluster, *node) == block.id() && cluster.can_certify(*node, block);
+        cluster.quorum(Commit, block).is_some() || honest.iter().any(has_committed)
+    };
+    let certified = Vec::from_iter(blocks.filter(is_certified));
     let highest = certified.iter().max_by_key(|block| block.id().height).unwrap();
     let is_in_chain = |id| cluster.ancestry(highest.id().hash).any(|block| block.id() == id);
     assert!(certified.iter().all(|block| is_in_chain(block.id())), "conflicting certificates");
