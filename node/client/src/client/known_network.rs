@@ -105,7 +105,8 @@ impl KnownNetwork {
         }
     }
 
-    /// Adds nodes to try first, until a node has proven a membership without them. A contact with the key of a known node gives that node an additional address.
+    /// Adds nodes to try first, until a node has proven a membership without them. A contact with the key of a known node
+    /// gives that node an additional address.
     #[must_use]
     pub fn with_contacts(mut self, contacts: &[SeedNode]) -> Self {
         self.contacts.extend_from_slice(contacts);

@@ -1,4 +1,4 @@
-//! Keeps the list of nodes current in a client that runs for long.
+//! Background task that updates a long-running client's list of nodes when the membership changes.
 //!
 //! A rotated key shows in a handshake, but an added node does not. Without this task, a gateway or a watch would lose the
 //! network when the last of the nodes that it started with is replaced.

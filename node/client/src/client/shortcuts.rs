@@ -45,8 +45,8 @@ impl Client {
     /// Returns those of `entries` that the membership block at `up_to`, or an earlier one, lists.
     ///
     /// # Errors
-    /// [`ReadError`] if the nodes have not answered within `timeout`. A node before version 0.5 must send every membership
-    /// in that time.
+    /// [`ReadError`] if the nodes have not answered within `timeout`. A node of release 0.4 or earlier must send every
+    /// membership in that time.
     pub async fn ever_listed(
         &self,
         entries: &[Listed],

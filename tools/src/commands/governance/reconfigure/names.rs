@@ -107,7 +107,8 @@ async fn refuse_former_nodes(
         .hint("nothing was changed; create a new node with `quipu-node init` or `quipu backup restore`, and add that"))
 }
 
-/// A node destroys a key when it retires it. If the change needed that node's signature, the chain would stop for good.
+/// Fails if the change gives a node a key that an earlier membership lists. A node deletes its old key after a rotation,
+/// so it could not sign with that key. If the change needs its signature, the chain would stop permanently.
 async fn refuse_retired_keys(
     client: &Client,
     before: &FetchedMembership,
