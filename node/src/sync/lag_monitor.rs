@@ -82,6 +82,7 @@ impl Lag {
 #[derive(Clone, Copy)]
 struct Circumstances {
     tip: Height,
+    /// The leader, if it is this node or has a connection to it.
     leader: Option<Slot>,
     is_disk_full: bool,
     has_certificates: bool,
@@ -157,10 +158,13 @@ impl LagMonitor {
     }
 
     fn circumstances(&self, status: Option<&SharedStatus>) -> Circumstances {
+        // A learner has no election timeout, so it goes on naming its last leader when it is cut off.
+        let peers = status.map(SharedStatus::peer_levels).unwrap_or_default();
+        let is_connected = |leader: &Slot| *leader == self.slot || peers.iter().any(|(peer, _)| peer == leader);
         let status = status.map(SharedStatus::get);
         Circumstances {
             tip: self.store.tip().height,
-            leader: status.as_ref().and_then(|status| status.leader),
+            leader: status.as_ref().and_then(|status| status.leader).filter(is_connected),
             is_disk_full: status.is_some_and(|status| status.disk.full),
             has_certificates: self.members.now().parameters.certificates,
             has_snapshots: self.far > 0,

@@ -143,6 +143,23 @@ mod full_tier {
 
     #[test]
     #[ignore = "full tier"]
+    fn a_learner_that_misses_its_own_rotation_rejoins_although_it_still_names_a_leader() {
+        let mut site = Site::of(&["a"]);
+        site.init("b", &free_address(), &[]);
+        site.start_all();
+        site.ok("node add b/node.pub.toml --timeout 60s");
+        wait_until("the learner follows", || site.log("b").contains("leader_name=\"a\""));
+        site.signal("b", Signal::STOP);
+        // The first change waits in the learner's socket, and it would restart for its own.
+        rotate(&site, "a");
+        daemon(site.dir(), &["rotate", "--dir", "b"]).expect(0);
+        site.ok("node rotate b b/node.next.pub.toml --timeout 60s");
+        site.signal("b", Signal::CONT);
+        wait_until("the learner has adopted its key", || has_adopted(&site, "b"));
+    }
+
+    #[test]
+    #[ignore = "full tier"]
     fn sigterm_ends_a_node_at_any_moment_of_its_own_restart() {
         let site = Site::of(&["a"]);
         let mut node = daemon::start(site.dir(), "a");
