@@ -30,9 +30,10 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::{self, Ancestors, BlockValidationError, ChainTip, ProposerSignatures, signatures};
 use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
 
-use self::block_cache::BlockCache;
+use self::block_cache::{BlockCache, MAX_MEMBERSHIP_BLOCKS};
 use self::certificates::AncestorLookup;
 pub use self::certificates::CommitSignature;
+use crate::collections::drop_oldest::DropOldestQueue;
 use crate::evidence::equivocation::{EquivocationDetector, EvidenceCandidate};
 use crate::evidence::fork::{CertifiedFork, ForkTracker};
 use crate::limits::CACHED_BLOCKS;
@@ -109,6 +110,20 @@ pub enum TipUpdate {
     Ends(ValidatedBlock),
     /// The leader's chain matches the local chain up to this block.
     Meets(Arc<ChainTip>),
+}
+
+impl TipUpdate {
+    /// Queues the update for the validator, which takes updates only when it has a message to validate. A sole voter has
+    /// none, so the queue must not keep more memberships than the validator's cache would.
+    pub(crate) fn send(self, queue: &DropOldestQueue<Self>) {
+        let has_membership =
+            |update: &Self| matches!(update, Self::Ends(block) if block.tip.header().kind == BlockKind::Membership);
+        let is_large = has_membership(&self);
+        queue.push(self);
+        if is_large {
+            queue.limit_large(MAX_MEMBERSHIP_BLOCKS, has_membership);
+        }
+    }
 }
 
 /// The part of a list of blocks that could be validated.

@@ -36,6 +36,15 @@ impl<T> DropOldestQueue<T> {
         waiting.push_back(item);
     }
 
+    /// Drops the oldest items until at most `limit` of the rest are large.
+    pub(crate) fn limit_large(&self, limit: usize, is_large: impl Fn(&T) -> bool) {
+        let mut waiting = self.waiting.lock();
+        let large = waiting.iter().enumerate().filter(|(_, item)| is_large(item));
+        if let Some(excess) = large.map(|(index, _)| index).nth_back(limit) {
+            waiting.drain(..=excess);
+        }
+    }
+
     /// Removes and returns all items, oldest first.
     #[must_use]
     pub fn take(&self) -> VecDeque<T> {
@@ -54,5 +63,13 @@ mod tests {
         (0..10).for_each(|item| queue.push(item));
         assert_eq!(other_end.take(), [7, 8, 9]);
         assert!(queue.take().is_empty());
+    }
+
+    #[test]
+    fn large_items_have_a_limit_of_their_own() {
+        let queue = DropOldestQueue::new(10);
+        [1, 100, 2, 200, 3, 300, 4].into_iter().for_each(|item| queue.push(item));
+        queue.limit_large(2, |item| *item >= 100);
+        assert_eq!(queue.take(), [2, 200, 3, 300, 4]);
     }
 }

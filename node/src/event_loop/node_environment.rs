@@ -107,7 +107,7 @@ impl Environment for NodeEnvironment {
     }
 
     fn update_validator(&mut self, update: TipUpdate) {
-        self.tip_updates.push(update);
+        update.send(&self.tip_updates);
     }
 
     fn change_membership(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) -> MembershipEffect {

@@ -10,7 +10,7 @@ use super::ValidatedBlock;
 
 /// The number of membership blocks that one owner's blocks can include. A block's summary holds its decoded membership,
 /// which comes from up to 1 MiB, and is otherwise small. So this bounds the bytes of the cache.
-const MAX_MEMBERSHIP_BLOCKS: usize = 8;
+pub(super) const MAX_MEMBERSHIP_BLOCKS: usize = 8;
 
 /// Valid blocks by hash. Each owner's blocks evict only its own, so on a BFT chain a dishonest peer cannot displace the
 /// local chain or another peer's download.
