@@ -82,6 +82,9 @@ struct StoreInner {
     /// The valid upgrades in the log, as in [`meta::LEVEL`]. Held while that record is written.
     upgrades: Mutex<Vec<RequiredLevel>>,
     initial_governance: Mutex<level::InitialGovernanceCache>,
+    /// A membership block, and [`Store::replay_window_ms`] of the chain up to it. The block's hash covers all earlier
+    /// blocks, so no truncation makes the entry wrong.
+    replay_window: Mutex<Option<(BlockId, u64)>>,
     /// Whether a namespace may be sharded. If not, reads are spared a lookup. Without an executor, the level decides.
     may_have_shards: AtomicBool,
     /// The same for locks, which only a linked ledger can have.
@@ -210,6 +213,7 @@ impl Store {
             missing: Mutex::new(missing),
             upgrades: Mutex::new(upgrades),
             initial_governance: Mutex::default(),
+            replay_window: Mutex::default(),
             may_have_shards: may_have_shards.into(),
             may_have_locks: may_have_locks.into(),
             snapshot_pins: Mutex::default(),

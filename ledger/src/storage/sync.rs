@@ -28,11 +28,7 @@ impl HeaderBatch {
     /// The approximate encoded size, in bytes.
     #[must_use]
     pub fn length(&self) -> usize {
-        let bytes = self.links.iter().map(|link| {
-            let body = link.body.as_ref().map_or(0, |body| body.len());
-            link.header.len().saturating_add(body).saturating_add(80)
-        });
-        bytes.fold(0, usize::saturating_add)
+        self.links.iter().map(HeaderLink::length).fold(0, usize::saturating_add)
     }
 }
 
@@ -46,6 +42,14 @@ pub struct HeaderLink {
     pub signature: Option<Signature>,
     /// The encoded body of a membership block. `None` for all other blocks.
     pub body: Option<serde_bytes::ByteBuf>,
+}
+
+impl HeaderLink {
+    /// The approximate encoded size, in bytes.
+    pub(crate) fn length(&self) -> usize {
+        let body = self.body.as_ref().map_or(0, |body| body.len());
+        self.header.len().saturating_add(body).saturating_add(80)
+    }
 }
 
 /// A block with its transaction outcomes, as sent during backfill.

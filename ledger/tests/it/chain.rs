@@ -11,6 +11,7 @@ use quipu_ledger::recovery::SignedRecovery;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
+use rocksdb::{PerfContext, PerfMetric, PerfStatsLevel};
 
 use super::fixture::*;
 use crate::generated::names::approvals;
@@ -166,4 +167,13 @@ impl Chain {
 /// Returns the genesis membership with the last node replaced by `comes`.
 pub fn with_newcomer(comes: u32) -> Membership {
     with_nodes(&[0, 1, comes])
+}
+
+/// Runs `work`, and returns its result and what it has added to one of RocksDB's counters for this thread.
+pub fn with_counter<T>(metric: PerfMetric, work: impl FnOnce() -> T) -> (T, u64) {
+    rocksdb::perf::set_perf_stats(PerfStatsLevel::EnableCount);
+    let mut counters = PerfContext::default();
+    counters.reset();
+    let result = work();
+    (result, counters.metric(metric))
 }

@@ -400,7 +400,8 @@ impl SharedHandles {
         });
     }
 
-    /// Spawns the lag monitor and, if they are needed, the backfiller, the archiver and the pruner.
+    /// Spawns the lag monitor, the thread that prepares proofs and, if they are needed, the backfiller, the archiver
+    /// and the pruner.
     fn spawn_history_threads(&self, prepared: &PreparedNode, identity: &NodeIdentity, events: &Sender<LoopEvent>) {
         let slot = identity.node.slot;
         let key = identity.keys.in_use();
@@ -423,6 +424,9 @@ impl SharedHandles {
             from_peers: identity.peer_membership.clone(),
         };
         spawn_guarded("behind", move || monitor.watch(engine, Some(&status), Some(&rejoin)));
+        // This thread keeps the normal priority, because it takes locks that writers need.
+        let proof_store = self.store.clone();
+        spawn_guarded("proof-cache", move || proof_store.prepare_chain_proofs());
         if self.store.gap().is_some() {
             let backfiller = Backfiller {
                 store: self.store.clone(),

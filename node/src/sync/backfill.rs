@@ -1,9 +1,9 @@
 //! Backfill of the blocks below a snapshot, with their results, transaction index entries and key history.
 //!
 //! It runs in the background while the node is active. It works downwards from the oldest local block, so the history
-//! is always complete from some height onwards. After each batch it sleeps for as long as the batch took. Peers are not
-//! trusted: the ledger crate verifies every block before it is stored. The same holds for the archive, which supplies
-//! the blocks that no peer does.
+//! is always complete from some height onwards. After each batch it sleeps for as long as it took to verify and store
+//! it. Peers are not trusted: the ledger crate verifies every block before it is stored. The same holds for the
+//! archive, which supplies the blocks that no peer does.
 
 use std::sync::Arc;
 use std::thread;
@@ -135,11 +135,11 @@ impl Backfiller {
             self.check_disk()?;
             // A request for a single block is not served from the peer's archive. A surplus block is ignored.
             let first = first.min(last.previous().unwrap_or_default());
-            let start = Instant::now();
             let Some(blocks) = peers.blocks(first, last) else {
                 failures = failures.saturating_add(1);
                 continue;
             };
+            let start = Instant::now();
             match backfill.add(blocks) {
                 Ok(()) => {
                     failures = 0;

@@ -54,7 +54,7 @@ impl MembershipQuery {
         let mut requests = Vec::new();
         for (slot, source) in &sources {
             for key in &self.keys {
-                requests.push(async move { Some((*slot, ask(source.clone(), key).await?)) });
+                requests.push(async move { Some((*slot, ask(source.clone(), key, trusted).await?)) });
             }
         }
         let is_enough = |answers: &[(Option<Slot>, MembershipAt)]| {
@@ -71,17 +71,23 @@ impl MembershipQuery {
     }
 }
 
-/// Asks the first node of `network` that responds for the membership at its newest certified block.
-async fn ask(network: KnownNetwork, key: &SecretKey) -> Option<MembershipAt> {
+/// Asks the first node of `network` that responds for the membership at its newest certified block. Its block is
+/// downloaded only if it is not `trusted`.
+async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<MembershipAt> {
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let fetch = async {
         let reader = client.reader(REQUEST_TIMEOUT);
         // This fails at once if the nodes refuse the key, whereas a proof is awaited for the whole timeout.
         reader.status().await.ok()?;
         let proven = client.certification(Height::ZERO, REQUEST_TIMEOUT).await.ok()?.in_force;
-        let recorded = reader.block(proven.height).await.ok()?;
-        let block = Some(recorded.block()).filter(|block| block.id() == proven)?;
-        Some(MembershipAt { height: proven.height, membership: Arc::new(block.membership()?.clone()) })
+        let block = if proven == trusted.id() {
+            trusted.clone()
+        } else {
+            let recorded = reader.block(proven.height).await.ok()?;
+            recorded.block().clone()
+        };
+        let membership = block.membership().filter(|_| block.id() == proven)?;
+        Some(MembershipAt { height: proven.height, membership: Arc::new(membership.clone()) })
     };
     let proven = fetch.await;
     client.close().await;

@@ -116,7 +116,7 @@ impl MessageValidator {
             None => stored
                 .header(certificate.height)
                 .filter(|(hash, _)| *hash == certificate.hash)
-                .and_then(|(_, header)| Some((stored.membership(header.membership)?, header)))
+                .and_then(|(_, header)| Some((self.stored_membership(stored, header.membership)?, header)))
                 .map(|(membership, header)| (header, membership)),
         };
         let Some((header, membership)) = known else {
@@ -129,6 +129,15 @@ impl MessageValidator {
             self.last_certificate = Some(certificate.clone());
         }
         Ok(true)
+    }
+
+    /// The membership of the stored block at `height`. The block is not read if it is in force at the local tip. That
+    /// tip may be on another branch than the store for a moment, so equal heights would not show that.
+    fn stored_membership(&self, stored: &dyn Ancestors, height: Height) -> Option<Arc<Membership>> {
+        if stored.header(height).is_some_and(|(hash, _)| hash == self.local_tip.membership_hash()) {
+            return Some(Arc::clone(self.local_tip.membership()));
+        }
+        stored.membership(height)
     }
 }
 
@@ -198,5 +207,42 @@ impl Ancestors for AncestorLookup<'_> {
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
         let from_tip = |tip: &ChainTip| Arc::clone(tip.membership());
         self.record_if_missing(height, self.find(height, from_tip, |stored| stored.membership(height)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::id::Term;
+    use quipu_fixtures::fixture;
+    use quipu_ledger::block::Block;
+
+    use super::*;
+
+    /// A stored chain whose membership blocks cannot be read.
+    struct HeadersOnly(Vec<Block>);
+
+    impl Ancestors for HeadersOnly {
+        fn header(&self, height: Height) -> Option<(Hash, Header)> {
+            let block = self.0.iter().find(|block| block.header().height == height)?;
+            Some((block.hash(), block.header().clone()))
+        }
+
+        fn membership(&self, _: Height) -> Option<Arc<Membership>> {
+            None
+        }
+    }
+
+    #[test]
+    fn the_membership_in_force_is_not_read_for_the_certificate_of_a_stored_block() {
+        let genesis = fixture::genesis(1, fixture::membership(3));
+        let tip = ChainTip::genesis(&genesis).unwrap();
+        let opening = fixture::opening(&tip, Term(1), 0, &[0, 1]);
+        let certificate = fixture::certificate(opening.header(), Term(1), &fixture::by(&[0, 1]));
+        let mut validator = MessageValidator::new(Slot(0), Arc::default(), Arc::new(tip), std::iter::empty());
+
+        let other_branch = HeadersOnly(vec![fixture::genesis(1, fixture::taken_over()), opening.clone()]);
+        assert!(!validator.validate_certificate(&other_branch, &certificate, None).unwrap());
+        let stored = HeadersOnly(vec![genesis, opening]);
+        assert!(validator.validate_certificate(&stored, &certificate, None).unwrap());
     }
 }

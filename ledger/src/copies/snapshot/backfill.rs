@@ -19,6 +19,10 @@ use crate::storage::store::schema::ResultsRecord;
 use crate::storage::store::{BackfillRecord, Gap, Store, StoreError};
 use crate::storage::sync::BackfillBlock;
 
+/// Verified blocks are written once they and their transactions number this many, or the response ends. Execution waits
+/// for each write, so writes must be neither as frequent as tiny blocks nor very large.
+const WRITE_ITEMS: usize = 2048;
+
 impl Store {
     /// Reads executed blocks with their outcomes, from `last` down to `first`. Stops once `max_bytes` is reached, so
     /// the final block may exceed that limit.
@@ -61,6 +65,29 @@ pub struct Backfill {
     pending: Vec<(Block, Vec<Outcome>)>,
 }
 
+/// Verified blocks from the top of the store's gap that are not stored yet.
+struct VerifiedBlocks {
+    /// In descending order of height.
+    records: Vec<BackfillRecord>,
+    /// The number of these blocks plus that of their transactions.
+    items: usize,
+    /// The gap that remains once they are stored.
+    gap: Option<Gap>,
+}
+
+impl VerifiedBlocks {
+    /// Stores the blocks and the remaining gap in one atomic write.
+    fn write(&mut self, store: &Store) -> Result<(), StoreError> {
+        let mut records = std::mem::take(&mut self.records);
+        self.items = 0;
+        if records.is_empty() {
+            return Ok(());
+        }
+        records.reverse();
+        store.put_backfill(&records, self.gap)
+    }
+}
+
 impl Backfill {
     /// Creates a backfill for `store`.
     #[must_use]
@@ -72,7 +99,10 @@ impl Backfill {
     /// The inclusive range of heights to request next, or `None` if there is no gap. Blocks must arrive highest first.
     #[must_use]
     pub fn wanted(&self) -> Option<(Height, Height)> {
-        let gap = self.store.gap()?;
+        self.wanted_in(&self.store.gap()?)
+    }
+
+    fn wanted_in(&self, gap: &Gap) -> Option<(Height, Height)> {
         let last = self.pending.last().map(|(block, _)| block.header().height);
         let last = last.map_or(Some(gap.last.height), Height::previous)?;
         Some((gap.first, last))
@@ -90,12 +120,17 @@ impl Backfill {
     /// [`StateSyncError::Deceit`] if a block or its results do not match the headers. Any error discards all pending
     /// blocks.
     pub fn add(&mut self, blocks: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
-        self.add_blocks(blocks).inspect_err(|_| self.forget())
+        let mut verified = VerifiedBlocks { records: Vec::new(), items: 0, gap: self.store.gap() };
+        let added = self.add_blocks(blocks, &mut verified);
+        // The ranges above an invalid block are valid, so they are stored in any case.
+        let written = verified.write(&self.store).map_err(StateSyncError::from);
+        written.and(added).inspect_err(|_| self.forget())
     }
 
-    fn add_blocks(&mut self, blocks: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
+    fn add_blocks(&mut self, blocks: Vec<BackfillBlock>, verified: &mut VerifiedBlocks) -> Result<(), StateSyncError> {
         for BackfillBlock { block, outcomes } in blocks {
-            let Some((first, height)) = self.wanted().filter(|(first, last)| first <= last) else {
+            let Some(gap) = verified.gap else { break };
+            let Some((first, height)) = self.wanted_in(&gap).filter(|(first, last)| first <= last) else {
                 break;
             };
             let block = expect_block(&self.store, height, &block)?;
@@ -103,10 +138,16 @@ impl Backfill {
                 return Err(InvalidSyncData::Results { height }.into());
             }
             self.pending.push((block, outcomes));
-            let gap = self.store.gap().ok_or(InvalidSyncData::Results { height })?;
             let below = self.commitment_below(&gap)?;
             if height == below.height.next().max(first) {
-                self.store_pending(gap, below)?;
+                let records = self.verify_pending(gap, below)?;
+                let items: usize = records.iter().map(|record| record.results.outcomes.len().saturating_add(1)).sum();
+                verified.items = verified.items.saturating_add(items);
+                verified.records.extend(records.into_iter().rev());
+                verified.gap = (below.height >= gap.first).then_some(Gap { last: below, ..gap });
+            }
+            if verified.items >= WRITE_ITEMS {
+                verified.write(&self.store)?;
             }
         }
         Ok(())
@@ -122,8 +163,9 @@ impl Backfill {
         Ok(self.store.executed_at(previous)?.unwrap_or(commitment))
     }
 
-    /// Verifies the pending results between the commitments `below` and `gap.last`, and stores the blocks.
-    fn store_pending(&mut self, gap: Gap, below: ExecutionCommitment) -> Result<(), StateSyncError> {
+    /// Verifies the pending results between the commitments `below` and `gap.last`, and returns the blocks in ascending
+    /// order.
+    fn verify_pending(&mut self, gap: Gap, below: ExecutionCommitment) -> Result<Vec<BackfillRecord>, StateSyncError> {
         let mut blocks = std::mem::take(&mut self.pending);
         blocks.reverse();
         let states = known_state_hashes(&self.store, below, gap.last)?;
@@ -143,8 +185,7 @@ impl Backfill {
             let height = gap.last.height;
             return Err(InvalidSyncData::Results { height }.into());
         }
-        let remaining_gap = (below.height >= gap.first).then_some(Gap { last: below, ..gap });
-        Ok(self.store.put_backfill(&records, remaining_gap)?)
+        Ok(records)
     }
 }
 

@@ -20,6 +20,9 @@ use crate::storage::store::schema::{Family, decode_height_key, height_key};
 use crate::storage::store::{Store, StoreError};
 use crate::storage::sync::{HeaderBatch, HeaderLink};
 
+/// A batch has at most this many bytes, unless it needs more to reach its first certificate.
+const MAX_BATCH_BYTES: usize = BLOCK_BATCH_BYTES * 3 / 2;
+
 /// Why a header batch is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderBatchError {
@@ -83,45 +86,48 @@ impl Store {
     /// # Errors
     /// If a record is corrupt.
     pub fn header_run(&self, first: Height) -> Result<Option<HeaderBatch>, StoreError> {
-        let mut max_headers = MAX_HEADER_BATCH;
-        let mut oversized = None;
-        while let Some(batch) = self.header_batch_up_to(first, max_headers)? {
-            if max_headers == 1 || batch.length() <= BLOCK_BATCH_BYTES.saturating_mul(3) / 2 {
-                return Ok(Some(batch));
+        let mut links = Vec::new();
+        let mut bytes = 0_usize;
+        let mut next = first;
+        let mut last: Option<Height> = None;
+        // Membership blocks can be large, so the batch grows from one certified block to the next while it has room.
+        for end in self.batch_ends(first)? {
+            let max_bytes = if last.is_some() { MAX_BATCH_BYTES } else { usize::MAX };
+            let mut added = Vec::new();
+            while next <= end && bytes <= max_bytes {
+                let link = self.header_link(next)?;
+                bytes = bytes.saturating_add(link.length());
+                added.push(link);
+                next = next.next();
             }
-            // Membership blocks can be large. Try a shorter batch, and fall back to this one if that has no
-            // certificate.
-            oversized = Some(batch);
-            max_headers /= 2;
-        }
-        Ok(oversized)
-    }
-
-    fn header_batch_up_to(&self, first: Height, max_headers: usize) -> Result<Option<HeaderBatch>, StoreError> {
-        let max_headers = u64::try_from(max_headers).unwrap_or(u64::MAX);
-        let mut last = None;
-        // End at the last certificate in the first half of the range or, failing that, at the first one after it.
-        for record in self.view()?.records_from(Family::Certificates, &height_key(first))? {
-            let height = decode_height_key(&record?.0).map_or(Height(u64::MAX), |height| height);
-            let length = height.since(first).saturating_add(1);
-            if length > max_headers || (last.is_some() && length > max_headers.div_ceil(2)) {
+            if bytes > max_bytes {
                 break;
             }
-            last = Some(height);
+            links.append(&mut added);
+            last = Some(end);
         }
-        let Some(last) = last.filter(|last| *last <= self.tip().height) else {
+        let Some(last) = last else {
             return Ok(None);
         };
-        let Some(certificate) = self.certificate(last)? else {
-            return Ok(None);
-        };
-        let mut links = Vec::new();
-        let mut height = first;
-        while height <= last {
-            links.push(self.header_link(height)?);
-            height = height.next();
+        Ok(self.certificate(last)?.map(|certificate| HeaderBatch { links, certificate }))
+    }
+
+    /// The certified heights at which a batch from `first` may end, in ascending order: those in the first half of
+    /// [`MAX_HEADER_BATCH`] headers or, failing that, the first one in the second half.
+    fn batch_ends(&self, first: Height) -> Result<Vec<Height>, StoreError> {
+        let max_headers = u64::try_from(MAX_HEADER_BATCH).unwrap_or(u64::MAX);
+        let mut ends = Vec::new();
+        for record in self.view()?.records_from(Family::Certificates, &height_key(first))? {
+            let height = decode_height_key(&record?.0).unwrap_or(Height::MAX);
+            let length = height.since(first).saturating_add(1);
+            if length > max_headers || (!ends.is_empty() && length > max_headers.div_ceil(2)) {
+                break;
+            }
+            ends.push(height);
         }
-        Ok(Some(HeaderBatch { links, certificate }))
+        let tip = self.tip().height;
+        ends.retain(|end| *end <= tip);
+        Ok(ends)
     }
 
     fn header_link(&self, height: Height) -> Result<HeaderLink, StoreError> {

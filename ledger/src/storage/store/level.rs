@@ -219,17 +219,25 @@ impl<'l> PendingLog<'l> {
         membership.ok_or(StoreError::DamagedBlock { height, damage })
     }
 
-    /// Reads the membership blocks up to `height`, newest first, until one lists the system namespace.
+    /// Reads the membership blocks up to `height`, newest first, until one lists the system namespace or is the cached
+    /// one.
     fn initial_governance(&self, height: Height) -> Result<Governance, StoreError> {
         let mut at = self.header(height)?.membership.min(height);
         let cache = &self.store.0.initial_governance;
+        let cached = cache.lock().clone();
+        let cached_for = |hash: Hash| cached.clone().filter(|(known, _)| *known == hash);
         let newest = self.header(at)?.hash();
-        if let Some((_, governance)) = cache.lock().clone().filter(|(hash, _)| *hash == newest) {
+        if let Some((_, governance)) = cached_for(newest) {
             return Ok(governance);
         }
         let mut governance = Governance::genesis(&self.membership(at)?);
         while let Some(below) = at.previous().filter(|_| governance.is_upgradable()) {
             at = self.header(below)?.membership.min(below);
+            if let Some((_, earlier)) = cached_for(self.header(at)?.hash()) {
+                // No later membership lists the system namespace, and nothing else changes the governance at level 0.
+                governance = earlier;
+                break;
+            }
             governance.on_membership(&self.membership(at)?);
         }
         *cache.lock() = Some((newest, governance.clone()));
@@ -240,7 +248,7 @@ impl<'l> PendingLog<'l> {
 impl ReadView<'_> {
     /// The level and the policies that are in force for the block after the view's height.
     ///
-    /// At level 0, the first call after a membership change reads all membership blocks.
+    /// At level 0, the first call reads all membership blocks, and later calls read the new ones.
     ///
     /// # Errors
     /// If a system record or a membership block is corrupt, or [`StoreError::is_upgrade_needed`].

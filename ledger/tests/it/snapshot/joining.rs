@@ -10,8 +10,9 @@ use quipu_ledger::snapshot::{CertifiedTip, Chunk};
 use quipu_ledger::state::{StateKey, StoredRef};
 use quipu_ledger::store::StoreError;
 use quipu_ledger::store::schema::{encode_state_value, height_key, meta};
+use rocksdb::PerfMetric;
 
-use super::chain::{Chain, with_newcomer};
+use super::chain::{Chain, with_counter, with_newcomer};
 use super::*;
 use crate::fixture::raw::{delete_record, open_db};
 use crate::generated::names::prefix_query;
@@ -34,6 +35,13 @@ fn a_new_node_has_the_state_at_once_and_the_rest_of_the_chain_in_the_end() {
     assert_eq!(unknown, StoreError::NotHere { height: Height(5), from });
     assert!(store.block(Height(0)).unwrap().is_some() && store.block(from).unwrap().is_some());
     assert_eq!(store.to_restore(Height(5)), None, "it is not damage");
+
+    // The ranges above a false block in the same response are stored.
+    let mut blocks = source().store.backfill_blocks(gap.first, gap.last.height, usize::MAX).unwrap();
+    blocks[12].block.clear();
+    assert!(matches!(Backfill::new(store.clone()).add(blocks), Err(StateSyncError::Deceit(_))));
+    let stored = gap.last.height.since(store.gap().unwrap().last.height);
+    assert!((6..=12).contains(&stored), "{stored} blocks");
 
     close_gap(&store);
     assert_eq!(store.gap(), None);
@@ -328,13 +336,63 @@ fn headers_between_large_memberships_travel_in_messages_of_bounded_length() {
     let mut outlook = CertifiedTip::new(&newcomer.store()).unwrap();
     let mut sent = 0;
     while outlook.height() < chain.tip.id().height {
-        let run = chain.store.header_run(outlook.height().next()).unwrap().unwrap();
+        let first = outlook.height().next();
+        let (run, read) = with_counter(PerfMetric::GetReadBytes, || chain.store.header_run(first).unwrap().unwrap());
+        assert!(read as usize <= 2 * BLOCK_BATCH_BYTES, "{read} bytes were read for one message");
         let length = codec::encode(&run).len();
         assert!(length <= 2 * BLOCK_BATCH_BYTES, "{length} bytes");
         sent += length;
         outlook.add(run).unwrap();
     }
     assert!(sent > 2 * BLOCK_BATCH_BYTES, "{sent} bytes are no test");
+
+    // One write does not hold them all either. Each step of pruning is flushed into a blob file of its own.
+    let body = transactions_of(vec![chain.transaction(vec![put("default", "late", "")])]);
+    let a_day_later = chain.tip.header().time.plus(86_400_000);
+    let header = chain.tip.next(Term(1), a_day_later, Slot(0), chain.executed(), &body);
+    chain.write(&quipu_ledger::rules::seal(header, body, &node_key(0)).unwrap());
+    chain.store.flush().unwrap();
+    let blobs = || quipu_testkit::files::with_extension(chain.store.dir(), "blob");
+    let before = blobs();
+    let last = chain.tip.id().height;
+    assert_eq!((chain.store.prune(Height::MAX).unwrap(), chain.store.pruned()), (last, last));
+    assert!(blobs().iter().filter(|blob| !before.contains(blob)).count() > 1);
+    for height in (0..last.get()).map(Height) {
+        let is_membership = chain.store.header(height).unwrap().unwrap().membership == height;
+        assert_eq!(chain.store.block(height).is_ok(), is_membership, "block {height}");
+    }
+}
+
+#[test]
+fn only_new_membership_blocks_are_read_for_the_replay_window_and_the_governance() {
+    let with_lifetime = |newcomer: u32, lifetime_ms: u64| {
+        let mut membership = with_newcomer(newcomer);
+        membership.parameters.max_lifetime_ms = lifetime_ms;
+        membership
+    };
+    let mut chain = Chain::founded(1);
+    let mut reads = Vec::new();
+    for newcomer in 3..9 {
+        chain.change(with_lifetime(newcomer, if newcomer == 3 { 90_000 } else { 60_000 }), &by(&[0, 1]));
+        let store = &chain.store;
+        let (window_ms, for_window) = with_counter(PerfMetric::GetReadBytes, || store.replay_window_ms().unwrap());
+        let (_, for_governance) =
+            with_counter(PerfMetric::GetReadBytes, || store.governance_in_log(store.tip().height).unwrap());
+        assert_eq!(window_ms, 180_000);
+        reads.push((for_window, for_governance));
+    }
+    assert!(reads[5].0 < 2 * reads[0].0 && reads[5].1 < 2 * reads[0].1, "{reads:?} bytes");
+
+    // A membership counts only for as long as it is in the log.
+    let joint = next(&chain.tip, membership_of(chain.tip.begin_change(chain.request(with_lifetime(9, 500_000)))));
+    let tip = chain.tip.extend(&joint).unwrap();
+    let certified = certificate(joint.header(), Term(1), &by(&[0, 1]));
+    let last = next(&tip, membership_of(tip.end_change(&certified).unwrap()));
+    let from = last.header().height;
+    chain.store.write_log(&[LogChange::Append(joint), LogChange::Append(last)], false).unwrap();
+    assert_eq!(chain.store.replay_window_ms().unwrap(), 1_000_000);
+    chain.store.write_log(&[LogChange::Truncate { from }], false).unwrap();
+    assert_eq!(chain.store.replay_window_ms().unwrap(), 180_000);
 }
 
 #[test]

@@ -30,6 +30,10 @@ const ROUND_TIME: Duration = Duration::from_secs(1);
 const TURN_TIME: Duration = Duration::from_secs(5);
 /// The interval between requests for new blocks, and for the certificate of pending ones.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Every commit writes the membership block again, as part of the position. A following mirror pauses after a commit,
+/// so that it writes at most this many of those bytes in a millisecond, but for no longer than [`MAX_COMMIT_PAUSE`].
+const MEMBERSHIP_BYTES_PER_MS: usize = 1000;
+const MAX_COMMIT_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// While the database fails, the pause doubles up to this.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -225,6 +229,7 @@ impl<'m> Follower<'m> {
         let goal = head.goal(follows);
         let mut turn = self.fetch(node, goal).await?;
         let started = Instant::now();
+        let mut last_verified = verified.height;
         while head.is_current && turn == Turn::Complete {
             let verified = self.writer.verified().height();
             let remaining = ROUND_TIME.saturating_sub(started.elapsed());
@@ -233,7 +238,10 @@ impl<'m> Follower<'m> {
             } else if remaining.is_zero() {
                 return Err(FollowError::Verify(node.name().to_owned(), VerifyError::NotCertified(verified.next())));
             }
-            sleep(POLL_INTERVAL).await;
+            // Waiting for a certificate is not slowed down, so a lone write arrives as early with any membership.
+            let has_committed = std::mem::replace(&mut last_verified, verified) < verified;
+            let membership_bytes = self.writer.verified().membership_block().size();
+            sleep(if follows && has_committed { pause_after_commit(membership_bytes) } else { POLL_INTERVAL }).await;
             if verified < self.writer.tip() || node.await_block(verified, remaining).await {
                 let last = node.height(Consistency::Local).await?;
                 self.mirror.status(self.network).on_report(last, Instant::now());
@@ -311,5 +319,22 @@ impl<'m> Follower<'m> {
 
     fn other_chain(&self, node: &Node) -> FollowError {
         FollowError::Verify(node.name().to_owned(), VerifyError::OtherChain(self.writer.verified().height()))
+    }
+}
+
+/// The pause before the next request for blocks, if the membership block in force has this size.
+fn pause_after_commit(membership_bytes: usize) -> Duration {
+    let millis = u64::try_from(membership_bytes.div_euclid(MEMBERSHIP_BYTES_PER_MS)).unwrap_or(u64::MAX);
+    Duration::from_millis(millis).clamp(POLL_INTERVAL, MAX_COMMIT_PAUSE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_membership_makes_commits_less_frequent() {
+        let pauses = [1_000, 25_000, 120_000, 1_000_000].map(|bytes| pause_after_commit(bytes).as_millis());
+        assert_eq!(pauses, [25, 25, 120, 200]);
     }
 }

@@ -1,7 +1,8 @@
 //! Merkle paths from a block to a later header's `chain_root`, and lookup of certified heights.
 //!
-//! The roots of complete subtrees are computed from the headers on first use and cached in memory, at 32 bytes per
-//! 1,024 blocks. Only executed blocks are cached, so a truncation never invalidates the cache.
+//! The roots of complete subtrees are computed from the headers on first use, or by [`Store::prepare_chain_proofs`],
+//! and cached in memory, at 32 bytes per 1,024 blocks. Only executed blocks are cached, so a truncation never
+//! invalidates the cache.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
@@ -23,6 +24,22 @@ const SUBTREE_BLOCKS: u64 = 1024;
 pub(crate) struct ChainSubtrees(Vec<Hash>);
 
 impl Store {
+    /// Reads the headers of all executed blocks and caches what proofs need of them, which the first proof would do
+    /// otherwise. That takes seconds on a long chain. Proofs can be built meanwhile, and share the work.
+    ///
+    /// Reading takes locks that writers need, so do not call this on a thread of low priority. If a header is corrupt,
+    /// nothing stays cached, and the error is left to the proof that needs the header.
+    pub fn prepare_chain_proofs(&self) {
+        let executed = self.0.position.lock().executed;
+        let end = Height(executed.get().div_euclid(SUBTREE_BLOCKS).saturating_mul(SUBTREE_BLOCKS));
+        let computed = self.frontier_below(end).ok().map(|frontier| rules::chain_root(&frontier));
+        let expected = self.header(end).ok().flatten().map(|header| header.chain_root);
+        // A root that was computed from a corrupt hash would outlast the repair of its header.
+        if computed.is_none() || computed != expected {
+            self.0.chain_subtrees.lock().0.clear();
+        }
+    }
+
     /// The Merkle path from the block at `height` to the `chain_root` of the executed block at `below`. Empty unless
     /// `height < below`.
     ///
@@ -102,16 +119,16 @@ impl Store {
     fn subtrees_below(&self, height: Height) -> Result<(Vec<Hash>, Vec<Hash>), StoreError> {
         debug_assert!(height <= self.0.position.lock().executed, "only executed blocks may be cached");
         let complete = height.get().div_euclid(SUBTREE_BLOCKS);
-        let mut cache = self.0.chain_subtrees.lock();
-        let mut next = u64::try_from(cache.0.len()).unwrap_or(u64::MAX);
-        while next < complete {
+        // The lock is released after each subtree, so that a proof that needs few of them does not wait for all.
+        let subtree_roots: Vec<Hash> = loop {
+            let mut cache = self.0.chain_subtrees.lock();
+            if let Some(roots) = cache.0.get(..usize::try_from(complete).unwrap_or(usize::MAX)) {
+                break roots.to_vec();
+            }
+            let next = u64::try_from(cache.0.len()).unwrap_or(u64::MAX);
             let leaves = self.chain_leaves(next.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?;
             cache.0.push(merkle::root(&leaves));
-            next = next.saturating_add(1);
-        }
-        let subtree_roots = cache.0.iter().take(usize::try_from(complete).unwrap_or(usize::MAX));
-        let subtree_roots = subtree_roots.copied().collect();
-        drop(cache);
+        };
         let rest =
             self.chain_leaves(complete.saturating_mul(SUBTREE_BLOCKS), height.get().rem_euclid(SUBTREE_BLOCKS))?;
         Ok((subtree_roots, rest))

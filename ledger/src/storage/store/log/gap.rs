@@ -4,7 +4,7 @@
 //! corruption error or an empty result. Backfill closes a gap from the top, and updates the gap in the same batch as
 //! the blocks.
 
-use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::id::{BlockId, Height, TimeMs};
 use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
@@ -71,20 +71,36 @@ impl Store {
     }
 
     /// The longest time that a transaction can outlive its block under any membership of the chain, in milliseconds.
-    /// This bounds the blocks needed to rebuild the replay-protection set.
+    /// This bounds the blocks needed to rebuild the replay-protection set. Only the membership blocks that
+    /// were appended since the last call are read.
     ///
     /// # Errors
     /// If a membership block cannot be read.
     pub fn replay_window_ms(&self) -> Result<u64, StoreError> {
-        let mut longest = 0;
-        let mut at = Some(self.tip().height);
+        let cached = *self.0.replay_window.lock();
+        let tip = self.tip();
+        let mut newest: Option<BlockId> = None;
+        let mut longest = 0_u64;
+        let mut at = Some(tip.height);
         while let Some(height) = at {
             let membership_height = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
+            let id = self.block_id(membership_height)?;
+            newest = newest.or(id);
+            if let Some((_, window_ms)) = cached.filter(|(known, _)| Some(*known) == id) {
+                longest = longest.max(window_ms);
+                break;
+            }
             let block = self.block(membership_height)?;
             let parameters = block.as_ref().and_then(Block::membership).map(|membership| membership.parameters);
             let window_ms = parameters.map_or(0, |parameters| parameters.latest_expiry(TimeMs::ZERO).get());
             longest = longest.max(window_ms);
             at = membership_height.previous();
+        }
+        // If the log was truncated meanwhile, some reads may have found nothing, or blocks of another branch.
+        if self.block_id(tip.height)? == Some(tip) {
+            *self.0.replay_window.lock() = newest.map(|id| (id, longest));
+        } else if self.tip() != tip {
+            return self.replay_window_ms();
         }
         Ok(longest)
     }

@@ -21,6 +21,10 @@ use crate::storage::store::error::{BlockCorruption, StoreError};
 use crate::storage::store::schema::{Family, height_key, meta};
 use crate::storage::store::{Store, log};
 
+/// One step of pruning ends once it has this many bytes of membership blocks to write again, because all other writers
+/// wait until that write is flushed.
+const STEP_BYTES: usize = 2 * 1024 * 1024;
+
 /// A guard that protects the blocks needed by a served snapshot from pruning.
 pub(crate) struct SnapshotPin<'s> {
     store: &'s Store,
@@ -38,30 +42,57 @@ impl Drop for SnapshotPin<'_> {
 
 /// The batch that deletes the bodies at `heights`, and writes those of membership blocks again.
 pub(crate) fn deletion(database: &Database, heights: Range<Height>) -> Result<WriteBatch, StoreError> {
+    partial_deletion(database, heights, usize::MAX).map(|(batch, _)| batch)
+}
+
+/// The [`deletion`] of the start of `heights`, and the first height that it does not cover. It ends before the next
+/// membership block once those that it writes have `max_bytes`.
+fn partial_deletion(
+    database: &Database,
+    heights: Range<Height>,
+    max_bytes: usize,
+) -> Result<(WriteBatch, Height), StoreError> {
     let read = |family, height, damage| {
         let record = database.get(family, &height_key(height));
         let record = record.map_err(|error| block_read_error(height, error))?;
         record.ok_or(StoreError::DamagedBlock { height, damage })
     };
     let header = |height| log::check_header(height, &read(Family::Headers, height, BlockCorruption::NoHeader)?);
-    let bodies = database.family(Family::Bodies)?;
-    let mut batch = WriteBatch::default();
-    batch.delete_range_cf(bodies, height_key(heights.start), height_key(heights.end));
+    let mut memberships = Vec::new();
     let mut at = heights.end.previous();
     while let Some(above) = at.filter(|height| heights.contains(height)) {
         let height = header(above)?.1.membership;
         if heights.contains(&height) {
-            let (record, _) = header(height)?;
-            let body = read(Family::Bodies, height, BlockCorruption::NoBody)?;
-            let block = Block::from_parts(record.header, record.signature, body).map_err(|error| {
-                let damage = BlockCorruption::Block(error);
-                StoreError::DamagedBlock { height, damage }
-            })?;
-            batch.put_cf(bodies, height_key(height), block.body_bytes());
+            memberships.push(height);
         }
         at = height.previous();
     }
-    Ok(batch)
+
+    let mut kept = Vec::new();
+    let mut bytes = 0_usize;
+    let mut end = heights.end;
+    for height in memberships.into_iter().rev() {
+        if bytes >= max_bytes {
+            end = height;
+            break;
+        }
+        let (record, _) = header(height)?;
+        let body = read(Family::Bodies, height, BlockCorruption::NoBody)?;
+        let block = Block::from_parts(record.header, record.signature, body).map_err(|error| {
+            let damage = BlockCorruption::Block(error);
+            StoreError::DamagedBlock { height, damage }
+        })?;
+        bytes = bytes.saturating_add(block.size());
+        kept.push((height, block.body_bytes().to_vec()));
+    }
+
+    let bodies = database.family(Family::Bodies)?;
+    let mut batch = WriteBatch::default();
+    batch.delete_range_cf(bodies, height_key(heights.start), height_key(end));
+    for (height, body) in kept {
+        batch.put_cf(bodies, height_key(height), body);
+    }
+    Ok((batch, end))
 }
 
 impl Store {
@@ -111,23 +142,27 @@ impl Store {
     /// bodies are not read, so they may be corrupt. Their space is freed in the background.
     ///
     /// # Errors
-    /// If a header or a membership block is corrupt, or the database fails. A failed write poisons the store.
+    /// If a header or a membership block is corrupt, or the database fails. Some of the bodies may have been removed by
+    /// then. A failed write poisons the store.
     pub fn prune(&self, below: Height) -> Result<Height, StoreError> {
         let executed = self.view()?.height();
         // Make the executed height durable, so that a crash cannot require pruned blocks to be executed again.
         self.flush()?;
         let below = self.prunable_at(executed, below)?;
-        let from = self.pruned();
+        let mut from = self.pruned();
         if below <= from {
             return Ok(from);
         }
         let database = &self.0.database;
-        let mut batch = deletion(database, from..below)?;
-        batch.put_cf(database.family(Family::Meta)?, meta::PRUNED, height_key(below));
-        // Set this before deleting, so that a concurrent reader gets either the block or `NotHere`.
-        self.0.missing.lock().pruned = below;
-        database.write_apart(batch).map_err(|error| self.poison(error))?;
-        self.note_pruned(below);
+        while from < below {
+            let (mut batch, end) = partial_deletion(database, from..below, STEP_BYTES)?;
+            batch.put_cf(database.family(Family::Meta)?, meta::PRUNED, height_key(end));
+            // Set this before deleting, so that a concurrent reader gets either the block or `NotHere`.
+            self.0.missing.lock().pruned = end;
+            database.write_apart(batch).map_err(|error| self.poison(error))?;
+            self.note_pruned(end);
+            from = end;
+        }
         // Flushing the bodies has started new WAL files. The old ones stay until the other families are flushed too.
         self.flush()?;
         Ok(below)
