@@ -2,12 +2,13 @@
 //!
 //! Tests substitute an environment with Byzantine peers and virtual time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody};
+use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody, SyncRequest};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
@@ -29,6 +30,10 @@ const MIN_PROGRESS_BYTES: u64 = 64 * 1024;
 /// The number of periods after which a request times out regardless. It allows for the largest response at the minimum
 /// rate.
 const MAX_PERIODS: u32 = 64;
+
+/// The number of connections that share the chunks of a snapshot. Every lost packet slows its connection down, so on a long
+/// link with some loss, the rate is proportional to this number. So is the share that a snapshot takes of a busy link.
+const CONNECTIONS: usize = 4;
 
 /// The I/O that state sync and backfill perform.
 pub trait SyncEnvironment {
@@ -65,7 +70,9 @@ pub trait SyncEnvironment {
 /// The production environment. It has its own Tokio runtime, so that it neither blocks the node's runtime nor depends
 /// on its lifetime.
 pub struct NetworkEnvironment {
-    client: Client,
+    /// Each has its own connections, which it makes at its first request. Chunks take turns, and any other request
+    /// uses the client at the back.
+    clients: Mutex<VecDeque<Client>>,
     runtime: Runtime,
     /// Checked at each request, because a download can take hours.
     deny: DenyList,
@@ -85,7 +92,7 @@ struct StartedRequest {
 impl NetworkEnvironment {
     /// Creates a client for `peers` that authenticates with `key`.
     pub(crate) fn new(
-        peers: Vec<Endpoint>,
+        peers: &[Endpoint],
         contacts: &[SeedNode],
         deny: DenyList,
         membership: Membership,
@@ -95,9 +102,10 @@ impl NetworkEnvironment {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| ClientError::Setup(error.to_string()))?;
         let context = runtime.enter();
-        let client = Client::with_contacts(peers, contacts, key, settings)?;
+        let clients = (0..CONNECTIONS).map(|_| Client::with_contacts(peers.to_vec(), contacts, key, settings.clone()));
+        let clients = Mutex::new(clients.collect::<Result<_, _>>()?);
         drop(context);
-        Ok(Self { client, runtime, deny, membership, enough_statuses: None, prefetched: Mutex::default() })
+        Ok(Self { clients, runtime, deny, membership, enough_statuses: None, prefetched: Mutex::default() })
     }
 
     /// Sends a request, unless it has been prefetched or the node is denied.
@@ -109,9 +117,17 @@ impl NetworkEnvironment {
         } else if let Some(index) = prefetched.iter().position(|it| it.node == node && it.request == request) {
             return prefetched.remove(index);
         } else {
-            self.runtime.spawn(call_with_progress_timeout(self.client.clone(), node, request.clone(), period))
+            self.runtime.spawn(call_with_progress_timeout(self.client_for(&request), node, request.clone(), period))
         };
         StartedRequest { node, request, task }
+    }
+
+    fn client_for(&self, request: &RequestBody) -> Client {
+        let mut clients = self.clients.lock();
+        if matches!(request, RequestBody::Supply(SyncRequest::Chunk { .. })) {
+            clients.rotate_left(1);
+        }
+        clients.back().expect("there are several clients").clone()
     }
 }
 
@@ -138,7 +154,7 @@ impl SyncEnvironment for NetworkEnvironment {
     }
 
     fn close(self) {
-        self.runtime.block_on(self.client.close());
+        self.runtime.block_on(join_all(self.clients.into_inner().iter().map(Client::close)));
         self.runtime.shutdown_background();
     }
 }

@@ -84,7 +84,7 @@ impl SyncPeers {
     ) -> Result<Self, ClientError> {
         let nodes = membership.nodes.iter().filter(|node| node.slot != local_slot);
         let peers: Vec<Endpoint> = nodes.map(Endpoint::from).collect();
-        let environment = NetworkEnvironment::new(peers.clone(), contacts, deny.clone(), membership.clone(), key)?;
+        let environment = NetworkEnvironment::new(&peers, contacts, deny.clone(), membership.clone(), key)?;
         Ok(Self {
             voters: membership.voters().map(|voter| voter.slot).collect(),
             ..Self::with_environment(peers, environment)
