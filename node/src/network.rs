@@ -176,9 +176,7 @@ pub trait RequestHandler: Send + Sync + 'static {
         match call {
             ExtendedRequestBody::Supply { request, .. } => self.call(caller, RequestBody::Supply(request)),
             // The client then sends the requests that the shortcut replaces.
-            ExtendedRequestBody::MembershipSummary { .. }
-            | ExtendedRequestBody::EverListed { .. }
-            | ExtendedRequestBody::Blocks { .. } => {
+            _ if call.is_shortcut() => {
                 let refusal = Unavailable::Invalid("this node does not support the request".to_owned());
                 Box::pin(std::future::ready(ResponseBody::Unavailable(refusal)))
             }

@@ -30,6 +30,7 @@ use crate::commands::serve::{gateway, mirror, relay};
 use crate::commands::{bench, devnet, docs};
 use crate::error::CliError;
 use crate::output::{Output, OutputFormat};
+use crate::session::deadline;
 
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification failed, 4 not found, \
     5 unavailable or timed out, 6 rejected by the ledger, 7 the chain needs a later version of quipu.";
@@ -361,6 +362,16 @@ fn grouped_help(args: &[OsString], kind: ErrorKind) -> Option<clap::Error> {
     groups::with_grouped_help(command).try_get_matches_from(args).err()
 }
 
+/// The words that name the subcommand, and its options.
+fn subcommand(mut matches: &clap::ArgMatches) -> (Vec<&str>, &clap::ArgMatches) {
+    let mut words = Vec::new();
+    while let Some((name, inner)) = matches.subcommand() {
+        words.push(name);
+        matches = inner;
+    }
+    (words, matches)
+}
+
 /// Parses the command line of this process.
 ///
 /// # Errors
@@ -379,6 +390,9 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
             }
             if let Command::Private(_) = &cli.command {
                 private::refuse_identities(&args).map_err(|error| output.report_error(&error))?;
+            }
+            if let Some(timeout) = cli.global.timeout {
+                deadline::set(&subcommand(&matches).0, timeout);
             }
             sharded::resolve(&mut cli.global, &matches, output).map_err(|error| output.report_error(&error))?;
             return Ok((cli, output));

@@ -20,3 +20,8 @@ pub(crate) mod rule_forecast;
 pub(crate) mod shard_set;
 pub(crate) mod shards;
 pub(crate) mod write;
+
+/// Maximum number of small reads that await a response. A node answers *busy* to many more.
+pub(crate) const CONCURRENT_READS: usize = 128;
+/// The same for reads of blocks and proofs.
+pub(crate) const CONCURRENT_LARGE_READS: usize = 16;

@@ -3,6 +3,7 @@
 //! The genesis is checked to be valid and fully signed before anything is sent.
 
 pub(crate) mod archive;
+pub(crate) mod deadline;
 pub(crate) mod keys;
 pub(crate) mod ledgers;
 pub(crate) mod offline;
@@ -207,7 +208,7 @@ impl Session {
 }
 
 fn open_client(network: KnownNetwork, key: SharedKey) -> Result<Client, CliError> {
-    Ok(Client::for_network_with(network, key, ClientSettings::default())?)
+    Ok(Client::for_network_with(network, key, ClientSettings::default()).inspect(deadline::apply)?)
 }
 
 /// Reads the genesis given on the command line.

@@ -44,6 +44,7 @@ mod known_network;
 mod links;
 mod locks;
 mod long_poll;
+mod membership_cache;
 mod node_follower;
 mod paging;
 mod policies;
@@ -86,6 +87,7 @@ use self::expiry::ExpiryBasis;
 pub(crate) use self::journal::record_in;
 pub use self::journal::{Journal, SignedWrite};
 pub use self::known_network::KnownNetwork;
+use self::membership_cache::MembershipCache;
 pub use self::paging::{Listing, ReadError, ReadOptions};
 pub use self::reader::{Lookup, Reader};
 use self::remote_node::RemoteNode;
@@ -108,6 +110,8 @@ const KEY_ROTATION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The limit of such an attempt. That node may be slow on purpose, and other requests wait meanwhile.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for the reads that start after [`Client::end_reads_at`]. An optional read may have used up all the rest.
+const LATE_READS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address and identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,7 +254,10 @@ struct ClientInner {
     copies: tokio::sync::Semaphore,
     rules: rules::RuleCache,
     #[cfg(feature = "private")]
-    memberships: tenure::MembershipCache,
+    memberships: tenure::TenureCache,
+    last_membership: MembershipCache,
+    /// See [`Client::end_reads_at`].
+    read_deadline: OnceLock<Instant>,
     reads: values::ReadQueue,
 }
 
@@ -367,6 +374,7 @@ impl Client {
         Ok(Self(Arc::new(ClientInner {
             connection_key,
             router: RwLock::new(Arc::new(router)),
+            last_membership: network.as_ref().map(MembershipCache::of).unwrap_or_default(),
             network: network.map(tokio::sync::Mutex::new),
             key_rotation_error: Mutex::new(None),
             node_follower: OnceLock::new(),
@@ -377,7 +385,8 @@ impl Client {
             copies: tokio::sync::Semaphore::new(router::MAX_OVERDUE),
             rules: rules::RuleCache::default(),
             #[cfg(feature = "private")]
-            memberships: tenure::MembershipCache::default(),
+            memberships: tenure::TenureCache::default(),
+            read_deadline: OnceLock::new(),
             reads: values::ReadQueue::default(),
         })))
     }
@@ -535,6 +544,23 @@ impl Client {
         response
     }
 
+    /// Ends the reads of this client and its clones at `deadline`, whatever their own timeouts. Reads that start later
+    /// share two more seconds. Only the first call has an effect.
+    #[doc(hidden)] // For `--timeout` of the command line.
+    pub fn end_reads_at(&self, deadline: Instant) {
+        self.0.read_deadline.get_or_init(|| deadline);
+    }
+
+    /// When a read that starts now must end.
+    fn read_deadline(&self, timeout: Duration) -> Instant {
+        let own = instant_after(timeout);
+        match self.0.read_deadline.get() {
+            None => own,
+            Some(shared) if Instant::now() < *shared => own.min(*shared),
+            Some(shared) => own.min(shared.checked_add(LATE_READS_TIMEOUT).unwrap_or(*shared)),
+        }
+    }
+
     /// Closes all connections, and waits briefly until the nodes have been notified.
     pub async fn close(&self) {
         self.stop_following_nodes();
@@ -554,7 +580,7 @@ impl Client {
 
     /// Runs a request other than a submission, and checks the answer if it needs that.
     async fn run_request(&self, request: RoutedRequest<'_>, timeout: Duration) -> Result<ResponseBody, ClientError> {
-        let deadline = instant_after(timeout);
+        let deadline = self.read_deadline(timeout);
         let body = request.body;
         match self.route(request, deadline).await? {
             Routed { response, foreign: None } => Ok(response),
@@ -648,9 +674,14 @@ impl Client {
         }
         *outdated.membership_checked_at.lock() = Some(Instant::now());
         timeout_at(instant_after(MEMBERSHIP_TIMEOUT), network.update_membership(outdated, index)).await.ok()?.ok()?;
-        let updated = RequestRouter::new(network.routes(&outdated.key), Arc::clone(&outdated.dialler), outdated.key);
-        *self.0.router.write() = Arc::new(updated.ok()?);
-        Some(())
+        self.replace_router(&network, outdated).ok()
+    }
+
+    /// Sends later requests to the nodes of `network`. Fails, and changes nothing, if none of them is selected.
+    fn replace_router(&self, network: &KnownNetwork, outdated: &RequestRouter) -> Result<(), ClientError> {
+        let updated = RequestRouter::new(network.routes(&outdated.key), Arc::clone(&outdated.dialler), outdated.key)?;
+        *self.0.router.write() = Arc::new(updated);
+        Ok(())
     }
 
     /// Asks the nodes that presented an unexpected key to prove a later membership. Returns whether `outdated` was
@@ -661,22 +692,21 @@ impl Client {
         if !Arc::ptr_eq(outdated, &self.router()) {
             return true;
         }
-        let router = |routes| RequestRouter::new(routes, Arc::clone(&outdated.dialler), outdated.key);
         for (address, key) in outdated.take_key_mismatches() {
             let slot = Slot::ZERO;
             let name = "the node".to_owned();
             let address = address.to_string();
             let unverified = RemoteNode::new(Endpoint { slot, name, address, key }, Vec::new());
-            let Ok(unverified) = router(RouterNodes::trusted(vec![unverified])) else {
+            let unverified = RouterNodes::trusted(vec![unverified]);
+            let Ok(unverified) = RequestRouter::new(unverified, Arc::clone(&outdated.dialler), outdated.key) else {
                 continue;
             };
             let updated = network.update_membership(&unverified, 0).await;
             let updated = updated
                 .map_err(|error| error.to_string())
-                .and_then(|()| router(network.routes(&outdated.key)).map_err(|error| error.to_string()));
+                .and_then(|()| self.replace_router(&network, outdated).map_err(|error| error.to_string()));
             *self.0.key_rotation_error.lock() = updated.as_ref().err().cloned();
-            if let Ok(updated) = updated {
-                *self.0.router.write() = Arc::new(updated);
+            if updated.is_ok() {
                 return true;
             }
         }

@@ -38,6 +38,7 @@ pub mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::join_all;
 use quipu_ledger::asset::{Account, AssetAction};
 use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::operation::{Namespace, Operation};
@@ -55,7 +56,7 @@ pub use self::prepared::Prepared;
 pub use self::refund::DraftRefund;
 pub use self::repeat::Record;
 use self::text::read_owner;
-use crate::client::claims::owners_of;
+use crate::client::claims::{CONCURRENT_READS, owners_of};
 use crate::{Delivery, Ending, SendError, Writer};
 
 /// How often a take-over is sent again because payments have changed the amount issued.
@@ -117,6 +118,8 @@ struct PlannedStep {
 pub struct Plan {
     context: AssetContext,
     steps: Vec<PlannedStep>,
+    /// The namespaces of the hand-overs so far, whose policy need not be read again.
+    owned: BTreeSet<Namespace>,
 }
 
 impl Plan {
@@ -124,7 +127,7 @@ impl Plan {
     #[must_use]
     pub const fn new(context: AssetContext) -> Self {
         let steps = Vec::new();
-        Self { context, steps }
+        Self { context, steps, owned: BTreeSet::new() }
     }
 
     /// What the plan knows about the network.
@@ -157,11 +160,13 @@ impl Plan {
             }
             Step::HandOver { namespace, key, to } => {
                 if let Some(client) = &context.client
+                    && !self.owned.contains(namespace)
                     && client.policy(namespace, context.timeout).await? != Some(Policy::Owned)
                 {
                     let text = format!("namespace '{namespace}' does not have the policy `owned`");
                     return Err(PlanError::invalid(text, "`quipu namespace list` shows the policies"));
                 }
+                self.owned.insert(namespace.clone());
                 let owner = read_owner("`to`", to, &context.membership)?;
                 let owners = owners_of(namespace).map_err(|error| PlanError::invalid(error, ""))?;
                 (owner.hand_over(&owners, key).into(), None)
@@ -272,11 +277,21 @@ impl Plan {
     /// repeated them.
     pub async fn records_in_effect(&mut self) -> Result<Option<Vec<Record>>, PlanError> {
         let mut records = Vec::new();
-        for prepared in instructions_of(&self.steps) {
-            let Some(record) = repeat::record_of(&mut self.context, prepared).await? else {
-                return Ok(None);
-            };
-            records.push(record);
+        let instructions = instructions_of(&self.steps);
+        for batch in instructions.chunks(CONCURRENT_READS) {
+            let mut lookups = Vec::new();
+            for prepared in batch {
+                if !self.context.acts_for(&prepared.id.owner) {
+                    return Ok(None);
+                }
+                lookups.push(repeat::record_of(self.context.assets(&prepared.namespace).await?, prepared));
+            }
+            for record in join_all(lookups).await {
+                let Some(record) = record? else {
+                    return Ok(None);
+                };
+                records.push(record);
+            }
         }
         Ok(Some(records))
     }

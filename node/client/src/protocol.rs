@@ -28,11 +28,10 @@ mod sync;
 
 pub use self::error::{ChangeRejection, Rejection, Unavailable};
 pub use self::extended_response::{
-    ChainGovernance, ExtendedResponseBody, NodeLevels, ShardPage, StatementLinesPage, StatementPage,
+    ChainGovernance, ExtendedResponseBody, MembershipSummary, NodeLevels, ShardPage, StatementLinesPage, StatementPage,
 };
 #[doc(hidden)]
 pub use self::extension::AnyRequestBody;
-pub(crate) use self::extension::owners_in;
 pub use self::extension::{
     CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5, ExtendedRequestBody, Listed, MAX_RANGE_BLOCKS,
     MAX_VALUE_KEYS,

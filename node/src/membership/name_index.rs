@@ -3,6 +3,7 @@
 //! The index is built on first use, and reads each membership block once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::Listed;
@@ -10,7 +11,6 @@ use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
-use quipu_ledger::operation::Namespace;
 use quipu_ledger::store::{Store, StoreError};
 
 /// How long one request may work on the index.
@@ -20,11 +20,10 @@ const MAX_UPDATE_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct NameIndex {
     /// Every key that each name has had.
     pub(crate) members: BTreeMap<String, BTreeSet<PublicKey>>,
-    pub(crate) namespaces: BTreeSet<Namespace>,
-    /// The height of the first membership block that lists each entry.
-    pub(crate) first_listed: BTreeMap<Listed, Height>,
-    /// The heights of the indexed membership blocks. The predecessor of each is here too, or in `pending`.
-    indexed: BTreeSet<Height>,
+    /// The heights of the first and the last membership block that list each entry.
+    listed: BTreeMap<Listed, [Height; 2]>,
+    /// The organisations in each indexed membership block. The predecessor of each is here too, or in `pending`.
+    indexed: BTreeMap<Height, Arc<BTreeSet<String>>>,
     pending: BTreeSet<Height>,
 }
 
@@ -36,15 +35,15 @@ impl NameIndex {
         let in_force_at = |height| store.header(height).map(|header| header.map(|header| header.membership));
         self.pending.extend(in_force_at(newest)?);
         while let Some(&height) = self.pending.last() {
-            if !self.indexed.contains(&height) {
+            if !self.indexed.contains_key(&height) {
                 if started.elapsed() > MAX_UPDATE_TIME {
                     return Ok(false);
                 }
-                if let Some(membership) = store.block(height)?.as_ref().and_then(Block::membership) {
+                let block = store.block(height)?;
+                self.pending.extend(height.previous().map(in_force_at).transpose()?.flatten());
+                if let Some(membership) = block.as_ref().and_then(Block::membership) {
                     self.add(height, membership);
                 }
-                self.pending.extend(height.previous().map(in_force_at).transpose()?.flatten());
-                self.indexed.insert(height);
             }
             self.pending.remove(&height);
         }
@@ -55,10 +54,27 @@ impl NameIndex {
         for member in &membership.members {
             self.members.entry(member.name.clone()).or_default().insert(member.key);
         }
-        self.namespaces.extend(membership.namespaces.iter().map(|rights| rights.name.clone()));
         for entry in Listed::all_in(membership) {
-            let first = self.first_listed.entry(entry).or_insert(height);
+            let [first, last] = self.listed.entry(entry).or_insert([height; 2]);
             *first = height.min(*first);
+            *last = height.max(*last);
         }
+        // Organisations rarely change, so a block shares its set with a neighbour.
+        let organisations = BTreeSet::from_iter(membership.organisations.iter().map(|listed| listed.name.clone()));
+        let neighbours = [self.indexed.range(height..).next(), self.indexed.range(..height).next_back()];
+        let shared = neighbours.into_iter().flatten().find(|(_, other)| ***other == organisations);
+        let organisations = shared.map_or_else(|| Arc::new(organisations), |(_, other)| Arc::clone(other));
+        self.indexed.insert(height, organisations);
+    }
+
+    /// The last membership block that lists `entry`, or the first one if the last is above `up_to`.
+    pub(crate) fn listed_at(&self, entry: &Listed, up_to: Height) -> Option<Height> {
+        self.listed.get(entry)?.iter().copied().rfind(|height| *height <= up_to)
+    }
+
+    /// Whether every membership block above `since` and up to `up_to` lists `organisation`.
+    pub(crate) fn has_stayed(&self, organisation: &str, since: Height, up_to: Height) -> bool {
+        let blocks = self.indexed.range(..=up_to).rev();
+        blocks.take_while(|(height, _)| **height > since).all(|(_, listed)| listed.contains(organisation))
     }
 }

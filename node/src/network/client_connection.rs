@@ -221,7 +221,8 @@ fn max_response_bytes(body: &AnyRequestBody) -> u32 {
         AnyRequestBody::Extended(
             ExtendedRequestBody::Levels
             | ExtendedRequestBody::Detail { .. }
-            | ExtendedRequestBody::MembershipSummary { .. },
+            | ExtendedRequestBody::MembershipSummary { .. }
+            | ExtendedRequestBody::HasStayed { .. },
         ) => SMALL_RESPONSE_BYTES,
         AnyRequestBody::Extended(_) => MAX_RESPONSE_BYTES,
     };

@@ -64,16 +64,12 @@ fn scope(command: &[&str]) -> Option<Scope> {
 }
 
 /// Refuses a command that needs one shard. While the first shard is stopped, directs the others to a running one.
-pub(super) fn resolve(global: &mut GlobalArgs, mut matches: &ArgMatches, output: Output) -> Result<(), CliError> {
+pub(super) fn resolve(global: &mut GlobalArgs, matches: &ArgMatches, output: Output) -> Result<(), CliError> {
     let dirs = global.network.as_deref().map(shard_dirs).unwrap_or_default();
     let Some(first) = dirs.first().filter(|_| dirs.len() > 1) else {
         return Ok(());
     };
-    let mut command = Vec::new();
-    while let Some((name, inner)) = matches.subcommand() {
-        command.push(name);
-        matches = inner;
-    }
+    let (command, matches) = super::subcommand(matches);
     let is_at_height = command == ["rules", "show"] && option::<Height>(matches, "at").is_some();
     let is_for_one = is_at_height || option(matches, "this_shard") == Some(true);
     let scope = match scope(&command) {

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::join_all;
+use quipu_client::protocol::Entry;
 use quipu_client::{ReadError, Reader};
+use quipu_crypto::id::Height;
 use quipu_genesis::changes::{self, Change, ChangeKind, MissingBlock};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
@@ -11,9 +14,13 @@ use quipu_ledger::limits::MAX_HEADER_BYTES;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::transaction::SignedTransaction;
 
+use super::CONCURRENT_LARGE_READS;
 use super::membership::{previous_height, system_records};
 use crate::error::CliError;
 use crate::session::Session;
+
+/// How many consecutive membership blocks describe a change: its own block, and the two before it.
+const BLOCKS_PER_CHANGE: usize = 3;
 
 /// Every change since the genesis, oldest first. A completed membership change is listed once. This reads only what
 /// pruning keeps: membership blocks, headers, and the records of upgrades and requests.
@@ -25,38 +32,73 @@ pub(crate) async fn read_history(session: &Session) -> Result<Vec<Change>, CliEr
     }
     records.sort_by_key(|record| record.version);
 
-    let mut blocks = BTreeMap::new();
+    let (mut history, memberships) = read_membership_changes(&reader, &records).await?;
+    // The encoded headers of the last batch, which often covers the next pruned block too.
+    let mut headers = BTreeMap::<Height, Vec<u8>>::new();
+    for records in records.chunks(CONCURRENT_LARGE_READS) {
+        let blocks = join_all(records.iter().map(|record| reader.block_unless_pruned(record.version.height))).await;
+        for (record, block) in records.iter().zip(blocks) {
+            let height = record.version.height;
+            let position = usize::try_from(record.version.position).unwrap_or(usize::MAX);
+            let (header, id) = match block {
+                Ok(kept) => (
+                    kept.block().header().clone(),
+                    kept.block().transactions().get(position).map(SignedTransaction::id),
+                ),
+                Err(pruned @ ReadError::Unavailable(_)) => {
+                    if !headers.contains_key(&height) {
+                        let links = reader.headers(height).await?.map(|batch| batch.links).unwrap_or_default();
+                        let heights = (height.get()..=u64::MAX).map(Height);
+                        headers = heights.zip(links.into_iter().map(|link| link.header)).collect();
+                    }
+                    let encoded = headers.get(&height).ok_or(pruned)?;
+                    (codec::decode(encoded, MAX_HEADER_BYTES).map_err(|_| ReadError::Mismatch)?, None)
+                }
+                Err(error) => return Err(error.into()),
+            };
+            let in_force =
+                memberships.get(&header.membership).and_then(Block::membership).ok_or(ReadError::Mismatch)?;
+            history.extend(changes::of_record(&header, id, &record.key, &record.value, in_force));
+        }
+    }
+    history.sort_by_key(|change| change.height);
+    Ok(history)
+}
+
+/// The changes in all membership blocks, oldest first, and those of the blocks that were in force for any of `records`.
+async fn read_membership_changes(
+    reader: &Reader,
+    records: &[Entry],
+) -> Result<(Vec<Change>, BTreeMap<Height, Block>), CliError> {
+    let mut described = Vec::new();
+    let mut in_force = BTreeMap::new();
+    let mut window = BTreeMap::<Height, Block>::new();
+    let mut replaced_at = Height(u64::MAX);
+    // Only a membership block tells the height of the one before it, so these reads cannot overlap.
     let mut next = Some(reader.last_block().await?.block().header().membership);
-    while let Some(height) = next {
-        let block = reader.block(height).await?.block().clone();
-        next = previous_height(&block);
-        blocks.insert(height, block);
+    loop {
+        while window.len() < BLOCKS_PER_CHANGE
+            && let Some(height) = next
+        {
+            let block = reader.block(height).await?.block().clone();
+            next = previous_height(&block);
+            window.insert(height, block);
+        }
+        let Some((height, block)) = window.pop_last() else { break };
+        described.push(changes::of_block(&block, &[], |earlier| window.get(&earlier).cloned()));
+        if records.iter().any(|record| (height..replaced_at).contains(&record.version.height)) {
+            in_force.insert(height, block);
+        }
+        replaced_at = height;
     }
     let mut history = Vec::<Change>::new();
-    for block in blocks.values() {
-        for change in changes::of_block(block, &[], |height| blocks.get(&height).cloned()).map_err(inconsistent)? {
+    for of_block in described.into_iter().rev() {
+        for change in of_block.map_err(inconsistent)? {
             history.pop_if(|last| last.kind == ChangeKind::Joint && change.kind == ChangeKind::Final);
             history.push(change);
         }
     }
-    for record in records {
-        let height = record.version.height;
-        let position = usize::try_from(record.version.position).unwrap_or(usize::MAX);
-        let (header, id) = match reader.block(height).await {
-            Ok(kept) => {
-                (kept.block().header().clone(), kept.block().transactions().get(position).map(SignedTransaction::id))
-            }
-            Err(pruned @ ReadError::Unavailable(_)) => {
-                let first = reader.headers(height).await?.and_then(|batch| batch.links.into_iter().next());
-                (codec::decode(&first.ok_or(pruned)?.header, MAX_HEADER_BYTES).map_err(|_| ReadError::Mismatch)?, None)
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let in_force = blocks.get(&header.membership).and_then(Block::membership).ok_or(ReadError::Mismatch)?;
-        history.extend(changes::of_record(&header, id, &record.key, &record.value, in_force));
-    }
-    history.sort_by_key(|change| change.height);
-    Ok(history)
+    Ok((history, in_force))
 }
 
 fn inconsistent(missing: MissingBlock) -> CliError {

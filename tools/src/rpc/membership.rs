@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Entry, Unavailable};
 use quipu_client::{Client, ReadError, ReadOptions};
 use quipu_crypto::hash::Hash;
@@ -115,24 +114,6 @@ impl FetchedMembership {
             Err(ReadError::NotExecuted { .. }) => Err(Unavailable::NotKnownHere { from: height.next() }.into()),
             recorded => Self::from_block(recorded?.block().clone()).map(Some),
         }
-    }
-
-    /// Whether this membership or an earlier one satisfies `test`. `timeout` bounds the whole search.
-    pub(crate) async fn ever(
-        &self,
-        client: &Client,
-        timeout: Duration,
-        test: &dyn Fn(&Membership) -> bool,
-    ) -> Result<bool, CliError> {
-        let deadline = Backoff::new(timeout);
-        let mut next = Some(self.clone());
-        while let Some(fetched) = next {
-            if test(&fetched.membership) {
-                return Ok(true);
-            }
-            next = fetched.previous(client, deadline.remaining()).await?;
-        }
-        Ok(false)
     }
 
     /// The hash of the request that produced this block, and whether the change is complete (false in the joint phase).

@@ -8,7 +8,7 @@ use quipu_client::protocol::{TransactionStatus, VersionEntry};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
 use quipu_ledger::display::{escape_inline, short_list};
-use quipu_ledger::membership::{Member, Membership};
+use quipu_ledger::membership::Member;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::shard::{Bucket, plain_key};
@@ -33,12 +33,13 @@ pub(crate) struct TransactionOrigin {
 }
 
 impl TransactionOrigin {
-    /// `membership` must be the active membership at `block`.
-    pub(crate) fn new(transaction: &SignedTransaction, block: &Block, membership: &Membership) -> Self {
+    /// `members` must be from the active membership at `block`, in its order, and include the sender if it does.
+    pub(crate) fn new(transaction: &SignedTransaction, block: &Block, members: &[Member]) -> Self {
+        let position = members.binary_search_by_key(&transaction.body().sender, |member| member.key).ok();
         Self {
             time: block.header().time,
             transaction: transaction.clone(),
-            member: membership.member(&transaction.body().sender).cloned(),
+            member: position.and_then(|position| members.get(position)).cloned(),
             sharded: Vec::new(),
         }
     }

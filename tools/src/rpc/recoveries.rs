@@ -27,31 +27,35 @@ pub(crate) async fn up_to(
     in_force: Height,
     term: Term,
 ) -> Result<Vec<RecoverySummary>, CliError> {
-    // Every recovery raises the term this much, and all elections together raise it less.
-    let count = usize::try_from(term.get().div_euclid(RECOVERY_TERM_JUMP)).unwrap_or(usize::MAX);
-    if count == 0 {
+    if !may_have_recovered(Term::ZERO, term) {
         return Ok(Vec::new());
     }
     let deadline = Backoff::new(reader.timeout());
     let proof = proof_from_genesis(&reader.client().reader(reader.timeout().div_f32(2.0)), genesis).await;
-    let mut recoveries = proof.map(|proof| proof.recoveries).unwrap_or_default();
-    recoveries.retain(|recovery| recovery.height <= in_force);
-    if recoveries.len() == count {
-        return Ok(recoveries);
+    if let Some(mut proof) = proof.filter(|proof| !may_have_recovered(proof.block.term, term)) {
+        proof.recoveries.retain(|recovery| recovery.height <= in_force);
+        return Ok(proof.recoveries);
     }
     // The last recovery has no certificate yet, or the proof is of a branch that it has abandoned.
-    recoveries.clear();
+    let mut recoveries = Vec::new();
     let mut next = Some(in_force);
-    while let Some(height) = next.filter(|_| recoveries.len() < count) {
+    while let Some(height) = next {
         let membership = match reader.client().reader(deadline.remaining()).block(height).await {
             Err(ReadError::NotExecuted { .. }) => break,
             read => read?,
         };
-        recoveries.extend(RecoverySummary::of(membership.block()));
-        next = previous_height(membership.block());
+        let block = membership.block();
+        recoveries.extend(RecoverySummary::of(block));
+        next = previous_height(block).filter(|_| may_have_recovered(Term::ZERO, block.header().term));
     }
     recoveries.reverse();
     Ok(recoveries)
+}
+
+/// Whether a recovery can lie between blocks of these terms. Each raises the term by at least [`RECOVERY_TERM_JUMP`], and by
+/// more after a long outage, so the terms do not tell the number of recoveries.
+const fn may_have_recovered(earlier: Term, later: Term) -> bool {
+    later.get().saturating_sub(earlier.get()) >= RECOVERY_TERM_JUMP
 }
 
 /// A proof of the newest certified block. It skips ordinary changes, but cannot skip a recovery.

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quipu_client::Client;
 use quipu_client::protocol::TransactionStatus;
 use quipu_client::rules::RuleRefusal;
@@ -16,6 +17,7 @@ use quipu_ledger::result::{Outcome, Reason};
 
 use crate::error::{CliError, ExitKind};
 use crate::output::{describe, instructions};
+use crate::rpc::CONCURRENT_READS;
 use crate::rpc::block::failure_reason;
 use crate::rpc::rule_cause::with_cause;
 
@@ -58,14 +60,18 @@ pub(crate) fn cause_text(detail: Detail, rule: Option<&RuleRefusal>) -> String {
 /// `id_used` only prevented a repetition.
 pub(crate) async fn is_repeat(client: &Client, operations: &[Operation], timeout: Duration) -> Result<bool, CliError> {
     let reader = client.reader(timeout);
-    for operation in operations.iter().filter(|operation| operation.writes()) {
-        let stored = reader.get(operation.namespace(), operation.key()).await?;
-        let is_stored = match operation {
-            Operation::Put { value, .. } => stored.is_some_and(|entry| entry.value == *value),
-            _ => stored.is_none(),
-        };
-        if !is_stored {
-            return Ok(false);
+    let writes = Vec::from_iter(operations.iter().filter(|operation| operation.writes()));
+    for batch in writes.chunks(CONCURRENT_READS) {
+        let reads = Vec::from_iter(batch.iter().map(|write| reader.get(write.namespace(), write.key())));
+        let results = join_all(reads).await;
+        for (&write, stored) in batch.iter().zip(results) {
+            let is_stored = match write {
+                Operation::Put { value, .. } => stored?.is_some_and(|entry| entry.value == *value),
+                _ => stored?.is_none(),
+            };
+            if !is_stored {
+                return Ok(false);
+            }
         }
     }
     Ok(true)

@@ -39,6 +39,8 @@ pub struct BlockReader<T = RecordedBlock> {
     blocks_per_request: usize,
     /// Blocks up to this height are requested one by one, because the node has declined a range of them.
     singly_to: Option<u64>,
+    /// How many more blocks are requested so after the next range that is not supported.
+    pause_blocks: u64,
     decode: fn(BlockResponse) -> Result<T, ReadError>,
 }
 
@@ -47,7 +49,7 @@ pub struct BlockReader<T = RecordedBlock> {
 enum Fetched<T> {
     /// The results for the first of the requested heights, which may be none, and the size of those blocks.
     Blocks { results: Vec<Result<T, ReadError>>, bytes: usize },
-    /// The node does not serve ranges.
+    /// The node does not serve ranges, or on a BFT chain too few voters have confirmed this one.
     Unsupported,
 }
 
@@ -86,6 +88,7 @@ impl<T: Send + 'static> BlockReader<T> {
             window: DEFAULT_WINDOW,
             blocks_per_request: 1,
             singly_to: None,
+            pause_blocks: 256,
             decode,
         }
     }
@@ -128,7 +131,11 @@ impl<T: Send + 'static> BlockReader<T> {
     /// Takes the response to the request for `heights`. If it lacks some of them, the requests start again from there.
     fn accept(&mut self, mut heights: RangeInclusive<u64>, fetched: Fetched<T>) {
         match fetched {
-            Fetched::Unsupported => self.singly_to = Some(u64::MAX),
+            // The other voters may only have been too slow to confirm it, so ranges are tried again, ever more rarely.
+            Fetched::Unsupported => {
+                self.singly_to = Some(heights.end().saturating_add(self.pause_blocks));
+                self.pause_blocks = self.pause_blocks.saturating_mul(4);
+            }
             Fetched::Blocks { results, .. } if results.is_empty() => self.singly_to = Some(*heights.end()),
             Fetched::Blocks { results, bytes } => {
                 let fitting = REQUEST_BYTES.saturating_mul(results.len()).checked_div(bytes).unwrap_or_default();

@@ -85,7 +85,9 @@ const fn consistency_of(body: &ExtendedRequestBody) -> Option<Consistency> {
         | ExtendedRequestBody::TransactionIds(_)
         | ExtendedRequestBody::MembershipSummary { .. }
         | ExtendedRequestBody::EverListed { .. }
-        | ExtendedRequestBody::Blocks { .. } => Some(Consistency::Local),
+        | ExtendedRequestBody::Blocks { .. }
+        | ExtendedRequestBody::Members { .. }
+        | ExtendedRequestBody::HasStayed { .. } => Some(Consistency::Local),
         ExtendedRequestBody::Levels
         | ExtendedRequestBody::Supply { .. }
         | ExtendedRequestBody::Links
@@ -156,6 +158,12 @@ const fn remove_clock(rejection: &mut Rejection) {
 
 fn take_extended_height(response: &mut ResponseBody) -> Option<Height> {
     let mut extended = ExtendedResponseBody::from_response(response)?;
+    // Honest nodes differ in that time. It can only make the client ask for a proof of the time, or not ask.
+    if let ExtendedResponseBody::MembershipSummary(summary) = &mut extended {
+        summary.time = TimeMs::ZERO;
+        *response = extended.to_response();
+        return None;
+    }
     let height = std::mem::take(match &mut extended {
         ExtendedResponseBody::Governance(governance) => &mut governance.height,
         ExtendedResponseBody::Statement(Some(page)) => &mut page.height,

@@ -11,9 +11,10 @@ use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Name, Owner, OwnerError, Policy};
+use quipu_ledger::state::StateKey;
 
 use crate::protocol::Rejection;
-use crate::{Client, ReadError};
+use crate::{Client, ClientError, ReadError};
 
 /// Maximum number of reads that await a response.
 pub(crate) const CONCURRENT_READS: usize = 128;
@@ -123,12 +124,42 @@ impl Client {
         keys: &[&[u8]],
         timeout: Duration,
     ) -> Result<Vec<bool>, ReadError> {
+        if let Some(owners) = Policy::Owned.companion(namespace)
+            && let Some(values) = self.read_in_bulk(&owners, keys, timeout).await?
+        {
+            if values.iter().flatten().any(|value| Owner::decode(value).is_err()) {
+                return Err(ReadError::Mismatch);
+            }
+            return Ok(values.iter().map(Option::is_some).collect());
+        }
         let mut found = Vec::with_capacity(keys.len());
         for keys in keys.chunks(CONCURRENT_READS) {
             let owners = try_join_all(keys.iter().map(|key| self.owner(namespace, key, None, timeout))).await?;
             found.extend(owners.iter().map(Option::is_some));
         }
         Ok(found)
+    }
+
+    /// Reads the current values of many keys of a namespace that is not sharded, in few requests.
+    ///
+    /// `None` means that the caller must read each key: they are few enough for one round trip, one has an invalid
+    /// length, or the nodes are of a release without this request.
+    pub(crate) async fn read_in_bulk(
+        &self,
+        namespace: &Namespace,
+        keys: &[&[u8]],
+        timeout: Duration,
+    ) -> Result<Option<Vec<Option<Vec<u8>>>>, ReadError> {
+        if keys.len() <= CONCURRENT_READS {
+            return Ok(None);
+        }
+        let keys = Vec::from_iter(keys.iter().map(|key| StateKey::new(namespace, key)));
+        let wanted = BTreeSet::from_iter(keys.iter().cloned());
+        match Box::pin(self.read_values(wanted, None, timeout)).await {
+            Ok(values) => Ok(keys.iter().map(|key| values.get(key).cloned()).collect()),
+            Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -107,10 +107,23 @@ impl Client {
     /// Updates the basis, and returns the chain's time if it is ahead.
     async fn read_expiry_basis(&self, timeout: Duration) -> Option<TimeMs> {
         let known_limit_ms = self.verifier().await.ok().and_then(|known| known.max_lifetime_ms());
-        let time = tokio::time::timeout(timeout, self.chain_time(timeout));
-        let (time, limit_ms) = tokio::join!(time, self.max_lifetime_ms(timeout));
-        let time = time.ok().flatten();
-        let limit_ms = limit_ms.ok();
+        let deadline = Backoff::new(timeout);
+        let proven_time = async || {
+            let timeout = deadline.remaining();
+            tokio::time::timeout(timeout, Box::pin(self.chain_time(timeout))).await.ok().flatten()
+        };
+        // The summary needs a quorum and the proof does not, so the proof keeps some of the time.
+        let (time, limit_ms) = match self.membership_summary(None, timeout.mul_f32(0.75)).await {
+            // The proof grows with the changes of voters. A node that wants to hide that the chain is ahead could also
+            // send an old proof.
+            Ok(Some(summary)) if summary.time <= wall_time() => (Some(summary.time), Some(summary.max_lifetime_ms)),
+            Ok(Some(summary)) => (proven_time().await, Some(summary.max_lifetime_ms)),
+            Ok(None) => {
+                let (time, membership) = tokio::join!(proven_time(), self.membership(deadline.remaining()));
+                (time, membership.ok().map(|membership| membership.parameters.max_lifetime_ms))
+            }
+            Err(_) => (proven_time().await, None),
+        };
         let mut basis = self.0.expiry.lock();
         *basis = ExpiryBasis {
             chain_time: time.max(basis.chain_time).filter(|time| *time > wall_time()),

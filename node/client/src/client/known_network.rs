@@ -113,9 +113,10 @@ impl KnownNetwork {
         self
     }
 
-    /// Caches the latest verified membership in a file in `dir`, and starts from that file if it exists.
+    /// Caches the latest verified membership in a file in `dir`, and starts from that file if it exists. A second
+    /// file saves the download of a large membership that has not changed.
     ///
-    /// The file is trusted like the genesis, so only the user should be able to write to `dir`. An unreadable or
+    /// The first file is trusted like the genesis, so only the user should be able to write to `dir`. An unreadable or
     /// invalid file is ignored.
     #[must_use]
     pub fn cached_in(mut self, dir: &Path) -> Self {
@@ -171,6 +172,10 @@ impl KnownNetwork {
 
     pub(super) const fn membership_block(&self) -> &Block {
         &self.membership
+    }
+
+    pub(super) fn cache_file(&self) -> Option<&Path> {
+        self.cache.as_deref()
     }
 
     #[cfg(feature = "private")]
@@ -365,7 +370,7 @@ async fn request_from(
     response.map_err(KeyProofError::Request)
 }
 
-fn read_block(file: &Path) -> Option<Block> {
+pub(super) fn read_block(file: &Path) -> Option<Block> {
     let mut bytes = Vec::new();
     let limit = u64::try_from(MAX_BLOCK_BYTES.saturating_mul(2)).ok()?;
     fs::File::open(file).ok()?.take(limit).read_to_end(&mut bytes).ok()?;
@@ -373,9 +378,9 @@ fn read_block(file: &Path) -> Option<Block> {
 }
 
 /// Replaces the file atomically, so that concurrent clients read either the old or the new version.
-fn write_block(file: &Path, block: &Block) -> io::Result<()> {
+pub(super) fn write_block(file: &Path, block: &Block) -> io::Result<()> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let temporary = file.with_extension(format!("{}.new", std::process::id()));
+    let temporary = file.with_added_extension(format!("{}.new", std::process::id()));
     let options = WriteOptions { durability: SyncMode::None, temporary: Some(&temporary), ..WriteOptions::default() };
     atomic_file::write(file, &block.encode(), options)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{AssetAction, FoundInstruction, RecordKey, instructions_in};
 use quipu_ledger::codec;
@@ -11,6 +12,7 @@ use quipu_ledger::policy::Policy;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_namespace;
 
+use super::claims::CONCURRENT_READS;
 use crate::Reader;
 use crate::protocol::Consistency;
 
@@ -27,8 +29,10 @@ impl Reader {
     }
 
     pub(super) async fn first_lock(&self, keys: &[StateKey]) -> Option<IntentId> {
-        for key in keys {
-            if let Some(intent) = self.lock(key, None, Consistency::Linearizable).await {
+        for batch in keys.chunks(CONCURRENT_READS) {
+            let reads = Vec::from_iter(batch.iter().map(|key| self.lock(key, None, Consistency::Linearizable)));
+            let locks = join_all(reads).await;
+            if let Some(intent) = locks.into_iter().flatten().next() {
                 return Some(intent);
             }
         }

@@ -15,7 +15,7 @@ use super::{Client, ClientInner};
 use crate::ClientError;
 use crate::protocol::{AnyRequestBody, Consistency, ExtendedRequestBody, ExtendedResponseBody};
 
-/// The pause before each check. A check is one small request, unless the membership has changed.
+/// The pause before each check. A check is one small request, unless the nodes have changed.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of that request at one node.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,14 +45,13 @@ impl Client {
             Err(ClientError::Protocol { .. }) => return Some(seen),
             response => response.ok()?,
         };
-        let ExtendedResponseBody::MembershipSummary { height, .. } = ExtendedResponseBody::from_response(&response)?
-        else {
+        let ExtendedResponseBody::MembershipSummary(summary) = ExtendedResponseBody::from_response(&response)? else {
             return None;
         };
         // Requests need the lock too, so it is not held while the node is asked.
         let known = self.verifier().await.ok()?;
         let seen = seen.max(known.membership_block().header().height);
-        if height <= seen {
+        if summary.block.height <= seen || summary.has_nodes_of(known.membership_block().membership()?) {
             return Some(seen);
         }
         let in_force = known.prove_membership(router, index).await.ok()?;
@@ -64,11 +63,7 @@ impl Client {
         if network.has_other_nodes(&block) {
             network.adopt(block);
             // A client that is limited to one node keeps it, even if the membership does not.
-            if let Ok(updated) =
-                RequestRouter::new(network.routes(&router.key), Arc::clone(&router.dialler), router.key)
-            {
-                *self.0.router.write() = Arc::new(updated);
-            }
+            let _kept = self.replace_router(&network, router);
         }
         Some(in_force.height)
     }

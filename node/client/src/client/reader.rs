@@ -10,11 +10,15 @@ use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::sync::{BackfillBlock, HeaderBatch};
 
+use crate::backoff::Backoff;
 use crate::protocol::{
     Consistency, Entry, NodeMetrics, NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse,
     TransactionStatus, Unavailable,
 };
 use crate::{Client, ReadError};
+
+/// The timeout of the first attempt in [`Reader::block_unless_pruned`].
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads values, transactions, blocks and statuses. Create one with [`Client::reader`]; it is cheap to create and clone.
 ///
@@ -190,6 +194,17 @@ impl Reader {
         self.block_response(Some(height)).await?.decode()
     }
 
+    /// Like [`Self::block`], but reports a pruned block within a second. While a node is down, that method would wait
+    /// for it until the timeout.
+    #[doc(hidden)] // For the command line.
+    pub async fn block_unless_pruned(&self, height: Height) -> Result<RecordedBlock, ReadError> {
+        let probe = Self { timeout: PROBE_TIMEOUT.min(self.timeout), ..self.clone() };
+        match probe.block(height).await {
+            known @ (Ok(_) | Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. }))) => known,
+            Err(_) => self.block(height).await,
+        }
+    }
+
     /// Reads the last block that the responding node has executed.
     pub async fn last_block(&self) -> Result<RecordedBlock, ReadError> {
         self.block_response(None).await?.decode()
@@ -201,15 +216,20 @@ impl Reader {
         let mut low = Height::ZERO;
         let mut high = self.height(Consistency::Linearizable).await?.next();
         let mut found = Ok(low);
+        // A pruned block can take a second to find out, so the search then tries both sides of the first block that
+        // is left. It does that once, because a lying node could otherwise make it try every height.
+        let mut guesses: Option<Vec<Height>> = None;
         while low.next() < high {
-            let middle = Height(low.0.midpoint(high.0));
-            match self.block(middle).await {
+            let guess = guesses.as_mut().and_then(Vec::pop).filter(|guess| low < *guess && *guess < high);
+            let middle = guess.unwrap_or(Height(low.0.midpoint(high.0)));
+            match self.block_unless_pruned(middle).await {
                 Ok(block) if block.block().header().time < time => {
                     low = middle;
                     found = Ok(middle);
                 }
                 Ok(_) => high = middle,
-                Err(pruned @ ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => {
+                Err(pruned @ ReadError::Unavailable(Unavailable::NotKnownHere { from })) => {
+                    guesses.get_or_insert_with(|| from.previous().into_iter().chain([from]).collect());
                     low = middle;
                     found = Err(pruned);
                 }
@@ -230,8 +250,17 @@ impl Reader {
 
     /// Reads the block that holds the current membership. The read is linearizable.
     pub async fn membership_block(&self) -> Result<Block, ReadError> {
-        let response = BlockResponse::new(self.call(RequestBody::Membership).await?, None)?;
-        Block::decode(&response.bytes).map_err(|_| ReadError::Mismatch)
+        let deadline = Backoff::new(self.timeout);
+        let cache = &self.client.0.last_membership;
+        if let Some(cached) = cache.get()
+            && let Some(summary) = Box::pin(self.client.membership_summary(self.node, self.timeout)).await?
+            && summary.block == cached.id()
+        {
+            return Ok(cached);
+        }
+        let reader = Self { timeout: deadline.remaining(), ..self.clone() };
+        let response = BlockResponse::new(reader.call(RequestBody::Membership).await?, None)?;
+        Block::decode(&response.bytes).map_err(|_| ReadError::Mismatch).inspect(|block| cache.set(block))
     }
 
     /// Reads consecutive headers from `first` up to a certified one. `None` if the node has no certificate for them.

@@ -26,6 +26,8 @@ enum NodeAttemptState {
     KeyMismatch(String),
     /// The node is reachable, but cannot serve the request now.
     Unavailable(String),
+    /// The node lacks the block that a read needs.
+    Pruned(String),
     /// The client's key is not in the node's membership.
     UnknownClientKey,
     /// The node and the client disagree about the protocol.
@@ -173,7 +175,9 @@ impl<'a> RetryState<'a> {
                 if matches!(reason, Unavailable::Invalid(_) | Unavailable::NotAllowed) && self.transaction.is_none() {
                     return RetryAction::Return(response);
                 }
-                self.set_node_state(node, NodeAttemptState::Unavailable(reason.to_string()));
+                let is_pruned = matches!(reason, Unavailable::NotKnownHere { .. }) && self.transaction.is_none();
+                let state = if is_pruned { NodeAttemptState::Pruned } else { NodeAttemptState::Unavailable };
+                self.set_node_state(node, state(reason.to_string()));
                 self.last_response = Some(response);
                 RetryAction::TryNextNode
             }
@@ -198,7 +202,8 @@ impl<'a> RetryState<'a> {
     }
 
     /// Whether retrying is pointless: at least one node has refused for a permanent reason, and all others have done
-    /// the same, are unreachable or have an unexpected key. Called after each round over the first `count` nodes.
+    /// the same, are unreachable or have an unexpected key. Or every node lacks the block. Called after each round
+    /// over the first `count` nodes.
     pub(crate) fn should_give_up(&self, count: usize) -> bool {
         let has_refused = |state: &NodeAttemptState| {
             matches!(
@@ -213,7 +218,8 @@ impl<'a> RetryState<'a> {
             has_refused(state) || matches!(state, NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_))
         };
         let states = || self.nodes.iter().take(count).map(|(_, state)| state);
-        states().all(has_failed) && states().any(has_refused)
+        let is_pruned = self.nodes.iter().all(|(_, state)| matches!(state, NodeAttemptState::Pruned(_)));
+        is_pruned || (states().all(has_failed) && states().any(has_refused))
     }
 
     /// The result for the caller when the deadline has passed or retrying is pointless.
@@ -257,7 +263,8 @@ impl<'a> RetryState<'a> {
                 NodeAttemptState::Untried => "the deadline passed before it was contacted".to_owned(),
                 NodeAttemptState::Unreachable(detail)
                 | NodeAttemptState::KeyMismatch(detail)
-                | NodeAttemptState::Unavailable(detail) => detail.clone(),
+                | NodeAttemptState::Unavailable(detail)
+                | NodeAttemptState::Pruned(detail) => detail.clone(),
                 NodeAttemptState::UnknownClientKey => CloseCode::Stranger.meaning().to_owned(),
                 NodeAttemptState::Protocol(detail) => format!("protocol error: {detail}"),
                 NodeAttemptState::Rejected(rejection) => rejection.to_string(),

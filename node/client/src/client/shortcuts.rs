@@ -2,14 +2,18 @@
 //!
 //! A lying node gains nothing from a shortcut. Its answer is believed or checked exactly like the answers that it replaces.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_crypto::id::{Height, Slot};
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Items;
+use quipu_ledger::membership::Member;
 
 use crate::backoff::Backoff;
-use crate::protocol::{Consistency, ExtendedRequestBody, ExtendedResponseBody, Listed, MAX_VALUE_KEYS, Unavailable};
+use crate::protocol::{
+    Consistency, ExtendedRequestBody, ExtendedResponseBody, Listed, MAX_VALUE_KEYS, MembershipSummary, Unavailable,
+};
 use crate::{Client, ClientError, ReadError};
 
 impl Client {
@@ -32,38 +36,64 @@ impl Client {
         }
     }
 
-    /// The maximum lifetime of a transaction in milliseconds, as a node reports it.
-    pub(super) async fn max_lifetime_ms(&self, timeout: Duration) -> Result<u64, ReadError> {
+    /// Reads the summary of the current membership. The read is linearizable.
+    pub(super) async fn membership_summary(
+        &self,
+        node: Option<Slot>,
+        timeout: Duration,
+    ) -> Result<Option<MembershipSummary>, ReadError> {
         let request = ExtendedRequestBody::MembershipSummary { consistency: Consistency::Linearizable };
-        match self.shortcut(request, None, timeout).await? {
-            Some(ExtendedResponseBody::MembershipSummary { max_lifetime_ms, .. }) => Ok(max_lifetime_ms),
+        match self.shortcut(request, node, timeout).await? {
+            Some(ExtendedResponseBody::MembershipSummary(summary)) => Ok(Some(summary)),
             Some(_) => Err(ReadError::Mismatch),
-            None => Ok(self.membership(timeout).await?.parameters.max_lifetime_ms),
+            None => Ok(None),
         }
     }
 
-    /// Returns those of `entries` that the membership block at `up_to`, or an earlier one, lists.
+    /// Reads the records of the members with these `keys` from the membership block at `membership`. Returns `None` if
+    /// the caller must read that block instead.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)] // For the command line.
+    pub async fn members_at(
+        &self,
+        membership: Height,
+        keys: Vec<PublicKey>,
+        timeout: Duration,
+    ) -> Result<Option<Vec<Member>>, ReadError> {
+        if keys.len() > MAX_VALUE_KEYS {
+            return Ok(None);
+        }
+        match self.shortcut(ExtendedRequestBody::Members { membership, keys }, None, timeout).await? {
+            Some(ExtendedResponseBody::Members(members)) => Ok(Some(members)),
+            Some(_) => Err(ReadError::Mismatch),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns those of `entries` that the membership block at `up_to`, or an earlier one, lists. Each comes with the
+    /// height of such a block, which is the last one unless the entry is also listed above `up_to`.
     ///
     /// # Errors
     /// [`ReadError`] if the nodes have not answered within `timeout`. A node of release 0.4 or earlier must send every
-    /// membership in that time.
+    /// membership, and has that time for each.
     pub async fn ever_listed(
         &self,
         entries: &[Listed],
         up_to: Height,
         timeout: Duration,
-    ) -> Result<BTreeSet<Listed>, ReadError> {
+    ) -> Result<BTreeMap<Listed, Height>, ReadError> {
         let deadline = Backoff::new(timeout);
-        let mut found = BTreeSet::new();
+        let mut found = BTreeMap::new();
         for part in entries.chunks(MAX_VALUE_KEYS) {
             let request = ExtendedRequestBody::EverListed { entries: part.to_vec(), up_to };
             match self.shortcut(request, None, deadline.remaining()).await? {
                 Some(ExtendedResponseBody::EverListed(answers)) if answers.len() == part.len() => {
-                    found
-                        .extend(part.iter().zip(answers).filter(|(_, is_listed)| *is_listed).map(|(it, _)| it.clone()));
+                    found.extend(part.iter().zip(answers).filter_map(|(it, height)| Some((it.clone(), height?))));
                 }
                 Some(_) => return Err(ReadError::Mismatch),
-                None => return self.search_memberships(entries, up_to, &deadline).await,
+                None => return self.search_memberships(entries, up_to, timeout).await,
             }
         }
         Ok(found)
@@ -74,17 +104,18 @@ impl Client {
         &self,
         entries: &[Listed],
         up_to: Height,
-        deadline: &Backoff,
-    ) -> Result<BTreeSet<Listed>, ReadError> {
+        timeout: Duration,
+    ) -> Result<BTreeMap<Listed, Height>, ReadError> {
         let mut unseen = BTreeSet::from_iter(entries.iter().cloned());
-        let mut found = BTreeSet::new();
+        let mut found = BTreeMap::new();
         let mut next = Some(up_to);
         while let Some(height) = next.filter(|_| !unseen.is_empty()) {
-            let block = self.read_block(height, deadline.remaining()).await?;
+            let block = self.read_block(height, timeout).await?;
             let Items::Membership(record) = &block.body().items else {
                 return Err(ReadError::Mismatch);
             };
-            found.extend(Listed::all_in(record.membership()).filter(|entry| unseen.remove(entry)));
+            let listed = Listed::all_in(record.membership()).filter(|entry| unseen.remove(entry));
+            found.extend(listed.map(|entry| (entry, height)));
             // Heights must decrease, so that a faulty node cannot cause an endless loop.
             next = record.before().filter(|before| *before < height);
         }

@@ -6,14 +6,15 @@ use std::time::Duration;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Items;
 
+use crate::protocol::{ExtendedRequestBody, ExtendedResponseBody};
 use crate::{Client, ReadError};
 
 /// For each membership block that has been read: its organisations, and the height of the one before it.
-pub(super) type MembershipCache = tokio::sync::Mutex<BTreeMap<Height, (BTreeSet<String>, Option<Height>)>>;
+pub(super) type TenureCache = tokio::sync::Mutex<BTreeMap<Height, (BTreeSet<String>, Option<Height>)>>;
 
 impl Client {
-    /// Whether every membership after the block `since`, up to the one in the block `latest`, has `organisation`. The
-    /// client reads each membership block once.
+    /// Whether every membership after the block `since`, up to the one in the block `latest`, has `organisation`. If the
+    /// nodes are too old to tell, the client reads each membership block once.
     pub(crate) async fn has_stayed(
         &self,
         organisation: &str,
@@ -21,6 +22,15 @@ impl Client {
         latest: Height,
         timeout: Duration,
     ) -> Result<bool, ReadError> {
+        if latest <= since {
+            return Ok(true);
+        }
+        let request = ExtendedRequestBody::HasStayed { organisation: organisation.to_owned(), since, up_to: latest };
+        match self.shortcut(request, None, timeout).await? {
+            Some(ExtendedResponseBody::HasStayed(has_stayed)) => return Ok(has_stayed),
+            Some(_) => return Err(ReadError::Mismatch),
+            None => {}
+        }
         let mut next = Some(latest);
         while let Some(height) = next.filter(|height| *height > since) {
             let mut known = self.0.memberships.lock().await;

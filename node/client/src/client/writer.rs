@@ -5,10 +5,12 @@ mod draft;
 mod driver;
 mod signing;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::future::join_all;
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signer::{KeySigner, SignerError};
@@ -22,6 +24,7 @@ use self::decision::Retries;
 pub use self::draft::Draft;
 pub use self::driver::{Delivery, Ending};
 pub(crate) use self::signing::run_signer;
+use super::claims::CONCURRENT_READS;
 use super::expiry::Lifetime;
 use super::journal::Journal;
 use super::rules::{RuleRefusal, RulesError};
@@ -370,19 +373,27 @@ impl Writer {
     pub async fn find_earlier(&self, operations: &[Operation]) -> Result<Option<Applied>, ReadError> {
         let mut version = None;
         let mut instructions = 0_usize;
+        let mut by_namespace: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for sent in instructions_in(operations) {
-            let Some(assets) = self.client.assets(&sent.namespace, self.timeout).await? else {
+            by_namespace.entry(sent.namespace.clone()).or_default().push(sent);
+        }
+        for (namespace, in_namespace) in &by_namespace {
+            let Some(assets) = self.client.assets(namespace, self.timeout).await? else {
                 continue;
             };
-            match assets.instruction(&sent.id).await? {
-                Some(stored) if stored.value == sent.instruction => {
+            for batch in in_namespace.chunks(CONCURRENT_READS) {
+                let reads = Vec::from_iter(batch.iter().map(|sent| assets.instruction(&sent.id)));
+                let results = join_all(reads).await;
+                for (sent, stored) in batch.iter().zip(results) {
+                    let Some(stored) = stored?.filter(|stored| stored.value == sent.instruction) else {
+                        return Ok(None);
+                    };
                     if *version.get_or_insert(stored.version) != stored.version {
                         return Ok(None);
                     }
                 }
-                _ => return Ok(None),
             }
-            instructions = instructions.saturating_add(1);
+            instructions = instructions.saturating_add(in_namespace.len());
         }
         let Some(version) = version else { return Ok(None) };
         let earlier = self.transaction_at(version).await?;

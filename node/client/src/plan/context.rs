@@ -31,6 +31,8 @@ pub struct AssetContext {
     pub(super) membership_height: Height,
     /// Whether an earlier membership lists an unknown owner, for each one that was looked up.
     pub(super) former_owners: BTreeMap<Owner, bool>,
+    /// The protocol level that was last read. The chain's level only rises, so it is at least this.
+    level: Level,
     namespaces: BTreeMap<Namespace, Assets>,
     definitions: BTreeMap<(Namespace, Name), AssetDefinition>,
     /// The issuers who have taken over any of those assets.
@@ -60,6 +62,7 @@ impl AssetContext {
             client: None,
             membership_height: Height::ZERO,
             former_owners: BTreeMap::new(),
+            level: Level::INITIAL,
             namespaces: BTreeMap::new(),
             definitions: BTreeMap::new(),
             later_issuers: BTreeMap::new(),
@@ -136,12 +139,16 @@ impl AssetContext {
     }
 
     /// Fails below the protocol level of `action`, where the ledger would only call it malformed.
-    pub(super) async fn require_level(&self, action: &DraftAction) -> Result<(), PlanError> {
+    pub(super) async fn require_level(&mut self, action: &DraftAction) -> Result<(), PlanError> {
         let Some(client) = self.client.as_ref().filter(|_| action.needs_level_4()) else {
             return Ok(());
         };
         let needs_level_6 = matches!(action, DraftAction::Allow(_) | DraftAction::Draw(..));
-        match client.governance(self.timeout).await?.level {
+        let needed = if needs_level_6 { Level::APPLICATIONS } else { Level::PAYMENTS };
+        if self.level < needed {
+            self.level = client.governance(self.timeout).await?.level;
+        }
+        match self.level {
             level if needs_level_6 && level < Level::APPLICATIONS => Err(PlanError::LevelLacksAllowances(level)),
             level if level < Level::PAYMENTS => Err(PlanError::LevelTooLow(level)),
             _ => Ok(()),

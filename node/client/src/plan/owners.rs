@@ -50,7 +50,7 @@ impl AssetContext {
         if let Some(known) = self.former_owners.get(owner) {
             return *known;
         }
-        let found = client.ever_listed(&[Listed::Owner(owner.clone())], self.membership_height, self.timeout).await;
+        let found = client.ever_listed(&[Listed::from(owner)], self.membership_height, self.timeout).await;
         let has_left = found.is_ok_and(|found| !found.is_empty());
         self.former_owners.insert(owner.clone(), has_left);
         has_left

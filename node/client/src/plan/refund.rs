@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_ledger::asset::{Amount, AssetAction, Instruction, InstructionId, Payment};
+use quipu_ledger::codec;
 use quipu_ledger::display::short_list;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Detail, Name, Owner};
 
 use super::PlanError;
@@ -13,7 +15,6 @@ use super::draft::Draft;
 use super::prepared::Prepared;
 use super::text::{read_amount, read_owner};
 use crate::client::claims::CONCURRENT_READS;
-use crate::protocol::owners_in;
 
 /// A refund as the user writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,13 +128,22 @@ impl DraftRefund {
             (None, Some(payer), _) => owners_in(&context.membership).chain([payer.owner.clone()]).collect(),
             (None, None, None) => owners_in(&context.membership).collect(),
         };
-        let read = async |owner| {
-            let id = InstructionId { owner, id: name.clone() };
+        let mut ids = Vec::from_iter(owners.into_iter().map(|owner| InstructionId { owner, id: name.clone() }));
+        let encoded: Vec<Vec<u8>> = ids.iter().map(codec::encode).collect();
+        let keys = Vec::from_iter(encoded.iter().map(Vec::as_slice));
+        // This only rules out the unused ids. A value without its version may be ordinary data from before the policy.
+        if let Some(client) = &context.client
+            && let Some(values) = client.read_in_bulk(&draft.namespace, &keys, context.timeout).await?
+        {
+            let mut values = values.into_iter();
+            ids.retain(|id| values.next().flatten().is_some() || earlier.iter().any(|it| it.id == *id));
+        }
+        let read = async |id: InstructionId| {
             let stored = assets.instruction(&id).await?.map(|stored| stored.value);
             let pending = || Some(earlier.iter().find(|it| it.id == id)?.instruction.clone());
             Ok::<_, PlanError>(stored.or_else(pending).and_then(|made| refundable(id, made)))
         };
-        let reads = Vec::from_iter(owners.into_iter().map(&read));
+        let reads = Vec::from_iter(ids.into_iter().map(&read));
         let found: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
         let mut found = Vec::from_iter(found.into_iter().flatten());
         found.retain(|it| self.asset.as_ref().is_none_or(|asset| *asset == it.asset));
@@ -180,4 +190,11 @@ pub(super) fn rest(
     });
     let rest = pending.chain(refunded).map(Amount::units).fold(paid.units(), i128::saturating_sub);
     Amount::new(rest.try_into().ok()?).ok()
+}
+
+/// The members and the organisations.
+fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> {
+    let members = membership.members.iter().map(|it| Name::new(&it.name).map(Owner::Member));
+    let organisations = membership.organisations.iter().map(|it| Name::new(&it.name).map(Owner::Organisation));
+    members.chain(organisations).flatten()
 }

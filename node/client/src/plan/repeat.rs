@@ -4,7 +4,8 @@ use quipu_ledger::asset::{AccountStatus, AssetAction, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
 
-use super::{AssetContext, PlanError, Prepared};
+use super::{PlanError, Prepared};
+use crate::Assets;
 
 /// A key that shows that an instruction is in effect.
 #[derive(Clone, Debug)]
@@ -19,11 +20,7 @@ pub struct Record {
 }
 
 /// The key that shows that the instruction is in effect: its id, or else the record that it would write.
-pub(super) async fn record_of(context: &mut AssetContext, prepared: &Prepared) -> Result<Option<Record>, PlanError> {
-    if !context.acts_for(&prepared.id.owner) {
-        return Ok(None);
-    }
-    let assets = context.assets(&prepared.namespace).await?;
+pub(super) async fn record_of(assets: Assets, prepared: &Prepared) -> Result<Option<Record>, PlanError> {
     let asset = &prepared.instruction.asset;
     if let Some(stored) = assets.instruction(&prepared.id).await? {
         let record = Record {

@@ -4,10 +4,11 @@
 //! [`ResponseBody`] cannot gain variants, because applications match on it. These responses therefore travel encoded,
 //! as the opaque bytes of [`ResponseBody::Proof`]. Failures are still [`ResponseBody::Unavailable`].
 
-use quipu_crypto::id::{Height, Slot, TransactionId};
+use quipu_crypto::id::{BlockId, Height, Slot, TimeMs, TransactionId};
 use quipu_ledger::asset::{Posting, StatementLine};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Governance, Level};
+use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Policy;
 use quipu_ledger::shard::BucketSet;
@@ -45,16 +46,45 @@ pub enum ExtendedResponseBody {
     /// The URL, or `None` if the node serves no HTTP.
     HttpUrl(Option<String>),
     /// The current membership.
-    MembershipSummary {
-        /// The height of its block.
-        height: Height,
-        /// The maximum lifetime of a transaction.
-        max_lifetime_ms: u64,
-    },
-    /// The answer for each entry, in their order.
-    EverListed(#[serde(deserialize_with = "codec::at_most::<_, _, MAX_VALUE_KEYS>")] Vec<bool>),
+    MembershipSummary(MembershipSummary),
+    /// For each entry, in their order, the height of a membership block that lists it. It is the last such block, unless
+    /// one above the requested height lists the entry too.
+    EverListed(#[serde(deserialize_with = "codec::at_most::<_, _, MAX_VALUE_KEYS>")] Vec<Option<Height>>),
     /// The blocks, lowest first.
     Blocks(#[serde(deserialize_with = "codec::at_most::<_, _, MAX_RANGE_BLOCKS>")] Vec<BackfillBlock>),
+    /// The records, in the order of their keys.
+    Members(#[serde(deserialize_with = "codec::at_most::<_, _, MAX_VALUE_KEYS>")] Vec<Member>),
+    /// The answer.
+    HasStayed(bool),
+}
+
+/// What most commands need of the current membership, without its lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembershipSummary {
+    pub(crate) block: BlockId,
+    pub(crate) max_lifetime_ms: u64,
+    nodes_digest: [u8; 32],
+    /// The time of the node's last executed block.
+    pub(crate) time: TimeMs,
+}
+
+impl MembershipSummary {
+    /// Summarises the `membership` in `block`, for a node whose last executed block has this `time`.
+    #[must_use]
+    pub fn new(block: BlockId, membership: &Membership, time: TimeMs) -> Self {
+        let max_lifetime_ms = membership.parameters.max_lifetime_ms;
+        Self { block, max_lifetime_ms, nodes_digest: nodes_digest(membership), time }
+    }
+
+    /// Whether the summarised membership has the same nodes, roles, keys and addresses as `other`.
+    pub(crate) fn has_nodes_of(&self, other: &Membership) -> bool {
+        self.nodes_digest == nodes_digest(other)
+    }
+}
+
+fn nodes_digest(membership: &Membership) -> [u8; 32] {
+    let digest = ring::digest::digest(&ring::digest::SHA256, &codec::encode(&membership.nodes));
+    digest.as_ref().try_into().expect("a SHA-256 has 32 bytes")
 }
 
 /// One page of the keys that a shard has in some of its buckets.

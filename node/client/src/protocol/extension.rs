@@ -30,13 +30,13 @@ pub const CLIENT_ALPN_3: &[u8] = b"quipu-client/3";
 /// ALPN of client connections that also carry [`ExtendedRequestBody::TransactionIds`] and
 /// [`ExtendedRequestBody::HttpUrl`].
 pub const CLIENT_ALPN_4: &[u8] = b"quipu-client/4";
-/// ALPN of client connections that also carry the *shortcuts*: [`ExtendedRequestBody::MembershipSummary`],
-/// [`ExtendedRequestBody::EverListed`] and [`ExtendedRequestBody::Blocks`]. Each saves bytes or round trips, and a client
-/// gets the same answer from an older node by other requests.
+/// ALPN of client connections that also carry the *shortcuts*, which are the variants from
+/// [`ExtendedRequestBody::MembershipSummary`] on. Each saves bytes or round trips, and a client gets the same answer from
+/// an older node by other requests.
 pub const CLIENT_ALPN_5: &[u8] = b"quipu-client/5";
 /// Maximum number of blocks in the response to [`ExtendedRequestBody::Blocks`].
 pub const MAX_RANGE_BLOCKS: usize = 2048;
-/// Maximum number of keys in [`ExtendedRequestBody::Values`], and of entries in [`ExtendedRequestBody::EverListed`].
+/// Maximum number of keys in [`ExtendedRequestBody::Values`], and of items in the list of a shortcut.
 pub const MAX_VALUE_KEYS: usize = 2048;
 /// Marks an extended request. No variant of [`RequestBody`] has this index.
 const EXTENSION_TAG: u8 = 0x7f;
@@ -170,37 +170,81 @@ pub enum ExtendedRequestBody {
         /// The height of the last one.
         last: Height,
     },
+    /// Reads the records of some members.
+    Members {
+        /// The height of a membership block.
+        membership: Height,
+        /// The members' keys. Those that the block does not list are left out of the response.
+        #[serde(deserialize_with = "codec::at_most::<_, _, MAX_VALUE_KEYS>")]
+        keys: Vec<PublicKey>,
+    },
+    /// Asks whether every membership in a range of blocks lists an organisation.
+    HasStayed {
+        /// The organisation's name.
+        organisation: String,
+        /// The block before the range.
+        since: Height,
+        /// The last block of the range.
+        up_to: Height,
+    },
+}
+
+impl ExtendedRequestBody {
+    /// Whether the request is one of the shortcuts of [`CLIENT_ALPN_5`].
+    #[doc(hidden)] // For nodes.
+    #[must_use]
+    pub const fn is_shortcut(&self) -> bool {
+        matches!(
+            self,
+            Self::MembershipSummary { .. }
+                | Self::EverListed { .. }
+                | Self::Blocks { .. }
+                | Self::Members { .. }
+                | Self::HasStayed { .. }
+        )
+    }
 }
 
 /// Something that a membership can list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Listed {
-    /// The name of a member or an organisation.
-    Owner(Owner),
+    /// The name of a member.
+    Member(String),
     /// The key of a member.
     MemberKey(PublicKey),
+    /// The name of an organisation.
+    Organisation(String),
+    /// The name of an organisation, with the key of its administrator.
+    Administrator(String, PublicKey),
     /// The key of a node.
     NodeKey(PublicKey),
     /// The data directory of a node.
     Directory(Incarnation),
+    /// A namespace.
+    Namespace(Namespace),
 }
 
 impl Listed {
     /// Everything of these kinds in `membership`.
     pub fn all_in(membership: &Membership) -> impl Iterator<Item = Self> {
-        let keys = membership.members.iter().map(|member| Self::MemberKey(member.key));
-        let nodes =
-            membership.nodes.iter().flat_map(|node| [Self::NodeKey(node.key), Self::Directory(node.incarnation)]);
-        owners_in(membership).map(Self::Owner).chain(keys).chain(nodes)
+        let Membership { members, organisations, nodes, namespaces, .. } = membership;
+        let members = members.iter().flat_map(|it| [Self::Member(it.name.clone()), Self::MemberKey(it.key)]);
+        let organisations = (organisations.iter())
+            .flat_map(|it| [Self::Organisation(it.name.clone()), Self::Administrator(it.name.clone(), it.key)]);
+        let nodes = nodes.iter().flat_map(|it| [Self::NodeKey(it.key), Self::Directory(it.incarnation)]);
+        let namespaces = namespaces.iter().map(|it| Self::Namespace(it.name.clone()));
+        members.chain(organisations).chain(nodes).chain(namespaces)
     }
 }
 
-/// The members and the organisations.
-pub(crate) fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> {
-    let members = membership.members.iter().map(|it| Name::new(&it.name).map(Owner::Member));
-    let organisations = membership.organisations.iter().map(|it| Name::new(&it.name).map(Owner::Organisation));
-    members.chain(organisations).flatten()
+impl From<&Owner> for Listed {
+    fn from(owner: &Owner) -> Self {
+        match owner {
+            Owner::Member(name) => Self::Member(name.as_str().to_owned()),
+            Owner::Organisation(name) => Self::Organisation(name.as_str().to_owned()),
+        }
+    }
 }
 
 /// A request body of either protocol version.
@@ -249,8 +293,7 @@ impl AnyRequestBody {
 
     /// Whether the request is one of the shortcuts of [`CLIENT_ALPN_5`].
     pub(crate) const fn is_shortcut(&self) -> bool {
-        use ExtendedRequestBody::{Blocks, EverListed, MembershipSummary};
-        matches!(self, Self::Extended(MembershipSummary { .. } | EverListed { .. } | Blocks { .. }))
+        matches!(self, Self::Extended(body) if body.is_shortcut())
     }
 
     /// Whether the request is a long poll.

@@ -93,6 +93,12 @@ impl ClientService {
                 self.ever_listed(&entries, up_to).await.unwrap_or_else(ResponseBody::Unavailable)
             }
             ExtendedRequestBody::Blocks { first, last } => self.serve_from_store(|| self.block_range(first, last)),
+            ExtendedRequestBody::Members { membership, keys } => {
+                self.serve_from_store(|| self.members_at(membership, &keys))
+            }
+            ExtendedRequestBody::HasStayed { organisation, since, up_to } => {
+                self.has_stayed(&organisation, since, up_to).await.unwrap_or_else(ResponseBody::Unavailable)
+            }
             _ => invalid("this node does not support the request"),
         }
     }

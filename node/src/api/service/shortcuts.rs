@@ -1,12 +1,18 @@
 //! Handlers for the shortcuts of `quipu-client/5`, which save a client bytes or round trips.
 
-use quipu_client::protocol::{Consistency, ExtendedResponseBody, Listed, MAX_RANGE_BLOCKS, ResponseBody, Unavailable};
+use std::collections::BTreeSet;
+
+use quipu_client::protocol::{
+    Consistency, ExtendedResponseBody, Listed, MAX_RANGE_BLOCKS, MembershipSummary, ResponseBody, Unavailable,
+};
 use quipu_crypto::id::Height;
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::block::Block;
 use quipu_ledger::store::StoreError;
 use quipu_ledger::sync::BackfillBlock;
 use tokio::sync::MutexGuard;
 
-use super::{ClientService, outcomes};
+use super::{ClientService, invalid, outcomes};
 use crate::membership::name_index::NameIndex;
 
 /// A range ends before the block that would take it beyond this size, unless that is its first.
@@ -20,21 +26,49 @@ impl ClientService {
         is_complete.then_some(names).ok_or(Unavailable::Busy)
     }
 
-    pub(super) fn membership_summary(&self) -> Result<ResponseBody, StoreError> {
-        let last = self.store.header(self.store.view()?.height())?;
-        let height = last.map_or(Height::ZERO, |header| header.membership);
-        let max_lifetime_ms = self.members.now().parameters.max_lifetime_ms;
-        Ok(ExtendedResponseBody::MembershipSummary { height, max_lifetime_ms }.to_response())
-    }
-
-    pub(super) async fn ever_listed(&self, entries: &[Listed], up_to: Height) -> Result<ResponseBody, Unavailable> {
-        if up_to > *self.status.watch_executed().borrow() {
+    /// Like [`Self::names`], for a block that the client has from a node that may be ahead of this one.
+    async fn names_covering(&self, height: Height) -> Result<MutexGuard<'_, NameIndex>, Unavailable> {
+        if height > *self.status.watch_executed().borrow() {
             self.confirm_read(Consistency::Linearizable).await?;
         }
         let executed = self.read_store(|| Ok(self.store.view()?.height()))?;
-        let names = self.names(executed).await?;
-        let is_listed = |entry| names.first_listed.get(entry).is_some_and(|first| *first <= up_to);
-        Ok(ExtendedResponseBody::EverListed(entries.iter().map(is_listed).collect()).to_response())
+        self.names(executed).await
+    }
+
+    pub(super) fn membership_summary(&self) -> Result<ResponseBody, StoreError> {
+        let last = self.store.header(self.store.view()?.height())?;
+        let (height, time) = last.map(|header| (header.membership, header.time)).unwrap_or_default();
+        let block = self.store.block_id(height)?.unwrap_or_default();
+        let summary = MembershipSummary::new(block, &self.members.now(), time);
+        Ok(ExtendedResponseBody::MembershipSummary(summary).to_response())
+    }
+
+    pub(super) async fn ever_listed(&self, entries: &[Listed], up_to: Height) -> Result<ResponseBody, Unavailable> {
+        let names = self.names_covering(up_to).await?;
+        let heights = entries.iter().map(|entry| names.listed_at(entry, up_to));
+        Ok(ExtendedResponseBody::EverListed(heights.collect()).to_response())
+    }
+
+    pub(super) async fn has_stayed(
+        &self,
+        organisation: &str,
+        since: Height,
+        up_to: Height,
+    ) -> Result<ResponseBody, Unavailable> {
+        let has_stayed = self.names_covering(up_to).await?.has_stayed(organisation, since, up_to);
+        Ok(ExtendedResponseBody::HasStayed(has_stayed).to_response())
+    }
+
+    pub(super) fn members_at(&self, height: Height, keys: &[PublicKey]) -> Result<ResponseBody, StoreError> {
+        // A block that is not executed may yet be replaced.
+        let is_executed = height <= self.store.view()?.height();
+        let block = if is_executed { self.store.without_archive().block(height)? } else { None };
+        let Some(membership) = block.as_ref().and_then(Block::membership) else {
+            return Ok(invalid("this node has executed no membership block at that height"));
+        };
+        let keys = BTreeSet::from_iter(keys);
+        let members = keys.into_iter().filter_map(|key| membership.member(key).cloned());
+        Ok(ExtendedResponseBody::Members(members.collect()).to_response())
     }
 
     /// The response depends only on the chain, or is empty, so that a client can compare those of several nodes.
@@ -43,9 +77,8 @@ impl ClientService {
         let view = store.view()?;
         let mut blocks = Vec::new();
         let mut bytes = 0_usize;
-        for height in
-            (first.get()..=last.get()).take(MAX_RANGE_BLOCKS).take_while(|_| last <= view.height()).map(Height)
-        {
+        let count = if last <= view.height() { MAX_RANGE_BLOCKS } else { 0 };
+        for height in (first.get()..=last.get()).take(count).map(Height) {
             // A request for the block alone reads the archive, or reports the error.
             let Ok(Some(block)) = store.block(height) else { break };
             let Ok(outcomes) = outcomes(&view, height) else { break };

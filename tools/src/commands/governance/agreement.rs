@@ -145,7 +145,7 @@ pub(crate) async fn refuse_revoked(shards: &ShardSet, shard: &Shard, timeout: Du
         let keys = Vec::from_iter(absent.iter().map(|member| Listed::MemberKey(member.key)));
         let revoked = other.session.client.ever_listed(&keys, other.current.height(), timeout).await?;
         for member in absent {
-            if revoked.contains(&Listed::MemberKey(member.key)) {
+            if revoked.contains_key(&Listed::MemberKey(member.key)) {
                 let member = printable(&member.name);
                 let there = &other.name;
                 let here = &shard.name;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
 use comfy_table::Table;
+use quipu_client::protocol;
 use quipu_genesis::diagnostic::GenesisProblem;
 use quipu_genesis::limits::MAX_ROLES;
 use quipu_genesis::text::check_name;
@@ -120,7 +121,7 @@ impl MemberCommand {
             Self::SetRoles(set) => set.run(global, output),
             Self::Revoke(revoke) => revoke.asking.request_change(global, output, async |membership, context| {
                 for name in &revoke.names {
-                    if !context.is_removed(membership, &has_member(name)).await? {
+                    if !context.is_removed(membership, protocol::Listed::Member(name.clone())).await? {
                         let key = find(membership, name)?.key;
                         membership.members.retain(|member| member.key != key);
                     }

@@ -1,9 +1,13 @@
 //! `quipu namespace`: list, add and remove namespaces, and set who may write to them.
 
-use std::cell::OnceCell;
+use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use futures_util::future::join_all;
+use quipu_client::Client;
+use quipu_client::linked::Backoff;
+use quipu_client::protocol::Listed;
 use quipu_genesis::limits::MAX_GRANTS;
 use quipu_genesis::text::{read_grant, write_grant, write_grants};
 use quipu_ledger::membership::{Grant, Membership, NamespaceRights};
@@ -18,9 +22,13 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::output::table::table;
+use crate::rpc::CONCURRENT_READS;
 use crate::rpc::levels::{has_controls, read_governance};
 use crate::rpc::membership::FetchedMembership;
 use crate::session::Session;
+
+/// How many memberships are searched for the last writers of a namespace. Each change makes two.
+const MAX_SEARCHED_MEMBERSHIPS: usize = 8;
 
 /// Manage namespaces and who may write to them: list, add, set writers, remove.
 #[derive(Debug, Subcommand)]
@@ -153,7 +161,7 @@ impl NamespaceCommand {
             }
             Self::Remove(NamespaceChange { name, asking }) => {
                 asking.request(global, output, None, async |membership, context| {
-                    if context.is_removed(membership, &|other| other.rights(name).is_some()).await? {
+                    if context.is_removed(membership, Listed::Namespace(name.clone())).await? {
                         return Ok(Vec::new());
                     }
                     find(membership, name)?;
@@ -242,18 +250,28 @@ impl SetPolicy {
                 find(membership, name)?.writers.clone_from(writers);
             } else if is_closed {
                 // An interrupted run may have closed it, but so may a deliberate change.
-                let last = OnceCell::new();
-                let remember = |old: &Membership| {
-                    let rights = old.rights(name).filter(|rights| !rights.writers.is_empty());
-                    rights.is_some_and(|rights| last.set(write_grants(&rights.writers)).is_ok())
-                };
-                context.before.ever(context.client, timeout, &remember).await?;
-                let last = last.get().map(|last| format!("; its last writers were {}", printable(last)));
+                let last = last_writers(context.client, context.before, name, timeout).await;
+                let last = last.map(|last| format!("; its last writers were {}", printable(&last)));
                 return Err(CliError::usage(format!("namespace '{name}' has no writers"))
                     .hint(format!("say who may write with --writers{}", last.unwrap_or_default())));
             }
             Ok(Vec::new())
         })
+    }
+}
+
+/// The writers of `name` in the latest of the recent memberships that gives it any. This only improves a hint, so the
+/// result is also `None` if the nodes do not answer within `timeout`.
+async fn last_writers(client: &Client, current: &FetchedMembership, name: &Name, timeout: Duration) -> Option<String> {
+    let deadline = Backoff::new(timeout);
+    let mut fetched = current.clone();
+    let mut earlier = 1..MAX_SEARCHED_MEMBERSHIPS;
+    loop {
+        if let Some(rights) = fetched.membership.rights(name).filter(|rights| !rights.writers.is_empty()) {
+            return Some(write_grants(&rights.writers));
+        }
+        earlier.next()?;
+        fetched = fetched.previous(client, deadline.remaining()).await.ok()??;
     }
 }
 
@@ -332,9 +350,14 @@ fn list(global: &GlobalArgs, identity: &ReaderArgs, only: Option<&Name>, output:
         let current = FetchedMembership::read(&session.client, timeout).await?;
         let governance = read_governance(&session.client, &current, timeout).await?;
         let mut controlled = Vec::new();
-        for (name, _) in &governance.policies {
-            if has_controls(&session.client, &governance, name, timeout).await? {
-                controlled.push(name.clone());
+        let names = governance.policies.iter().map(|(name, _)| name);
+        let names = Vec::from_iter(names.filter(|name| only.is_none_or(|only| only == *name)));
+        for names in names.chunks(CONCURRENT_READS) {
+            let reads = names.iter().map(|name| has_controls(&session.client, &governance, name, timeout));
+            for (&name, is_controlled) in names.iter().zip(join_all(reads).await) {
+                if is_controlled? {
+                    controlled.push(name.clone());
+                }
             }
         }
         Ok((current, governance, controlled))

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use quipu_client::protocol;
 use quipu_genesis::OrganisationFile;
 use quipu_ledger::membership::{self, Grant, Membership, NodeRole};
 use serde_json::{Value, json};
@@ -94,7 +95,7 @@ impl OrganisationCommand {
             Self::List(identity) => list(global, identity, output),
             Self::Add(add) => add.run(global, output),
             Self::Remove(removal) => removal.asking.request_change(global, output, async |membership, context| {
-                if context.is_removed(membership, &has_organisation(&removal.name)).await? {
+                if context.is_removed(membership, protocol::Listed::Organisation(removal.name.clone())).await? {
                     return Ok(());
                 }
                 removal.threshold.apply(membership);

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use futures_util::future::join_all;
 use quipu_client::linked::{Ledger, Ledgers};
-use quipu_crypto::id::NetworkId;
+use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::intent::SignedIntent;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{RING_PREFIX, Ring};
 use serde_json::json;
@@ -19,6 +21,7 @@ use crate::commands::governance::reconfigure::{ActionArgs, Requested};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
+use crate::rpc::CONCURRENT_READS;
 use crate::rpc::membership::system_records;
 use crate::session::ledgers::LedgerArgs;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, genesis_of};
@@ -163,7 +166,7 @@ impl Remove {
             let text = format!("there is no link '{name}'");
             return Err(CliError::not_found(text).hint("`quipu link list` shows the links"));
         };
-        if count_in_doubt(own, *network).await? > 0 {
+        if count_in_doubt(&own.open_intents().await?, *network) > 0 {
             let text = format!("intents that '{name}' decides are in doubt");
             return Err(CliError::refused(Detail::LinkInUse, text).hint("finish them with `quipu relay --once`"));
         }
@@ -199,19 +202,26 @@ async fn is_needed_by_shards(own: &Ledger, other: NetworkId) -> Result<bool, Cli
     Ok(false)
 }
 
-async fn count_in_doubt(ledger: &Ledger, home: NetworkId) -> Result<usize, CliError> {
-    let open = ledger.open_intents().await?;
-    Ok(open.iter().filter(|(signed, _)| signed.intent.home == home).count())
+fn count_in_doubt(open: &[(SignedIntent, Height)], home: NetworkId) -> usize {
+    open.iter().filter(|(signed, _)| signed.intent.home == home).count()
 }
 
 async fn list(own: &Ledger, output: Output) -> Result<(), CliError> {
     let mut rows = table(&["name", "network", "membership", "voters", "in doubt"]);
     let mut links = Vec::new();
-    for (network, contact) in own.contacts().await? {
-        let Some(link) = own.link(network).await? else { continue };
+    let contacts = own.contacts().await?;
+    let mut found = Vec::new();
+    for batch in contacts.chunks(CONCURRENT_READS) {
+        for link in join_all(batch.iter().map(|(network, _)| own.link(*network))).await {
+            found.push(link?);
+        }
+    }
+    let open = if found.iter().any(Option::is_some) { own.open_intents().await? } else { Vec::new() };
+    for ((network, contact), link) in contacts.into_iter().zip(found) {
+        let Some(link) = link else { continue };
         let voters = Vec::from_iter(link.voters.voters.iter().map(|voter| voter.name.as_str()));
         let height = link.membership.height.to_string();
-        let in_doubt = count_in_doubt(own, network).await?.to_string();
+        let in_doubt = count_in_doubt(&open, network).to_string();
         links.push(json!({
             "name": contact.name.as_str(),
             "network": network.to_string(),

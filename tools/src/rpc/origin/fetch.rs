@@ -3,27 +3,29 @@
 //! Every header references the active membership block, and every node has all membership blocks. Other blocks may have
 //! been pruned, or not yet backfilled after state sync. Their transactions have no origin.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_client::linked::Backoff;
 use quipu_client::protocol::{TransactionStatus, Unavailable, VersionEntry};
 use quipu_client::{Client, ReadError};
 use quipu_crypto::id::{Height, TransactionId};
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Block;
+use quipu_ledger::membership::Member;
 use quipu_ledger::operation::{Namespace, Version};
+use tokio::sync::OnceCell;
 
 use crate::error::{CliError, ExitKind};
 use crate::rpc::origin::TransactionOrigin;
 use crate::session::Session;
 
 /// Maximum number of concurrent block requests.
-const MAX_IN_FLIGHT: usize = 16;
+const MAX_IN_FLIGHT: usize = 64;
 /// Approximate limit on the bytes of all requested blocks, so that large blocks do not time out on a slow link.
 const BYTES_IN_FLIGHT: usize = 1024 * 1024;
-/// Timeout of the first attempt. The client retries a pruned block until its deadline, so a short one detects pruning
-/// sooner.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fetches transaction origins from the network. Use it inside [`Session::run`].
 pub(crate) struct OriginFetcher<'a> {
@@ -32,18 +34,29 @@ pub(crate) struct OriginFetcher<'a> {
     wait: Duration,
     /// The last membership block used. Callers work in ascending height order, so each one is fetched once.
     membership: Block,
+    senders: Arc<Mutex<Senders>>,
     sharded: Vec<Namespace>,
 }
 
+/// The answer for each membership and list of keys, which concurrent fetches share.
+type Senders = BTreeMap<(Height, Vec<PublicKey>), Arc<OnceCell<Option<Vec<Member>>>>>;
+
 enum FetchedBlock {
-    Block(Block),
+    /// With the records of the wanted senders, if a node has given them without their whole membership.
+    Block(Block, Option<Vec<Member>>),
     /// No responding node has the block. The last node that responded has all blocks from this height on.
     Missing(Height),
 }
 
 impl<'a> OriginFetcher<'a> {
     pub(crate) fn new(session: &'a Session, wait: Duration) -> Self {
-        Self { client: &session.client, wait, membership: session.genesis.block(), sharded: Vec::new() }
+        Self {
+            client: &session.client,
+            wait,
+            membership: session.genesis.block(),
+            senders: Arc::default(),
+            sharded: Vec::new(),
+        }
     }
 
     /// Makes the origins show the keys of these namespaces without their buckets.
@@ -53,9 +66,13 @@ impl<'a> OriginFetcher<'a> {
 
     /// The origins of all transactions in a block, in order.
     pub(crate) async fn of_block(&mut self, block: &Block) -> Result<Vec<TransactionOrigin>, CliError> {
+        // A stream passes each membership block before the blocks that need it.
+        if block.membership().is_some() {
+            self.membership = block.clone();
+        }
         let mut origins = Vec::new();
         for position in 0..block.transactions().len() {
-            origins.extend(self.origin_at(block, position).await?);
+            origins.extend(self.origin_at(block, position, None).await?);
         }
         Ok(origins)
     }
@@ -65,11 +82,7 @@ impl<'a> OriginFetcher<'a> {
         &mut self,
         status: &TransactionStatus,
     ) -> Result<Option<TransactionOrigin>, CliError> {
-        let request = |timeout| fetch(self.client.clone(), status.version.height, timeout);
-        let fetched = match request(PROBE_TIMEOUT.min(self.wait)).await {
-            Ok(fetched) => fetched,
-            Err(_) => request(self.wait).await?,
-        };
+        let fetched = self.fetch_with_senders(status.version.height, vec![status.version.position]).await?;
         self.find(&fetched, status.version, status.id).await
     }
 
@@ -92,7 +105,8 @@ impl<'a> OriginFetcher<'a> {
                 && let Some(group @ [first, ..]) = groups.next()
             {
                 let height = first.version.height;
-                let request = (height >= available_from).then(|| fetch(self.client.clone(), height, self.wait));
+                let positions = group.iter().map(|entry| entry.version.position).collect();
+                let request = (height >= available_from).then(|| self.fetch_with_senders(height, positions));
                 requests.push_back((group, request.map(tokio::spawn)));
             }
             let Some((group, request)) = requests.pop_front() else {
@@ -103,7 +117,7 @@ impl<'a> OriginFetcher<'a> {
                 None => FetchedBlock::Missing(available_from),
             };
             match &fetched {
-                FetchedBlock::Block(block) => largest = block.size().max(largest),
+                FetchedBlock::Block(block, _) => largest = block.size().max(largest),
                 FetchedBlock::Missing(from) => available_from = available_from.max(*from),
             }
             window = BYTES_IN_FLIGHT.checked_div(largest).unwrap_or(1).clamp(1, MAX_IN_FLIGHT);
@@ -114,37 +128,75 @@ impl<'a> OriginFetcher<'a> {
         }
     }
 
+    /// Fetches a block, and the senders of the transactions at `positions`. Their membership may be large, and may differ
+    /// for each block.
+    fn fetch_with_senders(
+        &self,
+        height: Height,
+        positions: Vec<u32>,
+    ) -> impl Future<Output = Result<FetchedBlock, CliError>> + use<> {
+        let client = self.client.clone();
+        let timeout = self.wait;
+        let known = self.membership.header().height;
+        let seen = Arc::clone(&self.senders);
+        async move {
+            let mut fetched = fetch(client.clone(), height, timeout).await?;
+            if let FetchedBlock::Block(block, senders) = &mut fetched
+                && block.header().membership != known
+            {
+                let sender = |position| Some(block.transactions().get(usize::try_from(position).ok()?)?.body().sender);
+                let keys: BTreeSet<PublicKey> = positions.into_iter().filter_map(sender).collect();
+                let question = (block.header().membership, Vec::from_iter(keys));
+                let answer = Arc::clone(seen.lock().entry(question.clone()).or_default());
+                let ask = || client.members_at(question.0, question.1, timeout);
+                senders.clone_from(answer.get_or_try_init(ask).await?);
+            }
+            Ok(fetched)
+        }
+    }
+
     async fn find(
         &mut self,
         fetched: &FetchedBlock,
         version: Version,
         id: TransactionId,
     ) -> Result<Option<TransactionOrigin>, CliError> {
-        let FetchedBlock::Block(block) = fetched else {
+        let FetchedBlock::Block(block, senders) = fetched else {
             return Ok(None);
         };
         let position = usize::try_from(version.position).unwrap_or(usize::MAX);
-        match self.origin_at(block, position).await? {
+        match self.origin_at(block, position, senders.as_deref()).await? {
             Some(origin) if origin.transaction.id() == id => Ok(Some(origin)),
             _ => Err(inconsistency_error(&format!("transaction {id} is not at {version}"))),
         }
     }
 
-    async fn origin_at(&mut self, block: &Block, position: usize) -> Result<Option<TransactionOrigin>, CliError> {
-        let height = block.header().membership;
+    /// The members in the membership block at `height`.
+    async fn members(&mut self, height: Height) -> Result<&[Member], CliError> {
         if self.membership.header().height != height {
             self.membership = match fetch(self.client.clone(), height, self.wait).await? {
-                FetchedBlock::Block(block) => block,
+                FetchedBlock::Block(block, _) => block,
                 FetchedBlock::Missing(from) => return Err(Unavailable::NotKnownHere { from }.into()),
             };
         }
-        let membership = self.membership.membership();
-        let membership = membership.ok_or_else(|| inconsistency_error(&format!("block {height} has no membership")))?;
+        let members = self.membership.membership().map(|membership| membership.members.as_slice());
+        members.ok_or_else(|| inconsistency_error(&format!("block {height} has no membership")))
+    }
+
+    async fn origin_at(
+        &mut self,
+        block: &Block,
+        position: usize,
+        senders: Option<&[Member]>,
+    ) -> Result<Option<TransactionOrigin>, CliError> {
+        let sharded = self.sharded.clone();
+        let members = match senders {
+            Some(senders) => senders,
+            None => self.members(block.header().membership).await?,
+        };
         let transaction = block.transactions().get(position);
-        Ok(transaction.map(|transaction| TransactionOrigin {
-            sharded: self.sharded.clone(),
-            ..TransactionOrigin::new(transaction, block, membership)
-        }))
+        Ok(transaction
+            .map(|transaction| TransactionOrigin { sharded, ..TransactionOrigin::new(transaction, block, members) }))
     }
 }
 
@@ -153,7 +205,7 @@ async fn fetch(client: Client, height: Height, timeout: Duration) -> Result<Fetc
     let reader = client.reader(timeout);
     let mut backoff = Backoff::new(timeout);
     loop {
-        match reader.block(height).await {
+        match reader.block_unless_pruned(height).await {
             Err(ReadError::Unavailable(Unavailable::NotKnownHere { from })) => return Ok(FetchedBlock::Missing(from)),
             Err(ReadError::NotExecuted { .. }) if backoff.wait().await => {}
             Err(ReadError::NotExecuted { executed: last, .. }) => {
@@ -161,7 +213,7 @@ async fn fetch(client: Client, height: Height, timeout: Duration) -> Result<Fetc
                 let failure = CliError::new(ExitKind::Unavailable, "unavailable", text);
                 return Err(failure.hint("try again; `quipu network status` shows which node lags"));
             }
-            recorded => return Ok(FetchedBlock::Block(recorded?.block().clone())),
+            recorded => return Ok(FetchedBlock::Block(recorded?.block().clone(), None)),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quipu_client::protocol::Unavailable;
+use quipu_client::protocol::{Listed, Unavailable};
 use quipu_client::{ReadError, Reader};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::key::PublicKey;
@@ -15,7 +15,7 @@ use quipu_ledger::operation::{Operation, Version};
 
 use super::Markers;
 
-/// The limit for each read. The client looks for a pruned block for all that time.
+/// The limit for each read. While a node is down, the client looks for a pruned block for all that time.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keys that the gateway has had since it started, and the names and organisations of their members.
@@ -77,7 +77,15 @@ impl Markers {
         key: PublicKey,
         newest: Height,
     ) -> Result<(), ReadError> {
+        let is_first_call = !self.own.lock().searches.contains_key(&key);
         let mut next = *self.own.lock().searches.entry(key).or_insert(Some(newest));
+        // A node of release 0.4 may not answer that in time. The search then starts from the newest block.
+        if is_first_call
+            && let Ok(found) = reader.client().ever_listed(&[Listed::MemberKey(key)], newest, reader.timeout()).await
+        {
+            next = found.into_values().next();
+            self.own.lock().searches.insert(key, next);
+        }
         while let Some(height) = next {
             let recorded = reader.block(height).await?;
             let Items::Membership(record) = &recorded.block().body().items else {

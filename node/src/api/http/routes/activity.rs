@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use quipu_client::protocol::Listed;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::BlockKind;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
@@ -106,7 +107,7 @@ impl Scan<'_> {
             return Ok(());
         };
         let names = self.api.service.names(self.page.executed).await?;
-        if !names.namespaces.contains(namespace)
+        if names.listed_at(&Listed::Namespace(namespace.clone()), Height(u64::MAX)).is_none()
             && namespace.as_str() != SYSTEM_NAMESPACE
             && !self.api.service.read_store(|| is_companion(&self.api.service.store, namespace))?
         {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_client::linked::Backoff;
-use quipu_client::protocol::Unavailable;
+use quipu_client::protocol::{Consistency, Unavailable};
 use quipu_client::{ReadError, Reader};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Header;
@@ -65,7 +65,7 @@ impl Drop for NodeSource {
 async fn find_end(node: &Reader) -> Result<(RecordedBlock, Option<Certificate>), CliError> {
     node.status().await?;
     // The read is linearizable, so the node answers once it has executed everything that any node has acknowledged.
-    let _best_effort = tokio::time::timeout(CATCH_UP_TIMEOUT, node.membership_block()).await;
+    let _best_effort = tokio::time::timeout(CATCH_UP_TIMEOUT, node.height(Consistency::Linearizable)).await;
     let target = header(node, node.status().await?.executed.height).await?;
     let certified = await_cover(node, &target).await?;
     let certificate = match certified {

@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 
+use futures_util::future::join_all;
 use quipu_client::{Endpoint, ReadError, Reader};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
@@ -106,15 +107,21 @@ impl BlockSource for RemoteChain {
 /// the receiver is dropped.
 async fn fetch(node: &Reader, last: Height, level: Level, sender: &Sender<Batch>) -> Result<(), CliError> {
     let mut next = Height::ZERO;
-    while level == Level::Headers
-        && next <= last
-        && let Some(batch) = node.headers(next).await?.filter(|batch| !batch.links.is_empty())
-    {
-        let blocks = header_blocks(node, next, batch).await;
-        next = next.plus(u64::try_from(blocks.len()).unwrap_or(u64::MAX));
-        if sender.send(Ok(blocks)).await.is_err() {
+    let mut fetched = if level == Level::Headers { node.headers(next).await? } else { None };
+    while let Some(batch) = fetched.filter(|batch| !batch.links.is_empty()) {
+        let first = next;
+        next = first.plus(u64::try_from(batch.links.len()).unwrap_or(u64::MAX));
+        // The node chooses where a batch ends, so only the next one can be requested ahead.
+        let read_ahead = async { if next <= last { node.headers(next).await } else { Ok(None) } };
+        let send = async {
+            let blocks = header_blocks(node, first, batch).await;
+            sender.send(Ok(blocks)).await.is_ok()
+        };
+        let (following, is_sent) = tokio::join!(read_ahead, send);
+        if !is_sent {
             return Ok(());
         }
+        fetched = following?;
     }
     let mut blocks = node.encoded_blocks(next..=last).with_window(REQUESTS_IN_FLIGHT);
     while let Some(bytes) = blocks.next().await
@@ -132,24 +139,36 @@ async fn fetch(node: &Reader, last: Height, level: Level, sender: &Sender<Batch>
 /// Converts a batch of headers that starts at `first`. The last block gets its certificate.
 async fn header_blocks(node: &Reader, first: Height, HeaderBatch { links, certificate }: HeaderBatch) -> Vec<RawBlock> {
     let mut blocks = Vec::with_capacity(links.len());
-    for (height, link) in (first.get()..).map(Height).zip(links) {
-        let mut block = RawBlock {
+    for link in links {
+        blocks.push(RawBlock {
             header: link.header,
             signature: link.signature,
             body: link.body.map(serde_bytes::ByteBuf::into_vec),
             ..RawBlock::default()
-        };
-        // The votes in an opening block prove the election. If the block is unavailable, the certificate has to suffice.
-        if block.body.is_none()
-            && !block.is_of_transactions()
-            && let Some(Ok(bytes)) = node.encoded_blocks(height..=height).next().await
-        {
-            block = RawBlock::decode(&bytes).unwrap_or(block);
+        });
+    }
+    let numbered = (first.get()..).map(Height).zip(&mut blocks);
+    let mut openings =
+        Vec::from_iter(numbered.filter(|(_, block)| block.body.is_none() && !block.is_of_transactions()));
+    for batch in openings.chunks_mut(REQUESTS_IN_FLIGHT) {
+        let mut reads = Vec::new();
+        for (height, block) in batch {
+            reads.push(complete_opening(node, *height, block));
         }
-        blocks.push(block);
+        join_all(reads).await;
     }
     if let Some(certified) = blocks.last_mut() {
         certified.certificate = Some(certificate);
     }
     blocks
+}
+
+/// Replaces the header of an opening block with the whole block, whose votes prove the election. If the block is
+/// unavailable, the certificate has to suffice.
+async fn complete_opening(node: &Reader, height: Height, block: &mut RawBlock) {
+    if let Some(Ok(bytes)) = node.encoded_blocks(height..=height).next().await
+        && let Ok(whole) = RawBlock::decode(&bytes)
+    {
+        *block = whole;
+    }
 }

@@ -1,13 +1,14 @@
 //! `asset list`: the assets, accounts or open holds of a namespace, at one height.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use quipu_client::ReadOptions;
+use futures_util::future::join_all;
 use quipu_client::plan::AssetContext;
 use quipu_client::plan::text::read_name;
+use quipu_client::{Assets, ReadOptions};
 use quipu_crypto::id::Height;
-use quipu_ledger::asset::{Account, OpenHold};
+use quipu_ledger::asset::{Account, AssetDefinition, OpenHold};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Name, Owner};
@@ -20,6 +21,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{pick, time_text};
 use crate::output::table::table;
+use crate::rpc::CONCURRENT_READS;
 use crate::rpc::claims::parse_owner;
 
 pub(super) const HOLD_COLUMNS: &[&str] = &["id", "from", "to", "amount", "asset", "deadline"];
@@ -89,26 +91,65 @@ impl List {
         let assets = context.assets(&self.reading.namespace).await?;
         let listing = assets.definitions(&self.options()).await?;
         let mut rows = Vec::new();
-        for (asset, definition) in &listing.items {
-            let later = assets.later_issuer(asset, Some(listing.height)).await?;
-            let current = later.as_ref().unwrap_or(&definition.issuer);
-            if !self.selects(asset, owner, &[current]) {
-                continue;
+        for items in listing.items.chunks(CONCURRENT_READS) {
+            let reads = items.iter().map(|item| self.asset_row(context, &assets, item, owner, listing.height));
+            for row in join_all(reads).await {
+                rows.extend(row?);
             }
-            let nominee = assets.nominee(asset).await?.filter(|_| self.reading.at.is_none());
-            let issuer = assets.balance(current, asset, Some(listing.height)).await?;
-            let issued = issuer.map(|it| it.value.available.saturating_add(it.value.held).saturating_neg());
-            rows.push(json!({
-                "asset": asset.as_str(),
-                "issuer": current.to_text(&context.membership),
-                "first_issuer": later.is_some().then(|| definition.issuer.to_text(&context.membership)),
-                "nominee": nominee.map(|nominee| nominee.to_text(&context.membership)),
-                "decimals": definition.decimals.places().to_string(),
-                "cap": definition.cap.map(|cap| definition.decimals.format(cap.units())),
-                "issued": issued.map(|units| definition.decimals.format(units)),
-            }));
         }
         Ok((rows, listing.height))
+    }
+
+    /// The row of one asset at `height`. `None` if the options do not select the asset.
+    async fn asset_row(
+        &self,
+        context: &AssetContext,
+        assets: &Assets,
+        (asset, definition): &(Name, AssetDefinition),
+        owner: Option<&Owner>,
+        height: Height,
+    ) -> Result<Option<Value>, CliError> {
+        if !self.selects(asset, None, &[]) {
+            return Ok(None);
+        }
+        let later = assets.later_issuer(asset, Some(height)).await?;
+        let current = later.as_ref().unwrap_or(&definition.issuer);
+        if !self.selects(asset, owner, &[current]) {
+            return Ok(None);
+        }
+        let (nominee, issuer) = tokio::join!(assets.nominee(asset), assets.balance(current, asset, Some(height)));
+        let nominee = nominee?.filter(|_| self.reading.at.is_none());
+        let issued = issuer?.map(|it| it.value.available.saturating_add(it.value.held).saturating_neg());
+        Ok(Some(json!({
+            "asset": asset.as_str(),
+            "issuer": current.to_text(&context.membership),
+            "first_issuer": later.is_some().then(|| definition.issuer.to_text(&context.membership)),
+            "nominee": nominee.map(|nominee| nominee.to_text(&context.membership)),
+            "decimals": definition.decimals.places().to_string(),
+            "cap": definition.cap.map(|cap| definition.decimals.format(cap.units())),
+            "issued": issued.map(|units| definition.decimals.format(units)),
+        })))
+    }
+
+    /// Reads the definitions of `names` concurrently, and caches them in `context`. It does not read later issuers,
+    /// which the rows of accounts and holds do not need.
+    async fn cache_definitions(
+        &self,
+        context: &mut AssetContext,
+        assets: &Assets,
+        mut names: BTreeSet<&Name>,
+    ) -> Result<(), CliError> {
+        // `show` has already read the definition of --asset.
+        names.retain(|name| self.asset.as_ref() != Some(*name));
+        for names in Vec::from_iter(names).chunks(CONCURRENT_READS) {
+            let definitions = join_all(names.iter().map(|name| assets.definition(name))).await;
+            for (name, definition) in names.iter().zip(definitions) {
+                if let Some(definition) = definition? {
+                    context.assume(assets.namespace(), name, definition);
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn account_rows(&self, context: &mut AssetContext, owner: Option<&Owner>) -> Result<Rows, CliError> {
@@ -120,10 +161,10 @@ impl List {
         options.at = Some(listing.height);
         let statuses = assets.statuses(&options).await?.items;
         let statuses = BTreeMap::from_iter(statuses.iter().map(|(account, asset, it)| ((account, asset), *it)));
-        for (account, asset, balance) in &listing.items {
-            if !self.selects(asset, owner, &[account]) {
-                continue;
-            }
+        let selected = listing.items.iter().filter(|(account, asset, _)| self.selects(asset, owner, &[account]));
+        let names = selected.clone().map(|(_, asset, _)| asset).collect();
+        self.cache_definitions(context, &assets, names).await?;
+        for (account, asset, balance) in selected {
             let decimals = context.definition(namespace, asset).await?.decimals;
             let view = AccountView::new(namespace, account, asset, decimals, *balance, &context.membership)
                 .with_status(statuses.get(&(account, asset)).copied());
@@ -136,10 +177,13 @@ impl List {
         let assets = context.assets(&self.reading.namespace).await?;
         let listing = assets.holds(&self.options()).await?;
         let mut rows = Vec::new();
-        for (id, hold) in &listing.items {
-            if self.selects(&hold.asset, owner, &[&hold.payment.from, &hold.payment.to]) {
-                rows.push(hold_row(context, assets.namespace(), &id.id, hold).await?);
-            }
+        let holds = listing.items.iter();
+        let selected =
+            holds.filter(|(_, hold)| self.selects(&hold.asset, owner, &[&hold.payment.from, &hold.payment.to]));
+        let names = selected.clone().map(|(_, hold)| &hold.asset).collect();
+        self.cache_definitions(context, &assets, names).await?;
+        for (id, hold) in selected {
+            rows.push(hold_row(context, assets.namespace(), &id.id, hold).await?);
         }
         Ok((rows, listing.height))
     }

@@ -1,7 +1,9 @@
 //! Recognises that a refused transaction only repeated an earlier one, which is a success for the user.
 
+use std::future::ready;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quipu_client::ReadOptions;
 use quipu_client::plan::Plan;
 use quipu_client::protocol::TransactionStatus;
@@ -16,6 +18,7 @@ use crate::commands::data::tx::wait::CertificationStatus;
 use crate::error::CliError;
 use crate::output::format::with_fields;
 use crate::output::instructions;
+use crate::rpc::CONCURRENT_LARGE_READS;
 use crate::rpc::block::status_json;
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::session::Session;
@@ -59,9 +62,16 @@ impl Repeat {
                 })
                 .await;
         }
-        for (key, value) in &self.records {
-            let proof = session.client.proven_record(key.clone(), at, timeout);
-            certification.require(proof, |proven| value.as_ref().is_none_or(|value| *value == proven)).await;
+        for records in self.records.chunks(CONCURRENT_LARGE_READS) {
+            if !matches!(certification, CertificationStatus::Certified { .. }) {
+                return;
+            }
+            let reads =
+                Vec::from_iter(records.iter().map(|(key, _)| session.client.proven_record(key.clone(), at, timeout)));
+            let proofs = join_all(reads).await;
+            for ((_, value), proof) in records.iter().zip(proofs) {
+                certification.require(ready(proof), |proven| value.as_ref().is_none_or(|value| *value == proven)).await;
+            }
         }
     }
 

@@ -17,19 +17,20 @@ impl ReadArgs {
     /// Call this inside [`Session::run`], after a read has found nothing.
     pub(crate) async fn require_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), CliError> {
         let timeout = session.read_timeout();
-        let Some(membership) = session.membership(self.consistency.into(), timeout).await else {
-            return Ok(());
-        };
-        let existing = &membership.namespaces;
-        if existing.iter().any(|rights| rights.name == self.namespace) {
-            return Ok(());
-        }
+        // This comes first, because the membership can be large.
         let mut first_key = ReadOptions::default();
         first_key.at = at;
         first_key.limit = 1;
         first_key.consistency = self.consistency.into();
         let keys = session.client.scan(&self.namespace, b"", &first_key, timeout).await;
         if !keys.is_ok_and(|keys| keys.items.is_empty()) {
+            return Ok(());
+        }
+        let Some(membership) = session.membership(self.consistency.into(), timeout).await else {
+            return Ok(());
+        };
+        let existing = &membership.namespaces;
+        if existing.iter().any(|rights| rights.name == self.namespace) {
             return Ok(());
         }
         let names: Vec<&str> = existing.iter().take(MAX_LISTED).map(|it| it.name.as_str()).collect();

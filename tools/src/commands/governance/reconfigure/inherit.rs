@@ -2,9 +2,10 @@
 //! refuse a new member's writes, or accept those of a revoked one.
 
 use quipu_client::linked::Ledger;
+use quipu_client::protocol::Listed;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::governance::{GovernanceAction, Level};
-use quipu_ledger::membership::{Member, Membership};
+use quipu_ledger::membership::{Member, Membership, Organisation};
 use quipu_ledger::operation::Namespace;
 
 use super::await_stable_membership;
@@ -38,19 +39,17 @@ impl Inheritance {
         let current = shards.responding().filter(is_current);
         let model = current.clone().next().unwrap_or(&shards.given);
         refuse_revoked(shards, model, ledger.timeout).await?;
-        let mut history = Vec::new();
-        let mut next = Some(model.current.clone());
-        while let Some(fetched) = next {
-            next = fetched.previous(&model.session.client, ledger.timeout).await?;
-            history.push(fetched.membership);
-        }
         // A namespace that only some shards have is not the network's.
         let mut wanted = model.current.membership.clone();
         let is_shared = |name: &Namespace| current.clone().all(|shard| shard.current.membership.rights(name).is_some());
         wanted.namespaces.retain(|listed| is_shared(&listed.name));
 
         let before = await_stable_membership(&ledger.client, ledger.timeout).await?.membership;
-        let after = inherited(&before, &wanted, &history);
+        let keys = before.members.iter().filter(|member| wanted.member(&member.key).is_none());
+        let keys = keys.map(|member| Listed::MemberKey(member.key));
+        let entries = Vec::from_iter(keys.chain(before.organisations.iter().map(administrator)));
+        let history = model.session.client.ever_listed(&entries, model.current.height(), ledger.timeout).await?;
+        let after = inherited(&before, &wanted, &|entry| history.contains_key(entry));
         let checked = validate(&before, &after).and_then(|()| require_same_access(&after, &wanted, namespace));
         checked.map_err(|error| {
             let text =
@@ -83,16 +82,19 @@ impl Inheritance {
     }
 }
 
-/// `own` with the settings of `model`, all of whose memberships so far are in `history`. What the model has never had
-/// belongs to the ledger itself, and stays.
-fn inherited(own: &Membership, model: &Membership, history: &[Membership]) -> Membership {
+fn administrator(organisation: &Organisation) -> Listed {
+    Listed::Administrator(organisation.name.clone(), organisation.key)
+}
+
+/// `own` with the settings of `model`. What the model has never had belongs to the ledger itself, and stays.
+fn inherited(own: &Membership, model: &Membership, model_has_had: &dyn Fn(&Listed) -> bool) -> Membership {
     let mut next = own.clone();
     next.parameters.max_lifetime_ms = model.parameters.max_lifetime_ms;
     next.namespaces.retain(|listed| model.rights(&listed.name).is_none());
     next.namespaces.extend_from_slice(&model.namespaces);
 
     // A ledger with administrators of its own does not come under those of the others.
-    if own.organisations.iter().all(|listed| history.iter().any(|old| old.organisations.contains(listed))) {
+    if own.organisations.iter().all(|listed| model_has_had(&administrator(listed))) {
         next.organisations.clone_from(&model.organisations);
         next.parameters.approvals = model.parameters.approvals;
     }
@@ -105,9 +107,8 @@ fn inherited(own: &Membership, model: &Membership, history: &[Membership]) -> Me
         node.organisation = known_or_first(&[&node.organisation]);
     }
 
-    let is_revoked = |member: &Member| {
-        model.member(&member.key).is_none() && history.iter().any(|old| old.member(&member.key).is_some())
-    };
+    let is_revoked =
+        |member: &Member| model.member(&member.key).is_none() && model_has_had(&Listed::MemberKey(member.key));
     next.members.retain(|member| !is_revoked(member));
     for member in &model.members {
         let listed = own.member(&member.key).unwrap_or(member);

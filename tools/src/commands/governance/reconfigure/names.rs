@@ -78,9 +78,9 @@ pub(crate) async fn check_names(
         return Ok(Vec::new());
     }
     refuse_companions(&governance, &before.membership, after)?;
-    let entries = Vec::from_iter(added.iter().cloned().map(Listed::Owner));
+    let entries = Vec::from_iter(added.iter().map(Listed::from));
     let former = client.ever_listed(&entries, before.height(), timeout).await?;
-    reused.extend(added.into_iter().filter(|owner| former.contains(&Listed::Owner(owner.clone()))));
+    reused.extend(added.into_iter().filter(|owner| former.contains_key(&Listed::from(owner))));
     reused.sort_unstable();
     Ok(reused)
 }
@@ -96,7 +96,7 @@ async fn refuse_former_nodes(
     let directory = |node: &Node| Listed::Directory(node.incarnation);
     let entries = Vec::from_iter(added.iter().copied().map(directory));
     let former = client.ever_listed(&entries, before.height(), timeout).await?;
-    let Some(node) = added.iter().find(|node| former.contains(&directory(node))) else {
+    let Some(node) = added.iter().find(|node| former.contains_key(&directory(node))) else {
         return Ok(());
     };
     let text = format!(
@@ -119,7 +119,7 @@ async fn refuse_retired_keys(
     let rotated = Vec::from_iter(after.nodes.iter().filter(is_rotated));
     let keys = Vec::from_iter(rotated.iter().map(|node| Listed::NodeKey(node.key)));
     let retired = client.ever_listed(&keys, before.height(), timeout).await?;
-    let Some(node) = rotated.iter().find(|node| retired.contains(&Listed::NodeKey(node.key))) else {
+    let Some(node) = rotated.iter().find(|node| retired.contains_key(&Listed::NodeKey(node.key))) else {
         return Ok(());
     };
     let text = format!("the key {} has been retired, so node '{}' probably no longer has it", node.key, node.name);

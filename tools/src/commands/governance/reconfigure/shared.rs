@@ -10,7 +10,7 @@ use clap::Args;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use quipu_client::Client;
-use quipu_client::protocol::ChainGovernance;
+use quipu_client::protocol::{ChainGovernance, Listed};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use serde_json::Value;
@@ -101,15 +101,14 @@ impl EditContext<'_> {
     }
 
     /// Like [`Self::is_elsewhere`], or the network once had it. This tells a repeated removal from a mistyped name.
-    pub(crate) async fn is_removed(
-        &self,
-        membership: &Membership,
-        has: &dyn Fn(&Membership) -> bool,
-    ) -> Result<bool, CliError> {
+    pub(crate) async fn is_removed(&self, membership: &Membership, entry: Listed) -> Result<bool, CliError> {
+        let has = |membership: &Membership| Listed::all_in(membership).any(|listed| listed == entry);
         let Some(ShardSet { given, .. }) = self.shards.filter(|_| !has(membership)) else {
             return Ok(false);
         };
-        Ok(self.any_shard(has) || given.current.ever(&given.session.client, self.timeout, has).await?)
+        let client = &given.session.client;
+        Ok(self.any_shard(&has)
+            || !client.ever_listed(&[entry], given.current.height(), self.timeout).await?.is_empty())
     }
 }
 

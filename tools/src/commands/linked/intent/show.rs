@@ -263,8 +263,11 @@ async fn list_open(ledgers: &Ledgers, own: &Ledger, names_shard: bool) -> Result
     let place = shard.map(|name| format!(" of {name}")).unwrap_or_default();
     let mut intents = Vec::new();
     let mut lines = Vec::new();
+    if open.is_empty() {
+        return Ok((intents, lines));
+    }
+    let governance = own.governance().await?;
     for (SignedIntent { intent, .. }, height) in open {
-        let governance = own.governance().await?;
         let locks = intent.locked_keys(own.network(), &|namespace| governance.policy(namespace));
         let id = intent.id();
         let home = ledgers.name(intent.home);

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesOrdered;
 use quipu_client::protocol::{BackupState, RequestBody, ResponseBody};
 use quipu_client::{Client, ReadError, Reader};
 use quipu_crypto::id::Slot;
@@ -42,12 +44,13 @@ impl Create {
         let identity = IdentityArgs { key: self.key.clone() };
         // The node authorises the request by the key of the connection.
         let session = Session::open_as(&global.without_connect_key(), &identity, ADMINISTRATOR_KEY_FILE)?;
+        let probe_timeout = NODE_PROBE_TIMEOUT.min(session.read_timeout());
         session.run(async {
-            let (membership, client) = FetchedMembership::read_or_genesis(&session, NODE_PROBE_TIMEOUT).await?;
+            let (membership, client) = FetchedMembership::read_or_genesis(&session, probe_timeout).await?;
             let backup = async {
                 let slot = match &self.node {
                     Some(name) => find_node_slot(&membership, name)?,
-                    None => choose_node(&membership, &client, &session.key.public()).await?,
+                    None => choose_node(&membership, &client, &session.key.public(), probe_timeout).await?,
                 };
                 await_backup(&client.reader(session.read_timeout()).node(slot), output).await
             };
@@ -85,18 +88,27 @@ fn find_node_slot(membership: &Membership, name: &str) -> Result<Slot, CliError>
 
 /// Chooses a reachable node of the administrator's organisation. Prefers a follower, because the leader has the highest
 /// load.
-async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, CliError> {
+async fn choose_node(
+    membership: &Membership,
+    client: &Client,
+    key: &PublicKey,
+    timeout: Duration,
+) -> Result<Slot, CliError> {
     let is_administered = |name: &str| {
         membership.organisations.iter().any(|organisation| organisation.name == name && organisation.key == *key)
     };
     // If the key administers no node, try them all: the node then reports the authorisation error.
     let try_all = !membership.nodes.iter().any(|node| is_administered(&node.organisation));
     let mut fallback = Err(CliError::usage("this network has no nodes"));
-    for node in membership.nodes.iter().filter(|node| try_all || is_administered(&node.organisation)) {
-        match client.reader(NODE_PROBE_TIMEOUT).node(node.slot).status().await {
-            Ok(status) if status.leader != Some(node.slot) => return Ok(node.slot),
+    let candidates = membership.nodes.iter().filter(|node| try_all || is_administered(&node.organisation));
+    let probe = |slot: Slot| async move { (slot, client.reader(timeout).node(slot).status().await) };
+    // Each node gets one request. The responses are taken in order, so that repeated runs choose the same node.
+    let mut probes = FuturesOrdered::from_iter(candidates.map(|node| probe(node.slot)));
+    while let Some((slot, status)) = probes.next().await {
+        match status {
+            Ok(status) if status.leader != Some(slot) => return Ok(slot),
             Err(ReadError::Client(error)) => fallback = fallback.map_err(|_| error.into()),
-            _ => fallback = Ok(node.slot),
+            _ => fallback = Ok(slot),
         }
     }
     fallback

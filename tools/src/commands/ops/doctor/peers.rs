@@ -28,7 +28,7 @@ use crate::rpc::connectivity::Connectivity;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::block_on;
 
-/// Timeout of each request to a node.
+/// Default timeout of each request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Clock skew that gives a warning.
 const SKEW_WARNING_MS: i64 = 500;
@@ -53,14 +53,15 @@ pub(super) fn run_checks(
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let contacts = &prepared.config.contacts;
     let settings = ClientSettings::default;
+    let timeout = global.timeout.unwrap_or(REQUEST_TIMEOUT);
     let rule = QuorumRule::of(prepared.genesis.format());
     let (probes, chain_time, membership) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
         let bootstrap_client = Client::for_network(network, &key, settings())?;
         bootstrap_client.resolve_names().await;
         // Without a quorum no linearizable read succeeds, and that is when the count of the voters matters most.
-        let proven = FetchedMembership::read_proven(&bootstrap_client, REQUEST_TIMEOUT);
-        let read = FetchedMembership::read(&bootstrap_client, REQUEST_TIMEOUT);
+        let proven = FetchedMembership::read_proven(&bootstrap_client, timeout);
+        let read = FetchedMembership::read(&bootstrap_client, timeout);
         let (membership, client) = match or_else(read, proven).await {
             Some(FetchedMembership { membership, .. }) => {
                 let endpoints = membership.nodes.iter().map(Endpoint::from).collect();
@@ -70,9 +71,9 @@ pub(super) fn run_checks(
             }
             None => (prepared.genesis.membership().clone(), bootstrap_client.clone()),
         };
-        let probes = join_all(membership.nodes.iter().map(|node| probe_node(&client, node))).await;
+        let probes = join_all(membership.nodes.iter().map(|node| probe_node(&client, node, timeout))).await;
         let is_reachable = probes.iter().any(|probe| probe.result.is_ok());
-        let chain_time = if is_reachable { bootstrap_client.chain_time(REQUEST_TIMEOUT).await } else { None };
+        let chain_time = if is_reachable { bootstrap_client.chain_time(timeout).await } else { None };
         client.close().await;
         bootstrap_client.close().await;
         Ok((probes, chain_time, membership))
@@ -150,8 +151,8 @@ fn check_quorum(probes: &[NodeProbe], membership: &Membership, rule: QuorumRule,
     }
 }
 
-async fn probe_node(client: &Client, node: &Node) -> NodeProbe {
-    let reader = client.reader(REQUEST_TIMEOUT).node(node.slot);
+async fn probe_node(client: &Client, node: &Node, timeout: Duration) -> NodeProbe {
+    let reader = client.reader(timeout).node(node.slot);
     let mut result = reader.status().await.map(|status| (status, Duration::ZERO, None));
     let mut links = None;
     if let Ok((_, round_trip, ahead)) = &mut result {
@@ -161,7 +162,7 @@ async fn probe_node(client: &Client, node: &Node) -> NodeProbe {
         let metrics = reader.metrics().await.ok();
         *round_trip = started.elapsed();
         *ahead = metrics.and_then(|metrics| ahead_ms(before.get(), *round_trip, &metrics));
-        links = client.node_links(node.slot, REQUEST_TIMEOUT).await.ok();
+        links = client.node_links(node.slot, timeout).await.ok();
     }
     let node = node.clone();
     NodeProbe { node, result, links }

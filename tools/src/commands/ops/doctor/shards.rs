@@ -50,10 +50,15 @@ pub(super) fn check_node(
     global: &GlobalArgs,
     identity: &IdentityArgs,
 ) -> Result<Vec<Diagnosis>, CliError> {
-    let session = Session::connect(genesis.clone(), Arc::new(node_key), contacts.to_vec(), None)?;
+    let session = Session::connect(
+        genesis.clone(),
+        Arc::new(node_key),
+        contacts.to_vec(),
+        Some(global.timeout.unwrap_or(TIMEOUT)),
+    )?;
     session.run(async {
         // A member's key may need a passphrase, so it is loaded only for a shard.
-        if !ShardSet::is_shard(&session, TIMEOUT).await {
+        if !ShardSet::is_shard(&session, session.read_timeout()).await {
             return Ok(Vec::new());
         }
         let compared = async { compare(&session, &member_keys(global, identity, &dir.join(".."))?).await };
@@ -76,7 +81,7 @@ async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError>
     let mut lines = Vec::new();
     for shard in shards.responding() {
         let name = &shard.name;
-        let ledger = shard.session.unnamed_ledger(TIMEOUT);
+        let ledger = shard.session.unnamed_ledger(shards.given.session.read_timeout());
         for namespace in shard.parts.keys() {
             if let count @ 1.. = ledger.buckets_to_discard(namespace).await?.len() {
                 lines.push(format!("{name} may have stale keys in {count} given-up buckets of {namespace}"));
@@ -89,7 +94,7 @@ async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError>
 async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>, CliError> {
     use super::DiagnosisStatus::{Failed, Warning};
 
-    let Some(shards) = ShardSet::read(session, keys, TIMEOUT).await? else {
+    let Some(shards) = ShardSet::read(session, keys, session.read_timeout()).await? else {
         return Ok(Vec::new());
     };
     let findings = [

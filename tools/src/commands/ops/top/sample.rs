@@ -18,7 +18,7 @@ use crate::rpc::connectivity::{Connectivity, Probe, probe};
 use crate::rpc::membership::FetchedMembership;
 use crate::session::Session;
 
-/// Timeout of each request to a node.
+/// Default timeout of each request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of throughput samples kept for the chart.
 pub(super) const RATE_HISTORY_LEN: usize = 240;
@@ -69,6 +69,7 @@ pub(super) struct StageView {
 pub(super) struct NodeSampler {
     network: String,
     client: Client,
+    timeout: Duration,
     membership: Membership,
     previous: HashMap<Slot, (Instant, NodeMetrics)>,
     rates: VecDeque<u64>,
@@ -76,10 +77,12 @@ pub(super) struct NodeSampler {
 
 impl NodeSampler {
     pub(super) async fn new(session: &Session) -> Result<Self, CliError> {
-        let (membership, client) = FetchedMembership::read_or_genesis(session, REQUEST_TIMEOUT).await?;
+        let timeout = session.timeout.unwrap_or(REQUEST_TIMEOUT);
+        let (membership, client) = FetchedMembership::read_or_genesis(session, timeout).await?;
         Ok(Self {
             network: session.genesis.network_id().to_string(),
             client,
+            timeout,
             membership,
             previous: HashMap::new(),
             rates: VecDeque::new(),
@@ -90,8 +93,8 @@ impl NodeSampler {
     pub(super) async fn sample(&mut self) -> Result<TopView, CliError> {
         let client = &self.client;
         let probes = self.membership.nodes.iter().map(async |node| {
-            let reader = client.reader(REQUEST_TIMEOUT).node(node.slot);
-            probe(client, node.slot, REQUEST_TIMEOUT, reader.metrics()).await
+            let reader = client.reader(self.timeout).node(node.slot);
+            probe(client, node.slot, self.timeout, reader.metrics()).await
         });
         let probes = try_join_all(probes).await?;
         let probed = self.membership.nodes.iter().zip(&probes);

@@ -1,0 +1,53 @@
+//! The membership block that a client has read last, so that it downloads a large one only after a change.
+//!
+//! The block is not trusted. The client uses it only if a node names its hash as that of the current membership, so a lying
+//! node gains nothing that it could not gain by sending the block.
+
+use std::path::PathBuf;
+
+use parking_lot::Mutex;
+use quipu_ledger::block::Block;
+
+use super::KnownNetwork;
+use super::known_network::{read_block, write_block};
+
+/// A smaller block arrives in one round trip, so asking for its hash first would save nothing.
+const MIN_BYTES: usize = 16 * 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct MembershipCache {
+    /// The verified membership with which the client has started.
+    first: Option<Block>,
+    file: Option<PathBuf>,
+    /// `None` until the file has been read.
+    last: Mutex<Option<Block>>,
+}
+
+impl MembershipCache {
+    pub(super) fn of(network: &KnownNetwork) -> Self {
+        Self {
+            first: Some(network.membership_block().clone()),
+            file: network.cache_file().map(|file| file.with_extension("unverified")),
+            last: Mutex::default(),
+        }
+    }
+
+    /// The block that is most likely to be current, if it is large.
+    pub(super) fn get(&self) -> Option<Block> {
+        let mut last = self.last.lock();
+        if last.is_none() {
+            let known = self.file.as_deref().and_then(read_block).into_iter().chain(self.first.clone());
+            *last = known.max_by_key(|block| block.header().height);
+        }
+        last.clone().filter(|block| block.size() >= MIN_BYTES)
+    }
+
+    pub(super) fn set(&self, block: &Block) {
+        *self.last.lock() = Some(block.clone());
+        if let Some(file) = self.file.as_deref().filter(|_| block.size() >= MIN_BYTES)
+            && let Err(error) = write_block(file, block)
+        {
+            tracing::debug!(file = %file.display(), %error, "could not save the membership");
+        }
+    }
+}
