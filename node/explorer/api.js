@@ -77,14 +77,34 @@ export async function bytes(path, signal) {
  */
 export async function firstKept(first, latest, signal) {
   try {
-    for (let height = first; height <= latest; height += 1) {
-      if ((await get(`/v1/blocks/${height}`, signal)).kind !== "membership") break;
+    // Usually the first block decides. The ranges grow, so that a long run of membership blocks takes few requests.
+    for (let start = first, length = 1; start <= latest; start += length, length = Math.min(8 * length, 512)) {
+      const blocks = await blockRange(start, Math.min(start + length, latest + 1), signal);
+      if (blocks.some(({ kind }) => kind !== "membership")) break;
     }
     return first;
   } catch (error) {
     if (error.knownFrom === undefined) throw error;
     return Number(error.knownFrom);
   }
+}
+
+/**
+ * The summaries of the blocks from `start` to just below `end`, newest first. It fails if the node has pruned one.
+ * @param {number} start
+ * @param {number} end
+ * @param {AbortSignal} signal
+ * @returns {Promise<{kind: string}[]>}
+ */
+async function blockRange(start, end, signal) {
+  const found = [];
+  for (let before = end; before > start; ) {
+    const { blocks } = await get(`/v1/blocks?before=${before}&limit=${before - start}`, signal);
+    if (blocks.length === 0) break;
+    found.push(...blocks);
+    before -= blocks.length;
+  }
+  return found;
 }
 
 /** Null where there is nothing of that name. That this node does not have it is an error: others may. */
@@ -106,7 +126,23 @@ export function network() {
   });
   return known;
 }
-export const forget = () => (known = undefined);
+
+/** @type {ReturnType<typeof network> | undefined} */
+let knownSummary;
+/**
+ * Like `network`, but without the members, which are most of a large membership.
+ * @returns {ReturnType<typeof network>}
+ */
+export function networkSummary() {
+  knownSummary ??= get("/v1/network?members=false").catch((error) => {
+    knownSummary = undefined;
+    // During a rolling upgrade, a proxy may pass the request to a node that refuses the parameter.
+    if (error.status === 400) return network();
+    throw error;
+  });
+  return knownSummary;
+}
+export const forget = () => (known = knownSummary = undefined);
 
 /**
  * Calls `take(kind, data)` for what happens until `signal`; `state` hears whether there is a connection. It goes on

@@ -81,7 +81,7 @@ export function decodeAddress(parts, required) {
  * @param {T} fallback
  * @returns {Promise<T>}
  */
-async function unlessOlder(request, fallback) {
+export async function unlessOlder(request, fallback) {
   try {
     return await request;
   } catch (error) {

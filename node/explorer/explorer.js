@@ -3,7 +3,7 @@
  * own.
  */
 
-import { Refused, forget, get, network, url } from "./api.js";
+import { Refused, forget, get, networkSummary, url } from "./api.js";
 import { el, plain, visible } from "./dom.js";
 import { showAccount } from "./account.mjs";
 import { showTransactions } from "./activity.mjs";
@@ -199,7 +199,7 @@ async function start() {
   leave.hidden = localStorage.getItem("token") === null;
   show();
   try {
-    const [{ name, network: id }, node] = [await network(), await get("/v1/status")];
+    const [{ name, network: id }, node] = [await networkSummary(), await get("/v1/status")];
     document.getElementById("network").textContent = name;
     document
       .getElementById("source")

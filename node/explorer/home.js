@@ -1,6 +1,7 @@
 /** The overview: how high the chain is, how fast it grows, who leads, and what came last. Live. */
 
-import { get, network, now, to, watch } from "./api.js";
+import { get, networkSummary, now, to, watch } from "./api.js";
+import { LOCAL, unlessOlder } from "./assets-api.mjs";
 import { BLOCKS, blockRow, transactionTable } from "./blocks.js";
 import { data, el, hash, number, svg, table } from "./dom.js";
 import { NODES, every, nodeRows } from "./members.js";
@@ -13,7 +14,10 @@ const MOST = 8000;
 const SHORT = BLOCKS.slice(0, 3);
 
 export async function showHome(place, signal) {
-  const [{ nodes: known }, { blocks }] = await Promise.all([network(), get(`/v1/blocks?limit=${TAKEN}`, signal)]);
+  const [{ nodes: known }, { blocks }] = await Promise.all([
+    networkSummary(),
+    get(`/v1/blocks?limit=${TAKEN}`, signal),
+  ]);
   const view = new Overview(blocks, known);
   await Promise.all([view.askNodes(signal), view.askTransactions(signal)]);
   place("", view.elements());
@@ -112,14 +116,15 @@ class Overview {
   /** Those of the latest blocks that have any, until there are enough for the list. */
   async askTransactions(signal) {
     const full = this.#blocks.filter(({ count, height }) => Number(count) > 0 && Number(height) > this.#seen);
-    const found = [];
-    for (const { height } of full.slice(0, LIST)) {
-      const { transactions } = await get(`/v1/blocks/${height}`, signal);
-      found.push(...transactions.reverse());
-      if (found.length >= LIST) break;
-    }
     if (full.length === 0) return;
-    this.#seen = Number(full[0].height);
+    const newest = Number(full[0].height);
+    // If asked for more than these blocks have, the node would search the older ones too.
+    const limit = Math.min(LIST, full.reduce((sum, { count }) => sum + Number(count), 0));
+    const page = await unlessOlder(get(`/v1/activity?${LOCAL}&before=${newest + 1}.0&limit=${limit}`, signal), null);
+    if (page === null) return;
+    // On a slow link, another call may have finished meanwhile.
+    const found = page.transactions.filter(({ height }) => Number(height) > this.#seen);
+    this.#seen = Math.max(this.#seen, newest);
     this.#transactions = [...found, ...this.#transactions].slice(0, LIST);
     this.isNew = true;
   }

@@ -1,6 +1,6 @@
 /** The page of links, shards and intents in doubt, and the page of one intent. */
 
-import { Refused, get, network, to } from "./api.js";
+import { Refused, get, networkSummary, to } from "./api.js";
 import { emptyText, pageLinks } from "./asset-tables.mjs";
 import { LOCAL, address, decodeAddress, readPage } from "./assets-api.mjs";
 import { data, el, facts, hash, number, plural, section, table, time, wholeHash, wholeTime } from "./dom.js";
@@ -161,7 +161,7 @@ async function loadLedgers(signal) {
     links.push(...page.links);
     after = page.next;
   }
-  return { own: (await network()).network, links };
+  return { own: (await networkSummary()).network, links };
 }
 
 /**

@@ -1,6 +1,6 @@
 /** Keys: those of a namespace, and a single one with all that it has held. */
 
-import { get, isDropped, network, to } from "./api.js";
+import { get, isDropped, networkSummary, to } from "./api.js";
 import { data, el, number, section, table, wholeTime } from "./dom.js";
 import { findVersion, readHistory } from "./history-api.mjs";
 import { historySections } from "./history.js";
@@ -30,7 +30,7 @@ export const keyTable = (entries, empty) => table(KEYS, entryRows(entries), empt
 
 /** The address has the namespace, the prefix, the block after which it was so, and where to go on. */
 export async function showKeys(place, signal, namespace, prefix = "", at = "", after = "") {
-  const { namespaces } = await network();
+  const { namespaces } = await networkSummary();
   namespace ??= namespaces[0]?.name ?? "default";
   // A shard lists only its current keys.
   if (isSharded(namespace)) at = "";

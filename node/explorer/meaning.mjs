@@ -33,7 +33,8 @@ const words = (...parts) => el("span", { class: "meaning" }, parts);
 /** Interprets records by the current policies. One instance serves one page, and reads each asset's definition once. */
 export class Interpreter {
   #policies;
-  #membership;
+  /** @type {Parameters<typeof ownerText>[1]} Read only for a record that may name an owner. */
+  #membership = { members: [], organisations: [] };
   #signal;
   /** @type {Map<string, Promise<Asset | null>>} */
   #assets = new Map();
@@ -42,15 +43,13 @@ export class Interpreter {
 
   /**
    * @param {import("./assets-api.mjs").Governance} governance
-   * @param {Parameters<typeof ownerText>[1]} membership
    * @param {AbortSignal} signal
    */
-  constructor(governance, membership, signal) {
+  constructor(governance, signal) {
     /** The namespaces that have rules. */
     this.ruled = governance.ruled;
     this.privateValues = new PrivateValues(governance, signal);
     this.#policies = governance.policies;
-    this.#membership = membership;
     this.#signal = signal;
   }
 
@@ -59,8 +58,7 @@ export class Interpreter {
    * @returns {Promise<Interpreter>}
    */
   static async load(signal) {
-    const [current, membership] = await Promise.all([governance(signal), network()]);
-    return new Interpreter(current, membership, signal);
+    return new Interpreter(await governance(signal), signal);
   }
 
   /**
@@ -119,6 +117,7 @@ export class Interpreter {
   async #meaning(namespace, key, value) {
     if (namespace === "quipu.system") return typeof key === "string" ? this.#systemMeaning(key, value) : {};
     const rule = this.ruleOf(namespace);
+    if (rule?.policy === "assets" || namespace === rule?.companion) this.#membership = await network();
     if (rule?.policy === "owned" && namespace === rule.companion) {
       const owner = value === null ? undefined : decode("owner", value)?.owner;
       return owner ? { value: words(data(ownerText(owner, this.#membership))) } : {};

@@ -1,7 +1,7 @@
 /** Who takes part: organisations with their members, single members with what they sent, and nodes. */
 
 import { transactionsAddress } from "./activity.mjs";
-import { firstKept, get, network, to, watch } from "./api.js";
+import { firstKept, get, network, networkSummary, to, watch } from "./api.js";
 import { foundAccounts } from "./asset-tables.mjs";
 import { findByName, governance } from "./assets-api.mjs";
 import { PLACED_TRANSACTIONS, placedTransactionRow } from "./blocks.js";
@@ -137,7 +137,7 @@ export function nodeRows(nodes, known) {
 }
 
 export async function showNodes(place, signal) {
-  const { nodes: known } = await network();
+  const { nodes: known } = await networkSummary();
   const [live, teller] = [el("div"), el("section")];
   const draw = async () => {
     const [{ nodes }, own] = await Promise.all([get("/v1/nodes", signal), get("/v1/status", signal)]);

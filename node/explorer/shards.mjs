@@ -1,6 +1,6 @@
 /** The keys of sharded namespaces. Each is stored after the two bytes of its bucket, and is shown without them. */
 
-import { Refused, get, isDropped, network, value } from "./api.js";
+import { Refused, get, isDropped, networkSummary, value } from "./api.js";
 import { LOCAL, governance, segment } from "./assets-api.mjs";
 import { deriveKey } from "./blake3.js";
 import { el } from "./dom.js";
@@ -20,7 +20,7 @@ let sharded = [];
  * @returns {Promise<void>}
  */
 export async function loadSharded(signal) {
-  if (Number((await network()).level) >= SHARDS_LEVEL) ({ sharded } = await governance(signal));
+  if (Number((await networkSummary()).level) >= SHARDS_LEVEL) ({ sharded } = await governance(signal));
 }
 
 /** @type {() => string[]} */
@@ -91,7 +91,8 @@ export async function scan(namespace, query, signal) {
   if (!isSharded(namespace)) return get(`/v1/state/${namespace}?${query}`, signal);
   const page = await get(`/v1/shards/${segment(namespace)}/keys?${query}`, signal);
   for (const entry of page.entries) entry.key = storedKey(namespace, entry.key);
-  const exists = (await network()).namespaces.some((/** @type {{name: string}} */ { name }) => name === namespace);
+  const { namespaces } = await networkSummary();
+  const exists = namespaces.some((/** @type {{name: string}} */ { name }) => name === namespace);
   return { ...page, namespace_exists: exists };
 }
 

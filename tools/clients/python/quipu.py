@@ -992,9 +992,15 @@ class Client:
         self.lifetime = default_lifetime(self._note_rules(network))
         return network
 
+    def _network_summary(self) -> Any:
+        """Like `network`, but with `members_digest` in place of the members. An older node sends the members."""
+        summary = self.ask("/v1/network", members="false")
+        self.lifetime = default_lifetime(self._note_rules(summary))
+        return summary
+
     def network_id(self):
         if self.id is None:
-            self.id = self.network()["network"]
+            self.id = self._network_summary()["network"]
         return self.id
 
     def sign(self, *operations, memo=b"", lifetime: float | None = None):
@@ -1064,7 +1070,7 @@ class Client:
         # A description that lists no namespace is not worth reading again.
         if names - (self._listed or set()) and self._listed != frozenset() and not is_offline:
             try:
-                self._note_rules(self.ask("/v1/network"))  # a namespace may be new
+                self._note_rules(self.ask("/v1/network", members="false"))  # a namespace may be new
             except Busy:
                 raise
             except (Refused, BadResponse, CutOff):
@@ -1132,7 +1138,7 @@ class Client:
                 is_fixed = self.follow_chain_time(first)
             else:
                 is_too_long = refused.code == "expiry_too_far" and lifetime is None
-                is_fixed = is_too_long and default_lifetime(self.network()) < first
+                is_fixed = is_too_long and default_lifetime(self._network_summary()) < first
             if not is_fixed:
                 raise
         # If the node is honest, no node has accepted the first transaction, so a second one cannot write twice.
@@ -1323,10 +1329,15 @@ class Client:
         if self.nodes[0] == node:
             self.next_node()
 
-    def _open_at(self, node: str, *request: Any) -> Any:
+    def _open_at(self, node: str, path: str, query: dict[str, Any], *request: Any) -> Any:
         token = _attempted_node.set(node)
         try:
-            return self.open(*request)
+            return self.open(path, query, *request)
+        except Refused as refused:
+            # An older node refuses the parameter, and so may a proxy that passes on only the URLs that it knows.
+            if path == "/v1/network" and query.get("members") == "false" and refused.status in (400, 403, 404):
+                return self.open(path, {}, *request)
+            raise
         finally:
             _attempted_node.reset(token)
 
@@ -1401,7 +1412,7 @@ class Client:
             return
         # The limit is the node's word, but it cannot raise the lifetime above `LIFETIME`.
         lifetime = self._first_valid(
-            "/v1/network", lambda data: default_lifetime(self._note_rules(read_json(data))), raw=False
+            "/v1/network", lambda data: default_lifetime(self._note_rules(read_json(data))), raw=False, members="false"
         )
         self.lifetime = lifetime or default_lifetime(self._zero.membership.parameters._asdict())
         path = f"{_transaction_path(_MEMBERSHIP_PROOF)}/receipt"
@@ -1455,7 +1466,7 @@ class Client:
         """Asks each node once for the default lifetime, without insisting on an answer."""
         for node in list(self.nodes):
             try:
-                with self._open_at(node, "/v1/network", {}, None, {}, PROBE_TIMEOUT) as answer:
+                with self._open_at(node, "/v1/network", {"members": "false"}, None, {}, PROBE_TIMEOUT) as answer:
                     return default_lifetime(self._note_rules(read_answer(answer, raw=False)))
             except (Refused, OSError, http.client.HTTPException, *_MALFORMED):
                 self._leave(node)

@@ -13,7 +13,7 @@ from typing import Any
 from unittest import mock
 
 import quipu
-from quipu import policies, verify
+from quipu import _owners, policies, verify
 
 DIR = Path(os.environ.get("QUIPU_DIR", "."))
 NODE = os.environ.get("QUIPU_NODES", "").split(",")[0]
@@ -133,6 +133,22 @@ class Lies(unittest.TestCase):
                 client.submit(self.put)
                 client.submit_many([self.put] * 2)
             self.assertEqual(self.gateway.requests, ["POST"] * 3)
+
+    def test_a_write_reads_the_members_only_from_a_node_that_cannot_leave_them_out(self) -> None:
+        for options in [{}, {"network": self.direct.id}, {"genesis": DIR}]:
+            for is_older in [False, True]:
+                lies = {"/network ": claim()} | ({"members=false": refuse(400, "invalid_request")} if is_older else {})
+                client = quipu.Client(Gateway(self, NODE, lies).url, key=self.direct.key, **options)
+                self.assertEqual(client.submit(self.put)["status"], "applied")
+                self.assertEqual([*lies], [] if is_older else ["/network "])
+
+    def test_members_are_downloaded_again_only_if_the_copy_is_wrong(self) -> None:
+        lies = {"/network ": claim(members=[])}
+        directory = _owners.Directory(quipu.Client(Gateway(self, NODE, lies).url, key=self.direct.key))
+        self.assertEqual(directory.signer()[0], ("member", "client"))
+        lies["/network "] = claim(members=[])
+        self.assertEqual(directory.listed_owner("client"), ("member", "client"))
+        self.assertIn("/network ", lies)
 
     def test_a_client_without_a_genesis_warns_once(self) -> None:
         quipu._warn_of_trust.cache_clear()

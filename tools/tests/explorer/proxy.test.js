@@ -52,7 +52,7 @@ test("every request and link stays under the sub-path", async (t) => {
 
   // A pruned node cannot stream from the usual first block, so the page of a member starts at the first kept one.
   const pruned = { status: 404, json: { code: "not_known_here", known_from: height } };
-  await page.route(/\/v1\/blocks\/\d+$/, (route) => route.fulfill(pruned));
+  await page.route(/\/v1\/blocks\?before=/, (route) => route.fulfill(pruned));
   const events = page.waitForRequest(/\/v1\/events/);
   await page.goto(`${base}#/member/${publicKey(key)}`);
   assert.equal(new URL((await events).url()).searchParams.get("from"), height);

@@ -144,6 +144,16 @@ fn every_node_tells_where_all_of_them_stand() {
     assert_eq!(list(&network["nodes"]).len(), 3);
     let leaders = list(&network["nodes"]).iter().filter(|node| node["leader"] == true);
     assert_eq!(leaders.count(), 1);
+    let summary = get(served.address, "/v1/network?members=false").expect(200);
+    assert!(list(&summary["members"]).is_empty() && !list(&network["members"]).is_empty());
+    for field in ["network", "membership", "max_lifetime_ms", "organisations", "namespaces"] {
+        assert_eq!(summary[field], network[field], "{field}");
+    }
+    let row = |member: &Value| json!([member["name"], member["organisation"], member["key"]]);
+    let rows: Value = list(&network["members"]).iter().map(row).collect();
+    let digest = ring::digest::digest(&ring::digest::SHA256, rows.to_string().as_bytes());
+    assert_eq!(summary["members_digest"], hex::encode(digest));
+    get(served.address, "/v1/network?members=no").refused(400, "invalid_request");
     let nodes = |served: &Served| list(&get(served.address, "/v1/nodes").expect(200)["nodes"]).to_vec();
     let all = nodes(&served);
     assert_eq!(all.iter().filter(|node| node["role"] == "leader").count(), 1, "{all:?}");

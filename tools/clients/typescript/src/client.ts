@@ -55,7 +55,7 @@ import {
   request,
   unrepeatable,
 } from "./transport.js";
-import { Verifier, networkOf } from "./verifier.js";
+import { NETWORK_SUMMARY, Verifier, networkOf } from "./verifier.js";
 import { Watch, type WatchOptions } from "./watch.js";
 
 export { put, remove, require } from "./operations.js";
@@ -151,6 +151,8 @@ type Query = Record<string, string | undefined>;
 /** Decodes a response body. Throws if it is incomplete. */
 type Decode<T> = (body: Uint8Array, response: Response) => T;
 
+type Description = { network: string; name: string } & Record<string, unknown>;
+
 interface Page<T> {
   entries: T[];
   next: string | null;
@@ -231,6 +233,8 @@ export class Client {
   /** The read of the two fields above, which concurrent writes share, and when it is due again (`performance.now`). */
   #expiryBasis: Promise<void> | undefined;
   #expiryBasisUntil = 0;
+  /** The pending request for the network's description, which concurrent writes share. */
+  #summary: Promise<Description> | undefined;
   #isImpatient = false;
   #reading = new ReadingNamespaces();
   readonly #isStrict: boolean;
@@ -342,16 +346,31 @@ export class Client {
     return this.#find(path, query);
   }
 
-  /** Who takes part: organisations, nodes, members, namespaces. */
-  async network(): Promise<{ network: string; name: string } & Record<string, unknown>> {
-    const network = await this.#json("/v1/network");
+  /**
+   * Who takes part: organisations, nodes, members, namespaces. With `members: false`, the list of members is empty,
+   * unless the node is too old to leave them out.
+   */
+  async network({ members = true }: { members?: boolean } = {}): Promise<Description> {
+    return this.#adopt(await this.#json(members ? "/v1/network" : NETWORK_SUMMARY));
+  }
+
+  /** Takes the default lifetime and the rules from a description of the network, and returns it. */
+  #adopt(network: Description): Description {
     this.#lifetimeMs = defaultLifetime(this.#reading.note(network));
     return network;
   }
 
+  #sharedSummary(): Promise<Description> {
+    return (this.#summary ??= this.#json(NETWORK_SUMMARY).finally(() => (this.#summary = undefined)));
+  }
+
+  async #readNetworkId(): Promise<string> {
+    return this.#adopt(await this.#sharedSummary()).network;
+  }
+
   /** Block 0, to verify receipts with. It is as good as the `network` that this client was given. */
   async genesis(): Promise<MembershipBlock> {
-    const { network, name } = await this.network();
+    const { network, name } = await this.network({ members: false });
     return this.#bytes("/v1/blocks/0", {}, (block) => readGenesis(this.#network ?? network, name, block));
   }
 
@@ -361,7 +380,7 @@ export class Client {
       if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
       else this.#lifetimeMs ??= (await this.#probe()) ?? LIFETIME_MS;
     }
-    this.#network ??= this.publicKey === undefined ? undefined : (await this.network()).network;
+    this.#network ??= this.publicKey === undefined ? undefined : await this.#readNetworkId();
     await this.#refusePlainValues(operations, true);
     return this.#sign(operations, options);
   }
@@ -371,7 +390,21 @@ export class Client {
    * chain. If `isOffline`, no node needs to respond.
    */
   async #refusePlainValues(operations: Operation[], isOffline = false): Promise<void> {
-    const name = await this.#reading.exposed(
+    const isPending = !isOffline && this.#summary !== undefined;
+    let name = await this.#exposedNamespace(operations, isOffline);
+    // A request that was already pending may have been answered before the namespace was created.
+    if (isPending) name ??= await this.#exposedNamespace(operations, isOffline);
+    if (name === undefined) return;
+    throw new Refused(422, {
+      code: "plain_value",
+      detail: `namespace ${name} is private, and every member could read a plain value in the chain`,
+      hint: "nothing was sent; store it with `quipu private put`, or under /v1/private of the gateway",
+    });
+  }
+
+  /** The private namespace for which the operations have a plain value, if there is one. */
+  #exposedNamespace(operations: Operation[], isOffline: boolean): Promise<string | undefined> {
+    return this.#reading.exposed(
       operations,
       async () => {
         if (isOffline) return true;
@@ -380,7 +413,7 @@ export class Client {
           error instanceof BadResponse ||
           (error instanceof Refused && !isPassing(error)) ||
           (error instanceof TypeError && mayHaveArrived(error));
-        return this.#json("/v1/network").then(
+        return this.#sharedSummary().then(
           (network) => Boolean(this.#reading.note(network)),
           (error) => (isBlocked(error) ? false : Promise.reject(error)),
         );
@@ -390,12 +423,6 @@ export class Client {
         return isOffline ? this.impatient().#json(path).catch(() => null) : this.#json(path);
       },
     );
-    if (name === undefined) return;
-    throw new Refused(422, {
-      code: "plain_value",
-      detail: `namespace ${name} is private, and every member could read a plain value in the chain`,
-      hint: "nothing was sent; store it with `quipu private put`, or under /v1/private of the gateway",
-    });
   }
 
   /** Reads the lifetime limit and the chain's verified time, if they are due. */
@@ -417,7 +444,7 @@ export class Client {
   async #probe(): Promise<number | null> {
     for (const node of [...this.#nodes]) {
       try {
-        const response = await this.#open(node, "/v1/network", {}, undefined, {}, PROBE_MS);
+        const response = await this.#open(node, NETWORK_SUMMARY, {}, undefined, {}, PROBE_MS);
         return defaultLifetime(this.#reading.note(decodeObject(await readWhole(response, PROBE_MS))));
       } catch {
         continue;
@@ -435,7 +462,7 @@ export class Client {
   async #unsigned(operations: Operation[], { memo = "", lifetimeMs }: Signing): Promise<Uint8Array> {
     checkLifetime(lifetimeMs);
     if (this.publicKey === undefined) throw new Error(NO_KEY);
-    this.#network ??= (await this.network()).network;
+    this.#network ??= await this.#readNetworkId();
     const body = {
       version: 1,
       network: networkId(this.#network),
@@ -459,7 +486,7 @@ export class Client {
     let undeclared: { error: Failed; content: string } | undefined;
     for (let backoff = new Backoff(options.lockTimeoutMs ?? PATIENCE), declarations = 1; ;) {
       if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
-      if (this.#key ?? this.#signer) this.#network ??= (await this.network()).network;
+      if (this.#key ?? this.#signer) this.#network ??= await this.#readNetworkId();
       // A caller that does not wait would never learn of new rules from a failure.
       const declared = await this[WITH_READS](several, options.wait === "none", options.memo);
       // Some keys cannot be declared, such as an empty one.
@@ -529,7 +556,7 @@ export class Client {
       const isFixed =
         error.code === "expired"
           ? await this.#followChainTime(options.lifetimeMs ?? lifetimeMs)
-          : isTooLong && defaultLifetime(await this.network()) < lifetimeMs;
+          : isTooLong && defaultLifetime(await this.network({ members: false })) < lifetimeMs;
       if (!isFixed) throw error;
     }
     // If the node is honest, no node has accepted the first transaction, so a second one cannot write twice.
@@ -927,6 +954,10 @@ export class Client {
         return {};
       }
     });
+    // An older node refuses the parameter, and so may a proxy that passes on only the URLs that it knows.
+    if (path === NETWORK_SUMMARY && [400, 403, 404].includes(response.status)) {
+      return this.#open(node, "/v1/network", query, body, headers, timeoutMs, signal);
+    }
     throw new Refused(response.status, problemOf(problem, node, response));
   }
 }

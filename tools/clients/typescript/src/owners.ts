@@ -1,5 +1,7 @@
 /** The text form of owners and accounts: `NAME`, `member:NAME` or `organisation:NAME`, then `/LABEL`. */
 
+import { sha256 } from "@noble/hashes/sha2.js";
+
 import type { Client } from "./client.js";
 import { toHex } from "./encoding.js";
 import { toBytes } from "./operations.js";
@@ -9,6 +11,8 @@ import type { Data } from "./responses.js";
 interface Membership {
   organisations: { name: string }[];
   members: { name: string; organisation: string; key: string }[];
+  /** Only if the node has left the members out. */
+  members_digest?: string;
 }
 
 const MEMBERSHIP_MAX_AGE_MS = 5_000;
@@ -47,10 +51,10 @@ export function explicitText({ owner, label }: Account): string {
 
 export const isSameAccount = (a: Account, b: Account): boolean => explicitText(a) === explicitText(b);
 
-/** Resolves names by the network's membership, which it caches for a few seconds. */
+/** Resolves names by the network's membership, which it caches, and revalidates after a few seconds. */
 export class Directory {
   readonly #client: Client;
-  #cached: { time: number; membership: Membership } | undefined;
+  #cached: { time: number; membership: Membership; digest: string } | undefined;
 
   constructor(client: Client) {
     this.#client = client;
@@ -82,7 +86,7 @@ export class Directory {
 
   /** Like `owner`, but the membership must list it now. */
   async listedOwner(text: string): Promise<Owner> {
-    this.#cached = undefined;
+    if (this.#cached) this.#cached.time = -Infinity;
     const owner = await this.owner(text);
     const [kind, name] = owner;
     if (await this.#search((membership) => membership[`${kind}s`].find((one) => one.name === name))) return owner;
@@ -103,10 +107,32 @@ export class Directory {
       const found = find(this.#cached.membership);
       if (found !== undefined) return found;
     }
-    const membership = (await this.#client.network()) as unknown as Membership;
-    this.#cached = { time: performance.now(), membership };
+    const { membership, digest } = await this.#read();
+    this.#cached = { time: performance.now(), membership, digest };
     return find(membership);
   }
+
+  /** The current membership and the digest of its members, which are downloaded only if they have changed. */
+  async #read(): Promise<{ membership: Membership; digest: string }> {
+    const cached = this.#cached;
+    const read = async (members: boolean) => (await this.#client.network({ members })) as unknown as Membership;
+    let membership = await read(cached === undefined);
+    if (cached && membership.members_digest === cached.digest) {
+      return { membership: { ...membership, members: cached.membership.members }, digest: cached.digest };
+    }
+    // An older node sends the members instead of their digest.
+    if (membership.members_digest !== undefined) membership = await read(true);
+    return { membership, digest: membersDigest(membership) };
+  }
+}
+
+/**
+ * The `members_digest` of these members. The client computes it, so that an honest node never confirms a list that a
+ * dishonest one has sent.
+ */
+function membersDigest({ members }: Membership): string {
+  const rows = members.map(({ name, organisation, key }) => [name, organisation, key]);
+  return toHex(sha256(new TextEncoder().encode(JSON.stringify(rows))));
 }
 
 function resolve(name: string, { members, organisations }: Membership): Owner | undefined {

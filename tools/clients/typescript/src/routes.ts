@@ -118,7 +118,7 @@ export class Routes {
       throw new NoRoute("the namespace is not sharded on this network; use the Client itself", { cause });
     });
     const [ring, client] = [this.#learn(state), this.#client];
-    const { name } = await client.network();
+    const { name } = await client.network({ members: false });
     this.#shards.set(state.network, { shard: { network: state.network, name, client }, impatient: client.impatient() });
     return { ring, first: state.network };
   }
@@ -220,7 +220,7 @@ export class Routes {
     const client = this.#clientFor({ network, name, urls: this.#urls.get(network) ?? this.#urls.get(name) ?? urls });
     const opened = { shard: { network, name, client }, impatient: client.impatient() };
     // Another ledger would report the shard's keys as absent.
-    const found = (await opened.impatient.network()).network;
+    const found = (await opened.impatient.network({ members: false })).network;
     if (found !== network) throw new NoRoute(`the URL of shard '${name}' is a node of network ${found}; correct it`);
     this.#shards.set(network, opened);
     return opened;

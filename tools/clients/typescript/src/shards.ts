@@ -230,7 +230,8 @@ export class Shards {
         if (!mayBeOutdated || declarations === MOST_DECLARATIONS) return error;
         // The proof comes first, because `Routes.retry` also signs again if the requests below fail.
         if (!(await run.confirmDecision(timeoutMs))) return error;
-        if (isUndeclared) await Promise.all(legs.map(({ client }) => client.network())); // tells them about new rules
+        // This tells the clients about new rules.
+        if (isUndeclared) await Promise.all(legs.map(({ client }) => client.network({ members: false })));
         declared = await withReads(legs);
         // A refusal does not name its condition. If the reads are the same, it was one of the caller's.
         if (contentOfLegs(declared) === previous) return error;

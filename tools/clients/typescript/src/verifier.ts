@@ -26,6 +26,9 @@ export interface Nodes {
   leave(node: string): void;
 }
 
+/** The description of the network without its members. `Client` reads the whole one from a node that refuses this. */
+export const NETWORK_SUMMARY = "/v1/network?members=false";
+
 type Get = (path: string, accept?: string) => Promise<Uint8Array>;
 
 let hasWarned = false;
@@ -152,6 +155,6 @@ export class Verifier {
 }
 
 async function fetchBlockZero(get: Get, network: string): Promise<MembershipBlock> {
-  const [description, block] = await Promise.all([get("/v1/network", "application/json"), get("/v1/blocks/0")]);
+  const [description, block] = await Promise.all([get(NETWORK_SUMMARY, "application/json"), get("/v1/blocks/0")]);
   return readGenesis(network, JSON.parse(new TextDecoder().decode(description)).name, block);
 }

@@ -9,6 +9,7 @@ import { Client, Failed, OwnedKeys, Unsettled, put, readKey, require } from "qui
 
 import { Source, u64 } from "../dist/encoding.js";
 import { TransactionBody, readHeader } from "../dist/ledger.js";
+import { Directory } from "../dist/owners.js";
 import { Attested } from "../dist/receipt.js";
 import { LOCKED, claim, refuse, startGateway } from "./gateway.js";
 
@@ -92,6 +93,36 @@ test("each write is one request, also while the chain is ahead", live, async (t)
     await client.submitMany([write, write]);
     assert.deepEqual(client.gateway.requests, ["POST", "POST", "POST"]);
   }
+});
+
+test("writes read the members only from a node that cannot leave them out", live, async (t) => {
+  const { network } = await direct.network();
+  const older = () => Response.json({ code: "invalid_request" }, { status: 400 });
+  const [real, asked] = [fetch, []];
+  let isOlder;
+  t.mock.method(globalThis, "fetch", async (url, init) => {
+    const { pathname, search } = new URL(url);
+    if (pathname === "/v1/network") asked.push(search);
+    return isOlder && search === "?members=false" ? older() : real(url, init);
+  });
+  for (isOlder of [false, true]) {
+    for (const options of [{}, { network }, { genesis }]) {
+      const results = await new Client(node, { key, ...options }).submitMany([write, write, write]);
+      assert.deepEqual(results.map(({ status }) => status), ["applied", "applied", "applied"]);
+      const once = isOlder ? ["", "?members=false"] : ["?members=false"];
+      // To verify block 0, the client also reads the network's name.
+      assert.deepEqual(asked.splice(0).sort(), options.genesis ? [...once, ...once].sort() : once);
+    }
+  }
+});
+
+test("members are downloaded again only if the copy is wrong", live, async (t) => {
+  const { url, requests } = await startGateway(t, node, { "/network": claim({ members: [] }) });
+  const directory = new Directory(new Client(url, { key }));
+  await assert.rejects(directory.signer(), /is not a member's/);
+  assert.deepEqual((await directory.signer()).member, ["member", "client"]);
+  requests.length = 0;
+  assert.deepEqual([await directory.listedOwner("client"), requests], [["member", "client"], ["GET"]]);
 });
 
 test("a client without a genesis warns once", live, async (t) => {

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use quipu_client::protocol::{
     ChainGovernance, ClockStatus, Consistency, DiskStatus, LinkTable, MisbehavingNode, NodeLinks, NodeStatus,
-    RequestBody, ResponseBody,
 };
 use quipu_crypto::id::Slot;
-use quipu_ledger::block::Block;
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
 use quipu_ledger::policy::Policy;
 use quipu_ledger::rule_list::CompiledRules;
+use ring::digest::{SHA256, digest};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -25,7 +24,6 @@ use crate::api::http::policies::is_upgraded;
 use crate::api::http::{Api, ApiResult};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
-use crate::server::problem::{INTERNAL, Problem};
 
 /// The deadline of a status request to another node, and how long the statuses are cached.
 pub(in crate::api::http) const STATUS_PERIOD: Duration = Duration::from_secs(1);
@@ -46,7 +44,12 @@ pub(in crate::api::http) struct NetworkView {
     max_lifetime_ms: Number,
     organisations: Vec<OrganisationView>,
     nodes: Vec<NodeView>,
+    /// Empty with `members=false`.
     members: Vec<MemberView>,
+    /// Only with `members=false`: the SHA-256 hash, in hex, of the compact JSON array that has the array
+    /// `[name, organisation, key]` for each member, in the order of `members`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    members_digest: Option<String>,
     namespaces: Vec<NamespaceView>,
 }
 
@@ -186,19 +189,17 @@ pub(in crate::api::http) struct AccusedView {
     path = "/v1/network",
     operation_id = "get_network",
     tag = "network",
+    params(("members" = Option<bool>, Query, description = "If false, the list `members` is empty; default true")),
     responses((status = 200, description = "The current membership (a linearizable read)", body = NetworkView)),
 )]
-pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
+pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
+    let lists_members = params.take_parsed::<bool>("members")?.unwrap_or(true);
     params.reject_unknown()?;
-    let internal = |detail: &str| Problem::new(INTERNAL, detail);
-    let ResponseBody::Block { block: Some(block), .. } = api.call(RequestBody::Membership).await? else {
-        return Err(internal("this node does not have the current membership block"));
-    };
-    let block = Block::decode(&block).map_err(|error| internal(&error.to_string()))?;
-    let members = block.membership();
-    let members = members.ok_or_else(|| internal("the block of the current membership is not a membership block"))?;
+    let executed = api.latest_records(Consistency::Linearizable).await?.height;
+    let height = api.blocks.memberships.height_before(executed.next())?.unwrap_or_default();
+    let members = api.blocks.memberships.get(height)?;
     let leader = api.service.status.get().leader;
-    // The read of the membership has confirmed that this node is up to date.
+    // The read above has confirmed that this node is up to date.
     let governance = match is_upgraded(&api.service.store) {
         true => Some(api.governance(Consistency::Local).await?),
         false => None,
@@ -225,13 +226,23 @@ pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, p
         name: api.node_info.name.clone(),
         engine: api.service.status.engine().name(),
         level: level.0.into(),
-        membership: block.header().height.into(),
+        membership: height.into(),
         max_lifetime_ms: members.parameters.max_lifetime_ms.into(),
         organisations: members.organisations.iter().map(OrganisationView::from).collect(),
         nodes: members.nodes.iter().map(node).collect(),
-        members: members.members.iter().map(MemberView::from).collect(),
+        members: if lists_members { members.members.iter().map(MemberView::from).collect() } else { Vec::new() },
+        members_digest: (!lists_members).then(|| members_digest(&members.members)),
         namespaces: members.namespaces.iter().map(namespace).collect(),
     })
+}
+
+/// The hash with which a client revalidates its copy of the members. The membership's height would not do: a list that
+/// a dishonest node had sent with the true height would be confirmed by every honest node.
+fn members_digest(members: &[Member]) -> String {
+    let rows: Vec<_> =
+        members.iter().map(|member| (&member.name, &member.organisation, Digest::from(member.key))).collect();
+    let json = serde_json::to_vec(&rows).unwrap_or_default();
+    hex::encode(digest(&SHA256, &json))
 }
 
 /// Get the status of this node

@@ -1,5 +1,7 @@
 """Owners and accounts, and their text form: `NAME`, `member:NAME` or `organisation:NAME`, then `/LABEL`."""
 
+import hashlib
+import json
 import time
 from typing import TypeAlias
 
@@ -45,11 +47,11 @@ def explicit_text(account: Account) -> str:
 
 
 class Directory:
-    """Resolves names by the network's membership, which it caches for a few seconds."""
+    """Resolves names by the network's membership, which it caches, and revalidates after a few seconds."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._cached: tuple[float, Network] | None = None
+        self._cached: tuple[float, Network, str] | None = None  # with the digest of its members
 
     def signer(self) -> tuple[Owner, Owner]:
         """The member whose key the client signs with, and its organisation."""
@@ -90,8 +92,30 @@ class Directory:
 
     def _network(self, is_fresh: bool) -> Network:
         if is_fresh or self._cached is None or time.monotonic() - self._cached[0] > _MEMBERSHIP_MAX_AGE:
-            self._cached = time.monotonic(), self._client.network()
+            self._cached = time.monotonic(), *self._read_network()
         return self._cached[1]
+
+    def _read_network(self) -> tuple[Network, str]:
+        """The current membership and the digest of its members, which are downloaded only if they have changed."""
+        if self._cached is None:
+            network = self._client.network()
+        else:
+            _, cached, digest = self._cached
+            network = self._client._network_summary()
+            if network.get("members_digest") == digest:
+                network["members"] = cached["members"]
+                return network, digest
+            if network.get("members_digest") is not None:  # otherwise an older node has sent the members
+                network = self._client.network()
+        return network, _members_digest(network)
+
+
+def _members_digest(network: Network) -> str:
+    """The `members_digest` of these members. The client computes it, so that an honest node never confirms a list that
+    a dishonest one has sent."""
+    rows = [[member.get("name"), member.get("organisation"), member.get("key")] for member in network["members"]]
+    text = json.dumps(rows, ensure_ascii=False, separators=(",", ":"), default=repr)
+    return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()
 
 
 def _resolve(name: str, network: Network) -> Owner | None:

@@ -237,7 +237,7 @@ class Routes:
     ) -> None:
         # Another ledger would report the shard's keys as absent.
         hasty = client if name is None else impatient(client, wait)
-        found = hasty.network()
+        found = hasty._network_summary()
         if found["network"] != network:
             raise NoRoute(f"{client.nodes[0]} is a node of network {found['network']}, not {network}; correct its URL")
         client.id = client.id or network

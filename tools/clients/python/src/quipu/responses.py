@@ -337,4 +337,5 @@ class Network(TypedDict):
     organisations: list[Organisation]
     nodes: list[Node]
     members: list[Member]
+    members_digest: NotRequired[str]  # only with the parameter `members=false`
     namespaces: list[Namespace]

@@ -224,7 +224,7 @@ class Shards:
                 if not (may_be_outdated and declarations < quipu._MOST_DECLARATIONS and run.confirm_decision(timeout)):
                     return aborted
                 for network in legs if is_undeclared else ():
-                    self._routes.client(network).network()  # which tells the client about new rules
+                    self._routes.client(network)._network_summary()  # which tells the client about new rules
                 # A refusal does not name its condition. If the reads are the same, it was one of the caller's.
                 previous, reads = reads, self._missing_reads(legs)
                 if reads == previous:
