@@ -78,7 +78,7 @@ async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality, traffi
     let mut senders: HashMap<SocketAddr, Direction> = HashMap::new();
     let mut buffer = vec![0; 65_536];
     while let Ok((length, sender)) = front.recv_from(&mut buffer).await {
-        traffic.inbound.fetch_add(length, Ordering::Relaxed);
+        traffic.inbound.fetch_add(counted(length), Ordering::Relaxed);
         if let Some(direction) = senders.get_mut(&sender) {
             direction.send(&buffer[..length]);
             continue;
@@ -92,11 +92,16 @@ async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality, traffi
         tokio::spawn(async move {
             let mut buffer = vec![0; 65_536];
             while let Ok(length) = back.recv(&mut buffer).await {
-                traffic.outbound.fetch_add(length, Ordering::Relaxed);
+                traffic.outbound.fetch_add(counted(length), Ordering::Relaxed);
                 answers.send(&buffer[..length]);
             }
         });
     }
+}
+
+/// QUIC's probes for a larger MTU are left out, because their number depends on how long a connection lasts.
+const fn counted(length: usize) -> usize {
+    if length > MTU { 0 } else { length }
 }
 
 /// One direction of a link.

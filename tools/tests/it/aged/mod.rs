@@ -1,0 +1,97 @@
+//! A network with many members, changes and blocks behind it costs a client no more than a young one. The tests count
+//! bytes and requests, and measure no time.
+
+mod counted;
+mod everyday;
+
+mod full_tier {
+    use std::fmt::Write as _;
+
+    use quipu_testkit::{by_tier, wait_until};
+    use serde_json::Value;
+
+    use super::counted::Counted;
+    use super::everyday::{self, new_key};
+    use crate::run::{assert_has, number};
+    use crate::site::link::Quality;
+    use crate::slow_links::fill;
+
+    /// What an aged network may add to a command's bytes. Its proofs pass the replaced voters, and their paths are longer.
+    /// One membership has over 60,000.
+    const SLACK_BYTES: usize = 16_000;
+
+    fn add_staff(network: &Counted) {
+        let mut members = "name,key,roles\n".to_owned();
+        (0..1_000).for_each(|number| writeln!(members, "staff-{number},{},writer", new_key()).unwrap());
+        network.write("staff.csv", members);
+        network.ok("member add --file staff.csv");
+    }
+
+    fn change_roles(network: &Counted, times: usize) {
+        for _ in 0..times {
+            network.ok(&format!("member set-roles staff-0 writer desk-{}", rand::random::<u32>()));
+        }
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn everyday_commands_and_clients_cost_no_more_on_an_aged_network() {
+        let mut network = Counted::start();
+        add_staff(&network);
+        network.ok("member revoke staff-1");
+        everyday::prepare(&network);
+        (0..10).for_each(|_| network.put("young-versions"));
+        let young = everyday::costs(&network, "young");
+
+        let blocks = by_tier(2_000, 100_000);
+        let changes = by_tier(20, 300);
+        for name in ["b", "c", "d"] {
+            network.replace_voter(name, blocks / 2);
+        }
+        change_roles(&network, changes / 2);
+        network.ok(&format!("bench --clients 1 --transactions {blocks} {}", network.bypass()));
+        for _ in 0..10 {
+            network.put("aged-versions");
+            change_roles(&network, changes / 20);
+        }
+        wait_until("the node has pruned", || {
+            // Only blocks outside the lifetime of the newest transaction can go.
+            network.put("tick");
+            network.log("d").contains("pruned the transactions")
+        });
+        let aged = everyday::costs(&network, "aged");
+
+        let mut grown = Vec::<&str>::new();
+        for ((what, young), (_, aged)) in young.iter().zip(&aged) {
+            println!("{what:44} young {young:?}, aged {aged:?}");
+            let has_grown = aged.received > young.received + SLACK_BYTES
+                || aged.sent > young.sent + SLACK_BYTES
+                || aged.http_requests > young.http_requests + 1;
+            let has_fetched_members = everyday::is_plain(what) && aged.received > 40_000;
+            grown.extend((has_grown || has_fetched_members).then_some(*what));
+        }
+        assert!(grown.is_empty(), "{grown:?}");
+        assert_has(&network.run(&format!("member add staff-1 {}", new_key())).expect(1).err, "reuses the name");
+
+        // The list has every membership, each of which arrives well within the timeout.
+        let whole = network.cost(|| drop(network.ok("request list --timeout 10min"))).received;
+        let slow = network.contact_over(Quality::lossless(150, 1_000_000_000));
+        let cut = network.cost(|| drop(network.run(&format!("request list --timeout 2s {slow}")).expect(5))).received;
+        assert!(cut < whole / 2, "{cut} of {whole} bytes");
+    }
+
+    /// The first ranges are chosen for tiny blocks, so the node must cut them short at the large ones.
+    #[test]
+    #[ignore = "full tier"]
+    fn a_reader_gets_each_block_once_when_tiny_blocks_alternate_with_large_ones() {
+        let network = Counted::start();
+        for _ in 0..2 {
+            network.ok("bench --clients 1 --transactions 600");
+            fill(&network, &network.direct_contact(), 2_000);
+        }
+        let last = number(&network.ok("tx put last value")["height"]);
+        let watched = network.run(&format!("watch --from 1 --limit {last}")).expect(0).out;
+        let heights = watched.lines().map(|line| number(&serde_json::from_str::<Value>(line).unwrap()["height"]));
+        assert!(heights.eq(1..=last));
+    }
+}
