@@ -11,6 +11,7 @@ mod host;
 mod http;
 mod import;
 mod interleaved;
+pub(crate) mod links;
 mod mirror;
 mod network;
 mod nodes;
@@ -52,6 +53,8 @@ enum Benchmark {
     Ratios(ratios::RatiosOptions),
     /// The latency of a lone put relative to another build, in turns so short that a few percent show.
     Latency(interleaved::LatencyOptions),
+    /// Writes, bulk reads and snapshots with a delay and loss on every link, in round trips and relative to loopback.
+    Links(links::LinksOptions),
     /// The CPU time and the bytes written for a put as one store grows, without a network.
     Throughput {
         /// Number of puts.
@@ -116,6 +119,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::Figures(options)) => ratios::figures::run(root, options),
         Some(Benchmark::Ratios(options)) => ratios::run(root, options),
         Some(Benchmark::Latency(options)) => interleaved::run(root, options),
+        Some(Benchmark::Links(options)) => links::run(root, options),
         Some(Benchmark::Throughput { puts, keys, memory, threads }) => {
             run_in_process(root, &format!("throughput {puts} {keys} {memory} {threads}"))
         }

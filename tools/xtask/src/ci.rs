@@ -69,6 +69,9 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
         suite.check("benchmark against etcd", |suite| {
             bench::ratios::check(root, &suite.output_folder().join("release"))
         });
+        suite.check("benchmark on long links", |suite| {
+            bench::links::check(root, &suite.output_folder().join("release"))
+        });
         suite.installation_and_upgrade()?;
         suite.soak(soak::FULL_TIER_MINUTES)?;
     }

@@ -27,7 +27,7 @@ const VALUE_BYTES: usize = 200;
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Send puts with random keys and 200-byte values to an empty etcd cluster.
+/// Send puts with random keys and 200-byte values to an etcd cluster.
 #[derive(Parser)]
 struct Arguments {
     /// Number of concurrent clients, up to 65536.
@@ -92,6 +92,7 @@ async fn measure(
     duration: Duration,
     read_keys: Option<u32>,
 ) -> anyhow::Result<Value> {
+    let keys_before = leader.count_keys().await?;
     preload(leader, clients, read_keys.unwrap_or(0)).await?;
     let cpu_before = cpu_seconds()?;
     let started = Instant::now();
@@ -105,8 +106,8 @@ async fn measure(
     let cpu = cpu_seconds()? - cpu_before;
 
     let puts = read_keys.map_or(Ok(latencies.len()), usize::try_from)?;
-    let keys = leader.count_keys().await?;
-    ensure!(usize::try_from(keys) == Ok(puts), "etcd acknowledged {puts} puts of new keys, but has {keys} keys");
+    let keys = leader.count_keys().await?.saturating_sub(keys_before);
+    ensure!(usize::try_from(keys) == Ok(puts), "etcd acknowledged {puts} puts of new keys, but has {keys} more");
     ensure!(leader.is_leader().await?, "etcd changed its leader during the run");
     latencies.sort_unstable();
     let percentile =

@@ -1,5 +1,6 @@
 //! Runs one turn: starts a system, measures it, and stops it.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -48,7 +49,9 @@ impl TurnRunner<'_> {
     pub(super) fn run(&self, workload: Workload, system: System, seconds: u32, max_rate: f64) -> anyhow::Result<Value> {
         if let (System::Etcd, Some(etcd), Some(clients)) = (system, self.etcd, workload.etcd_clients()) {
             let read_keys = (workload == Workload::Reads).then_some(READ_KEYS);
-            return CleanupGuard::scope("turn", self.ours, |folder| etcd.measure(folder, clients, seconds, read_keys));
+            return CleanupGuard::scope("turn", self.ours, |folder| {
+                etcd.start(folder, 3, [Ipv4Addr::LOCALHOST; 2]).load(clients, seconds, read_keys)
+            });
         }
         if let Some(measure) = workload.measurement() {
             return CleanupGuard::scope("turn", self.ours, |folder| {

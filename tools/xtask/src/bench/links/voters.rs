@@ -1,0 +1,101 @@
+//! A network whose nodes have far addresses, so that they reach each other over the link.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context as _;
+use quipu_testkit::Process;
+use serde_json::Value;
+
+use super::System;
+use super::link::{FAR, NEAR};
+use crate::bench::network::Network;
+use crate::command;
+
+pub(super) struct Voters {
+    /// Stopped before the folder is removed.
+    nodes: Vec<Process>,
+    pub(super) network: Network,
+    system: System,
+    /// The option with which a client reaches the voters directly.
+    near: String,
+    _folder: tempfile::TempDir,
+}
+
+impl Voters {
+    /// Founds and starts a network, and waits until it has applied a put.
+    pub(super) fn start(quipu: &Path, system: System, count: u16) -> anyhow::Result<Self> {
+        let folder = tempfile::Builder::new().prefix("quipu-links-").tempdir()?;
+        let network = Network::new(quipu, folder.path().to_owned());
+        let mut voters = Self { nodes: Vec::new(), network, system, near: String::new(), _folder: folder };
+        let names = Vec::from_iter((1..=count).map(|number| format!("node{number}")));
+        let contacts = names.iter().map(|name| voters.init(name)).collect::<anyhow::Result<Vec<_>>>()?;
+        voters.near = format!("--contact {}", contacts.join(","));
+        let files = String::from_iter(names.iter().map(|name| format!(" --node {name}/node.pub.toml")));
+        let engine = if system == System::Bft { " --engine bft" } else { "" };
+        for line in [
+            "key generate administrator.key",
+            "key generate client.key",
+            &format!(
+                "genesis organisation one --administrator administrator.key --member client=client.key --out one.toml{files}"
+            ),
+            &format!("genesis new --name links --namespace default=everyone one.toml --out genesis.toml{engine}"),
+            "genesis sign genesis.toml --key administrator.key",
+        ] {
+            command::stdout(&mut voters.command(line))?;
+        }
+        voters.nodes = names.iter().map(|name| voters.run_node(name)).collect::<anyhow::Result<_>>()?;
+        voters.run_near("tx put first x --timeout 1min")?;
+        Ok(voters)
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.network.dir.join(name)
+    }
+
+    fn daemon(&self) -> Command {
+        let mut daemon = Command::new("setpriv");
+        daemon.args(["--pdeathsig", "KILL"]).arg(self.network.quipu.with_file_name("quipu-node"));
+        daemon.current_dir(&self.network.dir);
+        daemon
+    }
+
+    /// Creates a node's directory, and returns its direct contact.
+    pub(super) fn init(&self, name: &str) -> anyhow::Result<String> {
+        let port = quipu_testkit::reserve_address().port();
+        let line = format!(
+            "init --dir {name} --name {name} --address {FAR}:{port} --listen 0.0.0.0:{port} --operations 127.0.0.1:0"
+        );
+        command::stdout(self.daemon().args(line.split(' ')))?;
+        if self.system == System::Paxos {
+            self.configure(name, |config| format!("engine = \"paxos\"\n{config}"))?;
+        }
+        let public: toml::Table = fs::read_to_string(self.path(name).join("node.pub.toml"))?.parse()?;
+        let key = public.get("key").and_then(toml::Value::as_str).context("node.pub.toml has no key")?;
+        Ok(format!("{key}@{NEAR}:{port}"))
+    }
+
+    pub(super) fn configure(&self, name: &str, edit: impl FnOnce(String) -> String) -> anyhow::Result<()> {
+        let file = self.path(name).join("node.toml");
+        Ok(fs::write(&file, edit(fs::read_to_string(&file)?))?)
+    }
+
+    pub(super) fn run_node(&self, name: &str) -> anyhow::Result<Process> {
+        fs::copy(self.path("genesis.toml"), self.path(name).join("genesis.toml"))?;
+        Ok(Process::node(self.daemon(), &self.path(name)))
+    }
+
+    /// A `quipu` command in the network's folder. It reaches the nodes over the link.
+    pub(super) fn command(&self, line: &str) -> Command {
+        let mut command = self.network.command(&Vec::from_iter(line.split(' ')));
+        command.current_dir(&self.network.dir).env("XDG_CACHE_HOME", self.path("cache"));
+        command
+    }
+
+    /// Runs a command that reaches the voters directly, and returns its output.
+    pub(super) fn run_near(&self, line: &str) -> anyhow::Result<Value> {
+        let output = command::stdout(&mut self.command(&format!("{line} {}", self.near)))?;
+        serde_json::from_str(&output).with_context(|| format!("`quipu {line}` printed no JSON"))
+    }
+}
