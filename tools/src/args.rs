@@ -55,7 +55,8 @@ pub(crate) struct GlobalArgs {
     pub(crate) contacts: Vec<Contacts>,
     /// How long to wait for the network, such as 500ms, 30s or 2min (default: 10s for reads, 30s for a transaction or a
     /// membership change, 120s for each transaction of a bulk submission, 60s for `watch` and for starting nodes).
-    /// It limits all reads together of a command that prints one answer, and each step of the others.
+    /// It limits all reads together of `get`, `history`, `asset balance` and most `show` and `list` commands, which then end
+    /// at most 2s later. It limits each step of other commands.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_name = "TIME", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
     /// Connect with this member's key file, and use the command's other keys only to sign. Use it with an agent:KEY

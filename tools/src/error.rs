@@ -404,8 +404,8 @@ impl From<Unavailable> for CliError {
                  read one node's state with --consistency local",
             ),
             Unavailable::NotKnownHere { .. } => failure.hint(
-                "no responding node has the whole chain; `quipu network status` shows which nodes are still \
-                     backfilling",
+                "the responding nodes have pruned the older blocks, or are still downloading them; `quipu network status` \
+                 shows such downloads, and an archive may have the blocks",
             ),
             Unavailable::NotAMember => {
                 failure.hint("if the nodes of the genesis have been removed, name a current one with --contact")

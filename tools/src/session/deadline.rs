@@ -17,7 +17,7 @@ static DEADLINE: OnceLock<Option<Instant>> = OnceLock::new();
 pub(crate) fn set(command: &[&str], timeout: Duration) {
     if matches!(
         command,
-        ["get"]
+        ["get" | "history"]
             | ["asset", "balance"]
             | ["block" | "tx" | "namespace" | "parameter" | "request" | "rules" | "owner", "show"]
             | ["member" | "node" | "organisation" | "namespace" | "parameter" | "request", "list"]

@@ -1,4 +1,4 @@
-//! Clients and nodes on slow links, and the benchmark behind the wide-area figures in `docs/deployment.md`.
+//! Clients and nodes on slow links, and the benchmark of fail-overs that `docs/deployment.md` names.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};

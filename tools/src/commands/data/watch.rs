@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::linked::Backoff;
-use quipu_client::protocol::Consistency;
+use quipu_client::protocol::{Consistency, Unavailable};
 use quipu_client::{ReadError, Reader};
 use quipu_crypto::id::Height;
 
@@ -95,6 +95,12 @@ impl Watch {
                 // The stream has already asked for the block, so its time counts as the first attempt.
                 let backoff = Backoff::new(retry_timeout);
                 let Some(fetched) = blocks.next().await else { break };
+                if let Err(ReadError::Unavailable(Unavailable::NotKnownHere { from })) = &fetched {
+                    output.warn(format_args!(
+                        "no responding node has block {next}; waiting for one until the timeout. If they have pruned \
+                         it, start with --from {from}"
+                    ));
+                }
                 let recorded = match retry(backoff, fetched, async || reader.block(next).await).await {
                     // After a failover, the responding node may lag.
                     Err(ReadError::NotExecuted { executed, .. }) if self.once && executed < next => return Ok(()),
