@@ -4,7 +4,7 @@
 //! leaves it waiting. So a leader can prevent its own removal neither by silence nor by a false answer.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -24,6 +24,8 @@ use crate::session::unexpected_response;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a round without success, because each round makes every voter validate the request.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// How long a leader must miss a quorum before its refusal is final. It also misses a voter that has only paused briefly.
+const QUORUM_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Sends one request, as often as the caller wants.
 pub(super) struct ChangeSender<'a> {
@@ -33,6 +35,8 @@ pub(super) struct ChangeSender<'a> {
     round_timeout: Duration,
     /// The voters that have given a permanent refusal in any round.
     refusers: BTreeSet<Slot>,
+    /// When a node first refused for want of a quorum.
+    lacks_quorum_since: Option<Instant>,
 }
 
 impl<'a> ChangeSender<'a> {
@@ -45,6 +49,7 @@ impl<'a> ChangeSender<'a> {
             request: RequestBody::Change { request },
             round_timeout: ROUND_TIMEOUT,
             refusers: BTreeSet::new(),
+            lacks_quorum_since: None,
         }
     }
 
@@ -53,7 +58,7 @@ impl<'a> ChangeSender<'a> {
         if self.before.rule() == QuorumRule::Byzantine {
             return self.send_to_voters(timeout.min(self.round_timeout)).await;
         }
-        interpret(self.client.call(self.request.clone(), timeout).await?)
+        interpret(self.client.call(self.request.clone(), timeout).await?, &mut self.lacks_quorum_since)
     }
 
     /// One round on a BFT chain. A refusal is final only once an honest voter is among those that gave one.
@@ -75,7 +80,7 @@ impl<'a> ChangeSender<'a> {
             if response == ResponseBody::Unavailable(Unavailable::NotLeader) {
                 continue;
             }
-            rejection = match interpret(response) {
+            rejection = match interpret(response, &mut self.lacks_quorum_since) {
                 Ok(None) => return Ok(None),
                 Ok(temporary) => rejection.or(temporary),
                 Err(refusal) => {
@@ -96,21 +101,39 @@ impl<'a> ChangeSender<'a> {
 }
 
 /// One node's response, in the terms of [`ChangeSender::send`].
-fn interpret(response: ResponseBody) -> Result<Option<CliError>, CliError> {
+fn interpret(response: ResponseBody, lacks_quorum_since: &mut Option<Instant>) -> Result<Option<CliError>, CliError> {
     match response {
         ResponseBody::Changing { .. } => Ok(None),
         ResponseBody::Refused(rejection) => {
-            let is_temporary = matches!(
-                rejection,
+            let is_temporary = match rejection {
                 ChangeRejection::NotLeader
-                    | ChangeRejection::NotYet
-                    | ChangeRejection::UnderWay { .. }
-                    | ChangeRejection::Behind { .. }
-            );
+                | ChangeRejection::NotYet
+                | ChangeRejection::UnderWay { .. }
+                | ChangeRejection::Behind { .. } => true,
+                ChangeRejection::NoQuorum { .. } => {
+                    lacks_quorum_since.get_or_insert_with(Instant::now).elapsed() < QUORUM_PATIENCE
+                }
+                _ => false,
+            };
             let failure = CliError::from(rejection);
             if is_temporary { Ok(Some(failure)) } else { Err(failure) }
         }
         ResponseBody::Unavailable(unavailable) => Ok(Some(unavailable.into())),
         other => Err(unexpected_response(&other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_quorum_is_final_only_once_it_has_lasted() {
+        let silent = vec!["c".to_owned()];
+        let refusal = ResponseBody::Refused(ChangeRejection::NoQuorum { voters: 2, need: 2, answering: 1, silent });
+        let mut since = None;
+        assert_eq!(interpret(refusal.clone(), &mut since).unwrap().unwrap().code, "no_quorum");
+        since = since.unwrap().checked_sub(QUORUM_PATIENCE);
+        assert_eq!(interpret(refusal, &mut since).unwrap_err().code, "no_quorum");
     }
 }
