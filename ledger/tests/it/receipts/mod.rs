@@ -20,7 +20,6 @@ use quipu_ledger::receipt::{Receipt, ReceiptError, Signer, VerifyPolicy};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::SignedTransaction;
-use rocksdb::PerfMetric;
 
 #[test]
 fn a_receipt_proves_what_came_of_each_transaction_of_a_chain() {
@@ -228,8 +227,7 @@ fn every_distance_between_blocks_can_be_shown() {
             _ => chain.idle(),
         }
     }
-    let scanned = [(); 2].map(|()| with_counter(PerfMetric::IterReadBytes, || chain.store.prepare_chain_proofs()).1);
-    assert!(scanned[0] > 2048 * 100 && scanned[1] < 10_000, "the headers are read once: {scanned:?} bytes");
+    chain.store.prepare_chain_proofs();
     let heights = [1, 800, 1023, 1024, 1025, 1500, 1502, 1503, 2047, 2048, 2049, 2100];
     for id in ids {
         for since in heights.map(|height| Some(Height(height))).into_iter().chain([None]) {

@@ -101,12 +101,12 @@ class Directory:
             network = self._client.network()
         else:
             _, cached, digest = self._cached
-            network = self._client._network_summary()
-            if network.get("members_digest") == digest:
-                network["members"] = cached["members"]
-                return network, digest
-            if network.get("members_digest") is not None:  # otherwise an older node has sent the members
-                network = self._client.network()
+            summary = self._client._network_summary()
+            if summary.get("members_digest") == digest:
+                summary["members"] = cached["members"]
+                return summary, digest
+            # An older node sends the members instead of their digest.
+            network = summary if summary.get("members_digest") is None else self._client.network()
         return network, _members_digest(network)
 
 

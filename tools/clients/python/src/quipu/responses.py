@@ -337,5 +337,4 @@ class Network(TypedDict):
     organisations: list[Organisation]
     nodes: list[Node]
     members: list[Member]
-    members_digest: NotRequired[str]  # only with the parameter `members=false`
     namespaces: list[Namespace]
