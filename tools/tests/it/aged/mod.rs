@@ -49,7 +49,11 @@ mod full_tier {
             network.replace_voter(name, blocks / 2);
         }
         change_roles(&network, changes / 2);
-        network.ok(&format!("bench --clients 1 --transactions {blocks} {}", network.bypass()));
+        // A run signs its transactions first, and those of a longer one would expire.
+        for _ in 0..blocks / 2_000 {
+            let report = network.ok(&format!("bench --clients 1 --transactions 2000 {}", network.bypass()));
+            assert_eq!(report["committed"], "2000");
+        }
         for _ in 0..10 {
             network.put("aged-versions");
             change_roles(&network, changes / 20);
