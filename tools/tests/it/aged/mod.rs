@@ -17,7 +17,7 @@ mod full_tier {
     use crate::slow_links::fill;
 
     /// What an aged network may add to a command's bytes. Its proofs pass the replaced voters, and their paths are longer.
-    /// One membership has over 60,000.
+    /// One membership has over 50,000.
     const SLACK_BYTES: usize = 16_000;
 
     fn add_staff(network: &Counted) {
