@@ -499,8 +499,8 @@ def grant_order(grant):
     return list(GRANTS).index(grant[0]), grant[1] or ""
 
 
-def check_form(membership):
-    """What section 7 demands of a membership by itself."""
+def check_form(membership, check_member_keys=True):
+    """What section 7 demands of a membership by itself. Checking a key takes milliseconds."""
     nodes, outgoing, next_slot, organisations, members, namespaces, parameters = membership
     for name, entries, most in (
         ("nodes", nodes, 64),
@@ -514,7 +514,8 @@ def check_form(membership):
         expect(len({entry.name for entry in entries}) == len(entries), f"two of its {name} have one name")
         if entries is not namespaces:
             expect(len({entry.key for entry in entries}) == len(entries), f"two of its {name} have one key")
-            expect(all(is_sound_key(entry.key) for entry in entries), f"a key of its {name} is not sound")
+            if check_member_keys or name != "members":
+                expect(all(is_sound_key(entry.key) for entry in entries), f"a key of its {name} is not sound")
     known = {organisation.name for organisation in organisations}
     expect(all(entry.organisation in known for entry in [*nodes, *members]), "it does not list an organisation")
     expect(all(is_sorted(member.roles) for member in members), "roles of a member are unsorted")
@@ -670,7 +671,7 @@ def read_membership(table):
     )
 
 
-def read_genesis(data):
+def read_genesis(data, check_member_keys=True):
     """The name of the network, and block 0 as it travels, by a genesis file that every organisation has signed."""
     table = tomllib.loads(data.decode())
     version = table.pop("format")
@@ -682,7 +683,7 @@ def read_genesis(data):
     expect(not unknown, f"it has unknown fields: {', '.join(unknown)}")
     canonical = encode(Genesis, (version, table["name"], read_time(table["time"]), read_membership(table)))
     genesis, network = decode(Genesis, canonical), H("network", canonical)
-    check_form(genesis.membership)
+    check_form(genesis.membership, check_member_keys)
     check_fits_format(genesis.membership, version)
     for name, key in genesis.membership.organisations:
         signatures = [signature for by, signed, signature in approvals if (by, signed) == (name, network.hex())]

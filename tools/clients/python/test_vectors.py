@@ -4,6 +4,7 @@ is held against the rest of it by the tests of the ledger."""
 import json
 import unittest
 from pathlib import Path
+from unittest import mock
 
 import quipu
 import verify
@@ -32,6 +33,16 @@ class Vectors(unittest.TestCase):
         # The neutral point with y written as P + 1: others refuse it, by ZIP-215 it counts.
         neutral = bytes([0xEE, *[0xFF] * 30, 0x7F])
         self.assertTrue(verify.verify(neutral, bytes(32), neutral + bytes(32)))
+
+    def test_a_client_checks_no_keys_of_the_members_in_its_genesis(self):
+        genesis = Path(__file__).resolve().parents[3] / "node/tests/fixtures/witness/genesis.toml"
+        with mock.patch("verify.is_sound_key", wraps=verify.is_sound_key) as check:
+            quipu.Client("http://127.0.0.1:1", genesis=genesis)
+            by_client = check.call_count
+            check.reset_mock()
+            members = verify.read_block(verify.read_genesis(genesis.read_bytes())[1]).membership.members
+        self.assertTrue(members)
+        self.assertEqual(check.call_count, by_client + len(members))
 
 
 if __name__ == "__main__":

@@ -298,8 +298,8 @@ export function checkCertificate(certificate: Certificate, named: Named, elector
   checkMajority(electorate, certificate.signatures, signed, isBft);
 }
 
-/** What section 7 demands of a membership by itself. */
-export function checkForm(membership: Membership): void {
+/** What section 7 demands of a membership by itself. Checking a key takes milliseconds. */
+export function checkForm(membership: Membership, { checkMemberKeys = true } = {}): void {
   const { nodes, outgoing, next_slot, organisations, members, namespaces, parameters } = membership;
   const lists: [string, { name: string; key?: Uint8Array }[], boolean, number][] = [
     ["nodes", nodes, isSorted(nodes, (a, b) => a.slot - b.slot), 64],
@@ -314,7 +314,7 @@ export function checkForm(membership: Membership): void {
     expect(new Set(entries.map((entry) => entry.name)).size === entries.length, `two of its ${name} have one name`);
     const keys = entries.flatMap(({ key }) => (key === undefined ? [] : [key]));
     expect(new Set(keys.map(toHex)).size === keys.length, `two of its ${name} have one key`);
-    expect(keys.every(isSoundKey), `a key of its ${name} is not sound`);
+    if (checkMemberKeys || name !== "members") expect(keys.every(isSoundKey), `a key of its ${name} is not sound`);
   }
   const known = new Set(organisations.map(({ name }) => name));
   expect(
@@ -471,7 +471,8 @@ export function readGenesis(network: string, name: string, data: Uint8Array): Me
       chain_root: chainRoot({ count: 0n, peaks: [] }),
     });
     expect(same(hash("header", header), zero.hash) && zero.signature === null, "its header is not that of block 0");
-    checkForm(membership);
+    // No node runs a genesis with an unsound key, and no proof rests on a member's key.
+    checkForm(membership, { checkMemberKeys: false });
     checkFitsFormat(membership, version);
     return zero;
   });

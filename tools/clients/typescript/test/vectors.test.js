@@ -6,7 +6,17 @@ import test from "node:test";
 
 import { Wrong, fromHex, publicKey, signTransaction, toHex, verifyReceipt } from "quipu-client";
 
-import { bind, hash, merkleRoot, readBlock, readHeader, readMembershipBlock, readTransaction, verify } from "../dist/ledger.js";
+import {
+  bind,
+  checkForm,
+  hash,
+  merkleRoot,
+  readBlock,
+  readHeader,
+  readMembershipBlock,
+  readTransaction,
+  verify,
+} from "../dist/ledger.js";
 
 const vectors = JSON.parse(readFileSync(new URL("../../../../ledger/vectors.json", import.meta.url), "utf8"));
 const zero = readMembershipBlock(fromHex(vectors.blocks[0].block));
@@ -50,6 +60,15 @@ test("signatures are judged by ZIP-215", () => {
   // The neutral point with y written as P + 1: others refuse it, by ZIP-215 it counts.
   const neutral = `ee${"ff".repeat(30)}7f`;
   assert(verify(fromHex(neutral), hash("transaction"), fromHex(neutral + "00".repeat(32))));
+});
+
+test("only the members' keys can be left unchecked", () => {
+  const { membership } = zero.record[1];
+  const key = new Uint8Array(32);
+  const unsound = (list) => ({ ...membership, [list]: membership[list].with(0, { ...membership[list][0], key }) });
+  assert.throws(() => checkForm(unsound("members")), /members is not sound/);
+  checkForm(unsound("members"), { checkMemberKeys: false });
+  assert.throws(() => checkForm(unsound("nodes"), { checkMemberKeys: false }), /nodes is not sound/);
 });
 
 test("receipts are verified, and every change of them is found", () => {
