@@ -3,6 +3,7 @@
 use quipu_crypto::id::{Height, Incarnation, Slot, Term, TransactionId};
 use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
+use quipu_ledger::codec;
 use quipu_ledger::membership::{Membership, SignedRequest};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::prover::{AssembledReceipt, ReceiptOptions};
@@ -60,6 +61,20 @@ impl Chain {
     /// Appends a block with the transactions.
     pub fn append(&mut self, transactions: Vec<SignedTransaction>) {
         self.write(&next(&self.tip, transactions_of(transactions)));
+    }
+
+    /// Appends a block with one transaction for each list of operations. Nothing is signed, which is much faster.
+    pub fn append_unsigned(&mut self, blocks: impl Iterator<Item = Vec<Operation>>) {
+        let sender = member_key(0);
+        for operations in blocks {
+            let parent = self.tip.header();
+            let time = parent.time.plus(1);
+            let body = body_of(&sender, parent.network, time.plus(1000), operations);
+            let transaction = SignedTransaction::decode([codec::encode(&body), vec![0; 64]].concat()).unwrap();
+            let body = transactions_of(vec![transaction]);
+            let header = self.tip.next(parent.term, time, parent.proposer, parent.executed, &body);
+            self.write(&Block::new(header, None, body).unwrap());
+        }
     }
 
     /// Appends a block with the transactions and a second one that commits to their results, which `signers` certify.

@@ -4,13 +4,13 @@
 //! meanwhile.
 //!
 //! That takes one step for each change of the key's neighbours, and ascending keys such as invoice numbers cause one in
-//! every block. But the more such changes there are, the sooner a sample of the journal meets one. So a long search
-//! alternates between steps and a bisection of the journal by samples, and doubles both in each round.
+//! every block. So a long search also tries to jump over many changes, each time that its steps have doubled.
 
+mod jump;
 mod range;
 
 use std::cell::Cell;
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 
 use quipu_crypto::id::Height;
 use serde_bytes::ByteBuf;
@@ -25,12 +25,8 @@ use crate::storage::store::{Page, ReadView, Store, StoreError};
 /// The maximum number of backward steps through the journal for one query. This bounds the work that a request can
 /// cause.
 const MAX_STEPS: usize = 10_000;
-/// The number of steps before the first bisection. It is a power of two.
-const STEPS_BEFORE_BISECTION: u64 = 16;
-/// The length of a sample, in entries for each step so far. A bisection then costs about as much as those steps.
-const SAMPLED_ENTRIES_PER_STEP: u64 = 16;
-/// How many entries of a sample are in memory at once.
-const ENTRIES_PER_READ: u16 = 256;
+/// The number of steps before the first jump. It is a power of two.
+const STEPS_BEFORE_JUMP: u64 = 16;
 
 /// The outcome of a scan at an earlier height.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,12 +193,12 @@ impl<'s> HistoricalReader<'s> {
         for steps in 0_u64.. {
             let Some(remaining) = self.steps_left.get().checked_sub(1) else { break };
             self.steps_left.set(remaining);
-            if steps >= STEPS_BEFORE_BISECTION
-                && steps.is_power_of_two()
-                && let Some(earlier) = self.bisect(key, needs_successor, found.index, steps)?
-            {
-                found = earlier;
-                after = self.height;
+            if steps >= STEPS_BEFORE_JUMP && steps.is_power_of_two() {
+                let from = found.index;
+                found = self.jump(found, key, needs_successor, steps)?;
+                if found.index < from {
+                    after = self.height;
+                }
             }
             let Some(height) = self.first_change(&found.entry, key, needs_successor, after)? else {
                 return self.rewind_to_size(found).map(Some);
@@ -215,59 +211,6 @@ impl<'s> HistoricalReader<'s> {
                 // That block only deleted the absent key, which leaves no journal entry.
                 None if height > after => after = height,
                 None => return Err(self.view.missing_entry_error(height)),
-            }
-        }
-        Ok(None)
-    }
-
-    /// Looks for an early entry below the index `end` that a search for `key` would pass through, after `steps` steps.
-    /// A sample can miss such entries, so the result need not be the earliest one.
-    fn bisect(
-        &self,
-        key: &[u8],
-        needs_successor: bool,
-        end: u64,
-        steps: u64,
-    ) -> Result<Option<HistoricalEntry>, StoreError> {
-        let length = steps.saturating_mul(SAMPLED_ENTRIES_PER_STEP);
-        let mut low = first_entry_above(&self.view, 0, end, self.height)?;
-        let mut high = end;
-        let mut earliest = None;
-        while high.saturating_sub(low) > length {
-            let middle = low.midpoint(high);
-            let sample = middle..high.min(middle.saturating_add(length));
-            match self.first_on_the_way(key, needs_successor, &sample)? {
-                Some(found) => {
-                    high = middle;
-                    earliest = Some(found);
-                }
-                None => low = sample.end,
-            }
-        }
-        Ok(earliest)
-    }
-
-    /// The first entry in `indexes` that covered `key`, and from which the search must go further back. The search does
-    /// not end there, so it need not know what superseded the entry.
-    fn first_on_the_way(
-        &self,
-        key: &[u8],
-        needs_successor: bool,
-        indexes: &Range<u64>,
-    ) -> Result<Option<HistoricalEntry>, StoreError> {
-        for from in indexes.clone().step_by(ENTRIES_PER_READ.into()) {
-            let to = indexes.end.min(from.saturating_add(ENTRIES_PER_READ.into()));
-            for (index, bytes) in (from..).zip(self.view.entries(from, to)?) {
-                let entry = JournalEntry::decode(&bytes).map_err(|_| self.view.missing_entry_error(self.height))?;
-                let is_from_key = entry.key.as_ref().is_none_or(|own| own.as_bytes() <= key);
-                let is_beyond_key = entry.link.next.as_ref().is_none_or(|next| next.as_bytes() > key);
-                if entry.starts_active()
-                    && is_from_key
-                    && is_beyond_key
-                    && self.first_change(&entry, key, needs_successor, self.height)?.is_some()
-                {
-                    return Ok(Some(HistoricalEntry { entry, index, superseded_by: None }));
-                }
             }
         }
         Ok(None)

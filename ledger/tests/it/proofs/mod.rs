@@ -1,6 +1,7 @@
 //! State proofs: at every height, exactly the contents of a reference map can be proven.
 
 use crate::{chain, fixture};
+mod distant_past;
 mod forgery;
 use std::collections::BTreeMap;
 
@@ -192,39 +193,6 @@ fn a_key_that_was_deleted_before_it_was_ever_there_is_proven_absent_for_the_past
     chain.apply(vec![put("default", "c", "3")], &state);
     let proven = chain.proven(&chain.prove(asked("default", b"c"), Some(then), 1));
     assert_eq!(proven.entries, Vec::new());
-}
-
-/// Regression: the search took a step for each later neighbour, and gave up after 10,000.
-#[test]
-fn the_past_is_proven_behind_any_number_of_later_neighbours() {
-    let blocks = quipu_testkit::by_tier(150, 10_500);
-    let mut chain = Chain::founded(1);
-    let old = ["down/", "queue/", "up/00000", "z"];
-    chain.apply(old.map(|key| put("default", key, "old")).to_vec(), &State::new());
-    chain.settle(Vec::new(), &by(&[0, 1]));
-    let then = chain.tip.id().height;
-    for number in 1..=blocks {
-        let keys = [format!("down/{:05}", blocks - number), format!("queue/{number:05}"), format!("up/{number:05}")];
-        let mut operations = Vec::from_iter(keys.iter().map(|key| put("default", key, "new")));
-        operations.push(delete("default", &format!("queue/{:05}", number - 1)));
-        let transaction = chain.transaction(operations);
-        chain.append(vec![transaction]);
-    }
-    chain.settle(Vec::new(), &by(&[0, 1]));
-
-    let held = |key: &str| {
-        let proven = chain.proven(&chain.prove(asked("default", key.as_bytes()), Some(then), 1));
-        proven.entries.first().map(|entry| entry.value.clone())
-    };
-    for series in ["down", "queue", "up"] {
-        for number in [1, blocks / 2, blocks, blocks + 1] {
-            assert_eq!(held(&format!("{series}/{number:05}")), None);
-        }
-    }
-    assert_eq!(old.map(held), [(); 4].map(|()| Some(b"old".to_vec())));
-    let all = StateQuery::Prefix { namespace: namespace("default"), prefix: Vec::new(), after: None };
-    let scanned = chain.read_through(all, then, 10).into_iter().map(|(key, ..)| String::from_utf8(key).unwrap());
-    assert_eq!(Vec::from_iter(scanned), old);
 }
 
 /// Issue: at most 3 KiB with 1,000,000 keys.

@@ -11,12 +11,13 @@ use std::collections::BTreeSet;
 use chain::*;
 use fixture::{filled, *};
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{Height, Term, TransactionId};
+use quipu_crypto::id::{Height, Slot, Term, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
 use quipu_ledger::prover::{AssembledReceipt, ReceiptOptions};
 use quipu_ledger::receipt::{Receipt, ReceiptError, Signer, VerifyPolicy};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, SignedRecovery};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::SignedTransaction;
@@ -171,6 +172,29 @@ fn a_recovery_below_the_certificate_is_told() {
     assert_eq!(recovered(chain.receipt(before)), 0);
     assert_eq!(recovered(chain.reaching(before, NEWEST)), 1);
     assert_eq!(recovered(chain.receipt(after)), 1);
+}
+
+/// A recovery raises the term by one more for each millisecond of the outage, so terms do not count recoveries.
+#[test]
+fn a_proof_of_the_newest_block_lists_each_recovery_once_however_far_it_raises_the_term() {
+    let mut chain = Chain::founded(1);
+    let mut heights = Vec::new();
+    for jumps in [3, 1] {
+        let parent = chain.tip.header().clone();
+        let request = recovery_request(&chain.tip, parent.time.plus(60_000), Slot(2));
+        let approvals = crate::generated::names::approvals(&request.hash(), 2);
+        let body = membership_of(chain.tip.recover(SignedRecovery { request, approvals }).unwrap());
+        let term = parent.term.plus(jumps * RECOVERY_TERM_JUMP);
+        let header = chain.tip.next(term, parent.time.plus(1000), Slot(2), parent.executed, &body);
+        chain.write(&quipu_ledger::rules::seal(header, body, &node_key(2)).unwrap());
+        heights.push(chain.tip.id().height);
+        chain.write(&opening(&chain.tip, term.next(), 2, &[2]));
+        chain.put(&by(&[2]));
+
+        let proof = chain.store.newest_certification(None).unwrap().unwrap();
+        let recoveries = proof.verify(&chain.genesis, None).unwrap().recoveries;
+        assert_eq!(Vec::from_iter(recoveries.iter().map(|recovery| recovery.height)), heights);
+    }
 }
 
 #[test]
