@@ -138,6 +138,13 @@ impl ProposerState {
     }
 }
 
+/// Returns whether a block of `bytes` may follow `uncommitted` blocks, the last of which was built `waited_ms` ago.
+const fn pipeline_allows(uncommitted: u64, bytes: usize, waited_ms: u64) -> bool {
+    uncommitted == 0
+        || (uncommitted < UNCOMMITTED_BLOCKS && bytes >= SMALL_BLOCK_BYTES)
+        || (uncommitted < UNCOMMITTED_SMALL_BLOCKS && waited_ms >= SMALL_BLOCK_INTERVAL_MS)
+}
+
 /// Why a block that this node built is not valid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BuildError {
@@ -263,11 +270,8 @@ impl Replica {
         }
         let uncommitted = self.chain.tip().id().height.since(self.committed.height);
         let bytes = self.mempool.bytes();
-        let has_waited = context.now.since(self.proposer.last_built_at) >= SMALL_BLOCK_INTERVAL_MS;
-        let pipeline_allows = uncommitted == 0
-            || (uncommitted < UNCOMMITTED_BLOCKS && bytes >= SMALL_BLOCK_BYTES)
-            || (uncommitted < UNCOMMITTED_SMALL_BLOCKS && has_waited && bytes < SMALL_BLOCK_BYTES);
-        bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && pipeline_allows && !self.is_execution_backlogged(context))
+        let has_room = pipeline_allows(uncommitted, bytes, context.now.since(self.proposer.last_built_at));
+        bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && has_room && !self.is_execution_backlogged(context))
     }
 
     /// Returns whether execution is so far behind that another block would only queue for it. Proposing anyway would
@@ -361,6 +365,18 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: one put of 32 KiB made all writers wait until the earlier blocks were committed.
+    #[test]
+    fn a_block_of_any_size_waits_one_interval_for_commits_that_take_two_long_round_trips() {
+        for bytes in [200, SMALL_BLOCK_BYTES, BLOCK_CUT_BYTES] {
+            for uncommitted in 0..290 / SMALL_BLOCK_INTERVAL_MS {
+                assert!(pipeline_allows(uncommitted, bytes, SMALL_BLOCK_INTERVAL_MS), "{uncommitted}, {bytes}");
+            }
+            assert!(!pipeline_allows(UNCOMMITTED_BLOCKS, bytes, 1));
+            assert!(!pipeline_allows(UNCOMMITTED_SMALL_BLOCKS, bytes, u64::MAX));
+        }
+    }
 
     /// Regression: a late query about a past time hid all later ones on an idle network.
     #[test]
