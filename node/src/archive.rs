@@ -4,7 +4,6 @@
 //! calls, and neither startup nor shutdown waits for them.
 
 mod archiver;
-mod cache;
 mod prune_check;
 mod reader;
 mod ring;

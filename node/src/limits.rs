@@ -77,7 +77,7 @@ pub const UNEXECUTED_BLOCKS: u64 = 3;
 /// The limit on that delay, in milliseconds. Followers can respond to their clients without waiting for the leader's
 /// execution.
 pub const EXECUTION_WAIT_MS: u64 = 50;
-/// A leader with this many uncommitted blocks proposes only full blocks, and small ones at intervals.
+/// A leader with this many uncommitted blocks proposes only full blocks, and others at intervals.
 pub const UNCOMMITTED_BLOCKS: u64 = 4;
 /// If a commit takes longer than this many milliseconds, the links are long, and the next block does not wait for it.
 pub(crate) const SMALL_BLOCK_INTERVAL_MS: u64 = 10;

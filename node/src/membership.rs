@@ -10,6 +10,7 @@ pub(crate) mod deny;
 pub(crate) mod key_choice;
 pub mod keyring;
 pub(crate) mod name_index;
+pub(crate) mod size;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -30,7 +30,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::{self, Ancestors, BlockValidationError, ChainTip, ProposerSignatures, signatures};
 use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
 
-use self::block_cache::{BlockCache, MAX_MEMBERSHIP_BLOCKS};
+use self::block_cache::BlockCache;
 use self::certificates::AncestorLookup;
 pub use self::certificates::CommitSignature;
 use crate::collections::drop_oldest::DropOldestQueue;
@@ -38,6 +38,7 @@ use crate::evidence::equivocation::{EquivocationDetector, EvidenceCandidate};
 use crate::evidence::fork::{CertifiedFork, ForkTracker};
 use crate::limits::CACHED_BLOCKS;
 use crate::membership::keyring::voter_keys;
+use crate::membership::size::{self, CACHED_MEMBERSHIP_BYTES};
 use crate::protocol::block::{ChainBlock, clamp_commit, decode_vote_entries, take_blocks, with_blocks};
 use crate::protocol::peer::BlockBytes;
 use crate::validation::signature_cache::SignatureCache;
@@ -93,13 +94,19 @@ pub struct ValidatedBlock {
     tip: Arc<ChainTip>,
     /// The proposer's signature, which the block hash does not cover.
     signature: Option<Signature>,
+    /// What the block's memberships count against [`CACHED_MEMBERSHIP_BYTES`]. The tips of later blocks share them.
+    membership_bytes: usize,
 }
 
 impl ValidatedBlock {
     /// Returns the summary of `block`, or `None` if the block has no chain tip.
     #[must_use]
     pub fn of(block: &ChainBlock) -> Option<Self> {
-        Some(Self { tip: Arc::clone(block.tip()?), signature: block.block().signature().copied() })
+        Some(Self {
+            tip: Arc::clone(block.tip()?),
+            signature: block.block().signature().copied(),
+            membership_bytes: size::charge(size::in_block(block.block())),
+        })
     }
 }
 
@@ -116,12 +123,17 @@ impl TipUpdate {
     /// Queues the update for the validator, which takes updates only when it has a message to validate. A sole voter has
     /// none, so the queue must not keep more memberships than the validator's cache would.
     pub(crate) fn send(self, queue: &DropOldestQueue<Self>) {
-        let has_membership =
-            |update: &Self| matches!(update, Self::Ends(block) if block.tip.header().kind == BlockKind::Membership);
-        let is_large = has_membership(&self);
+        let has_membership = self.membership_bytes() > 0;
         queue.push(self);
-        if is_large {
-            queue.limit_large(MAX_MEMBERSHIP_BLOCKS, has_membership);
+        if has_membership {
+            queue.limit_bytes(CACHED_MEMBERSHIP_BYTES, Self::membership_bytes);
+        }
+    }
+
+    const fn membership_bytes(&self) -> usize {
+        match self {
+            Self::Ends(block) => block.membership_bytes,
+            Self::Meets(_) => 0,
         }
     }
 }

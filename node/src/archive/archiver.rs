@@ -4,7 +4,6 @@
 //! continues where the archive ends or has its first gap. That also covers other nodes that write to the same place, and
 //! a place that has lost files.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -12,11 +11,9 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use quipu_archive::{Archive, ArchiveError, ArchiveWriter, Backend};
 use quipu_crypto::id::Height;
 use quipu_ledger::recorded::RecordedBlock;
-use quipu_ledger::result::Outcome;
 use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{RecordCorruption, Store, StoreError};
 
@@ -38,8 +35,6 @@ const SMALL_SEGMENT_BYTES: usize = 4 * 1024 * 1024;
 const MAX_FLUSH_DELAY: Duration = Duration::from_secs(3600);
 /// How often the manifest is read while there is nothing to archive, so that failed storage is still noticed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
-/// The number of blocks whose outcomes an [`OutcomeReader`] reads through one view of the store.
-const OUTCOME_BATCH_BLOCKS: u64 = 128;
 const RESUMED: &str = "archiving has resumed";
 
 /// Follows the executed chain with an [`ArchiveWriter`].
@@ -53,7 +48,6 @@ pub(crate) struct Archiver {
 impl Archiver {
     /// Runs until the process exits. Errors of the store go to `report`, so that a corrupt block is repaired.
     pub(crate) fn run(&self, report: impl Fn(&StoreError)) {
-        crate::threads::priority::lower_thread_priority();
         let failures = &self.archive.stats.writes;
         let mut backoff = MIN_BACKOFF;
         loop {
@@ -80,7 +74,6 @@ impl Archiver {
         let mut writer = self.open_writer(&backend)?;
         self.archive.stats.set_archived(writer.stored());
         let mut tail = ShortSegment::resumed(&writer)?;
-        let mut outcomes = OutcomeReader::default();
         let mut listed = (Instant::now(), self.interval());
         let mut probed_at = Instant::now();
         loop {
@@ -100,7 +93,7 @@ impl Archiver {
                 probed_at = Instant::now();
             }
             while writer.next_height() <= executed {
-                self.push_next(&mut writer, &mut tail, &mut outcomes)?;
+                self.push_next(&mut writer, &mut tail)?;
             }
             if let Some(certificate) = certificate {
                 self.write(&mut writer, |writer| writer.certify(&certificate))?;
@@ -127,8 +120,7 @@ impl Archiver {
         let length = self.archive.config.segment_length()?;
         let archive = Archive::open_or_create(Arc::clone(backend), self.archive.network, length)?;
         let store = self.store.clone();
-        let outcomes = Mutex::new(OutcomeReader::default());
-        let read_block = move |height| read_own(&store, &mut outcomes.lock(), height).map_err(io::Error::other);
+        let read_block = move |height| read_own(&store, height).map_err(io::Error::other);
         Ok(ArchiveWriter::open_streaming(archive, read_block)?)
     }
 
@@ -151,14 +143,9 @@ impl Archiver {
         }
     }
 
-    fn push_next(
-        &self,
-        writer: &mut ArchiveWriter,
-        tail: &mut ShortSegment,
-        outcomes: &mut OutcomeReader,
-    ) -> Result<(), ArchivingError> {
+    fn push_next(&self, writer: &mut ArchiveWriter, tail: &mut ShortSegment) -> Result<(), ArchivingError> {
         let height = writer.next_height();
-        let recorded = read_own(&self.store, outcomes, height)?;
+        let recorded = read_own(&self.store, height)?;
         self.write(writer, |writer| writer.push(&recorded))?;
         if let Some(certificate) = self.store.certificate(height)? {
             self.write(writer, |writer| writer.certify(&certificate))?;
@@ -194,7 +181,7 @@ impl Archiver {
     }
 }
 
-fn read_own(store: &Store, reader: &mut OutcomeReader, height: Height) -> Result<RecordedBlock, ArchivingError> {
+fn read_own(store: &Store, height: Height) -> Result<RecordedBlock, ArchivingError> {
     if store.check_known(height, height).is_err() {
         return Err(ArchivingError::NotBackfilled(height));
     }
@@ -202,42 +189,14 @@ fn read_own(store: &Store, reader: &mut OutcomeReader, height: Height) -> Result
         Err(StoreError::NotHere { .. }) => return Err(ArchivingError::Pruned(height)),
         block => block?,
     };
-    let outcomes = reader.read(store, height)?.unwrap_or_default();
+    let results = store.view()?.results(height)?;
+    let outcomes = results.map_or_else(Vec::new, |results| results.outcomes);
     let recorded = block.and_then(|block| RecordedBlock::new(block, outcomes).ok());
     Ok(recorded.ok_or_else(|| StoreError::DamagedRecord {
         family: Family::Results.name(),
         key: height.to_string(),
         error: RecordCorruption::Dangling,
     })?)
-}
-
-/// Reads the outcomes of consecutive blocks in batches.
-///
-/// Taking a view of the store holds a lock that the executor needs, which a thread of low priority should seldom do.
-/// Keeping one view instead would keep the space of pruned blocks for as long as the archive's storage hangs.
-#[derive(Default)]
-pub(super) struct OutcomeReader {
-    /// The height of the first block in `ahead`.
-    next: Height,
-    /// Outcomes never change once the store has them, so these cannot become stale.
-    ahead: VecDeque<Vec<Outcome>>,
-}
-
-impl OutcomeReader {
-    /// The outcomes of the block at `height`, or `None` if it is not executed or awaits backfill.
-    pub(super) fn read(&mut self, store: &Store, height: Height) -> Result<Option<Vec<Outcome>>, StoreError> {
-        if height == self.next && !self.ahead.is_empty() {
-            self.next = height.next();
-            return Ok(self.ahead.pop_front());
-        }
-        let view = store.view()?;
-        let found = view.results(height)?;
-        // A corrupt record only ends the batch. It is reported when its own block is read.
-        let later = (1..OUTCOME_BATCH_BLOCKS).map_while(|offset| view.results(height.plus(offset)).ok().flatten());
-        self.ahead = later.map(|results| results.outcomes).collect();
-        self.next = height.next();
-        Ok(found.map(|results| results.outcomes))
-    }
 }
 
 /// Decides when to store the incomplete last segment. Each time uploads all of it, so a large one must grow by half
@@ -273,22 +232,7 @@ impl ShortSegment {
 
 #[cfg(test)]
 mod tests {
-    use quipu_fixtures::fixture::filled::{EXECUTED, fill};
-
     use super::*;
-
-    #[test]
-    fn outcomes_are_read_ahead_and_are_those_of_the_requested_block() {
-        let dir = tempfile::tempdir().unwrap();
-        fill(dir.path());
-        let store = Store::open(dir.path()).unwrap();
-        let mut reader = OutcomeReader::default();
-        for height in [1, 2, 3, 21, 22, 20, 21, 40, 41].map(Height) {
-            let expected = store.view().unwrap().results(height).unwrap().map(|results| results.outcomes);
-            assert_eq!(reader.read(&store, height).unwrap(), expected, "block {height}");
-            assert_eq!(u64::try_from(reader.ahead.len()).unwrap(), EXECUTED.since(height));
-        }
-    }
 
     #[test]
     fn a_growing_segment_is_uploaded_only_a_few_times_over() {

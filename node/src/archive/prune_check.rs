@@ -7,7 +7,6 @@ use quipu_crypto::id::Height;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::store::Store;
 
-use super::archiver::OutcomeReader;
 use super::{ArchivingError, NodeArchive};
 
 /// No further segment is read after this time, so that the first one is still freshly checked when it is pruned.
@@ -58,21 +57,22 @@ impl NodeArchive {
 /// Reads a whole segment and compares it with the store. Returns its last height.
 fn compare_segment(store: &Store, segment: Segment) -> Result<Height, ArchivingError> {
     let mut reader = SegmentReader::new(segment)?;
-    let mut outcomes = OutcomeReader::default();
-    let executed = store.view()?.height();
     while let Some(recorded) = reader.next_block()? {
-        // Another node may have archived blocks that this one has not executed yet. They are not about to be pruned.
-        if recorded.height() <= executed && !is_own(store, &mut outcomes, &recorded)? {
+        if !is_own(store, &recorded)? {
             return Err(ArchivingError::Differs(recorded.height()));
         }
     }
     Ok(reader.segment().name().last)
 }
 
-/// Whether the store does not contradict `recorded`, which is at an executed height. The outcomes of blocks that await
-/// backfill are covered only by the segment's seal.
-fn is_own(store: &Store, reader: &mut OutcomeReader, recorded: &RecordedBlock) -> Result<bool, ArchivingError> {
-    let outcomes = reader.read(store, recorded.height())?;
-    let has_same_outcomes = outcomes.is_none_or(|outcomes| outcomes == recorded.outcomes());
+/// Whether the store does not contradict `recorded`. Another node may have archived blocks that this one has not
+/// executed yet, and the outcomes of blocks that await backfill are covered only by the segment's seal.
+fn is_own(store: &Store, recorded: &RecordedBlock) -> Result<bool, ArchivingError> {
+    let view = store.view()?;
+    if recorded.height() > view.height() {
+        return Ok(true);
+    }
+    let results = view.results(recorded.height())?;
+    let has_same_outcomes = results.is_none_or(|results| results.outcomes == recorded.outcomes());
     Ok(has_same_outcomes && store.has_header_of(recorded.block())?)
 }

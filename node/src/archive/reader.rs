@@ -17,7 +17,7 @@ use quipu_ledger::store::BlockArchive;
 use tokio::sync::Semaphore;
 
 use super::NodeArchive;
-use super::cache::Cache;
+use crate::collections::sized_cache::SizedCache;
 
 /// The maximum number of threads that wait for the archive. Further reads fail at once.
 pub(crate) const MAX_WAITING_READS: usize = 64;
@@ -37,9 +37,9 @@ pub(crate) struct CachingReader {
     /// The open archive. It is dropped after an error, so that new credentials take effect.
     opened: Mutex<Option<Archive>>,
     /// Segments by their first height.
-    segments: Mutex<Cache<Arc<Segment>>>,
+    segments: Mutex<SizedCache<Arc<Segment>>>,
     /// Blocks as the archive has them. They are compared with the store at every use.
-    blocks: Mutex<Cache<Arc<RecordedBlock>>>,
+    blocks: Mutex<SizedCache<Arc<RecordedBlock>>>,
     jobs: (Sender<Job>, Receiver<Job>),
     waiting: Semaphore,
     /// Whether a read has timed out since the last one that succeeded.
@@ -61,8 +61,8 @@ impl CachingReader {
         let reader = Arc::new(Self {
             archive,
             opened: Mutex::default(),
-            segments: Mutex::new(Cache::new(CACHED_SEGMENTS)),
-            blocks: Mutex::new(Cache::new(cache_bytes)),
+            segments: Mutex::new(SizedCache::new(CACHED_SEGMENTS)),
+            blocks: Mutex::new(SizedCache::new(cache_bytes)),
             jobs: crossbeam_channel::bounded(MAX_WAITING_READS),
             waiting: Semaphore::new(MAX_WAITING_READS),
             is_stalled: AtomicBool::new(false),

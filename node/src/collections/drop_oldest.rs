@@ -36,11 +36,15 @@ impl<T> DropOldestQueue<T> {
         waiting.push_back(item);
     }
 
-    /// Drops the oldest items until at most `limit` of the rest are large.
-    pub(crate) fn limit_large(&self, limit: usize, is_large: impl Fn(&T) -> bool) {
+    /// Drops the oldest items until the `bytes` of the rest add up to at most `limit`.
+    pub(crate) fn limit_bytes(&self, limit: usize, bytes: impl Fn(&T) -> usize) {
         let mut waiting = self.waiting.lock();
-        let large = waiting.iter().enumerate().filter(|(_, item)| is_large(item));
-        if let Some(excess) = large.map(|(index, _)| index).nth_back(limit) {
+        let mut total = 0_usize;
+        let excess = waiting.iter().rposition(|item| {
+            total = total.saturating_add(bytes(item));
+            total > limit
+        });
+        if let Some(excess) = excess {
             waiting.drain(..=excess);
         }
     }
@@ -66,10 +70,10 @@ mod tests {
     }
 
     #[test]
-    fn large_items_have_a_limit_of_their_own() {
+    fn the_newest_items_that_fit_a_limit_in_bytes_stay() {
         let queue = DropOldestQueue::new(10);
         [1, 100, 2, 200, 3, 300, 4].into_iter().for_each(|item| queue.push(item));
-        queue.limit_large(2, |item| *item >= 100);
+        queue.limit_bytes(509, |item| *item);
         assert_eq!(queue.take(), [2, 200, 3, 300, 4]);
     }
 }

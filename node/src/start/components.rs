@@ -400,7 +400,7 @@ impl SharedHandles {
         });
     }
 
-    /// Spawns the lag monitor, the thread that prepares proofs and, if they are needed, the backfiller, the archiver
+    /// Spawns the lag monitor and, if they are needed, the thread that prepares proofs, the backfiller, the archiver
     /// and the pruner.
     fn spawn_history_threads(&self, prepared: &PreparedNode, identity: &NodeIdentity, events: &Sender<LoopEvent>) {
         let slot = identity.node.slot;
@@ -424,9 +424,11 @@ impl SharedHandles {
             from_peers: identity.peer_membership.clone(),
         };
         spawn_guarded("behind", move || monitor.watch(engine, Some(&status), Some(&rejoin)));
-        // This thread keeps the normal priority, because it takes locks that writers need.
-        let proof_store = self.store.clone();
-        spawn_guarded("proof-cache", move || proof_store.prepare_chain_proofs());
+        // Every proof needs a certificate.
+        if self.members.now().parameters.certificates {
+            let store = self.store.clone();
+            spawn_guarded("proof-cache", move || store.prepare_chain_proofs());
+        }
         if self.store.gap().is_some() {
             let backfiller = Backfiller {
                 store: self.store.clone(),

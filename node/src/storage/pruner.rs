@@ -13,7 +13,6 @@ use quipu_ledger::store::{Store, StoreError};
 use crate::archive::NodeArchive;
 use crate::clock;
 use crate::config::HistoryConfig;
-use crate::threads::priority::at_low_priority;
 
 /// How often to check for blocks to prune.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,7 +62,7 @@ impl Pruner<'_> {
         let confirm = |below| {
             let Some(archive) = self.archive else { return below };
             let started = Instant::now();
-            let confirmed = at_low_priority(|| archive.confirm_below(store, below)).unwrap_or(Height::ZERO);
+            let confirmed = archive.confirm_below(store, below);
             pause = pause.max(pause_after_check(started.elapsed(), store.pruned()..below, confirmed));
             confirmed
         };

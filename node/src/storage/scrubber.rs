@@ -1,5 +1,5 @@
-//! The scrubber: a low-priority thread that rereads every stored block. It finds corruption and has the engine repair
-//! it from a peer, before a reader needs the block and while the peers still have it.
+//! The scrubber: a thread that rereads every stored block. It finds corruption and has the engine repair it
+//! from a peer, before a reader needs the block and while the peers still have it.
 //!
 //! It reads from disk, bypassing all caches, at a limited rate. It follows parent hashes down from the last executed
 //! block, so it also finds a well-formed block that does not belong to the chain. Its position is kept only in memory,
@@ -18,7 +18,6 @@ use crate::clock;
 use crate::config::ScrubRate;
 use crate::storage::corruption::CorruptionReporter;
 use crate::telemetry::process;
-use crate::threads::priority::at_low_priority;
 
 const TASK: &str = "scrubber";
 /// How often to check whether a block has been repaired.
@@ -52,8 +51,7 @@ pub fn run(store: &Store, rate: ScrubRate, corruption: &CorruptionReporter, scra
             position: stuck.map(|(position, _)| position),
             has_repaired: false,
         };
-        let mut outcome = at_low_priority(|| pass.run(rate))
-            .unwrap_or_else(|error| ScrubOutcome::Failed(format!("cannot start a thread: {error}")));
+        let mut outcome = pass.run(rate);
         // Flush the repaired blocks. Otherwise they stay in the memtable, and the next pass finds the corrupt copies on
         // disk again.
         if pass.has_repaired

@@ -56,6 +56,10 @@ impl Backfiller {
         loop {
             let result = self.store.tasks().attempt(TASK, || self.fetch_all(archive, total.get()));
             let Some(gap) = self.store.gap() else { break };
+            if result.is_ok() {
+                // The peers have pruned the next block, so no backfill is under way until a block arrives.
+                self.status.set(|node| node.arriving = None);
+            }
             if result.is_ok() && !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(last = %gap.last.height,
                     "the peers that answer have pruned the older blocks, and this node has no archive; it runs \
@@ -131,7 +135,6 @@ impl Backfiller {
                 backfill.forget();
             }
             let Some((first, last)) = backfill.wanted() else { break };
-            self.publish_progress(last, total);
             self.check_disk()?;
             // A request for a single block is not served from the peer's archive. A surplus block is ignored.
             let first = first.min(last.previous().unwrap_or_default());
@@ -143,6 +146,7 @@ impl Backfiller {
             match backfill.add(blocks) {
                 Ok(()) => {
                     failures = 0;
+                    self.publish_progress(backfill.wanted().map_or(Height::ZERO, |(_, next)| next), total);
                     self.store.tasks().succeeded(TASK);
                 }
                 Err(StateSyncError::Deceit(invalid)) => peers.ban_for_invalid_data(&invalid, peer_key),

@@ -70,9 +70,12 @@ pub trait SyncEnvironment {
 /// The production environment. It has its own Tokio runtime, so that it neither blocks the node's runtime nor depends
 /// on its lifetime.
 pub struct NetworkEnvironment {
-    /// Each has its own connections, which it makes at its first request. Chunks take turns, and any other request
-    /// uses the client at the back.
+    /// Each has its own connections, which it makes at its first request. Chunks take turns, and add clients up to
+    /// [`CONNECTIONS`]. Any other request uses the client at the back.
     clients: Mutex<VecDeque<Client>>,
+    peers: Vec<Endpoint>,
+    contacts: Vec<SeedNode>,
+    key: SecretKey,
     runtime: Runtime,
     /// Checked at each request, because a download can take hours.
     deny: DenyList,
@@ -98,14 +101,19 @@ impl NetworkEnvironment {
         membership: Membership,
         key: &SecretKey,
     ) -> Result<Self, ClientError> {
-        let settings = ClientSettings { request_timeout: CLIENT_REQUEST_TIMEOUT, ..ClientSettings::default() };
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| ClientError::Setup(error.to_string()))?;
-        let context = runtime.enter();
-        let clients = (0..CONNECTIONS).map(|_| Client::with_contacts(peers.to_vec(), contacts, key, settings.clone()));
-        let clients = Mutex::new(clients.collect::<Result<_, _>>()?);
-        drop(context);
-        Ok(Self { clients, runtime, deny, membership, enough_statuses: None, prefetched: Mutex::default() })
+        Ok(Self {
+            clients: Mutex::new(VecDeque::from([new_client(&runtime, peers, contacts, key)?])),
+            peers: peers.to_vec(),
+            contacts: contacts.to_vec(),
+            key: key.clone(),
+            runtime,
+            deny,
+            membership,
+            enough_statuses: None,
+            prefetched: Mutex::default(),
+        })
     }
 
     /// Sends a request, unless it has been prefetched or the node is denied.
@@ -125,9 +133,14 @@ impl NetworkEnvironment {
     fn client_for(&self, request: &RequestBody) -> Client {
         let mut clients = self.clients.lock();
         if matches!(request, RequestBody::Supply(SyncRequest::Chunk { .. })) {
+            if clients.len() < CONNECTIONS
+                && let Ok(client) = new_client(&self.runtime, &self.peers, &self.contacts, &self.key)
+            {
+                clients.push_front(client);
+            }
             clients.rotate_left(1);
         }
-        clients.back().expect("there are several clients").clone()
+        clients.back().expect("there is at least one client").clone()
     }
 }
 
@@ -157,6 +170,17 @@ impl SyncEnvironment for NetworkEnvironment {
         self.runtime.block_on(join_all(self.clients.into_inner().iter().map(Client::close)));
         self.runtime.shutdown_background();
     }
+}
+
+fn new_client(
+    runtime: &Runtime,
+    peers: &[Endpoint],
+    contacts: &[SeedNode],
+    key: &SecretKey,
+) -> Result<Client, ClientError> {
+    let settings = ClientSettings { request_timeout: CLIENT_REQUEST_TIMEOUT, ..ClientSettings::default() };
+    let _context = runtime.enter();
+    Client::with_contacts(peers.to_vec(), contacts, key, settings)
 }
 
 /// Sends a request, and gives up if fewer than [`MIN_PROGRESS_BYTES`] arrive in any `period`. A fixed
@@ -194,4 +218,36 @@ async fn call(
         }
     }
     client.call_node(node, request, timeout).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quipu_crypto::hash::Hash;
+    use quipu_crypto::id::Height;
+    use quipu_fixtures::fixture;
+
+    use super::*;
+    use crate::network::tests::{Echo, Node, directory_of, key, loopback};
+
+    #[test]
+    fn only_the_chunks_of_a_snapshot_use_four_connections() {
+        let node = Node::start_at(loopback(), 1, directory_of(&[2]), Arc::new(Echo));
+        let peer = node.address();
+        let slot = peer.slot;
+        let peers = [Endpoint { slot, name: "node1".to_owned(), address: peer.address, key: peer.key }];
+        let environment =
+            NetworkEnvironment::new(&peers, &[], DenyList::default(), fixture::membership(3), &key(2)).unwrap();
+        // Returns for each client whether it has a connection.
+        let ask_often = |request: SyncRequest| {
+            for _ in 0..6 {
+                environment.ask(&[slot], &RequestBody::Supply(request.clone()), CLIENT_REQUEST_TIMEOUT);
+            }
+            Vec::from_iter(environment.clients.lock().iter().map(|client| client.received_bytes(slot) > 0))
+        };
+        assert_eq!(ask_often(SyncRequest::Headers { first: Height(1) }), [true]);
+        assert_eq!(ask_often(SyncRequest::Chunk { hash: Hash::ZERO }), [true; 4]);
+        environment.close();
+    }
 }

@@ -1,7 +1,7 @@
 //! The snapshot server, which offers a snapshot of this node's state to peers in state sync.
 //!
 //! A snapshot is created on the first request, and released once it is idle or stale. All peers share one snapshot, and one
-//! low-priority thread reads it, so the cost does not grow with the number of peers. The client service authorises
+//! thread reads it, so the cost does not grow with the number of peers. The client service authorises
 //! requests, and the ledger crate defines the snapshot format.
 
 use std::collections::BTreeSet;
@@ -98,7 +98,6 @@ impl SnapshotServer {
 impl SnapshotServerInner {
     /// Serves one snapshot. After a failure, the next request starts another thread.
     fn serve(&self, requests: &Receiver<SnapshotRequest>) {
-        crate::threads::priority::lower_thread_priority();
         // The peer's own retries are the back-off.
         let _backoff = self.store.tasks().attempt(TASK, || {
             self.serve_snapshot(requests).inspect_err(|reason| {

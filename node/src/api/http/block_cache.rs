@@ -1,10 +1,10 @@
 //! Cache of executed blocks, and their JSON views. A block is decoded, and its transaction events are serialised, once
 //! for all clients.
 //!
-//! Executed blocks never change, so entries need no invalidation. The cache holds at most [`CACHED_BLOCKS`] of them.
+//! Executed blocks never change, so entries need no invalidation. The cache holds [`CACHED_BYTES`] of them.
 //! Names of members and nodes come from the membership that was in force at the block.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -28,20 +28,23 @@ use super::operation::{self, KeyView, OperationView};
 use super::rule_lists::RuleListView;
 use super::step::StepView;
 use crate::api::service::ClientService;
+use crate::collections::sized_cache::SizedCache;
+use crate::membership::size;
 use crate::server::json::{Digest, Number, Text};
 use crate::server::problem::Problem;
 
-/// Capacity of the cache. Most requests are for the newest few blocks.
-const CACHED_BLOCKS: usize = 16;
+/// Capacity of the cache, in bytes of memory. It fits 16 full blocks, and most requests are for the newest few.
+const CACHED_BYTES: usize = 32 * 1024 * 1024;
+/// A decoded block takes about this many times its encoded size.
+const DECODED_SIZE_FACTOR: usize = 5;
 /// Maximum number of instructions that a block lists for each transaction.
 const MAX_LISTED_INSTRUCTIONS: usize = 3;
 
-/// An LRU cache of decoded, executed blocks.
+/// A cache of decoded, executed blocks.
 pub(super) struct BlockCache {
     service: Arc<ClientService>,
     pub(super) memberships: MembershipCache,
-    /// Most recently used first.
-    recent: Mutex<VecDeque<Arc<CachedBlock>>>,
+    recent: Mutex<SizedCache<Arc<CachedBlock>>>,
     /// The newest certified block that was looked up, and the height up to which its header commits to results.
     certified: Mutex<(Height, Height)>,
 }
@@ -223,22 +226,21 @@ impl BlockCache {
         Self {
             memberships: MembershipCache::new(Arc::clone(&service)),
             service,
-            recent: Mutex::default(),
+            recent: Mutex::new(SizedCache::new(CACHED_BYTES)),
             certified: Mutex::default(),
         }
     }
 
     /// Returns a block through the cache, or `None` if this node has not executed it.
     pub(super) fn block(&self, height: Height) -> Result<Option<Arc<CachedBlock>>, Problem> {
-        if let Some(cached) = self.get_cached(height) {
+        if let Some(cached) = self.recent.lock().get(height) {
             return Ok(Some(cached));
         }
         let Some(cached) = self.read_explained(height)?.map(Arc::new) else {
             return Ok(None);
         };
-        let mut recent = self.recent.lock();
-        recent.truncate(CACHED_BLOCKS.saturating_sub(1));
-        recent.push_front(Arc::clone(&cached));
+        let bytes = cached.charge();
+        self.recent.lock().insert(height, Arc::clone(&cached), bytes);
         Ok(Some(cached))
     }
 
@@ -279,20 +281,20 @@ impl BlockCache {
         }
         Ok(height <= covered)
     }
-
-    fn get_cached(&self, height: Height) -> Option<Arc<CachedBlock>> {
-        let mut recent = self.recent.lock();
-        let index = recent.iter().position(|cached| cached.height() == height)?;
-        let cached = recent.remove(index)?;
-        recent.push_front(Arc::clone(&cached));
-        Some(cached)
-    }
 }
 
 impl CachedBlock {
     /// The name that the sender of one of its transactions has here, unless that key is no member's.
     pub(super) fn sender_name(&self, transaction: &SignedTransaction) -> Option<&str> {
         self.members.member(&transaction.body().sender).map(|member| member.name.as_str())
+    }
+
+    /// What it counts against [`CACHED_BYTES`]. It may be the last holder of its membership. The limits of the result
+    /// keep between 2 and 32 blocks in the cache.
+    fn charge(&self) -> usize {
+        let memberships = size::of(&self.members).saturating_add(size::in_block(&self.block));
+        let bytes = self.block.size().saturating_mul(DECODED_SIZE_FACTOR).saturating_add(memberships);
+        bytes.clamp(CACHED_BYTES / 32, CACHED_BYTES / 2)
     }
 
     fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>, level: Level) -> Self {

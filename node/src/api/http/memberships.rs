@@ -3,7 +3,6 @@
 //! Every header references the membership block in force. A node has all membership blocks, even if it prunes or has
 //! joined from a snapshot.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -13,19 +12,18 @@ use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
 
 use crate::api::service::ClientService;
-
-/// Maximum number of cached memberships. Each one comes from a block of at most 1 MiB.
-const CAPACITY: usize = 8;
+use crate::collections::sized_cache::SizedCache;
+use crate::membership::size::{self, CACHED_MEMBERSHIP_BYTES};
 
 /// The most recently loaded memberships, keyed by the height of their block.
 pub(super) struct MembershipCache {
     service: Arc<ClientService>,
-    cached: Mutex<VecDeque<(Height, Arc<Membership>)>>,
+    cached: Mutex<SizedCache<Arc<Membership>>>,
 }
 
 impl MembershipCache {
     pub(super) fn new(service: Arc<ClientService>) -> Self {
-        let cached = Mutex::default();
+        let cached = Mutex::new(SizedCache::new(CACHED_MEMBERSHIP_BYTES));
         Self { service, cached }
     }
 
@@ -46,15 +44,14 @@ impl MembershipCache {
 
     /// The membership in the block at `height`, which must be an executed membership block.
     pub(super) fn get(&self, height: Height) -> Result<Arc<Membership>, Unavailable> {
-        if let Some((_, membership)) = self.cached.lock().iter().find(|(cached, _)| *cached == height) {
-            return Ok(Arc::clone(membership));
+        if let Some(membership) = self.cached.lock().get(height) {
+            return Ok(membership);
         }
         let block = self.service.read_store(|| self.service.store.block(height))?;
         let membership = block.as_ref().and_then(Block::membership).cloned().map(Arc::new);
         let membership = membership.ok_or_else(|| Unavailable::Store(format!("block {height} has no membership")))?;
-        let mut cached = self.cached.lock();
-        cached.push_front((height, Arc::clone(&membership)));
-        cached.truncate(CAPACITY);
+        let bytes = size::charge(size::of(&membership));
+        self.cached.lock().insert(height, Arc::clone(&membership), bytes);
         Ok(membership)
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::{
-    CloseCode, ExtendedRequestBody, Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable,
+    CloseCode, Consistency, ExtendedRequestBody, Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable,
 };
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, SendError};
 use quipu_crypto::hash::Hash;
@@ -92,6 +92,14 @@ async fn ask_status(client: &Client) -> ResponseBody {
 
 fn numbered(number: u64) -> RequestBody {
     RequestBody::Await { after: Height(number) }
+}
+
+/// *Busy* would make the client repeat the shortcut until its timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_without_shortcuts_refuses_them() {
+    let request = ExtendedRequestBody::MembershipSummary { consistency: Consistency::Linearizable };
+    let response = Echo.call_extended(key(MEMBER).public(), request).await;
+    assert!(matches!(response, ResponseBody::Unavailable(Unavailable::Invalid(_))), "{response:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -189,7 +189,7 @@ async fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_en
     assert!(unknown || matches!(answer, ResponseBody::Block { .. }), "{answer:?}");
     println!("unknown at first: {unknown}");
 
-    // The backfill has the lowest priority, so the deadline applies to each step and not to the whole.
+    // The backfill pauses after each batch, so the deadline applies to each step and not to the whole.
     // The count can fall: a node that lags again takes another snapshot, and each step counts from zero.
     let mut seen = None;
     loop {
@@ -252,10 +252,25 @@ async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot()
     });
     println!("{} writes went on meanwhile", load.end().await);
     network.converged(&client).await;
+    network.status_of(&client, 2, "without a backfill of pruned blocks", |status| status.arriving.is_none()).await;
     client.close().await;
     assert!(network.logged(2).contains("cannot catch up by replication") && data.is_symlink());
+    // The scrubber and the thread that has served the snapshot take locks that writers need.
+    (0..2).for_each(|node| assert_no_thread_has_the_lowest_priority(network.process(node).id()));
     network.stop_all();
     copies::verify(&network);
+}
+
+fn assert_no_thread_has_the_lowest_priority(process: u32) {
+    // The nice value is the 17th field after the thread's name.
+    let is_lowest = |stat: &str| stat.rsplit_once(") ").unwrap().1.split(' ').nth(16) == Some("19");
+    let is_inherited = is_lowest(&std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap());
+    for thread in std::fs::read_dir(format!("/proc/{process}/task")).unwrap() {
+        // A thread may have ended meanwhile.
+        if let Ok(stat) = std::fs::read_to_string(thread.unwrap().path().join("stat")) {
+            assert!(is_inherited || !is_lowest(&stat), "{stat}");
+        }
+    }
 }
 
 /// The first node is in the hands of a deceiver: a new one asks it first. Gives what the new one has logged.

@@ -346,7 +346,7 @@ pub const CATALOGUE: &[Metric] = &[
     ),
     gauge(
         "quipu_arrival_left",
-        "History that the node has yet to fetch, in units of the current sync step; absent if nothing is missing.",
+        "History that the node has yet to fetch, in units of the current sync step; absent if no sync is under way.",
         |scrape| {
             let arriving = scrape.node.iter().filter_map(|node| node.status.arriving);
             by_label(arriving.map(|arriving| (arriving.step.name(), arriving.total.saturating_sub(arriving.done))))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quipu_crypto::id::Height;
 
-pub(super) struct Cache<V> {
+pub(crate) struct SizedCache<V> {
     values: BTreeMap<Height, (V, usize)>,
     /// The keys of `values`, oldest first.
     order: VecDeque<Height>,
@@ -12,16 +12,16 @@ pub(super) struct Cache<V> {
     capacity: usize,
 }
 
-impl<V: Clone> Cache<V> {
-    pub(super) const fn new(capacity: usize) -> Self {
+impl<V: Clone> SizedCache<V> {
+    pub(crate) const fn new(capacity: usize) -> Self {
         Self { values: BTreeMap::new(), order: VecDeque::new(), size: 0, capacity }
     }
 
-    pub(super) fn get(&self, key: Height) -> Option<V> {
+    pub(crate) fn get(&self, key: Height) -> Option<V> {
         self.values.get(&key).map(|(value, _)| value.clone())
     }
 
-    pub(super) fn insert(&mut self, key: Height, value: V, size: usize) {
+    pub(crate) fn insert(&mut self, key: Height, value: V, size: usize) {
         self.remove(key);
         self.values.insert(key, (value, size));
         self.order.push_back(key);
@@ -31,7 +31,7 @@ impl<V: Clone> Cache<V> {
         }
     }
 
-    pub(super) fn remove(&mut self, key: Height) {
+    pub(crate) fn remove(&mut self, key: Height) {
         if let Some((_, size)) = self.values.remove(&key) {
             self.size = self.size.saturating_sub(size);
             let position = self.order.iter().position(|other| *other == key);
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn the_oldest_values_make_room() {
-        let mut cache = Cache::new(10);
+        let mut cache = SizedCache::new(10);
         for (key, size) in [(1, 4), (2, 4), (1, 4), (3, 4)] {
             cache.insert(Height(key), key, size);
         }
