@@ -91,10 +91,11 @@ pub fn dial_config(timeouts: ConnectionTimeouts) -> TransportConfig {
     config
 }
 
-/// The parameters of a client's connection to a node. Responses arrive on the client's own stream.
+/// The parameters of a client's connection to a node. Responses arrive on the client's only stream, which may therefore
+/// use the whole window of the connection.
 pub fn client_config(timeouts: ConnectionTimeouts) -> TransportConfig {
     let mut config = base_config(timeouts);
-    config.receive_window(VarInt::from_u32(PEER_WINDOW));
+    config.receive_window(VarInt::from_u32(PEER_WINDOW)).stream_receive_window(VarInt::from_u32(PEER_WINDOW));
     config
 }
 

@@ -82,24 +82,27 @@ async fn find_end(node: &Reader) -> Result<(RecordedBlock, Option<Certificate>),
 /// Waits until a certified header commits to the outcomes of all transactions up to `target`, or the timeout passes.
 /// In a network without certificates, any executed header counts. Returns the node's certified height.
 async fn await_cover(node: &Reader, target: &Header) -> Result<Height, CliError> {
-    let membership = fetch(node, target.membership).await?;
+    let header_at =
+        async |height| if height == target.height { Ok(target.clone()) } else { header(node, height).await };
+    let (membership, mut status) =
+        tokio::try_join!(fetch(node, target.membership), async { Ok(node.status().await?) })?;
     let membership = membership.block().membership();
     let has_certificates = membership.is_some_and(|membership| membership.parameters.certificates);
     let mut needed = target.height;
-    while needed > target.executed.height && !header(node, needed).await?.has_transactions() {
+    while needed > target.executed.height && !header_at(needed).await?.has_transactions() {
         needed = needed.previous().unwrap_or_default();
     }
     let mut backoff = Backoff::new(node.timeout());
     loop {
-        let status = node.status().await?;
         let certified = status.certified;
         let executed = status.executed.height;
         let newest = if has_certificates { certified.min(executed) } else { executed };
-        let is_covered = newest >= target.height && header(node, newest).await?.executed.height >= needed;
+        let is_covered = newest >= target.height && header_at(newest).await?.executed.height >= needed;
         // A node that knows no leader cannot expect another certificate.
         if is_covered || status.leader.is_none() || !backoff.wait().await {
             return Ok(certified);
         }
+        status = node.status().await?;
     }
 }
 
