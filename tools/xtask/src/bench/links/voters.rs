@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::System;
 use super::link::{FAR, NEAR};
 use crate::bench::network::Network;
+use crate::bench::report::field;
 use crate::command;
 
 pub(super) struct Voters {
@@ -30,7 +31,7 @@ impl Voters {
         let network = Network::new(quipu, folder.path().to_owned());
         let mut voters = Self { nodes: Vec::new(), network, system, near: String::new(), _folder: folder };
         let names = Vec::from_iter((1..=count).map(|number| format!("node{number}")));
-        let contacts = names.iter().map(|name| voters.init(name)).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut contacts = names.iter().map(|name| voters.init(name)).collect::<anyhow::Result<Vec<_>>>()?;
         voters.near = format!("--contact {}", contacts.join(","));
         let files = String::from_iter(names.iter().map(|name| format!(" --node {name}/node.pub.toml")));
         let engine = if system == System::Bft { " --engine bft" } else { "" };
@@ -47,7 +48,18 @@ impl Voters {
         }
         voters.nodes = names.iter().map(|name| voters.run_node(name)).collect::<anyhow::Result<_>>()?;
         voters.run_near("tx put first x --timeout 1min")?;
+        // Raft's and Paxos's clients move to the leader, but a BFT client stays with its first contact.
+        let leader = voters.leader()?;
+        contacts.swap(0, names.iter().position(|name| *name == leader).context("an unknown node leads")?);
+        voters.near = format!("--contact {}", contacts.join(","));
         Ok(voters)
+    }
+
+    fn leader(&self) -> anyhow::Result<String> {
+        let status = self.run_near("network status")?;
+        let mut nodes = status.get("nodes").and_then(Value::as_array).into_iter().flatten();
+        let leader = nodes.find(|node| field(node, "/role") == "leader");
+        Ok(field(leader.with_context(|| format!("no node leads: {status}"))?, "/name"))
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
