@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
-use quipu_client::{SeedNode, protocol};
+use quipu_client::{ReadBudget, SeedNode, protocol};
 use quipu_ledger::operation::Namespace;
 
 use crate::output::OutputFormat;
@@ -55,10 +55,14 @@ pub(crate) struct GlobalArgs {
     pub(crate) contacts: Vec<Contacts>,
     /// How long to wait for the network, such as 500ms, 30s or 2min (default: 10s for reads, 30s for a transaction or a
     /// membership change, 120s for each transaction of a bulk submission, 60s for `watch` and for starting nodes).
-    /// It limits all reads together of `get`, `history`, `asset balance` and most `show` and `list` commands, which then end
-    /// at most 2s later. It limits each step of other commands.
+    /// If given, it limits a command's reads together, which end at most 2s later. It starts again for each write,
+    /// after it, and whenever a listing, a stream or a bulk command makes progress. Daemons and monitors apply it to
+    /// each step.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_name = "TIME", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
+    /// What `--timeout` leaves to the reads from the ledger of `--network`.
+    #[arg(skip)]
+    pub(crate) read_budget: Option<ReadBudget>,
     /// Connect with this member's key file, and use the command's other keys only to sign. Use it with an agent:KEY
     /// that asks for confirmation. `backup create` and `node transfer-leader` always connect as the administrator.
     #[arg(

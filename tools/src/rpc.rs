@@ -21,7 +21,17 @@ pub(crate) mod shard_set;
 pub(crate) mod shards;
 pub(crate) mod write;
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
 /// Maximum number of small reads that await a response. A node answers *busy* to many more.
 pub(crate) const CONCURRENT_READS: usize = 128;
 /// The same for reads of blocks and proofs.
 pub(crate) const CONCURRENT_LARGE_READS: usize = 16;
+
+/// Runs small reads, [`CONCURRENT_READS`] at a time. Returns their results in order, or the first error.
+pub(crate) async fn read_all<T, E, F>(reads: impl Iterator<Item = F>) -> Result<Vec<T>, E>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await
+}

@@ -3,11 +3,11 @@
 //! The genesis is checked to be valid and fully signed before anything is sent.
 
 pub(crate) mod archive;
-pub(crate) mod deadline;
 pub(crate) mod keys;
 pub(crate) mod ledgers;
 pub(crate) mod offline;
 pub(crate) mod passphrase;
+pub(crate) mod read_budget;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::protocol::{Consistency, ResponseBody};
-use quipu_client::{Client, ClientSettings, KnownNetwork, Reader, SeedNode};
+use quipu_client::{Client, ClientSettings, KnownNetwork, ReadBudget, Reader, SeedNode};
 use quipu_crypto::id::Height;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
@@ -106,7 +106,14 @@ impl Session {
 
     fn new(global: &GlobalArgs, genesis: Genesis, key: SharedKey) -> Result<Self, CliError> {
         let connection_key = connect_key(global)?.unwrap_or_else(|| Arc::clone(&key));
-        Ok(Self::connect(genesis, connection_key, global.contacts(), global.timeout)?.signing_with(key))
+        let session = Self::connect(genesis, connection_key, global.contacts(), global.timeout)?;
+        Ok(session.with_budget(global.read_budget.clone()).signing_with(key))
+    }
+
+    /// This new session, with a limit on all its reads together.
+    fn with_budget(self, budget: Option<ReadBudget>) -> Self {
+        read_budget::apply(&self.client, budget);
+        self
     }
 
     /// This session and its connections, with another key for signing.
@@ -121,7 +128,8 @@ impl Session {
 
     /// Opens another session to the same network, with `key`.
     pub(crate) fn reopen_with(&self, key: &SharedKey) -> Result<Self, CliError> {
-        Self::connect(self.genesis.clone(), key.clone(), self.contacts.clone(), self.timeout)
+        let session = Self::connect(self.genesis.clone(), key.clone(), self.contacts.clone(), self.timeout)?;
+        Ok(session.with_budget(self.client.read_budget().cloned()))
     }
 
     /// Opens a session that also tries the seed nodes `contacts`.
@@ -131,7 +139,8 @@ impl Session {
         contacts: Vec<SeedNode>,
         timeout: Option<Duration>,
     ) -> Result<Self, CliError> {
-        let client = open_client(known_network(genesis.block(), &contacts), Arc::clone(&key))?;
+        let network = known_network(genesis.block(), &contacts);
+        let client = Client::for_network_with(network, Arc::clone(&key), ClientSettings::default())?;
         Ok(Self { genesis, key, client, timeout, contacts })
     }
 
@@ -157,7 +166,7 @@ impl Session {
     /// Creates another client with the same key, for the nodes of `membership`.
     pub(crate) fn client_for(&self, membership: &Membership) -> Result<Client, CliError> {
         let network = known_network(self.genesis.block(), &self.contacts).starting_with(&membership.nodes);
-        open_client(network, self.connection_key())
+        self.open_client(network)
     }
 
     /// Creates another client with the same key and its own connections. If `node` is given, it connects only to that
@@ -170,7 +179,13 @@ impl Session {
             }
             network = network.only(name);
         }
-        open_client(network, self.connection_key())
+        self.open_client(network)
+    }
+
+    fn open_client(&self, network: KnownNetwork) -> Result<Client, CliError> {
+        let client = Client::for_network_with(network, self.connection_key(), ClientSettings::default())?;
+        read_budget::apply(&client, self.client.read_budget().cloned());
+        Ok(client)
     }
 
     /// Runs `work` on a new runtime, then closes the client. Call it once per session, because the connections belong
@@ -205,10 +220,6 @@ impl Session {
             height => reader.block(height).await.ok()?.block().membership().cloned(),
         }
     }
-}
-
-fn open_client(network: KnownNetwork, key: SharedKey) -> Result<Client, CliError> {
-    Ok(Client::for_network_with(network, key, ClientSettings::default()).inspect(deadline::apply)?)
 }
 
 /// Reads the genesis given on the command line.

@@ -48,6 +48,7 @@ mod membership_cache;
 mod node_follower;
 mod paging;
 mod policies;
+mod read_budget;
 mod reader;
 mod remote_node;
 mod retry;
@@ -89,6 +90,8 @@ pub use self::journal::{Journal, SignedWrite};
 pub use self::known_network::KnownNetwork;
 use self::membership_cache::MembershipCache;
 pub use self::paging::{Listing, ReadError, ReadOptions};
+pub use self::read_budget::ReadBudget;
+use self::read_budget::RequestKind;
 pub use self::reader::{Lookup, Reader};
 use self::remote_node::RemoteNode;
 use self::retry::RetryState;
@@ -106,12 +109,6 @@ use crate::transport::tls::TlsIdentity;
 
 /// Minimum interval between a request's attempts to follow a key rotation.
 const KEY_ROTATION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum interval between attempts to learn a later membership from a node of another organisation.
-const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The limit of such an attempt. That node may be slow on purpose, and other requests wait meanwhile.
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for the reads that start after [`Client::end_reads_at`]. An optional read may have used up all the rest.
-const LATE_READS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address and identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -256,8 +253,7 @@ struct ClientInner {
     #[cfg(feature = "private")]
     memberships: tenure::TenureCache,
     last_membership: MembershipCache,
-    /// See [`Client::end_reads_at`].
-    read_deadline: OnceLock<Instant>,
+    read_budget: OnceLock<ReadBudget>,
     reads: values::ReadQueue,
 }
 
@@ -270,11 +266,13 @@ struct RoutedRequest<'a> {
     transaction: Option<TransactionId>,
     /// Whether a *busy* response is returned to the caller instead of being retried.
     returns_busy: bool,
+    /// Whether *pruned* is returned without waiting for the nodes that are down.
+    returns_pruned: bool,
 }
 
 impl<'a> RoutedRequest<'a> {
     const fn new(body: &'a AnyRequestBody, only: Option<Slot>) -> Self {
-        Self { body, only, transaction: None, returns_busy: false }
+        Self { body, only, transaction: None, returns_busy: false, returns_pruned: false }
     }
 }
 
@@ -386,7 +384,7 @@ impl Client {
             rules: rules::RuleCache::default(),
             #[cfg(feature = "private")]
             memberships: tenure::TenureCache::default(),
-            read_deadline: OnceLock::new(),
+            read_budget: OnceLock::new(),
             reads: values::ReadQueue::default(),
         })))
     }
@@ -533,6 +531,7 @@ impl Client {
         let body = AnyRequestBody::Base(RequestBody::Submit { transaction: transaction.bytes().to_vec() });
         let request =
             RoutedRequest { transaction: Some(transaction.id()), returns_busy, ..RoutedRequest::new(&body, None) };
+        let _charge = self.read_budget().map(|budget| budget.charge(RequestKind::Write, timeout));
         let affinity = self.router().affinity;
         let response = match affinity {
             Affinity::OwnNodes { count: 1.. } => {
@@ -542,23 +541,6 @@ impl Client {
         };
         self.router().search_if_due(true);
         response
-    }
-
-    /// Ends the reads of this client and its clones at `deadline`, whatever their own timeouts. Reads that start later
-    /// share two more seconds. Only the first call has an effect.
-    #[doc(hidden)] // For `--timeout` of the command line.
-    pub fn end_reads_at(&self, deadline: Instant) {
-        self.0.read_deadline.get_or_init(|| deadline);
-    }
-
-    /// When a read that starts now must end.
-    fn read_deadline(&self, timeout: Duration) -> Instant {
-        let own = instant_after(timeout);
-        match self.0.read_deadline.get() {
-            None => own,
-            Some(shared) if Instant::now() < *shared => own.min(*shared),
-            Some(shared) => own.min(shared.checked_add(LATE_READS_TIMEOUT).unwrap_or(*shared)),
-        }
     }
 
     /// Closes all connections, and waits briefly until the nodes have been notified.
@@ -580,11 +562,17 @@ impl Client {
 
     /// Runs a request other than a submission, and checks the answer if it needs that.
     async fn run_request(&self, request: RoutedRequest<'_>, timeout: Duration) -> Result<ResponseBody, ClientError> {
-        let deadline = self.read_deadline(timeout);
+        let charge = self.read_budget().map(|budget| budget.charge(self.kind_of(&request), timeout));
+        let deadline = instant_after(charge.as_ref().map_or(timeout, |charge| charge.timeout));
         let body = request.body;
-        match self.route(request, deadline).await? {
-            Routed { response, foreign: None } => Ok(response),
-            routed => Box::pin(self.check_read(body, routed, deadline)).await,
+        let result = match self.route(request, deadline).await {
+            Ok(Routed { response, foreign: None }) => Ok(response),
+            Ok(routed) => Box::pin(self.check_read(body, routed, deadline)).await,
+            Err(error) => Err(error),
+        };
+        match charge {
+            Some(charge) => charge.finish(result),
+            None => result,
         }
     }
 
@@ -617,7 +605,8 @@ impl Client {
             let only = only.transpose()?;
             let nodes = only.map_or(router.nodes.as_slice(), std::slice::from_ref);
             let attempts = RetryState::new(nodes.iter().map(|node| &node.endpoint), request.transaction);
-            let mut attempts = attempts.with_return_busy(request.returns_busy).with_maybe_accepted(maybe_accepted);
+            let attempts = attempts.with_return_busy(request.returns_busy).with_return_pruned(request.returns_pruned);
+            let mut attempts = attempts.with_maybe_accepted(maybe_accepted);
             loop {
                 let result = match only {
                     Some(node) => {
@@ -663,53 +652,5 @@ impl Client {
             (Err(ClientError::Unreachable { .. }), Some(error)) => Err(ClientError::of_signer(&error)),
             (result, _) => result,
         }
-    }
-
-    /// Asks the node at `index` to prove a later membership than that of `outdated`, unless a node was asked recently.
-    async fn learn_membership(&self, outdated: &Arc<RequestRouter>, index: usize) -> Option<()> {
-        let mut network = self.0.network.as_ref()?.lock().await;
-        let is_recent = |at: Instant| at.elapsed() < MEMBERSHIP_CHECK_INTERVAL;
-        if !Arc::ptr_eq(outdated, &self.router()) || outdated.membership_checked_at.lock().is_some_and(is_recent) {
-            return None;
-        }
-        *outdated.membership_checked_at.lock() = Some(Instant::now());
-        timeout_at(instant_after(MEMBERSHIP_TIMEOUT), network.update_membership(outdated, index)).await.ok()?.ok()?;
-        self.replace_router(&network, outdated).ok()
-    }
-
-    /// Sends later requests to the nodes of `network`. Fails, and changes nothing, if none of them is selected.
-    fn replace_router(&self, network: &KnownNetwork, outdated: &RequestRouter) -> Result<(), ClientError> {
-        let updated = RequestRouter::new(network.routes(&outdated.key), Arc::clone(&outdated.dialler), outdated.key)?;
-        *self.0.router.write() = Arc::new(updated);
-        Ok(())
-    }
-
-    /// Asks the nodes that presented an unexpected key to prove a later membership. Returns whether `outdated` was
-    /// replaced.
-    async fn follow_key_rotation(&self, outdated: &Arc<RequestRouter>) -> bool {
-        let Some(network) = &self.0.network else { return false };
-        let mut network = network.lock().await;
-        if !Arc::ptr_eq(outdated, &self.router()) {
-            return true;
-        }
-        for (address, key) in outdated.take_key_mismatches() {
-            let slot = Slot::ZERO;
-            let name = "the node".to_owned();
-            let address = address.to_string();
-            let unverified = RemoteNode::new(Endpoint { slot, name, address, key }, Vec::new());
-            let unverified = RouterNodes::trusted(vec![unverified]);
-            let Ok(unverified) = RequestRouter::new(unverified, Arc::clone(&outdated.dialler), outdated.key) else {
-                continue;
-            };
-            let updated = network.update_membership(&unverified, 0).await;
-            let updated = updated
-                .map_err(|error| error.to_string())
-                .and_then(|()| self.replace_router(&network, outdated).map_err(|error| error.to_string()));
-            *self.0.key_rotation_error.lock() = updated.as_ref().err().cloned();
-            if updated.is_ok() {
-                return true;
-            }
-        }
-        false
     }
 }

@@ -109,8 +109,8 @@ pub use quipu_ledger as ledger;
 
 pub use self::client::{
     Applied, Asset, Assets, BlockReader, ClaimError, Claimed, Claims, Client, ClientError, ClientSettings, Delivery,
-    Draft, Ending, Endpoint, FailureCheck, Found, Journal, KnownNetwork, Listing, Lookup, Note, ProofError, ReadError,
-    ReadOptions, Reader, SeedNode, SendError, SignedWrite, WriteError, Writer, rules,
+    Draft, Ending, Endpoint, FailureCheck, Found, Journal, KnownNetwork, Listing, Lookup, Note, ProofError, ReadBudget,
+    ReadError, ReadOptions, Reader, SeedNode, SendError, SignedWrite, WriteError, Writer, rules,
 };
 pub use self::file_hash::file_hash;
 #[cfg(feature = "ssh-agent")]

@@ -51,7 +51,7 @@ pub use self::error::PlanError;
 pub use self::explain::Refusal;
 pub use self::file::{ParseError, parse_field, parse_file, parse_operation};
 pub use self::id_scope::{IdScope, adopt_used_form, payer};
-pub use self::owners::{Kinds, namesakes};
+pub use self::owners::{Kinds, namesakes, owners_in};
 pub use self::prepared::Prepared;
 pub use self::refund::DraftRefund;
 pub use self::repeat::Record;

@@ -3,19 +3,20 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quipu_client::{Client, ClientSettings, Endpoint, Reader, SeedNode};
+use quipu_client::{Client, ClientSettings, Endpoint, ReadBudget, Reader, SeedNode};
 use quipu_crypto::id::Slot;
 use quipu_ledger::block::Block;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::session::keys::{SharedKey, load_signer};
-use crate::session::{known_network, missing_key_error};
+use crate::session::{known_network, missing_key_error, read_budget};
 
 /// The key, request timeout and seed nodes used to query running nodes.
 pub(crate) struct RemoteAccess {
     key: SharedKey,
     timeout: Duration,
+    budget: Option<ReadBudget>,
     contacts: Vec<SeedNode>,
 }
 
@@ -32,6 +33,7 @@ impl RemoteAccess {
             key: load_signer(global, global.connect_key.as_deref().unwrap_or(&key))?,
             contacts: global.contacts(),
             timeout: global.read_timeout(),
+            budget: global.read_budget.clone(),
         })
     }
 
@@ -48,6 +50,7 @@ impl RemoteAccess {
             }
             None => Client::new_with(vec![endpoint], key, ClientSettings::default())?,
         };
+        read_budget::apply(&client, self.budget.as_ref().map(ReadBudget::separate));
         Ok(client.reader(self.timeout).node(slot))
     }
 }

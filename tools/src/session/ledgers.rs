@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use quipu_client::linked::{Ledger, Ledgers, LinkedError};
 use quipu_client::rules::RulesError;
-use quipu_client::{ClientError, ReadError, SeedNode, WriteError};
+use quipu_client::{ClientError, ReadBudget, ReadError, SeedNode, WriteError};
 use quipu_crypto::id::NetworkId;
 use quipu_genesis::{Genesis, GenesisDocument};
 use quipu_ledger::display::escape_inline;
@@ -124,7 +124,7 @@ impl LedgerArgs {
                 None => (session.connection_key(), session.key.clone()),
             };
             let opened = Session::connect(genesis, connection_key, Vec::new(), global.timeout)?;
-            ledgers.add(opened.signing_with(key).ledger(&other, timeout));
+            ledgers.add(opened.with_budget(other.read_budget.clone()).signing_with(key).ledger(&other, timeout));
         }
         Ok(ledgers)
     }
@@ -133,7 +133,8 @@ impl LedgerArgs {
 impl GlobalArgs {
     /// These options for another ledger, to which `--contact` does not apply.
     pub(crate) fn for_ledger(&self, path: &Path) -> Self {
-        Self { network: Some(path.to_owned()), contacts: Vec::new(), ..self.clone() }
+        let read_budget = self.read_budget.as_ref().map(ReadBudget::separate);
+        Self { network: Some(path.to_owned()), contacts: Vec::new(), read_budget, ..self.clone() }
     }
 }
 
@@ -168,7 +169,8 @@ impl Session {
         let contacts = contact.nodes.iter().filter_map(seed).collect();
         let is_own = key.public() == self.key.public();
         let connection_key = if is_own { self.connection_key() } else { key.clone() };
-        Ok(Self::connect(genesis, connection_key, contacts, self.timeout)?.signing_with(key.clone()))
+        let session = Self::connect(genesis, connection_key, contacts, self.timeout)?;
+        Ok(session.with_budget(self.client.read_budget().map(ReadBudget::separate)).signing_with(key.clone()))
     }
 
     /// A session that shares the connections of `ledger`.

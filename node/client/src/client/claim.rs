@@ -132,7 +132,22 @@ impl Claim {
                 remove_clock(rejection);
                 Height::ZERO
             }
-            extended => take_extended_height(extended).unwrap_or_default(),
+            other => match ExtendedResponseBody::from_response(other) {
+                // Honest nodes differ in that time. It only decides whether the client asks for a proof of the time.
+                Some(ExtendedResponseBody::MembershipSummary(mut summary)) => {
+                    summary.time = TimeMs::ZERO;
+                    *other = ExtendedResponseBody::MembershipSummary(summary).to_response();
+                    Height::ZERO
+                }
+                Some(mut extended) => match take_extended_height(&mut extended) {
+                    Some(height) => {
+                        *other = extended.to_response();
+                        height
+                    }
+                    None => Height::ZERO,
+                },
+                None => Height::ZERO,
+            },
         };
         Some(Self { content, height })
     }
@@ -156,20 +171,11 @@ const fn remove_clock(rejection: &mut Rejection) {
     }
 }
 
-fn take_extended_height(response: &mut ResponseBody) -> Option<Height> {
-    let mut extended = ExtendedResponseBody::from_response(response)?;
-    // Honest nodes differ in that time. It can only make the client ask for a proof of the time, or not ask.
-    if let ExtendedResponseBody::MembershipSummary(summary) = &mut extended {
-        summary.time = TimeMs::ZERO;
-        *response = extended.to_response();
-        return None;
-    }
-    let height = std::mem::take(match &mut extended {
+fn take_extended_height(response: &mut ExtendedResponseBody) -> Option<Height> {
+    Some(std::mem::take(match response {
         ExtendedResponseBody::Governance(governance) => &mut governance.height,
         ExtendedResponseBody::Statement(Some(page)) => &mut page.height,
         ExtendedResponseBody::StatementLines(Some(page)) => &mut page.height,
         _ => return None,
-    });
-    *response = extended.to_response();
-    Some(height)
+    }))
 }

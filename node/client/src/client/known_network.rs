@@ -380,7 +380,23 @@ pub(super) fn read_block(file: &Path) -> Option<Block> {
 /// Replaces the file atomically, so that concurrent clients read either the old or the new version.
 pub(super) fn write_block(file: &Path, block: &Block) -> io::Result<()> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let temporary = file.with_added_extension(format!("{}.new", std::process::id()));
+    let temporary = temporary_for(file);
     let options = WriteOptions { durability: SyncMode::None, temporary: Some(&temporary), ..WriteOptions::default() };
     atomic_file::write(file, &block.encode(), options)
+}
+
+/// The name keeps the extension, which is all that tells a network's trusted file from its unverified one.
+fn temporary_for(file: &Path) -> PathBuf {
+    file.with_added_extension(format!("{}.new", std::process::id()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unverified_membership_is_not_written_through_the_temporary_file_of_the_trusted_one() {
+        let trusted = Path::new("networks/7.membership");
+        assert_ne!(temporary_for(trusted), temporary_for(&trusted.with_extension("unverified")));
+    }
 }

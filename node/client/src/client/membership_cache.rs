@@ -47,7 +47,11 @@ impl MembershipCache {
         if let Some(file) = self.file.as_deref().filter(|_| block.size() >= MIN_BYTES)
             && let Err(error) = write_block(file, block)
         {
-            tracing::debug!(file = %file.display(), %error, "could not save the membership");
+            tracing::warn!(
+                file = %file.display(),
+                %error,
+                "could not cache the membership, so each new client downloads it; make the directory writable"
+            );
         }
     }
 }

@@ -1,17 +1,20 @@
-//! Background task that updates a long-running client's list of nodes when the membership changes.
+//! Updates a client's list of nodes when the membership changes.
 //!
-//! A rotated key shows in a handshake, but an added node does not. Without this task, a gateway or a watch would lose the
-//! network when the last of the nodes that it started with is replaced.
+//! A rotated key shows in a handshake, and the request that meets it asks for a proof. An added node does not show, so
+//! a background task looks for one. Without it, a gateway or a watch would lose the network when the last of the nodes
+//! that it started with is replaced.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, Slot};
+use tokio::time::{Instant, timeout_at};
 
 use super::known_network::fetch_membership;
-use super::router::RequestRouter;
-use super::{Client, ClientInner};
+use super::remote_node::RemoteNode;
+use super::router::{RequestRouter, RouterNodes, instant_after};
+use super::{Client, ClientInner, Endpoint, KnownNetwork};
 use crate::ClientError;
 use crate::protocol::{AnyRequestBody, Consistency, ExtendedRequestBody, ExtendedResponseBody};
 
@@ -19,6 +22,10 @@ use crate::protocol::{AnyRequestBody, Consistency, ExtendedRequestBody, Extended
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of that request at one node.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// Minimum interval between attempts to learn a later membership from a node of another organisation.
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The limit of such an attempt. That node may be slow on purpose, and other requests wait meanwhile.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Client {
     /// Starts the task, unless it is running or the client cannot verify a membership.
@@ -66,6 +73,54 @@ impl Client {
             let _kept = self.replace_router(&network, router);
         }
         Some(in_force.height)
+    }
+
+    /// Asks the node at `index` to prove a later membership than that of `outdated`, unless a node was asked recently.
+    pub(super) async fn learn_membership(&self, outdated: &Arc<RequestRouter>, index: usize) -> Option<()> {
+        let mut network = self.0.network.as_ref()?.lock().await;
+        let is_recent = |at: Instant| at.elapsed() < MEMBERSHIP_CHECK_INTERVAL;
+        if !Arc::ptr_eq(outdated, &self.router()) || outdated.membership_checked_at.lock().is_some_and(is_recent) {
+            return None;
+        }
+        *outdated.membership_checked_at.lock() = Some(Instant::now());
+        timeout_at(instant_after(MEMBERSHIP_TIMEOUT), network.update_membership(outdated, index)).await.ok()?.ok()?;
+        self.replace_router(&network, outdated).ok()
+    }
+
+    /// Sends later requests to the nodes of `network`. Fails, and changes nothing, if none of them is selected.
+    fn replace_router(&self, network: &KnownNetwork, outdated: &RequestRouter) -> Result<(), ClientError> {
+        let updated = RequestRouter::new(network.routes(&outdated.key), Arc::clone(&outdated.dialler), outdated.key)?;
+        *self.0.router.write() = Arc::new(updated);
+        Ok(())
+    }
+
+    /// Asks the nodes that presented an unexpected key to prove a later membership. Returns whether `outdated` was
+    /// replaced.
+    pub(super) async fn follow_key_rotation(&self, outdated: &Arc<RequestRouter>) -> bool {
+        let Some(network) = &self.0.network else { return false };
+        let mut network = network.lock().await;
+        if !Arc::ptr_eq(outdated, &self.router()) {
+            return true;
+        }
+        for (address, key) in outdated.take_key_mismatches() {
+            let slot = Slot::ZERO;
+            let name = "the node".to_owned();
+            let address = address.to_string();
+            let unverified = RemoteNode::new(Endpoint { slot, name, address, key }, Vec::new());
+            let unverified = RouterNodes::trusted(vec![unverified]);
+            let Ok(unverified) = RequestRouter::new(unverified, Arc::clone(&outdated.dialler), outdated.key) else {
+                continue;
+            };
+            let updated = network.update_membership(&unverified, 0).await;
+            let updated = updated
+                .map_err(|error| error.to_string())
+                .and_then(|()| self.replace_router(&network, outdated).map_err(|error| error.to_string()));
+            *self.0.key_rotation_error.lock() = updated.as_ref().err().cloned();
+            if updated.is_ok() {
+                return true;
+            }
+        }
+        false
     }
 }
 

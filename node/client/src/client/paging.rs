@@ -164,6 +164,7 @@ impl Client {
                 return Ok(Listing { items, next, height });
             }
             after = next;
+            self.on_page();
         }
     }
 
@@ -217,6 +218,7 @@ impl Client {
                 return Ok(Listing { items, next, height });
             }
             after = next;
+            self.on_page();
         }
     }
 

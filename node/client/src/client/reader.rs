@@ -10,15 +10,13 @@ use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::sync::{BackfillBlock, HeaderBatch};
 
+use super::RoutedRequest;
 use crate::backoff::Backoff;
 use crate::protocol::{
-    Consistency, Entry, NodeMetrics, NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse,
+    AnyRequestBody, Consistency, Entry, NodeMetrics, NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse,
     TransactionStatus, Unavailable,
 };
 use crate::{Client, ReadError};
-
-/// The timeout of the first attempt in [`Reader::block_unless_pruned`].
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads values, transactions, blocks and statuses. Create one with [`Client::reader`]; it is cheap to create and clone.
 ///
@@ -194,14 +192,15 @@ impl Reader {
         self.block_response(Some(height)).await?.decode()
     }
 
-    /// Like [`Self::block`], but reports a pruned block within a second. While a node is down, that method would wait
-    /// for it until the timeout.
+    /// Like [`Self::block`], but reports a pruned block once every node that responds has pruned it. While a node is
+    /// down, that method would wait for it until the timeout.
     #[doc(hidden)] // For the command line.
     pub async fn block_unless_pruned(&self, height: Height) -> Result<RecordedBlock, ReadError> {
-        let probe = Self { timeout: PROBE_TIMEOUT.min(self.timeout), ..self.clone() };
-        match probe.block(height).await {
-            known @ (Ok(_) | Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. }))) => known,
-            Err(_) => self.block(height).await,
+        let body = AnyRequestBody::Base(RequestBody::Block { height: Some(height) });
+        let request = RoutedRequest { returns_pruned: true, ..RoutedRequest::new(&body, self.node) };
+        match self.client.run_request(request, self.timeout).await? {
+            ResponseBody::Unavailable(cause) => Err(cause.into()),
+            response => BlockResponse::new(response, Some(height))?.decode(),
         }
     }
 

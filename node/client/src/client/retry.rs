@@ -61,6 +61,8 @@ pub(crate) struct RetryState<'a> {
     last_response: Option<ResponseBody>,
     /// Whether a *busy* response is returned to the caller instead of being retried.
     returns_busy: bool,
+    /// Whether *pruned* is returned without waiting for the nodes that are down.
+    returns_pruned: bool,
 }
 
 impl<'a> RetryState<'a> {
@@ -71,6 +73,7 @@ impl<'a> RetryState<'a> {
             maybe_accepted: false,
             last_response: None,
             returns_busy: false,
+            returns_pruned: false,
         }
     }
 
@@ -79,6 +82,13 @@ impl<'a> RetryState<'a> {
     #[must_use]
     pub(crate) const fn with_return_busy(mut self, returns_busy: bool) -> Self {
         self.returns_busy = returns_busy;
+        self
+    }
+
+    /// Sets whether *pruned* is returned once every node that responds has said so.
+    #[must_use]
+    pub(crate) const fn with_return_pruned(mut self, returns_pruned: bool) -> Self {
+        self.returns_pruned = returns_pruned;
         self
     }
 
@@ -218,7 +228,9 @@ impl<'a> RetryState<'a> {
             has_refused(state) || matches!(state, NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_))
         };
         let states = || self.nodes.iter().take(count).map(|(_, state)| state);
-        let is_pruned = self.nodes.iter().all(|(_, state)| matches!(state, NodeAttemptState::Pruned(_)));
+        let has_pruned = |state: &NodeAttemptState| matches!(state, NodeAttemptState::Pruned(_));
+        let is_pruned = states().any(has_pruned)
+            && self.nodes.iter().all(|(_, state)| has_pruned(state) || (self.returns_pruned && has_failed(state)));
         is_pruned || (states().all(has_failed) && states().any(has_refused))
     }
 
@@ -293,8 +305,31 @@ const fn is_stateless_rejection(rejection: &Rejection) -> bool {
 #[cfg(test)]
 mod tests {
     use quipu_crypto::hash::Hash;
+    use quipu_crypto::id::{Height, Slot};
+    use quipu_crypto::key::SecretKey;
 
     use super::*;
+
+    #[test]
+    fn a_pruned_block_is_reported_while_a_node_is_down_only_if_the_caller_asks_for_that() {
+        let key = SecretKey::generate().unwrap().public();
+        let node = Endpoint { slot: Slot::ZERO, name: String::new(), address: String::new(), key };
+        let pruned = || Ok(ResponseBody::Unavailable(Unavailable::NotKnownHere { from: Height(9) }));
+        let busy = || Ok(ResponseBody::Unavailable(Unavailable::Busy));
+        let down = || Err(AttemptError::TimedOut(Duration::ZERO));
+        let gives_up = |returns_pruned, results: [Result<ResponseBody, AttemptError>; 2]| {
+            let mut attempts = RetryState::new([&node, &node].into_iter(), None).with_return_pruned(returns_pruned);
+            for (index, result) in results.into_iter().enumerate() {
+                attempts.on_attempt_result(index, true, result);
+            }
+            attempts.should_give_up(2)
+        };
+        assert!(gives_up(false, [pruned(), pruned()]));
+        assert!(!gives_up(false, [pruned(), down()]));
+        assert!(gives_up(true, [pruned(), down()]));
+        assert!(!gives_up(true, [pruned(), busy()]));
+        assert!(!gives_up(true, [down(), down()]));
+    }
 
     #[test]
     fn a_refused_transaction_is_not_sent_again_just_before_the_deadline() {

@@ -143,6 +143,9 @@ impl Ledgers {
         };
         let is_one_key = signer.public() == connection_key.public();
         let client = Client::for_network_with(nodes, connection_key, ClientSettings::default()).ok()?;
+        if let Some(budget) = via.client.read_budget() {
+            client.set_read_budget(budget.separate());
+        }
         let mut ledger = match signer.as_secret_key() {
             // A caller that has given a secret key may read it back from `Ledger::key`.
             Some(key) if is_one_key => Ledger::new(genesis, client, key.clone(), via.timeout),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::{join_all, try_join_all};
 use quipu_crypto::id::{Height, NetworkId};
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::proof::StateQuery;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::shard::{Bucket, BucketSet, SHARD_PROOF_VERSION, ShardProof, ShardRecord, stored_key};
@@ -148,9 +148,30 @@ impl Shards {
     /// The versions of a key on each ledger that is or was a shard. History stays on the ledger where it was made. A
     /// move shows as a deletion on one ledger and a put on the next.
     pub async fn history(&self, key: &[u8], consistency: Consistency) -> Vec<KeyHistory> {
+        self.versions_on_each(key, &ReadOptions { consistency, ..ReadOptions::default() }).await
+    }
+
+    /// Like [`Self::history`], but if only the serving shard has versions, it returns just the first. The caller can
+    /// then read that ledger page by page.
+    pub async fn history_if_moved(&self, key: &[u8], consistency: Consistency) -> Vec<KeyHistory> {
+        let all = &ReadOptions { consistency, ..ReadOptions::default() };
+        let mut found = self.versions_on_each(key, &ReadOptions { limit: 1, ..all.clone() }).await;
+        let serving = self.route(Bucket::of(key));
+        let has_moved = found
+            .iter()
+            .any(|(network, versions)| *network != serving && versions.as_ref().is_ok_and(|it| !it.is_empty()));
+        if has_moved {
+            let responding = found.iter_mut().filter(|(_, versions)| versions.is_ok());
+            let reads = Vec::from_iter(responding.map(|(network, versions)| async move {
+                *versions = self.versions_on(*network, key, all).await;
+            }));
+            join_all(reads).await;
+        }
+        found
+    }
+
+    async fn versions_on_each(&self, key: &[u8], options: &ReadOptions<Version>) -> Vec<KeyHistory> {
         self.survey_briefly().await;
-        let stored = stored_key(key);
-        let options = ReadOptions { consistency, ..ReadOptions::default() };
         let is_first_ring = self.ring().epoch == 1;
         let serving = self.route(Bucket::of(key));
         let read = async |network| {
@@ -158,13 +179,22 @@ impl Shards {
             if is_first_ring && network != serving {
                 return Ok(Vec::new());
             }
-            let ledger = self.ledgers.get(network).await?;
-            let listing = ledger.client.history(&self.namespace, &stored, &options, ledger.timeout).await;
-            Ok(listing.map_err(|error| ledger.error(error))?.items)
+            self.versions_on(network, key, options).await
         };
         let networks: Vec<NetworkId> = self.ring().all_ledgers().collect();
         let versions = join_all(networks.iter().map(|network| read(*network))).await;
         networks.into_iter().zip(versions).collect()
+    }
+
+    async fn versions_on(
+        &self,
+        network: NetworkId,
+        key: &[u8],
+        options: &ReadOptions<Version>,
+    ) -> Result<Vec<VersionEntry>, LinkedError> {
+        let ledger = self.ledgers.get(network).await?;
+        let listing = ledger.client.history(&self.namespace, &stored_key(key), options, ledger.timeout).await;
+        Ok(listing.map_err(|error| ledger.error(error))?.items)
     }
 
     /// The proof of a key, or of up to `limit` keys with a prefix, with the shard against whose genesis it verifies. It

@@ -4,7 +4,8 @@
 //! ledger does not recognise a payment that is repeated after the name has passed from one to the other.
 
 use quipu_ledger::asset::InstructionId;
-use quipu_ledger::policy::Owner;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::policy::{Name, Owner};
 
 use super::PlanError;
 use super::context::AssetContext;
@@ -33,6 +34,13 @@ impl Kinds {
     pub fn admit(self, current: &Owner, other: &Owner) -> bool {
         current == other || self == Self::Either && current.name() == other.name()
     }
+}
+
+/// Everyone in `membership` who can own something: the members and the organisations.
+pub fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> {
+    let members = membership.members.iter().map(|it| Name::new(&it.name).map(Owner::Member));
+    let organisations = membership.organisations.iter().map(|it| Name::new(&it.name).map(Owner::Organisation));
+    members.chain(organisations).flatten()
 }
 
 /// The member and the organisation with the name of `owner`.

@@ -6,12 +6,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_ledger::asset::{Amount, AssetAction, Instruction, InstructionId, Payment};
 use quipu_ledger::codec;
 use quipu_ledger::display::short_list;
-use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Detail, Name, Owner};
 
 use super::PlanError;
 use super::context::AssetContext;
 use super::draft::Draft;
+use super::owners::owners_in;
 use super::prepared::Prepared;
 use super::text::{read_amount, read_owner};
 use crate::client::claims::CONCURRENT_READS;
@@ -190,11 +190,4 @@ pub(super) fn rest(
     });
     let rest = pending.chain(refunded).map(Amount::units).fold(paid.units(), i128::saturating_sub);
     Amount::new(rest.try_into().ok()?).ok()
-}
-
-/// The members and the organisations.
-fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> {
-    let members = membership.members.iter().map(|it| Name::new(&it.name).map(Owner::Member));
-    let organisations = membership.organisations.iter().map(|it| Name::new(&it.name).map(Owner::Organisation));
-    members.chain(organisations).flatten()
 }

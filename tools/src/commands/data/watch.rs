@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Consistency, Unavailable};
-use quipu_client::{ReadError, Reader};
+use quipu_client::{Client, ReadError, Reader};
 use quipu_crypto::id::Height;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -23,8 +23,8 @@ use crate::session::keys::until_declined;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of one request. A node responds to `Await` within 5 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// On a slow link, this many responses of up to 1 MiB must arrive within the timeout of a request.
-const REQUESTS_IN_FLIGHT: usize = 4;
+/// A request gets this long even near the end of the timeout, or its error would blame the connection.
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a node has not had the next block.
 const LAG_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout of the search for a node that follows the chain.
@@ -57,27 +57,32 @@ impl Watch {
             output.warn_at_once();
         }
         session.run(async {
+            // The reads up to the first height share one timeout.
+            let start = Backoff::new(retry_timeout);
             warn_of_one_shard(&session, global, output, "this stream").await;
-            until_declined(self.follow(&session, retry_timeout, output)).await
+            until_declined(self.follow(&session, &start, retry_timeout, output)).await
         })
     }
 
-    async fn follow(&self, session: &Session, retry_timeout: Duration, output: Output) -> Result<(), CliError> {
+    async fn follow(
+        &self,
+        session: &Session,
+        start: &Backoff,
+        retry_timeout: Duration,
+        output: Output,
+    ) -> Result<(), CliError> {
         let reader = session.client.reader(REQUEST_TIMEOUT.min(retry_timeout));
-        let height = async || reader.height(Consistency::Local).await;
-        let last_height = async || retry(Backoff::new(retry_timeout), height().await, &height).await;
+        let left_of_start = || start.remaining().max(LAST_REQUEST_TIMEOUT).min(retry_timeout);
         let mut fetcher = OriginFetcher::new(session, retry_timeout);
         // A node that is cut off from the majority would report a wrong end of the chain.
         let check_timeout = CHECK_TIMEOUT.min(retry_timeout);
-        let mut is_current = session.client.find_current_node(check_timeout).await;
+        let mut is_current = session.client.find_current_node(check_timeout.min(left_of_start())).await;
+        let last_at_start = last_height(&session.client, left_of_start()).await?;
         let mut has_warned = false;
-        let mut next = match self.from {
-            Some(height) => height,
-            None => last_height().await?.next(),
-        };
+        let mut next = self.from.unwrap_or(last_at_start.next());
         let end = self.limit.map(|limit| next.plus(limit));
         while end.is_none_or(|end| next < end) {
-            let last = last_height().await?;
+            let last = last_height(&session.client, retry_timeout).await?;
             if !is_current && !has_warned {
                 output.warn("no node confirms that it has the newest block; see `quipu network status`");
             }
@@ -90,7 +95,7 @@ impl Watch {
                 continue;
             }
             let last = end.and_then(Height::previous).map_or(last, |wanted| wanted.min(last));
-            let mut blocks = reader.blocks(next..=last).with_window(REQUESTS_IN_FLIGHT);
+            let mut blocks = reader.blocks(next..=last);
             loop {
                 // The stream has already asked for the block, so its time counts as the first attempt.
                 let backoff = Backoff::new(retry_timeout);
@@ -120,6 +125,16 @@ impl Watch {
         }
         Ok(())
     }
+}
+
+/// The height of a node's last block. It retries for `timeout`.
+async fn last_height(client: &Client, timeout: Duration) -> Result<Height, ReadError> {
+    let deadline = Backoff::new(timeout);
+    let height = async || {
+        let left = deadline.remaining().clamp(LAST_REQUEST_TIMEOUT, REQUEST_TIMEOUT);
+        client.reader(left.min(timeout)).height(Consistency::Local).await
+    };
+    retry(Backoff::new(timeout), height().await, &height).await
 }
 
 /// Repeats `read` after its `first` result while the network is unavailable, until `backoff` times out.

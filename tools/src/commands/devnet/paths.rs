@@ -96,6 +96,7 @@ impl Devnet {
             network: Some(self.dir.clone()),
             contacts: Vec::new(),
             timeout: None,
+            read_budget: None,
             connect_key: None,
         };
         self.session_with(&global)

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use futures_util::future::join_all;
 use quipu_client::Client;
 use quipu_client::linked::Backoff;
 use quipu_client::protocol::Listed;
@@ -22,9 +21,9 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::output::table::table;
-use crate::rpc::CONCURRENT_READS;
 use crate::rpc::levels::{has_controls, read_governance};
 use crate::rpc::membership::FetchedMembership;
+use crate::rpc::read_all;
 use crate::session::Session;
 
 /// How many memberships are searched for the last writers of a namespace. Each change makes two.
@@ -352,12 +351,10 @@ fn list(global: &GlobalArgs, identity: &ReaderArgs, only: Option<&Name>, output:
         let mut controlled = Vec::new();
         let names = governance.policies.iter().map(|(name, _)| name);
         let names = Vec::from_iter(names.filter(|name| only.is_none_or(|only| only == *name)));
-        for names in names.chunks(CONCURRENT_READS) {
-            let reads = names.iter().map(|name| has_controls(&session.client, &governance, name, timeout));
-            for (&name, is_controlled) in names.iter().zip(join_all(reads).await) {
-                if is_controlled? {
-                    controlled.push(name.clone());
-                }
+        let reads = names.iter().map(|name| has_controls(&session.client, &governance, name, timeout));
+        for (&name, is_controlled) in names.iter().zip(read_all(reads).await?) {
+            if is_controlled {
+                controlled.push(name.clone());
             }
         }
         Ok((current, governance, controlled))

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use futures_util::future::join_all;
 use quipu_client::linked::{Ledger, Ledgers};
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::codec::DecodeError;
@@ -21,8 +20,8 @@ use crate::commands::governance::reconfigure::{ActionArgs, Requested};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
-use crate::rpc::CONCURRENT_READS;
 use crate::rpc::membership::system_records;
+use crate::rpc::read_all;
 use crate::session::ledgers::LedgerArgs;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, genesis_of};
 
@@ -210,12 +209,7 @@ async fn list(own: &Ledger, output: Output) -> Result<(), CliError> {
     let mut rows = table(&["name", "network", "membership", "voters", "in doubt"]);
     let mut links = Vec::new();
     let contacts = own.contacts().await?;
-    let mut found = Vec::new();
-    for batch in contacts.chunks(CONCURRENT_READS) {
-        for link in join_all(batch.iter().map(|(network, _)| own.link(*network))).await {
-            found.push(link?);
-        }
-    }
+    let found = read_all(contacts.iter().map(|(network, _)| own.link(*network))).await?;
     let open = if found.iter().any(Option::is_some) { own.open_intents().await? } else { Vec::new() };
     for ((network, contact), link) in contacts.into_iter().zip(found) {
         let Some(link) = link else { continue };

@@ -48,6 +48,9 @@ mod full_tier {
         for name in ["b", "c", "d"] {
             network.replace_voter(name, blocks / 2);
         }
+        // A listing outlasts --timeout while it makes progress. This one reads over 15 memberships in turn.
+        let slow = network.contact_over(Quality::lossless(400, 1_000_000_000));
+        network.ok(&format!("request list --timeout 4s {slow}"));
         change_roles(&network, changes / 2);
         // A run signs its transactions first, and those of a longer one would expire.
         for _ in 0..blocks / 2_000 {
@@ -76,12 +79,6 @@ mod full_tier {
         }
         assert!(grown.is_empty(), "{grown:?}");
         assert_has(&network.run(&format!("member add staff-1 {}", new_key())).expect(1).err, "reuses the name");
-
-        // The list has every membership, each of which arrives well within the timeout.
-        let whole = network.cost(|| drop(network.ok("request list --timeout 10min"))).received;
-        let slow = network.contact_over(Quality::lossless(150, 1_000_000_000));
-        let cut = network.cost(|| drop(network.run(&format!("request list --timeout 2s {slow}")).expect(5))).received;
-        assert!(cut < whole / 2, "{cut} of {whole} bytes");
     }
 
     /// The first ranges are chosen for tiny blocks, so the node must cut them short at the large ones.

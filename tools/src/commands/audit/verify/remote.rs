@@ -20,8 +20,8 @@ use crate::error::CliError;
 use crate::rpc::queried_node::RemoteAccess;
 use crate::session::runtime;
 
-/// Number of concurrent requests for blocks.
-const REQUESTS_IN_FLIGHT: usize = 16;
+/// Number of concurrent requests for opening blocks.
+const OPENINGS_IN_FLIGHT: usize = 16;
 /// Maximum number of fetched batches waiting to be verified.
 const PREFETCH_BATCHES: usize = 2;
 
@@ -123,7 +123,7 @@ async fn fetch(node: &Reader, last: Height, level: Level, sender: &Sender<Batch>
         }
         fetched = following?;
     }
-    let mut blocks = node.encoded_blocks(next..=last).with_window(REQUESTS_IN_FLIGHT);
+    let mut blocks = node.encoded_blocks(next..=last);
     while let Some(bytes) = blocks.next().await
         && !matches!(bytes, Err(ReadError::NotExecuted { .. }))
     {
@@ -150,7 +150,7 @@ async fn header_blocks(node: &Reader, first: Height, HeaderBatch { links, certif
     let numbered = (first.get()..).map(Height).zip(&mut blocks);
     let mut openings =
         Vec::from_iter(numbered.filter(|(_, block)| block.body.is_none() && !block.is_of_transactions()));
-    for batch in openings.chunks_mut(REQUESTS_IN_FLIGHT) {
+    for batch in openings.chunks_mut(OPENINGS_IN_FLIGHT) {
         let mut reads = Vec::new();
         for (height, block) in batch {
             reads.push(complete_opening(node, *height, block));

@@ -35,8 +35,6 @@ use crate::session::Session;
 
 /// The error message lists at most this many refused rows.
 const MAX_LISTED_REFUSALS: usize = 100;
-/// Maximum number of reads that await a response.
-const CONCURRENT_READS: usize = 128;
 /// A dry run shows this many payments.
 const SHOWN_PAYMENTS: usize = 5;
 

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use futures_util::future::join_all;
 use quipu_client::plan::AssetContext;
 use quipu_client::plan::text::read_name;
 use quipu_client::{Assets, ReadOptions};
@@ -21,8 +20,8 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{pick, time_text};
 use crate::output::table::table;
-use crate::rpc::CONCURRENT_READS;
 use crate::rpc::claims::parse_owner;
+use crate::rpc::read_all;
 
 pub(super) const HOLD_COLUMNS: &[&str] = &["id", "from", "to", "amount", "asset", "deadline"];
 
@@ -90,13 +89,8 @@ impl List {
     async fn asset_rows(&self, context: &mut AssetContext, owner: Option<&Owner>) -> Result<Rows, CliError> {
         let assets = context.assets(&self.reading.namespace).await?;
         let listing = assets.definitions(&self.options()).await?;
-        let mut rows = Vec::new();
-        for items in listing.items.chunks(CONCURRENT_READS) {
-            let reads = items.iter().map(|item| self.asset_row(context, &assets, item, owner, listing.height));
-            for row in join_all(reads).await {
-                rows.extend(row?);
-            }
-        }
+        let reads = listing.items.iter().map(|item| self.asset_row(context, &assets, item, owner, listing.height));
+        let rows = Vec::from_iter(read_all(reads).await?.into_iter().flatten());
         Ok((rows, listing.height))
     }
 
@@ -141,12 +135,10 @@ impl List {
     ) -> Result<(), CliError> {
         // `show` has already read the definition of --asset.
         names.retain(|name| self.asset.as_ref() != Some(*name));
-        for names in Vec::from_iter(names).chunks(CONCURRENT_READS) {
-            let definitions = join_all(names.iter().map(|name| assets.definition(name))).await;
-            for (name, definition) in names.iter().zip(definitions) {
-                if let Some(definition) = definition? {
-                    context.assume(assets.namespace(), name, definition);
-                }
+        let definitions = read_all(names.iter().map(|name| assets.definition(name))).await?;
+        for (name, definition) in names.iter().zip(definitions) {
+            if let Some(definition) = definition {
+                context.assume(assets.namespace(), name, definition);
             }
         }
         Ok(())

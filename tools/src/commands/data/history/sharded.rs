@@ -1,21 +1,19 @@
 //! The history of a key in a sharded namespace. Each version stays on the shard where it was written, so the history of
 //! a key that has moved is merged from several shards, by the times of their blocks.
 
-use futures_util::future::join_all;
-use quipu_client::linked::{Backoff, KeyHistory, Ledger, LinkedError, Shards};
+use quipu_client::linked::{Ledger, Shards};
 use quipu_client::protocol::VersionEntry;
-use quipu_crypto::id::{NetworkId, TimeMs};
+use quipu_crypto::id::TimeMs;
 use quipu_ledger::operation::Version;
 use quipu_ledger::shard::{Bucket, stored_key};
 
 use super::{History, Page, Row};
 use crate::args::GlobalArgs;
-use crate::commands::data::scan::read_options;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::origin::TransactionOrigin;
 use crate::rpc::origin::fetch::OriginFetcher;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// A version of a key that has moved.
 struct MergedVersion {
@@ -37,7 +35,7 @@ impl History {
     ) -> Result<Page, CliError> {
         let mut parts = Vec::new();
         let mut missing = Vec::new();
-        for (network, versions) in self.probe_shards(shards, key).await? {
+        for (network, versions) in shards.history_if_moved(key, self.reading.consistency.into()).await {
             match versions {
                 Ok(versions) if versions.is_empty() => {}
                 Ok(versions) => parts.push((shards.ledgers().get(network).await?, versions)),
@@ -64,43 +62,6 @@ impl History {
             self.paginate(merged)?
         };
         Ok(Page { missing, ..page })
-    }
-
-    /// Like [`Shards::history`], but reads only the first version on each shard, unless the versions must be merged.
-    async fn probe_shards(&self, shards: &Shards, key: &[u8]) -> Result<Vec<KeyHistory>, CliError> {
-        // Unlike `refresh`, this updates the routes with linearizable reads.
-        shards.correct(&mut Backoff::new(READ_TIMEOUT)).await?;
-        let ring = shards.ring();
-        let serving = shards.route(Bucket::of(key));
-        // Under the first ring, no key has moved yet.
-        let networks = Vec::from_iter(ring.all_ledgers().filter(|network| ring.epoch != 1 || *network == serving));
-        let probes = join_all(networks.iter().map(|network| self.versions_on(shards, *network, key, 1))).await;
-        let mut found: Vec<KeyHistory> = networks.into_iter().zip(probes).collect();
-        let has_moved = found
-            .iter()
-            .any(|(network, versions)| *network != serving && versions.as_ref().is_ok_and(|it| !it.is_empty()));
-        if has_moved && self.at.is_none() {
-            let responding = found.iter_mut().filter(|(_, versions)| versions.is_ok());
-            let reads = responding.map(|(network, versions)| async move {
-                *versions = self.versions_on(shards, *network, key, u32::MAX).await;
-            });
-            join_all(reads).await;
-        }
-        Ok(found)
-    }
-
-    /// The first `limit` versions of `key` on one shard.
-    async fn versions_on(
-        &self,
-        shards: &Shards,
-        network: NetworkId,
-        key: &[u8],
-        limit: u32,
-    ) -> Result<Vec<VersionEntry>, LinkedError> {
-        let ledger = shards.ledgers().get(network).await?;
-        let options = read_options(&self.reading, None, None, limit);
-        let listing = ledger.client.history(shards.namespace(), &stored_key(key), &options, ledger.timeout).await;
-        Ok(listing.map_err(|error| LinkedError::Read(ledger.name.clone(), error))?.items)
     }
 
     /// The versions of all shards in order, without those that only moved the key. If a shard is missing, the put with

@@ -3,17 +3,18 @@
 //! A membership change carries the whole new membership, so any number of edits make one ordinary request. No approval
 //! of the earlier request is carried over.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use quipu_client::change_request::{AdminRequest as _, RequestBundle, RequestFile};
+use quipu_client::plan::owners_in;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::membership::Membership;
 
 use super::goal::unapproved;
-use super::names::owners;
 use super::summary::invalid_approvals;
 use super::{Approvers, ChangeArgs, DescribeRequest as _, RequestStatus, await_stable_membership, printable};
 use crate::error::CliError;
@@ -163,7 +164,7 @@ impl EarlierRequest {
 
     /// Refuses edits that together would not do what they do one after the other.
     fn check_edit(&self, before: &Membership, after: &Membership) -> Result<(), CliError> {
-        let [old, drafted, new] = [before, &self.membership, after].map(owners);
+        let [old, drafted, new] = [before, &self.membership, after].map(|it| BTreeSet::from_iter(owners_in(it)));
         let problem = if let Some(node) = after.voters().find(|node| node.slot >= before.next_slot) {
             format!("node '{}' must join and catch up before it can vote", node.name)
         } else if let Some(owner) = old.difference(&drafted).find(|owner| new.contains(owner)) {

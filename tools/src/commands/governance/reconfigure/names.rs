@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::Client;
+use quipu_client::plan::owners_in;
 use quipu_client::protocol::{ChainGovernance, Listed};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::{Membership, Node};
@@ -62,8 +63,8 @@ pub(crate) async fn check_names(
 ) -> Result<Vec<Owner>, CliError> {
     refuse_former_nodes(client, before, after, timeout).await?;
     refuse_retired_keys(client, before, after, timeout).await?;
-    let mut added = owners(after);
-    let current = owners(&before.membership);
+    let mut added = BTreeSet::from_iter(owners_in(after));
+    let current = BTreeSet::from_iter(owners_in(&before.membership));
     added.retain(|owner| !current.contains(owner));
     let mut reused = reassigned_members(&before.membership, after);
     let is_like_companion = |namespace| Policy::base_of(namespace).is_some();
@@ -125,14 +126,6 @@ async fn refuse_retired_keys(
     let text = format!("the key {} has been retired, so node '{}' probably no longer has it", node.key, node.name);
     Err(CliError::general("retired_key", text)
         .hint("nothing was changed; run `quipu-node rotate` on the node, and submit the new node.next.pub.toml"))
-}
-
-/// Everyone in `membership` who can own something.
-pub(super) fn owners(membership: &Membership) -> BTreeSet<Owner> {
-    let members = membership.members.iter().map(|member| Name::new(member.name.as_str()).map(Owner::Member));
-    let organisations = membership.organisations.iter();
-    let organisations = organisations.map(|listed| Name::new(listed.name.as_str()).map(Owner::Organisation));
-    members.chain(organisations).flatten().collect()
 }
 
 /// The names that pass directly from one member to another. A new key alone is a rotation, unless it was the key of

@@ -27,13 +27,12 @@ pub(super) async fn applied_at(
     change: &SignedRequest,
     timeout: Duration,
 ) -> Result<Option<Height>, CliError> {
-    let deadline = Backoff::new(timeout);
     let mut next = Some(current.clone());
     while let Some(membership) = next.filter(|found| found.height() > change.request.expected_height) {
         if membership.request() == Some((change.hash(), true)) {
             return Ok(Some(membership.height()));
         }
-        next = membership.previous(client, deadline.remaining()).await?;
+        next = membership.previous(client, timeout).await?;
     }
     Ok(None)
 }

@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::try_join_all;
 use quipu_client::{Assets, ReadError, ReadOptions};
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{Account, AccountStatus, Balance};
 use quipu_ledger::policy::{Detail, Name};
 
-use super::CONCURRENT_READS;
 use super::payments::PaymentRow;
+use crate::rpc::read_all;
 
 /// An account and its asset.
 type Key<'r> = (&'r Account, &'r Name);
@@ -29,14 +28,12 @@ impl<'r> Forecast<'r> {
         let mut statuses = BTreeMap::new();
         let at = Some(height);
         let keys = BTreeSet::from_iter(rows.iter().copied().flat_map(keys_of));
-        for keys in Vec::from_iter(keys).chunks(CONCURRENT_READS) {
-            let reads = keys.iter().map(|&(account, asset)| async move {
-                tokio::try_join!(assets.balance(account, asset, at), assets.status(account, asset, at))
-            });
-            for (key, (balance, status)) in keys.iter().zip(try_join_all(reads).await?) {
-                balances.extend(balance.map(|found| (*key, found.value)));
-                statuses.extend(status.map(|status| (*key, status)));
-            }
+        let reads = keys.iter().map(|&(account, asset)| async move {
+            tokio::try_join!(assets.balance(account, asset, at), assets.status(account, asset, at))
+        });
+        for (key, (balance, status)) in keys.iter().zip(read_all(reads).await?) {
+            balances.extend(balance.map(|found| (*key, found.value)));
+            statuses.extend(status.map(|status| (*key, status)));
         }
         Ok(Self { height, balances, statuses })
     }

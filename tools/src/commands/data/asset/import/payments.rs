@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use clap::Args;
-use futures_util::future::try_join_all;
 use quipu_client::plan::text::read_name;
 use quipu_client::plan::{
     AssetContext, Draft, DraftAction, DraftPayment, IdScope, Kinds, PlanError, Prepared, adopt_used_form, namesakes,
@@ -17,9 +16,10 @@ use quipu_records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, R
 
 use super::amounts::{self, DecimalMark, Notation};
 use super::earlier::{self, Earlier};
-use super::{CONCURRENT_READS, ids};
+use super::ids;
 use crate::commands::data::asset::id_scope::IdScopeArg;
 use crate::error::CliError;
+use crate::rpc::read_all;
 
 /// All rows are kept in memory.
 const MAX_ROWS: usize = 1_000_000;
@@ -198,12 +198,8 @@ impl<'a> PaymentFile<'a> {
             let labelled = rows.iter().filter(|row| row.payment.from.label.is_some());
             let own =
                 BTreeMap::from_iter(labelled.map(|row| (row.prepared.id.clone(), row.prepared.instruction.clone())));
-            for rows in rows.chunks_mut(CONCURRENT_READS) {
-                try_join_all(
-                    rows.iter_mut().map(|row| adopt_used_form(&assets, &mut row.prepared, &row.written_id, &own)),
-                )
-                .await?;
-            }
+            let reads = rows.iter_mut().map(|row| adopt_used_form(&assets, &mut row.prepared, &row.written_id, &own));
+            read_all(reads).await?;
         } else {
             earlier::find(&mut rows, batch.is_some(), scope, &assets, &context.membership).await?;
         }

@@ -17,7 +17,6 @@ use quipu_ledger::policy::{Detail, Name};
 use quipu_ledger::result::Outcome;
 use tokio::task::JoinSet;
 
-use super::CONCURRENT_READS;
 use super::earlier::Earlier;
 use super::forecast::Forecast;
 use super::payments::PaymentRow;
@@ -30,6 +29,7 @@ use crate::output::progress::Progress;
 use crate::rpc::refusal::reason_text;
 use crate::rpc::rule_cause::with_cause;
 use crate::rpc::rule_forecast::{FORECAST_BATCH, RuleForecast};
+use crate::rpc::{CONCURRENT_READS, read_all};
 use crate::session::{BULK_TIMEOUT, Session};
 
 /// Maximum number of payments that await a response.
@@ -209,13 +209,11 @@ impl<'s> Importer<'s> {
     async fn read_funds<'r>(&self, rows: &[&'r PaymentRow]) -> Result<Accounts<'r>, CliError> {
         let payers = BTreeSet::from_iter(rows.iter().map(|row| (&row.prepared.instruction.asset, &row.payment.from)));
         let mut accounts = Accounts::default();
-        for payers in Vec::from_iter(payers).chunks(CONCURRENT_READS) {
-            let reads = payers.iter().map(|&(asset, account)| self.assets.balance(account, asset, None));
-            for (payer, found) in payers.iter().zip(try_join_all(reads).await?) {
-                let balance = found.map(|found| found.value).unwrap_or_default();
-                let credit = balance.credit_limit.map_or(0, Amount::units);
-                accounts.0.entry(*payer).or_default().certain = balance.available.saturating_add(credit);
-            }
+        let reads = payers.iter().map(|&(asset, account)| self.assets.balance(account, asset, None));
+        for (payer, found) in payers.iter().zip(read_all(reads).await?) {
+            let balance = found.map(|found| found.value).unwrap_or_default();
+            let credit = balance.credit_limit.map_or(0, Amount::units);
+            accounts.0.entry(*payer).or_default().certain = balance.available.saturating_add(credit);
         }
         Ok(accounts)
     }
