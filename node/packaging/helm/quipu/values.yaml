@@ -17,6 +17,9 @@ contacts: []
 clusterDomain: cluster.local
 # Use "[::]" in an IPv6 or dual-stack cluster.
 listenAddress: 0.0.0.0
+# How long a gateway, or a node with node.http, goes on serving before it is stopped, so that its Service can drop it
+# first. Up to 60. Raise it for a load balancer that takes longer.
+shutdownDelaySeconds: 10
 # The chart refuses an upgrade that could take the release down, and names a number. Set this to it to go ahead.
 # The number is that of the upgrade, so it confirms no later one.
 confirmRevision: 0

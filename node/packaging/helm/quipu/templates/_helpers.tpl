@@ -189,6 +189,16 @@ volumeMounts:
   {{- end }}
 {{- end }}
 
+{{/* For a container behind a load-balanced Service. Kubernetes removes a pod from it while the pod already stops. */}}
+{{- define "quipu.shutdownDelay" -}}
+{{- /* `helm upgrade --reuse-values` does not add defaults, so this value may be missing. */ -}}
+{{- with ternary .root.Values.shutdownDelaySeconds 10 (hasKey .root.Values "shutdownDelaySeconds") | int -}}
+lifecycle:
+  preStop:
+    sleep: {seconds: {{ . }}}
+{{- end }}
+{{- end }}
+
 {{/* The probes, given only `port`, `scheme` and the paths `live` and `ready`. */}}
 {{- define "quipu.probes" -}}
 # Allows an hour for checking the stored data.

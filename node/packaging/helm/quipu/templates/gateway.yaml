@@ -69,6 +69,7 @@ spec:
             - {name: operations, containerPort: 7500}
             {{- end }}
           {{- include "quipu.probes" (dict "port" $scheme "scheme" (upper $scheme) "live" "/livez" "ready" "/readyz") | nindent 10 }}
+          {{- include "quipu.shutdownDelay" $this | nindent 10 }}
           {{- include "quipu.container" $this | nindent 10 }}
             - {name: config, mountPath: /etc/quipu/config, readOnly: true}
             {{- if $gateway.keySecret }}

@@ -76,6 +76,9 @@ spec:
             {{- end }}
           {{- $hasTls := hasKey (include "quipu.nodeConfig" . | fromToml).operations "tls" }}
           {{- include "quipu.probes" (dict "port" "operations" "scheme" (ternary "HTTPS" "HTTP" $hasTls) "live" "/livez" "ready" "/readyz") | nindent 10 }}
+          {{- if $node.http.enabled }}
+          {{- include "quipu.shutdownDelay" $this | nindent 10 }}
+          {{- end }}
           {{- include "quipu.container" $this | nindent 10 }}
             - {name: config, mountPath: /etc/quipu/config, readOnly: true}
             - {name: own-key, mountPath: /run/quipu, readOnly: true}
