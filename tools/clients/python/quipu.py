@@ -73,6 +73,7 @@ _MEMBERSHIP_PROOF = b"quipu membership proof, format 1"  # the receipt route ans
 _CURSOR = r"([0-9]{1,19})(?:\.([0-9]{1,9}))?"  # an event's id: a height, and the position of a transaction
 _NOT_SHARDED = ["not_sharded", "no_route"]  # a node of release 0.1 lacks the routes of shards
 _TRY_RULES = "/v1/rules/try"
+_EXHAUSTED = "the budget of steps is exhausted"  # part of the `error` of a rule
 _MOST_DECLARATIONS = 5  # how often one call signs its operations, if the keys that rules read keep changing
 _RULES_MAX_AGE = 60  # seconds after which the client may ask again which namespaces have rules that read
 # What parsing can raise if the data has an unexpected shape.
@@ -110,6 +111,15 @@ class Busy(Refused, ConnectionError):
     """It has too much to do, or cannot serve or prove it yet: the request may be made again."""
 
 
+class PrecheckFailed(Refused):
+    """With `precheck`, the transaction was not sent, because a rule or a condition would make it fail. `code` is
+    `rule_failed`, `undeclared_read` or `condition_failed`. `rule` is as in `Failed`."""
+
+    def __init__(self, code: str, text: str, rule: Any = None) -> None:
+        super().__init__(422, {"code": code, "detail": text})
+        self.rule = rule
+
+
 class Failed(Error):
     """A transaction stands in the chain and had no effect. `result` says where, and its `reason`.
 
@@ -117,7 +127,8 @@ class Failed(Error):
     the transaction failed as a whole, or if the node is too old to report the index.
 
     If a policy refused it, `detail` is the stable code of the cause and `detail_message` explains it; else None.
-    If a rule refused it, `rule` has that rule's `namespace`, `name` and `message`; else None."""
+    If a rule refused it, `rule` has that rule's `namespace`, `name` and `message`; else None. If the rule could
+    not be evaluated, for example because the budget of steps ran out, it also has the `error`."""
 
     def __init__(self, result, operations=()):
         self.result = result
@@ -452,7 +463,12 @@ def _describe(operation: Any) -> str:
 def _describe_rule(rule: Mapping[str, Any], outcome: str) -> str:
     """The rule's message, followed by its name and the `outcome`. Control characters are escaped."""
     namespace = f" of namespace {rule['namespace']}" if rule.get("namespace") else ""
-    text = f"{rule.get('message') or 'refused'} (rule '{rule['name']}'{namespace}; {outcome})"
+    message, error = rule.get("message") or "refused", rule.get("error", "")
+    if _EXHAUSTED in error:
+        message = error  # the message would blame a check that has not ended
+    elif error:
+        outcome = f"evaluation error: {error}; {outcome}"
+    text = f"{message} (rule '{rule['name']}'{namespace}; {outcome})"
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
 
 
@@ -461,6 +477,41 @@ def _operation_json(operation: Any) -> dict[str, Any]:
     kind, (namespace, key, *rest) = operation
     value = {"value": {"hex": rest[0].hex()}} if kind == "put" else {}
     return {"kind": kind, "namespace": namespace, "key": {"hex": key.hex()}} | value
+
+
+def _trial_request(sender: str, operations: list[Any], memo: str | bytes) -> bytes:
+    request = {"sender": sender, "operations": [*map(_operation_json, operations)]}
+    if memo:
+        request["memo"] = {"hex": as_bytes(memo, "a memo").hex()}
+    return json.dumps(request).encode()
+
+
+def _reads_of(trial: Any) -> list[Any]:
+    """The conditions that declare the reads of a dry run."""
+    reads = trial["reads"]
+    return [require(read["key"], "present" if read["present"] else "absent", read["namespace"]) for read in reads]
+
+
+def _rule_of(trial: Any) -> dict[str, Any] | None:
+    """The rule that refuses a dry run. An older node sends no `error`, but shows that the budget is used up."""
+    if any(_misfits(rule := trial.get("rule"), {"name": str, "error?": str}, "rule")):
+        return None
+    is_exhausted = "steps" in trial and trial["steps"] == trial.get("budget")
+    return {"error": _EXHAUSTED} | rule if is_exhausted else rule
+
+
+def _holds(condition: Any, entry: Any) -> bool:
+    """Whether the condition of a `require` is true of a result of `Client.get`."""
+    kind, wanted = condition
+    if entry is None or kind in ("absent", "present"):
+        return (entry is None) == (kind == "absent")
+    if kind == "value":
+        return as_bytes(entry["value"]) == wanted
+    return entry.get("version") == {"height": str(wanted[0]), "position": str(wanted[1])}
+
+
+def _rules_path(namespace: str) -> str:
+    return f"/v1/rules/{'=' if namespace in ('.', '..') else ''}{in_url(namespace)}"
 
 
 def _has_plain_value(operation: Any) -> bool:
@@ -1019,12 +1070,22 @@ class Client:
         return sign(network, self.key, operations, memo=memo, expires_at=expires_at)
 
     def submit(
-        self, *operations, memo=b"", lifetime: float | None = None, wait="committed", lock_timeout: float | None = None
+        self,
+        *operations,
+        memo=b"",
+        lifetime: float | None = None,
+        wait="committed",
+        lock_timeout: float | None = None,
+        precheck: bool = False,
     ):
         """Signs and sends one atomic transaction. Each argument is an operation, or a list of operations.
 
         While an intent has locked one of its keys, it is signed again, for `lock_timeout` seconds (30 by default).
-        The keys that rules read are declared, and it is signed again if one of them appears or disappears meanwhile."""
+        The keys that rules read are declared, and it is signed again if one of them appears or disappears meanwhile.
+
+        A transaction that fails stays in the chain, with its values. With `precheck`, a node first evaluates the rules
+        and the conditions. If one would fail, this raises `PrecheckFailed` and does not send the transaction."""
+        _checked_flag(precheck, "precheck")
         operations, lock_timeout = _flattened(operations), _checked_seconds(lock_timeout, "lock_timeout")
         backoff = _Backoff(PATIENCE if lock_timeout is None else lock_timeout)
         declarations, previous, previous_reads = 1, None, []
@@ -1033,9 +1094,12 @@ class Client:
                 self.network_id()
                 self._read_expiry_basis()
                 self._refuse_plain_values(operations, is_offline=self._listed is None)
-            # A caller that does not wait would never learn of new rules from a failure.
-            may_read = self._may_read(operations, is_blind=wait == "none")
-            reads = self._missing_reads(operations, memo) if may_read else []
+            if precheck:
+                reads = self._precheck(operations, memo, previous and previous.result["id"])
+            else:
+                # A caller that does not wait would never learn of new rules from a failure.
+                may_read = self._may_read(operations, is_blind=wait == "none")
+                reads = self._missing_reads(operations, memo) if may_read else []
             if previous and previous.detail == "undeclared_read" and reads == previous_reads:
                 raise previous  # the key cannot be declared, for example because it is empty
             try:
@@ -1077,7 +1141,7 @@ class Client:
             except (Refused, BadResponse, CutOff):
                 self._listed = frozenset(names).union(self._listed or ())  # a proxy may pass on only transactions
         for name in (names & self._reading) - self._ordinary:
-            path = f"/v1/rules/{'=' if name in ('.', '..') else ''}{in_url(name)}"
+            path = _rules_path(name)
             if is_offline:
                 is_private = self._first_valid(path, lambda data: _admits_only_hashes(read_json(data)), raw=False)
             else:
@@ -1090,11 +1154,8 @@ class Client:
                 self._ordinary |= {name}
 
     def _missing_reads(self, operations: list[Any], memo: str | bytes = b"") -> list[Any]:
-        request = {"sender": public_key(self.key), "operations": [*map(_operation_json, operations)]}
-        if memo:
-            request["memo"] = {"hex": as_bytes(memo, "a memo").hex()}
         try:
-            reads = self.ask(_TRY_RULES, json.dumps(request).encode())["reads"]
+            trial = self.ask(_TRY_RULES, _trial_request(public_key(self.key), operations, memo))
         except Refused as refused:
             if memo and refused.code == "invalid_request":
                 return self._missing_reads(operations)  # a node without level 6 refuses the field
@@ -1102,7 +1163,63 @@ class Client:
             if refused.code in ("no_route", "unknown_member", "invalid_request", "too_large"):
                 return []
             raise
-        return [require(read["key"], "present" if read["present"] else "absent", read["namespace"]) for read in reads]
+        return _reads_of(trial)
+
+    def _precheck(self, operations: list[Any], memo: str | bytes = b"", earlier: str | None = None) -> list[Any]:
+        """Like `_missing_reads`, but raises an error unless the rules accept the operations and their conditions hold.
+        `earlier` is the id of an attempt of the same call that has failed."""
+        if self.key is None:
+            raise InvalidValue("to sign, a client needs a key: Client(..., key=quipu.read_key(FILE))")
+        self._refuse_plain_values(operations)
+        outcome = "this transaction was not sent"
+        if earlier:
+            outcome += f", but the failed attempt {earlier} is in the chain"
+        trial = self._accepted_trial(operations, memo, outcome)
+        if trial.get("steps") != "0" and self._rules_use_time(operations):
+            # The node's clock may be ahead of the leader's. A fresh proof waits for a block that is as late as that
+            # clock, and block time never decreases. So the transaction cannot run before the time of the first trial.
+            self.ask("/v1/proof/quipu.system/-", raw=True, max_age=0)
+            trial = self._accepted_trial(operations, memo, outcome)
+        written = set()
+        for operation in operations:
+            kind, (namespace, key, *rest) = operation
+            # An instruction or a claim may change these records, or its caller may act on the failed condition.
+            is_record = namespace == "quipu.system" or namespace.endswith((".owner", ".balance"))
+            if kind != "require":
+                written.add((namespace, key))
+            elif not (is_record or (namespace, key) in written or _holds(rest[0], self.get(key, namespace))):
+                raise PrecheckFailed("condition_failed", f"a condition is false ({_describe(operation)}; {outcome})")
+        return _reads_of(trial)
+
+    def _accepted_trial(self, operations: list[Any], memo: str | bytes, outcome: str) -> Any:
+        try:
+            trial = self.ask(_TRY_RULES, _trial_request(public_key(self.key), operations, memo))
+        except Refused as refused:
+            refused.args = (f"the precheck cannot evaluate the rules: {refused}; {outcome}",)
+            raise
+        if trial.get("verdict") == "pass":
+            return trial
+        if rule := _rule_of(trial):
+            raise PrecheckFailed("rule_failed", _describe_rule(rule, outcome), rule)
+        if trial.get("detail") == "undeclared_read":
+            raise PrecheckFailed("undeclared_read", f"a rule reads a key that cannot exist; {outcome}")
+        raise BadResponse(f"the precheck got no verdict; check that the URL is that of a node; {outcome}")
+
+    def _rules_use_time(self, operations: list[Any]) -> bool:
+        written = {namespace.removesuffix(".owner") for kind, (namespace, *_) in operations if kind != "require"}
+        checks = (rule["check"] for name in written for rule in self.ask(_rules_path(name))["rules"])
+        return any(re.search(r"\btime\b", check) for check in checks)
+
+    def _with_error(self, rule: Any, sender: str, operations: list[Any], memo: str | bytes = b"") -> Any:
+        """Adds the `error` to a rule that has refused, if it cannot be evaluated now. The chain does not record that.
+        This asks one node once, because the outcome is known already."""
+        with contextlib.suppress(Error, OSError, http.client.HTTPException, *_MALFORMED):
+            request = _trial_request(sender, operations, memo), {"Accept": "application/json"}, CONNECT_TIMEOUT
+            with self._open_at(self.nodes[0], _TRY_RULES, {}, *request) as answer:
+                again = _rule_of(read_answer(answer, raw=False))
+            if again and "error" in again and all(again[field] == rule[field] for field in ("namespace", "name")):
+                return rule | {"error": again["error"]}
+        return rule
 
     def _may_read(self, operations: list[Any], *, is_blind: bool = False) -> bool:
         """Whether the operations write in a namespace whose rules are known to read other keys. An outdated yes is
@@ -1146,14 +1263,25 @@ class Client:
         self._trust_node()
         return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
 
-    def submit_many(self, transactions, *, window=32, memo=b"", lifetime: float | None = None, wait="committed"):
+    def submit_many(
+        self,
+        transactions,
+        *,
+        window=32,
+        memo=b"",
+        lifetime: float | None = None,
+        wait="committed",
+        precheck: bool = False,
+    ):
         """Submits independent transactions, up to `window` at a time. Each is an operation, or a list of operations.
 
         Returns a list in the order of `transactions`, with the result of each or the `Error` that `submit` raised
         for it. The chain may order them differently. If this method itself raises an `Error`, it has sent nothing."""
-        return self._pipeline(transactions, window, memo, lifetime, wait).run(self, window)
+        return self._pipeline(transactions, window, memo, lifetime, wait, precheck).run(self, window)
 
-    def _pipeline(self, transactions: Any, window: int, memo: Any, lifetime: float | None, wait: str) -> "_Pipeline":
+    def _pipeline(
+        self, transactions: Any, window: int, memo: Any, lifetime: float | None, wait: str, precheck: bool
+    ) -> "_Pipeline":
         if not _is_collection(transactions):
             raise _wrong_type("transactions", "an iterable", transactions)
         if type(window) is not int:
@@ -1176,7 +1304,10 @@ class Client:
                 self.sign(delete("-"), memo=memo, lifetime=LIFETIME if lifetime is None else lifetime)
             self._read_expiry_basis()
             self._may_read([], is_blind=wait == "none")
-        return _Pipeline(batch, {"memo": memo, "lifetime": lifetime, "wait": _checked_wait(wait)})
+        options = {"memo": memo, "lifetime": lifetime, "wait": _checked_wait(wait)}
+        if _checked_flag(precheck, "precheck"):  # the `submit` of a subclass may lack this parameter
+            options["precheck"] = True
+        return _Pipeline(batch, options)
 
     def follow_chain_time(self, lifetime: float) -> bool:
         """Returns whether the chain's time is more than `lifetime` ahead, and then counts lifetimes from it."""
@@ -1210,6 +1341,10 @@ class Client:
             raise _unsettled(signed, "no node has sent a valid receipt")
         if answer.get("status") != "failed":
             return answer
+        if answer.get("detail") == "rule_failed" and answer.get("rule"):
+            with contextlib.suppress(Wrong):
+                body = verify.decode(verify.TransactionBody, bytes(signed[:-64]))
+                answer["rule"] = self._with_error(answer["rule"], body.sender.hex(), body.operations, body.memo)
         try:
             raise Failed(answer, _operations_of(signed))
         except _MALFORMED as error:
@@ -1606,9 +1741,10 @@ class _Watch:
         self.namespace = _as_data(namespace) if isinstance(namespace, bytes) else namespace
         self.prefix = None if prefix is None else as_bytes(prefix, "a prefix")
         self.has_filter = status is not None or prefix is not None
-        self.checks_chain = self.has_filter or progress or after is not None
+        self.has_options = self.has_filter or progress or after is not None
+        self.has_warned = False
         self.cursor: str | None = None  # the id of the last event
-        self.anchor: tuple[int, str] | None = None  # the height and hash of the last block that an event has named
+        self.anchor: tuple[int, str] | None = None  # the height and hash of the last block that the watch has seen
         self.has_match = False  # whether a transaction of the cursor's block was selected
         self.has_worked = False
         self.sharded: dict[str, bool] = {}
@@ -1622,11 +1758,20 @@ class _Watch:
             self.anchor, self.has_match = (int(height), block) if block else None, position is not None
 
     def begin(self, node: str) -> None:
-        """Checks a new connection. The node itself would wait for a cursor beyond its chain, and skip events."""
+        """Checks a new connection. An older node would wait for a cursor beyond its chain, and skip events."""
         if self.namespace is not None and not self.has_worked:
-            if self.client._check_namespace(node, self.namespace).get("sharded") and self.checks_chain:
+            if self.client._check_namespace(node, self.namespace).get("sharded") and self.has_options:
                 _log.warning("namespace %r is sharded, and this watch covers only one shard", self.namespace)
-        if self.checks_chain and self.cursor and (cause := self._mismatch(node, self.cursor)):
+        try:
+            cause = re.fullmatch(_CURSOR, self.cursor or "") and self._mismatch(node, self.cursor)
+        except (Refused, AttributeError) as error:
+            # A proxy may pass on only the stream, and an override of `Client.open` may return only plain streams.
+            if self.has_options or isinstance(error, Refused) and error.status not in (403, 404):
+                raise
+            if not self.has_warned:
+                _log.warning("this watch would not notice a restored chain, because it cannot read blocks: %s", error)
+            cause, self.has_warned = None, True
+        if cause:
             text = f"the cursor {self.cursor} is not of this chain: {cause}"
             hint = "it is another network, or was restored from a backup; rebuild what you derived from its events"
             raise Refused(404, {"code": "unknown_cursor", "detail": text, "hint": hint})
@@ -1635,11 +1780,16 @@ class _Watch:
         """Moves past an event, and returns what to yield for it. After an error, the cursor has not moved."""
         cursor = fields.get("id", self.cursor)
         event = _decode_event(fields) if "data" in fields else None
-        if (cursor or event) and self.checks_chain and not re.fullmatch(_CURSOR, cursor or ""):
+        if (cursor or event) and self.has_options and not re.fullmatch(_CURSOR, cursor or ""):
             raise BadResponse("an event is malformed: its id is no cursor; check that the URL is that of a node")
         if not event and cursor != self.cursor and self.progress and cursor.isdigit():
             if (block := self._block(node, int(cursor))) and block["height"] == cursor:
                 event = "block", block
+        elif not event and cursor != self.cursor and re.fullmatch("[0-9]{1,19}", cursor):
+            # The hash of an earlier block would not reveal a restore to a height between the two.
+            with contextlib.suppress(Error, OSError, http.client.HTTPException, AttributeError):
+                if (block := self._block(node, int(cursor))) and block["height"] == cursor:
+                    self.anchor = int(cursor), block["hash"]
         is_selected = event is not None and self._selects(node, *event)
         if event and (found := re.fullmatch(_CURSOR, cursor or "")):
             kind, data = event

@@ -2,7 +2,9 @@
 
 import asyncio
 import faulthandler
+import io
 import os
+import pickle
 import shutil
 import signal
 import socket
@@ -18,12 +20,17 @@ from unittest import mock
 
 import quipu
 from quipu import put
+from quipu.policies import OwnedKeys
 from quipu.shards import Shards
 from quipu.testing import CommandFailed, Ledger
+from test_gateway import Gateway, claim, refuse
 
 PROGRAMS = os.environ.get("QUIPU_PROGRAMS")
 full_tier = unittest.skipIf("QUIPU_TEST_QUICK" in os.environ, "full tier")
-RULE = """rule.bank = { check = "sender.organisation == 'bank'", message = "Only the bank." }"""
+RULE = """rule.bank = { check = "sender.organisation == 'bank'", message = "Only the bank." }
+rule.reveal = { prefix = "bid/", check = "time >= new.closes", message = "Too early." }
+rule.known = { prefix = "bid/", check = "raw('default', 'lot') != b'sold'", message = "Sold." }
+rule.heavy = { prefix = "sum/", check = "new.all(a, new.all(b, new.all(c, true)))", message = "Unbalanced." }"""
 
 
 def setUpModule() -> None:
@@ -56,6 +63,87 @@ class OneLedger(unittest.TestCase):
         self.assertRaisesRegex(quipu.Failed, "write-once", self.ann.submit, put("1", "y", "loans"))
         self.assertRaisesRegex(quipu.Failed, "Only the bank", self.ledger.client().submit, put("2", "x", "loans"))
         self.assertRaisesRegex(quipu.InvalidValue, "only client, ann", self.ledger.client, "bob")
+
+    def behind(self, lies: dict[str, Any]) -> quipu.Client:
+        self.gateway = Gateway(self, self.ledger.urls[0], lies)
+        return quipu.Client(self.gateway.url, key=self.ann.key, genesis=self.ledger.folder)
+
+    def sent(self) -> int:
+        return sum(not body.startswith(b"{") for body in self.gateway.signed)
+
+    def test_a_precheck_sends_nothing_that_would_fail(self) -> None:
+        client, early = self.behind({}), put("bid/early", '{"closes": 9000000000000}', "loans")
+        with mock.patch("time.time", return_value=1e10), self.assertRaises(quipu.PrecheckFailed) as caught:
+            client.submit(early, precheck=True)
+        error = pickle.loads(pickle.dumps(caught.exception))
+        self.assertEqual((error.code, error.rule["name"]), ("rule_failed", "reveal"))
+        self.assertRegex(str(error), "^Too early.*was not sent")
+        self.assertIsInstance(client.submit_many([early], precheck=True)[0], quipu.PrecheckFailed)
+        version = self.ann.submit(put("held", "1"))
+        version = {field: version[field] for field in ("height", "position")}
+        for false in "absent", {"value": "2"}, {"version": version | {"position": "9"}}:
+            operations = quipu.require("held", false), put("held", "secret")
+            self.assertRaisesRegex(quipu.PrecheckFailed, "condition is false", client.submit, operations, precheck=True)
+        self.assertRaises(quipu.InvalidType, client.submit, early, precheck="yes")
+        self.assertEqual(self.sent(), 0)
+        true = [quipu.require("held", one) for one in ("present", {"value": "1"}, {"version": version})]
+        client.submit(true, quipu.delete("held"), quipu.require("held", "absent"), precheck=True)
+
+    def test_a_precheck_fails_closed(self) -> None:
+        for lies in [
+            {"/try": refuse(404, "no_route")},
+            {"/try": refuse(400, "invalid_request")},
+            {"/try": claim(verdict=None)},
+            {"max_age=0": refuse(403, "forbidden")},  # the node's clock is not confirmed
+        ]:
+            bid = put("bid/closed", '{"closes": 0}', "loans")
+            self.assertRaises(quipu.Error, self.behind(lies).submit, bid, memo="m", precheck=True)
+            self.assertEqual((self.sent(), lies), (0, {}))
+
+    def test_a_precheck_precedes_every_attempt(self) -> None:
+        def then_write(status: int, value: str) -> Any:
+            return lambda data: self.ann.submit(put("lot", value)) and (status, data)
+
+        # The first write outdates a declared read, and the second makes a rule false.
+        self.addCleanup(self.ann.submit, quipu.delete("lot"))
+        operations = put("bid/raced", '{"closes": 0}', "loans"), quipu.require("race", "absent")
+        client = self.behind({"/race": then_write(404, "open"), "POST /v1/transactions": then_write(200, "sold")})
+        self.assertRaisesRegex(quipu.PrecheckFailed, "Sold.*failed attempt", client.submit, operations, precheck=True)
+        self.assertEqual(self.sent(), 1)
+
+    def test_an_exhausted_budget_is_not_reported_as_the_message(self) -> None:
+        heavy = put("sum/1", str([1] * 40), "loans")
+        older = self.behind({"/try": claim(rule={"namespace": "loans", "name": "heavy", "message": "Unbalanced."})})
+        for client, precheck in (self.ann, False), (self.ann, True), (older, True):
+            with self.assertRaisesRegex(quipu.Error, "budget of steps") as caught:
+                client.submit(heavy, precheck=precheck)
+            self.assertNotIn("Unbalanced", str(caught.exception))
+            self.assertIn("budget", caught.exception.rule["error"])
+        signed = self.ann.sign(heavy)
+        self.assertRaisesRegex(quipu.Failed, "^Unbalanced", self.behind({"/try": refuse(503, "busy")}).send, signed)
+
+    def test_no_argument_is_dropped(self) -> None:
+        condition = quipu.require("k", "present")
+        self.assertRaises(quipu.InvalidType, OwnedKeys(self.ann, "loans").put, "k", "v", condition)
+        self.assertRaisesRegex(quipu.InvalidType, "pre_check", Shards(self.ann).put, "k", "v", pre_check=True)
+
+    def test_a_watch_without_options_compares_its_last_block(self) -> None:
+        class Restored(quipu.Client):
+            """Its first stream ends after a keep-alive, and the chain has another block 1 from then on."""
+
+            streams = 0
+
+            def open(self, path: str, *request: Any) -> Any:
+                self.streams += path == "/v1/events"
+                if path == "/v1/events" and self.streams == 1:
+                    return io.BytesIO(b"id: 1\n\n")
+                return super().open(path, *request)
+
+            def _read_at(self, *request: Any, **query: Any) -> Any:
+                page = super()._read_at(*request, **query)
+                return page if self.streams == 1 else {"blocks": [page["blocks"][0] | {"hash": "0" * 64}]}
+
+        self.assertRaisesRegex(quipu.Refused, "another hash", take, Restored(*self.ledger.urls), 1)
 
     def test_a_watch_selects_applied_writes_of_a_prefix(self) -> None:
         start = self.ann.submit(quipu.require("é/1", "absent"), put("other", ""), put("é/1", "", "loans"))["height"]
@@ -158,7 +246,8 @@ class OwnLedgers(unittest.TestCase):
         self.assertRaisesRegex(quipu.Unreachable, "quipu network up", ledger.client)
         shutil.copytree(ledger.folder, copy)
         ledger.run("network", "up", "--detach")
-        lost, events = client.submit(put("k", "lost")), client.watch(1, status="applied")
+        lost = client.submit(put("k", "lost"))
+        events = client.watch(lost["height"])
         self.assertEqual(next(events)[1]["id"], lost["id"])
         ledger.run("network", "down")
         shutil.rmtree(ledger.folder)

@@ -141,6 +141,10 @@ class Rules(unittest.TestCase):
         self.assertEqual([asset.issue(5, payee="client/till", id="py")["repeated"] for _ in range(2)], [False, True])
         failed = self.refused("limit", asset.hold, "5.01", payee="client/till", id="py-more", deadline=2**52)
         self.assertEqual((failed.rule["message"], str(failed)[:15]), ("Too much.\u202e", r"Too much.\u202e"))
+        self.assertRaises(quipu.PrecheckFailed, asset.issue, 6, payee="client/till", id="py-more", precheck=True)
+        self.client.submit(quipu.put("PY", '{"limit": 1}', "orders"))
+        self.assertTrue(asset.issue(5, payee="client/till", id="py", precheck=True, wait="certified")["repeated"])
+        self.client.submit(quipu.put("PY", '{"limit": 500}', "orders"))
         if os.environ.get("QUIPU_TEST_ENGINE") == "bft":
             return  # BFT shards are at level 7 from the start.
         with self.assertRaisesRegex(quipu.Failed, "needs protocol level 6"):
@@ -157,6 +161,8 @@ class Rules(unittest.TestCase):
         outcome = f"intent {aborted.intent} was aborted, and had no effect"
         self.assertEqual(str(aborted), f"{NO_ORDER} (rule 'order-exists' of namespace default; {outcome})")
         self.refused("order-exists", router.apply, book("a")[1])
+        for operations in book("a"), book("a")[1]:
+            self.assertRaisesRegex(quipu.PrecheckFailed, NO_ORDER, router.apply, operations, precheck=True)
         for order in orders:
             router.put(order, "{}")
         self.assertIsNone(router.apply(book("a")[1]).intent)
@@ -181,4 +187,4 @@ class Rules(unittest.TestCase):
             router._routes.client(network)._note_rules({"namespaces": []})
         with mock.patch.object(_intents.IntentRun, "confirm_decision", return_value=False):
             self.assertRaisesRegex(Aborted, "undeclared_read", router.apply, book("d"))
-        self.assertIsNotNone(router.apply(book("d")).intent)
+        self.assertIsNotNone(router.apply(book("d"), precheck=True).intent)

@@ -8,6 +8,7 @@ const TOO_LARGE = "an amount has at most 38 digits, including its decimal places
 
 /** Converts an amount to the smallest unit of an asset with `decimals` places. It never rounds. */
 export function parseAmount(amount: Amount, decimals: number): bigint {
+  decimals = checkedDecimals(decimals);
   if (typeof amount !== "string" && typeof amount !== "bigint") {
     throw new TypeError(`an amount must be a string or a bigint, such as "12.50", not of type ${typeof amount}`);
   }
@@ -24,9 +25,17 @@ export function parseTotal(total: string, decimals: number): bigint {
 
 /** Writes a number of the smallest unit with all decimal places, such as `-0.05`. */
 export function formatAmount(units: bigint, decimals: number): string {
+  decimals = checkedDecimals(decimals);
+  if (!/^-?\d+$/.test(String(units))) throw new TypeError(`units must be a bigint, not '${units}'`);
   const digits = String(units < 0n ? -units : units).padStart(decimals + 1, "0");
   const text = decimals > 0 ? `${digits.slice(0, -decimals)}.${digits.slice(-decimals)}` : digits;
   return units < 0n ? `-${text}` : text;
+}
+
+/** A node reports the decimal places as a string. */
+function checkedDecimals(decimals: number): number {
+  if (/^\d+$/.test(String(decimals))) return Number(decimals);
+  throw new TypeError(`decimals must be a whole number, not '${decimals}'`);
 }
 
 function fromText(text: string, decimals: number): bigint {

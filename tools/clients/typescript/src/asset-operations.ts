@@ -3,6 +3,7 @@
 import { blake3 } from "@noble/hashes/blake3.js";
 
 import { type Amount, MAX_UNITS, parseAmount, parseTotal } from "./amounts.js";
+import { checkMethods } from "./arguments.js";
 import { AssetReader, type AssetState } from "./asset-state.js";
 import type { Client } from "./client.js";
 import { decode, fromHex, toHex } from "./encoding.js";
@@ -88,6 +89,27 @@ export interface RefundOptions {
   id: string;
 }
 
+/** For each instruction: the index of its options, and their names. */
+export const INSTRUCTIONS = {
+  define: [0, ["decimals", "issuer", "cap", "id"]],
+  open: [1, ["id"]],
+  issue: [1, ["payee", "id"]],
+  transfer: [1, ["payer", "payee", "id"]],
+  allow: [1, ["spender", "deadline", "id", "account", "replaces"]],
+  revoke: [1, ["account", "id"]],
+  draw: [1, ["payer", "payee", "id", "spender"]],
+  hold: [1, ["payer", "payee", "id", "deadline"]],
+  post: [1, ["payer", "amount", "id"]],
+  void: [1, ["payer", "id"]],
+  refund: [1, ["owner", "amount", "id"]],
+  close: [1, ["id"]],
+  freeze: [1, ["debitsOnly", "id"]],
+  unfreeze: [1, ["id"]],
+  forceTransfer: [1, ["payer", "payee", "id"]],
+  setIssuer: [1, ["id"]],
+  acceptIssuer: [1, ["id"]],
+} satisfies Record<string, [number, string[]]>;
+
 /**
  * Each method returns an instruction with its guards, for `submitInstructions` or `combine`, and sends nothing. The
  * arguments are those of the same method of `Asset`.
@@ -100,6 +122,10 @@ export class AssetOperations {
   readonly #reader: AssetReader;
   /** The last asset given to `define`, for instructions in the same transaction. */
   #proposed: AssetState | undefined;
+
+  static {
+    checkMethods("AssetOperations", this.prototype, INSTRUCTIONS);
+  }
 
   constructor(client: Client, directory: Directory, namespace: string, name: string) {
     [this.#client, this.#directory, this.#namespace, this.#name] = [client, directory, namespace, name];

@@ -6,6 +6,7 @@
  */
 
 import { type Amount, formatAmount } from "./amounts.js";
+import { SUBMIT_OPTIONS, checkMethods, checkOptions } from "./arguments.js";
 import {
   type AllowOptions,
   AssetOperations,
@@ -13,6 +14,7 @@ import {
   type DrawOptions,
   type FreezeOptions,
   type HoldOptions,
+  INSTRUCTIONS,
   type PaymentOptions,
   type RefundOptions,
   type SettleOptions,
@@ -48,7 +50,7 @@ import type {
   TransactionRecord,
 } from "./responses.js";
 import { type SubmitOptions, readInstruction, submitInstructions } from "./submit.js";
-import type { WatchOptions } from "./watch.js";
+import { WATCH_OPTIONS, type WatchOptions } from "./watch.js";
 
 const LAST_POSITION = 2 ** 32 - 1;
 const TAKEOVER_ATTEMPTS = 5;
@@ -84,7 +86,14 @@ export interface ProvenBalance {
 }
 
 /** The assets of a namespace. */
-export function listAssets(client: Client, namespace: string, { at }: At = {}): AsyncGenerator<AssetRecord> {
+export function listAssets(
+  client: Client,
+  namespace: string,
+  options: At = {},
+  ...surplus: never[]
+): AsyncGenerator<AssetRecord> {
+  checkOptions("listAssets", ["at"], options, ...surplus);
+  const { at } = options;
   return pages(client, `/v1/assets/${segment(checkedNamespace(namespace))}`, "assets", { at });
 }
 
@@ -100,11 +109,31 @@ export class Asset {
   readonly #directory: Directory;
   readonly #path: string;
 
+  static {
+    const instructions = Object.entries(INSTRUCTIONS);
+    const writes = instructions.map(([name, [index, names]]) => [name, [index, [...names, ...SUBMIT_OPTIONS]]]);
+    checkMethods("Asset", this.prototype, {
+      ...(Object.fromEntries(writes) as typeof INSTRUCTIONS),
+      definition: [0, ["at"]],
+      balance: [1, ["at"]],
+      statement: [1, ["at", "after", "since", "until", "reverse"], "throws"],
+      statementBalances: [1, ["at", "since", "until"]],
+      accounts: [0, ["owner", "at"], "throws"],
+      holds: [0, ["account", "at"], "throws"],
+      allowances: [0, ["account", "at"], "throws"],
+      instruction: [2, []],
+      payments: [0, ["payee", ...WATCH_OPTIONS.filter((name) => !["namespace", "asset"].includes(name))], "throws"],
+      provenBalance: [2, ["at", "maxAgeMs", "trust"]],
+    });
+  }
+
   constructor(
     readonly client: Client,
     readonly namespace: string,
     readonly name: string,
+    ...surplus: never[]
   ) {
+    checkOptions("new Asset", [], undefined, ...surplus);
     this.#path = `/v1/assets/${segment(checkedNamespace(namespace))}/${segment(checkedName(name, "an asset's name"))}`;
     this.#directory = new Directory(client);
     this.operations = new AssetOperations(client, this.#directory, namespace, name);

@@ -5,22 +5,24 @@
 
 import { ed25519 } from "@noble/curves/ed25519.js";
 
+import { SUBMIT_OPTIONS, checkMethods, checkOptions, checkedOptions, typeOf } from "./arguments.js";
 import { Backoff } from "./backoff.js";
 import { Wrong, fromHex, joined, networkId, toHex } from "./encoding.js";
 import { readFolder } from "./folder.js";
 import { type MembershipBlock, type Operation, encodeBody, hash, readGenesis } from "./ledger.js";
 import {
+  bodyOf,
   checkedNamespace,
   checkedOperations,
   copyBatch,
   deepCopy,
   describe,
-  operationsOf,
   toBytes,
 } from "./operations.js";
 import { segment } from "./owners.js";
 import { checkedWindow, pipeline } from "./pipeline.js";
 import { checkedFlag, reverseQuery } from "./parameters.js";
+import { precheck } from "./precheck.js";
 import { expectWholeProof } from "./proof.js";
 import { expectWholeReceipt } from "./receipt.js";
 import type {
@@ -42,6 +44,7 @@ import {
   dryRunRequest,
   needsOtherReads,
   requiresOf,
+  withError,
 } from "./rules.js";
 import { BadResponse, checkEventStream, checkShape, describeForeign, problemOf } from "./shapes.js";
 import { type Signer, SigningFailed, publicKeyOf, signWith } from "./signer.js";
@@ -56,7 +59,7 @@ import {
   unrepeatable,
 } from "./transport.js";
 import { NETWORK_SUMMARY, Verifier, networkOf } from "./verifier.js";
-import { Watch, type WatchOptions } from "./watch.js";
+import { WATCH_OPTIONS, Watch, type WatchOptions } from "./watch.js";
 
 export { put, remove, require } from "./operations.js";
 export type * from "./responses.js";
@@ -72,6 +75,21 @@ export class Refused extends Error {
     const text = detail ?? title ?? `the node answered with status ${status}`;
     super(hint ? `${text} (${hint})` : text);
     this.code = code ?? "unknown";
+  }
+}
+
+/**
+ * With `precheck`, the transaction was not sent, because a rule or a condition would make it fail. `code` is
+ * `rule_failed`, `undeclared_read` or `condition_failed`. `rule` is as in `Failed`.
+ */
+export class PrecheckFailed extends Refused {
+  override name = "PrecheckFailed";
+  constructor(
+    code: string,
+    detail: string,
+    readonly rule: RefusingRule | null = null,
+  ) {
+    super(422, { code, detail });
   }
 }
 
@@ -135,6 +153,8 @@ export interface Options {
   strictNamespaces?: boolean;
 }
 
+export const CLIENT_OPTIONS = ["key", "signer", "network", "genesis", "token", "timeoutMs", "strictNamespaces"];
+
 interface Signing {
   memo?: Data;
   /** For how long the transaction can be sent. The default is a minute, or half the network's limit if less. */
@@ -144,6 +164,11 @@ interface Submitting extends Signing {
   wait?: Wait;
   /** For how long a transaction is signed again while an intent has locked one of its keys; 30 seconds by default. */
   lockTimeoutMs?: number;
+  /**
+   * A transaction that fails stays in the chain, with its values. With this, a node first evaluates the rules and the
+   * conditions. If one would fail, the call throws `PrecheckFailed` and does not send the transaction.
+   */
+  precheck?: boolean;
 }
 type Reading = { namespace?: string; at?: string };
 type Wait = "committed" | "certified" | "none";
@@ -215,6 +240,10 @@ function decodeEvent(node: string, kind: string | undefined, json: string): Chai
 export const VERIFIER = Symbol("verifier");
 /** Likewise, the key of the method that declares reads only if the client knows of rules that need them. */
 export const WITH_READS = Symbol("with reads");
+/** Likewise, the key of the method that declares reads, and throws if the transaction would fail. */
+export const PRECHECK = Symbol("precheck");
+/** Likewise, the key of the method that finds out whether a rule has refused because it could not be evaluated. */
+export const WITH_ERROR = Symbol("with error");
 
 /** Speaks to nodes of one network, by their URLs. Reads are linearizable, whichever node answers. */
 export class Client {
@@ -241,8 +270,32 @@ export class Client {
   /** The unknown namespaces that the client has warned of. */
   readonly #reported = new Set<string>();
 
+  static {
+    checkMethods("Client", this.prototype, {
+      forNetwork: [2, [], "throws"],
+      signIntent: [1, [], "throws"],
+      signIntentAsync: [1, []],
+      ask: [1, "any"],
+      find: [1, "any"],
+      network: [0, ["members"]],
+      sign: [1, ["memo", "lifetimeMs"]],
+      submit: [1, SUBMIT_OPTIONS],
+      declareReads: [1, ["memo"]],
+      submitMany: [1, ["window", ...SUBMIT_OPTIONS]],
+      send: [2, []],
+      transaction: [1, []],
+      receipt: [1, ["maxAgeMs"]],
+      proof: [1, ["namespace", "at", "maxAgeMs"]],
+      get: [1, ["namespace", "at"]],
+      scan: [1, ["namespace", "at", "end", "reverse"], "throws"],
+      history: [2, ["reverse"], "throws"],
+      watch: [0, WATCH_OPTIONS, "throws"],
+    });
+  }
+
   /** Where one of several nodes does not answer, the next is asked. */
-  constructor(nodes: string | string[], options: Options = {}) {
+  constructor(nodes: string | string[], options: Options = {}, ...surplus: never[]) {
+    checkOptions("new Client", CLIENT_OPTIONS, options, ...surplus);
     const { key, signer, network, genesis, token, timeoutMs = 20_000 } = options;
     this.#isStrict = checkedFlag(options.strictNamespaces, "strictNamespaces");
     this.#nodes = [nodes].flat().map(baseUrl);
@@ -279,7 +332,8 @@ export class Client {
    * In Node.js, opens the running network that `quipu network up` has created in `folder`, or its first shard. `key`
    * defaults to the folder's `client.key`, and `strictNamespaces` to true. Throws at once if no node is running.
    */
-  static async fromFolder(folder: string, options: Options = {}): Promise<Client> {
+  static async fromFolder(folder: string, options: Options = {}, ...surplus: never[]): Promise<Client> {
+    options = checkedOptions("Client.fromFolder", CLIENT_OPTIONS, options, ...surplus);
     const client = new this(...readFolder(folder, options));
     const [running, stopped, failures]: [string[], string[], string[]] = [[], [], []];
     for (const node of client.#nodes.splice(0)) {
@@ -376,6 +430,7 @@ export class Client {
 
   /** The bytes of a signed transaction. This works offline if the client was given the network's id. */
   async sign(operations: Operation[], options: Signing = {}): Promise<Uint8Array> {
+    operations = checkedOperations(operations);
     if (options.lifetimeMs === undefined && this.#network !== undefined) {
       if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
       else this.#lifetimeMs ??= (await this.#probe()) ?? LIFETIME_MS;
@@ -483,12 +538,16 @@ export class Client {
     // Copied, because the caller may reuse its buffers while the reads are being declared.
     const several = deepCopy(checkedOperations(operations));
     checkLifetime(options.lifetimeMs);
+    const isPrechecked = checkedFlag(options.precheck, "precheck");
+    let earlier: string | undefined;
     let undeclared: { error: Failed; content: string } | undefined;
     for (let backoff = new Backoff(options.lockTimeoutMs ?? PATIENCE), declarations = 1; ;) {
       if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
       if (this.#key ?? this.#signer) this.#network ??= await this.#readNetworkId();
       // A caller that does not wait would never learn of new rules from a failure.
-      const declared = await this[WITH_READS](several, options.wait === "none", options.memo);
+      const declared = await (isPrechecked
+        ? this[PRECHECK](several, options.memo, earlier)
+        : this[WITH_READS](several, options.wait === "none", options.memo));
       // Some keys cannot be declared, such as an empty one.
       if (undeclared && undeclared.content === contentOf(declared)) throw undeclared.error;
       try {
@@ -496,6 +555,7 @@ export class Client {
       } catch (error) {
         if (!(error instanceof Failed)) throw error;
         const { detail, operation } = error;
+        earlier = error.result.id;
         undeclared = detail === "undeclared_read" ? { error, content: contentOf(declared) } : undefined;
         const isOutdated = operation !== null && needsOtherReads(error.result, operation, several.length);
         if (isOutdated && declarations < MOST_DECLARATIONS) {
@@ -534,6 +594,24 @@ export class Client {
     if (this.publicKey !== undefined) await this.#refusePlainValues(operations, !this.#reading.isKnown);
     const mayRead = await this.#reading.cover(operations, isBlind, () => this.#probe());
     return mayRead ? this.declareReads(operations, { memo }) : operations;
+  }
+
+  async [PRECHECK](operations: Operation[], memo: Data = "", earlier?: string): Promise<Operation[]> {
+    if (this.publicKey === undefined) throw new Error(NO_KEY);
+    await this.#refusePlainValues(operations);
+    const request = dryRunRequest(this.publicKey, operations, memo);
+    return precheck(this, operations, () => this.#json(TRY_RULES, {}, request), earlier);
+  }
+
+  /** The chain does not record a rule's error. This asks one node once, because the outcome is known already. */
+  async [WITH_ERROR](rule: RefusingRule, sender: string, operations: Operation[], memo: Data): Promise<RefusingRule> {
+    try {
+      const request = dryRunRequest(sender, operations, memo);
+      const response = await this.#open(this.#nodes[0]!, TRY_RULES, {}, request, {}, STATUS_MS);
+      return withError(rule, await readAnswer(response, STATUS_MS, decodeObject));
+    } catch {
+      return rule;
+    }
   }
 
   async #submitOnce(several: Operation[], options: Submitting): Promise<Result> {
@@ -599,6 +677,8 @@ export class Client {
    * genesis verifies its receipt. To send one again is safe: it has an effect at most once.
    */
   async send(signed: Uint8Array, wait: Wait = "committed"): Promise<Result> {
+    if (typeOf(signed) !== "Uint8Array") throw new TypeError(`send takes the bytes from sign, not ${typeOf(signed)}`);
+    if (typeof wait !== "string") throw new TypeError(`wait must be a string such as "certified", not ${typeOf(wait)}`);
     const id = toHex(hash("transaction", signed.subarray(0, -64)));
     let hasArrived = false;
     for (const deadline = Date.now() + PATIENCE; ;) {
@@ -624,7 +704,11 @@ export class Client {
     }
     if (result.status !== "failed") return result;
     try {
-      throw new Failed(result, operationsOf(signed));
+      const body = bodyOf(signed);
+      if (result.detail === "rule_failed" && result.rule && body) {
+        result.rule = await this[WITH_ERROR](result.rule, toHex(body.sender), body.operations, body.memo);
+      }
+      throw new Failed(result, body?.operations);
     } catch (cause) {
       // A `TypeError` from a malformed result would count as a transaction that was never delivered.
       throw cause instanceof Failed ? cause : new Unsettled(signed, { cause });
@@ -705,12 +789,16 @@ export class Client {
       const headers = { Accept: "text/event-stream", ...(last && { "Last-Event-ID": last }) };
       const query = last ? { ...watch.query, from: undefined } : watch.query;
       try {
+        // `fetch` drops unread events if a connection breaks, so a check after connecting could prevent all progress.
+        if (watch.hasWorked) await this.#beginWatch(node, watch, signal);
         const response = await this.#open(node, "/v1/events", query, undefined, headers, timeoutMs, signal);
         await checkEventStream(response);
-        await this.#beginWatch(node, watch, signal).catch(async (error) => {
-          await response.body?.cancel();
-          throw error;
-        });
+        if (!watch.hasWorked) {
+          await this.#beginWatch(node, watch, signal).catch(async (error) => {
+            await response.body?.cancel();
+            throw error;
+          });
+        }
         for await (const fields of readEvents(response, timeoutMs)) {
           failures.clear();
           untrusted.delete(node);
@@ -742,11 +830,11 @@ export class Client {
     }
   }
 
-  /** Checks a new connection. The node itself would wait for a cursor beyond its chain, and skip events. */
+  /** Checks a new connection. An older node would wait for a cursor beyond its chain, and skip events. */
   async #beginWatch(node: string, watch: Watch, signal?: AbortSignal): Promise<void> {
     const { namespace } = watch.query;
     if (namespace !== undefined && !watch.hasWorked) {
-      if ("sharded" in (await this.#checkNamespace(node, namespace, signal)) && watch.checksChain) {
+      if ("sharded" in (await this.#checkNamespace(node, namespace, signal)) && watch.hasOptions) {
         console.warn(`namespace '${namespace}' is sharded, and this watch covers only one shard`);
       }
     }

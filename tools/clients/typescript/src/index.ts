@@ -14,7 +14,7 @@ export {
   UnknownRecord,
 } from "./asset-operations.js";
 export { Asset, type ProvenBalance, type StatementOptions, listAssets } from "./assets.js";
-export { Client, Failed, type Options, Refused, Unsettled, put, remove, require } from "./client.js";
+export { Client, Failed, type Options, PrecheckFailed, Refused, Unsettled, put, remove, require } from "./client.js";
 export { Wrong, fromHex, toHex } from "./encoding.js";
 export { type ProvenPayments, combine, instructionsIn, verifyPayments } from "./instructions.js";
 export { Aborted, InDoubt } from "./intents.js";

@@ -5,7 +5,7 @@
  */
 
 import { Backoff } from "./backoff.js";
-import { type Client, Failed, Unsettled, VERIFIER, isPassing } from "./client.js";
+import { type Client, Failed, Unsettled, VERIFIER, WITH_ERROR, isPassing } from "./client.js";
 import { type Of, compare, decode, fromHex, joined, toHex } from "./encoding.js";
 import { decodePuts, levelOf } from "./instructions.js";
 import { type Operation, hash, readHeader } from "./ledger.js";
@@ -167,6 +167,7 @@ export class IntentRun {
         if (code === null || ["intent_known", "not_signed"].includes(code)) throw error;
         await this.#setStatus(party, ["refuse", { signed, code }], ["refused", code], []);
         [this.#refusal, this.#rule] = [code, (error as Failed).rule];
+        this.#rule &&= await party.client[WITH_ERROR](this.#rule, party.client.publicKey!, party.operations, "");
       }
     }
   }

@@ -1,11 +1,9 @@
 /** The operations of a transaction, and the type checks on the keys and values that callers pass. */
 
+import { checkOptions, typeOf, warnOnce } from "./arguments.js";
 import { Wrong, decode, toHex } from "./encoding.js";
 import { type Operation, TransactionBody } from "./ledger.js";
 import type { Condition, Data } from "./responses.js";
-
-/** Unlike `instanceof`, this recognises arrays from another frame or VM context. */
-const typeOf = (value: unknown): string => Object.prototype.toString.call(value).slice("[object ".length, -1);
 
 /** Encodes a key, value or memo. `what` names it in errors. */
 export function toBytes(data: Data, what = "a key"): Uint8Array {
@@ -38,22 +36,29 @@ export function checkedNamespace(namespace: string): string {
   return namespace;
 }
 
-export function put(key: Data, value: Data, namespace = "default"): Operation {
+export function put(key: Data, value: Data, namespace = "default", ...surplus: never[]): Operation {
+  checkOptions("put", [], undefined, ...surplus);
   return ["put", { namespace: checkedNamespace(namespace), key: toBytes(key), value: toBytes(value, "a value") }];
 }
 
-export function remove(key: Data, namespace = "default"): Operation {
+export function remove(key: Data, namespace = "default", ...surplus: never[]): Operation {
+  checkOptions("remove", [], undefined, ...surplus);
   return ["delete", { namespace: checkedNamespace(namespace), key: toBytes(key) }];
 }
 
 /** The transaction has an effect only if the condition holds. A `version` is one that a read has returned. */
-export function require(key: Data, condition: Condition, namespace = "default"): Operation {
+export function require(key: Data, condition: Condition, namespace = "default", ...surplus: never[]): Operation {
+  checkOptions("require", [], undefined, ...surplus);
   return ["require", { namespace: checkedNamespace(namespace), key: toBytes(key), condition: encode(condition) }];
 }
 
 function encode(condition: Condition): Extract<Operation, ["require", unknown]>[1]["condition"] {
   if (condition === "absent" || condition === "present") return [condition, null];
   if (typeof condition === "object" && condition !== null) {
+    const ignored = Object.keys(condition).find((name) => name !== ("value" in condition ? "value" : "version"));
+    if (ignored && ("value" in condition || "version" in condition)) {
+      warnOnce(`a condition is either { value } or { version }, so its '${ignored}' has no effect`);
+    }
     if ("value" in condition) return ["value", toBytes(condition.value, "a value")];
     const { height, position } = condition.version ?? {};
     if (/^\d+\.\d+$/.test(`${height}.${position}`)) {
@@ -91,12 +96,12 @@ export function deepCopy<T>(value: T): T {
   return Object.fromEntries(Object.entries(value as object).map(([name, item]) => [name, deepCopy(item)])) as T;
 }
 
-/** The operations in a signed transaction. A newer node may accept an encoding that this client cannot read. */
-export function operationsOf(signed: Uint8Array): Operation[] {
+/** The body of a signed transaction. A newer node may accept an encoding that this client cannot read. */
+export function bodyOf(signed: Uint8Array): TransactionBody | undefined {
   try {
-    return decode(TransactionBody, signed.subarray(0, -64)).operations;
+    return decode(TransactionBody, signed.subarray(0, -64));
   } catch (error) {
-    if (error instanceof Wrong) return [];
+    if (error instanceof Wrong) return undefined;
     throw error;
   }
 }

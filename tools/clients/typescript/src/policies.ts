@@ -4,6 +4,7 @@
  * A `write-once` namespace needs nothing from this module: a second put throws `Failed` with `already_written`.
  */
 
+import { SUBMIT_OPTIONS, checkMethods, checkOptions } from "./arguments.js";
 import { type Client, Failed, Refused, VERIFIER } from "./client.js";
 import type { Operation } from "./ledger.js";
 import { checkedNamespace, put, require } from "./operations.js";
@@ -38,6 +39,10 @@ export async function readGovernance(client: Client): Promise<Governance> {
 export class OwnedOperations {
   readonly #keys: OwnedKeys;
   readonly #directory: Directory;
+
+  static {
+    checkMethods("OwnedOperations", this.prototype, { claim: [1, ["owner"]], put: [2, ["owner"]], handOver: [2, []] });
+  }
 
   constructor(keys: OwnedKeys) {
     [this.#keys, this.#directory] = [keys, new Directory(keys.client)];
@@ -77,10 +82,21 @@ export class OwnedOperations {
 export class OwnedKeys {
   readonly operations: OwnedOperations;
 
+  static {
+    checkMethods("OwnedKeys", this.prototype, {
+      owner: [1, ["at"]],
+      claim: [1, ["owner", ...SUBMIT_OPTIONS]],
+      put: [2, ["owner", ...SUBMIT_OPTIONS]],
+      handOver: [2, SUBMIT_OPTIONS],
+    });
+  }
+
   constructor(
     readonly client: Client,
     readonly namespace: string,
+    ...surplus: never[]
   ) {
+    checkOptions("new OwnedKeys", [], undefined, ...surplus);
     checkedNamespace(namespace);
     this.operations = new OwnedOperations(this);
   }

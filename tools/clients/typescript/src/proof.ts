@@ -1,5 +1,6 @@
 /** Offline verification of state proofs, as specified in section 20 of `ledger/FORMAT.md`. */
 
+import { checkOptions } from "./arguments.js";
 import {
   type Of,
   blob,
@@ -67,6 +68,8 @@ export interface ProofOptions {
   trust?: Trusted;
 }
 
+export const PROOF_OPTIONS = ["namespace", "at", "maxAgeMs", "trust"];
+
 /** The state that a proof is about, and who vouches for it. */
 export interface ProvenState {
   /** The proof shows the state after the block at this height. */
@@ -98,7 +101,9 @@ export function verifyProof(
   zero: MembershipBlock,
   key: Data,
   options: ProofOptions = {},
+  ...surplus: never[]
 ): ProvenValue {
+  checkOptions("verifyProof", PROOF_OPTIONS, options, ...surplus);
   return checkValue(readProof(data), zero, key, options);
 }
 
@@ -108,7 +113,9 @@ export function verifyScanProof(
   zero: MembershipBlock,
   prefix: Data,
   options: ProofOptions & { after?: Data } = {},
+  ...surplus: never[]
 ): ProvenScan {
+  checkOptions("verifyScanProof", [...PROOF_OPTIONS, "after"], options, ...surplus);
   return checkScan(readProof(data), zero, prefix, options);
 }
 

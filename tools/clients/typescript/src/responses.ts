@@ -76,6 +76,8 @@ export interface RefusingRule {
   namespace: string | null;
   name: string;
   message: string | null;
+  /** Why the rule could not be evaluated, such as an exhausted budget. Only in errors that the client throws. */
+  error?: string;
 }
 
 export type Policy = "write-once" | "owned" | "assets";

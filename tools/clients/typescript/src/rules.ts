@@ -10,6 +10,18 @@ export const TRY_RULES = "/v1/rules/try";
 export const MOST_DECLARATIONS = 5;
 /** The time after which the client may ask again which namespaces have rules that read. */
 const MAX_AGE_MS = 60_000;
+/** Part of the `error` of a rule. */
+const EXHAUSTED = "the budget of steps is exhausted";
+
+/** The result of a dry run. */
+export interface Trial {
+  verdict?: string;
+  detail?: string | null;
+  rule?: RefusingRule | null;
+  reads: { namespace: string; key: Data; present: boolean }[];
+  steps?: string;
+  budget?: string;
+}
 
 /** The namespaces whose rules read other keys, as far as a client knows. Writes to the others need no dry run. */
 export class ReadingNamespaces {
@@ -104,8 +116,21 @@ export function dryRunRequest(sender: string, given: Operation[], memo: Data): U
 }
 
 /** The requires that declare the reads of a dry run. */
-export function requiresOf({ reads }: { reads: { namespace: string; key: Data; present: boolean }[] }): Operation[] {
+export function requiresOf({ reads }: Trial): Operation[] {
   return reads.map(({ namespace, key, present }) => require(key, present ? "present" : "absent", namespace));
+}
+
+/** The rule that refuses a dry run. An older node sends no `error`, but shows that the budget is used up. */
+export function ruleOf({ rule, steps, budget }: Trial): RefusingRule | null {
+  if (typeof rule?.name !== "string" || typeof (rule.error ?? "") !== "string") return null;
+  return steps !== undefined && steps === budget ? { error: EXHAUSTED, ...rule } : rule;
+}
+
+/** Adds the error of a later dry run to the rule that has refused a transaction, if the same rule refuses again. */
+export function withError(rule: RefusingRule, trial: Trial): RefusingRule {
+  const again = ruleOf(trial);
+  const isSame = again?.namespace === rule.namespace && again?.name === rule.name;
+  return isSame && again.error ? { ...rule, error: again.error } : rule;
 }
 
 /** A text that is equal for equal operations. */
@@ -120,7 +145,10 @@ export function needsOtherReads(result: Result, operation: Operation, given: num
 }
 
 /** The rule's message, followed by its name and the `outcome`. Control characters are escaped. */
-export function describeRule({ namespace, name, message }: RefusingRule, outcome: string): string {
+export function describeRule({ namespace, name, message, error }: RefusingRule, outcome: string): string {
+  // If the budget has run out, the message would blame a check that has not ended.
+  if (error?.includes(EXHAUSTED)) message = error;
+  else if (error) outcome = `evaluation error: ${error}; ${outcome}`;
   const text = `${message || "refused"} (rule '${name}'${namespace ? ` of namespace ${namespace}` : ""}; ${outcome})`;
   return text.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, (letter) => `\\u{${letter.codePointAt(0)!.toString(16)}}`);
 }

@@ -4,6 +4,7 @@
  * Every shard but one lacks a given key, so a state proof counts only with a proof that its ledger served the bucket.
  */
 
+import { checkOptions } from "./arguments.js";
 import { type Client, Refused } from "./client.js";
 import {
   blob,
@@ -25,6 +26,7 @@ import type { MembershipBlock } from "./ledger.js";
 import { checkedBytes, toBytes, toData } from "./operations.js";
 import {
   LONGEST_PROOF,
+  PROOF_OPTIONS,
   type ProofOptions,
   type ProvenScan,
   type ProvenValue,
@@ -56,7 +58,9 @@ export function verifyShardProof(
   zero: MembershipBlock,
   key: Data,
   options: ProofOptions = {},
+  ...surplus: never[]
 ): ProvenValue {
+  checkOptions("verifyShardProof", PROOF_OPTIONS, options, ...surplus);
   return checkValue(checkOwnership(data, zero, key, options), zero, storedKey(key), options);
 }
 
@@ -66,7 +70,9 @@ export function verifyShardScanProof(
   zero: MembershipBlock,
   prefix: Data,
   options: ProofOptions & { after?: Data } = {},
+  ...surplus: never[]
 ): ProvenScan {
+  checkOptions("verifyShardScanProof", [...PROOF_OPTIONS, "after"], options, ...surplus);
   expect(tagOf(toBytes(prefix, "a prefix")) !== null, "a prefix without a {tag} has keys on every shard");
   const stored = storedKey(prefix);
   const after = options.after === undefined ? {} : { after: joined(stored.subarray(0, 2), toBytes(options.after)) };

@@ -1,10 +1,12 @@
 /** A client for a sharded namespace, whose keys are spread over linked ledgers. */
 
-import { Client, Failed, Refused, VERIFIER, WITH_READS } from "./client.js";
+import { SUBMIT_OPTIONS, checkMethods, checkOptions } from "./arguments.js";
+import { Client, Failed, PRECHECK, Refused, VERIFIER, WITH_READS } from "./client.js";
 import { compare, fromHex, toHex } from "./encoding.js";
 import { Aborted, InDoubt, IntentRun, type Leg } from "./intents.js";
 import type { Operation } from "./ledger.js";
 import { checkedNamespace, checkedOperations, put, remove, toBytes, toData } from "./operations.js";
+import { checkedFlag } from "./parameters.js";
 import type { Change, Data, Entry, Result } from "./responses.js";
 import { ALL_BUCKETS, type Ring, bucketOf, decodeBuckets, encodeBuckets, storedKey, tagOf } from "./ring.js";
 import { type RouteOptions, Routes, type Shard, type Table } from "./routes.js";
@@ -18,8 +20,11 @@ const PAGE_SIZE = 1000;
 /** Whether `Routes.retry` has the operations signed again after this failure. */
 const isTemporary = ({ detail }: Failed): boolean => detail === "locked" || detail === "wrong_shard";
 
-const withReads = (legs: Leg[]): Promise<Leg[]> =>
-  Promise.all(legs.map(async (leg) => ({ ...leg, operations: await leg.client[WITH_READS](leg.operations) })));
+function withReads(legs: Leg[], precheck = false): Promise<Leg[]> {
+  const declare = precheck ? PRECHECK : WITH_READS;
+  return Promise.all(legs.map(async (leg) => ({ ...leg, operations: await leg.client[declare](leg.operations) })));
+}
+
 const contentOfLegs = (legs: Leg[]): string => contentOf(legs.flatMap(({ operations }) => operations));
 
 export type ShardOptions = RouteOptions;
@@ -60,8 +65,23 @@ export class Shards {
   readonly namespace: string;
   readonly #routes: Routes;
 
+  static {
+    checkMethods("Shards", this.prototype, {
+      shard: [1, []],
+      shardOf: [1, []],
+      get: [1, []],
+      proof: [1, ["at", "maxAgeMs"]],
+      put: [2, SUBMIT_OPTIONS],
+      delete: [1, SUBMIT_OPTIONS],
+      apply: [1, SUBMIT_OPTIONS],
+      scan: [1, ["end", "reverse"], "throws"],
+      history: [1, ["former"]],
+    });
+  }
+
   /** `client` is for any one shard. The others are reached at the URLs in their links, unless `options` has others. */
-  constructor(client: Client, namespace = "default", options: ShardOptions = {}) {
+  constructor(client: Client, namespace = "default", options: ShardOptions = {}, ...surplus: never[]) {
+    checkOptions("new Shards", ["urls", "connect", "timeoutMs"], options, ...surplus);
     if (!(client instanceof Client)) throw new TypeError(`client must be new Client(URL), not ${typeof client}`);
     this.namespace = checkedNamespace(namespace);
     this.#routes = new Routes(client, namespace, options);
@@ -127,6 +147,7 @@ export class Shards {
     if (several.length === 0) throw new RangeError("a transaction needs at least one operation");
     // Checked here, because a `TypeError` in an attempt would count as a broken connection.
     const checked = { ...options, memo: toBytes(options.memo ?? "", "a memo") };
+    checkedFlag(options.precheck, "precheck");
     if (!Number.isFinite(options.lifetimeMs ?? 0)) throw new TypeError("lifetimeMs must be a number");
     const result = await this.#routes.retry((table) => this.#applyOnce(several, checked, table), options.lockTimeoutMs);
     if (result instanceof Failed) throw result;
@@ -214,9 +235,9 @@ export class Shards {
     }
   }
 
-  async #applyAsIntent(legs: Leg[], { memo, wait }: SubmitOptions): Promise<Written | Aborted> {
+  async #applyAsIntent(legs: Leg[], { memo, wait, precheck }: SubmitOptions): Promise<Written | Aborted> {
     const { timeoutMs } = this.#routes;
-    for (let declared = await withReads(legs), declarations = 1; ; declarations += 1) {
+    for (let declared = await withReads(legs, precheck), declarations = 1; ; declarations += 1) {
       const run = await IntentRun.sign(declared, memo);
       const shard = await this.#routes.shard(run.home.network);
       try {
@@ -232,7 +253,7 @@ export class Shards {
         if (!(await run.confirmDecision(timeoutMs))) return error;
         // This tells the clients about new rules.
         if (isUndeclared) await Promise.all(legs.map(({ client }) => client.network({ members: false })));
-        declared = await withReads(legs);
+        declared = await withReads(legs, precheck);
         // A refusal does not name its condition. If the reads are the same, it was one of the caller's.
         if (contentOfLegs(declared) === previous) return error;
       }

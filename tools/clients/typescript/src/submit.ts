@@ -1,7 +1,8 @@
 /** Submits transactions with asset instructions so that repeating one has no further effect. */
 
+import { SUBMIT_OPTIONS, checkedOptions } from "./arguments.js";
 import { AssetReader } from "./asset-state.js";
-import { type Client, Failed, Refused, VERIFIER } from "./client.js";
+import { type Client, Failed, PrecheckFailed, Refused, VERIFIER } from "./client.js";
 import { toHex } from "./encoding.js";
 import { combine, decodePuts, guardedIssuer, identity, isReplacedBy, issuerGuard, levelOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
@@ -19,6 +20,7 @@ export interface SubmitOptions {
   lifetimeMs?: number;
   wait?: "committed" | "certified";
   lockTimeoutMs?: number;
+  precheck?: boolean;
 }
 
 /**
@@ -31,7 +33,9 @@ export async function submitInstructions(
   client: Client,
   parts: (Operation | Operation[])[],
   options: SubmitOptions = {},
+  ...surplus: never[]
 ): Promise<Applied> {
+  options = checkedOptions("submitInstructions", SUBMIT_OPTIONS, options, ...surplus);
   if (!["committed", "certified"].includes(options.wait ?? "committed")) {
     throw new RangeError('wait must be "committed" or "certified"; use Client.submit to not wait');
   }
@@ -40,6 +44,15 @@ export async function submitInstructions(
     const { id, height, position } = await submitWithCurrentIssuers(client, operations, options);
     return { id, height, position, repeated: false };
   } catch (error) {
+    if (error instanceof PrecheckFailed) {
+      // The first call may have made a rule or a condition false for its repetition.
+      let earlier = await findEarlier(client, operations);
+      if (earlier && options.wait === "certified") {
+        if (client[VERIFIER].isEnabled) earlier = await proveEarlier(client, earlier.id, operations);
+        else if (earlier.id !== null) await client.receipt(earlier.id); // waits for a certificate
+      }
+      if (earlier) return earlier;
+    }
     if (!(error instanceof Failed) || error.result.reason !== "requirement_failed") throw error;
     const { detail, operation, result } = error;
     const explained = (message: string) => new Failed({ ...result, detail_message: message }, operations);

@@ -8,7 +8,8 @@ import { delimiter, join, resolve } from "node:path";
 import { text } from "node:stream/consumers";
 import { fileURLToPath } from "node:url";
 
-import { Client, type Options } from "./client.js";
+import { checkedOptions } from "./arguments.js";
+import { CLIENT_OPTIONS, Client, type Options } from "./client.js";
 import { readFolder } from "./folder.js";
 import { generateKey, publicKey, readKey, writeKey } from "./keys.js";
 
@@ -114,7 +115,8 @@ export class Ledger {
   }
 
   /** A new client that signs as `member`. The options are those of `Client.fromFolder`. */
-  client(member = "client", options: Options = {}): Client {
+  client(member = "client", options: Options = {}, ...surplus: never[]): Client {
+    options = checkedOptions("Ledger.client", CLIENT_OPTIONS, options, ...surplus);
     const key = readKey(readFileSync(this.keyFile(member), "utf8"));
     return new Client(...readFolder(this.folder, { key, ...options }));
   }

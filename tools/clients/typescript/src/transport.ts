@@ -15,6 +15,12 @@ export function baseUrl(node: string): string {
   return node.replace(/\/+$/, "");
 }
 
+/** In a VM context, such as a test of Jest, the errors of `fetch` are no instances of the context's own classes. */
+function inThisContext(error: unknown): unknown {
+  const { name, message, cause } = Object(error) as Error;
+  return name === "TypeError" && !(error instanceof TypeError) ? new TypeError(message, { cause }) : error;
+}
+
 /** The system's error code for a failed `fetch`. Node.js has one, browsers do not. */
 function reasonOf(error: unknown): string {
   return ((error as Error).cause as { code?: string } | undefined)?.code ?? "";
@@ -32,7 +38,7 @@ export function isTlsAlert(error: unknown): boolean {
 
 /** The cause of a failed `fetch`, with advice if that may be the caller's environment. */
 function explain(error: TypeError): string {
-  const reason = reasonOf(error) || (error.cause instanceof Error ? error.cause : error).message;
+  const reason = reasonOf(error) || ((error.cause as Error | undefined)?.message ?? error.message);
   // `fetch` turns status 407 into an error without a text.
   if (reason === "") return "fetch gave no cause, as it does if a proxy demands authentication (status 407)";
   if (/ALERT.*CERT/.test(reason)) return `${reason}; the server demands a valid client certificate`;
@@ -55,9 +61,9 @@ function proxyNote(node: string): string {
 
 /** Whether `fetch` failed before it had a connection. An `AggregateError` has one error for each address of a name. */
 export function neverConnected(error: unknown): boolean {
-  const cause = (error as Error).cause as { syscall?: string } | undefined;
+  const cause = (error as Error).cause as { name?: string; syscall?: string } | undefined;
   const codes = [...DNS_ERRORS, "ECONNREFUSED", "UND_ERR_CONNECT_TIMEOUT"];
-  return cause instanceof AggregateError || cause?.syscall === "connect" || codes.includes(reasonOf(error));
+  return cause?.name === "AggregateError" || cause?.syscall === "connect" || codes.includes(reasonOf(error));
 }
 
 /**
@@ -88,7 +94,8 @@ export async function request(node: string, path: string, init: RequestInit, tim
   const signal = init.signal ? AbortSignal.any([init.signal, controller.signal]) : controller.signal;
   try {
     return await within(node, timeoutMs, fetch(node + path, { ...init, signal }));
-  } catch (error) {
+  } catch (thrown) {
+    const error = inThisContext(thrown);
     controller.abort();
     if (error instanceof TypeError) {
       const reason = reasonOf(error);
@@ -112,7 +119,8 @@ async function* chunksOf(response: Response, timeoutMs: number): AsyncGenerator<
       if (done) return;
       yield value;
     }
-  } catch (error) {
+  } catch (thrown) {
+    const error = inThisContext(thrown);
     if (error instanceof TypeError) error.message = `the answer from ${response.url} is cut off: ${explain(error)}`;
     throw error;
   } finally {

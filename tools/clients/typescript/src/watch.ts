@@ -1,5 +1,6 @@
 /** The position of one `Client.watch`, and the filters that the client applies, so that any node supports them. */
 
+import { warnOnce } from "./arguments.js";
 import { toBytes } from "./operations.js";
 import { checkedFlag } from "./parameters.js";
 import type { BlockSummary, ChainEvent, Data, OperationRecord, WatchEvent } from "./responses.js";
@@ -23,6 +24,12 @@ export interface WatchOptions {
   signal?: AbortSignal;
 }
 
+/** The node applies `owner` and `only`, as in the HTTP API. */
+export const WATCH_OPTIONS = [
+  ...["from", "after", "namespace", "member", "asset", "account", "status", "prefix", "progress", "signal"],
+  ...["owner", "only"],
+];
+
 type Answer = Record<string, unknown>;
 /** Asks one node once. */
 type Read = (node: string, path: string, query: Record<string, string>) => Promise<Answer>;
@@ -33,7 +40,8 @@ const CURSOR = /^(\d{1,19})(?:\.(\d{1,9}))?$/;
 export class Watch {
   /** The options that the node applies. It refuses those that it does not know. */
   readonly query: Record<string, string | undefined>;
-  readonly checksChain: boolean;
+  /** Whether it has an option that this class applies. */
+  readonly hasOptions: boolean;
   /** The id of the last event. */
   cursor = "";
   hasWorked = false;
@@ -43,7 +51,7 @@ export class Watch {
   readonly #hasFilter: boolean;
   readonly #progress: boolean;
   readonly #sharded = new Map<string, boolean>();
-  /** The last block that an event has named. */
+  /** The last block that the watch has seen. */
   #anchor: { height: bigint; hash: string } | undefined;
   /** Whether a transaction of the cursor's block was selected. */
   #hasMatch = false;
@@ -56,7 +64,7 @@ export class Watch {
     this.#prefix = prefix === undefined ? undefined : toBytes(prefix, "a prefix");
     this.#progress = checkedFlag(progress, "progress");
     this.#hasFilter = status !== undefined || prefix !== undefined;
-    this.checksChain = this.#hasFilter || this.#progress || after !== null;
+    this.hasOptions = this.#hasFilter || this.#progress || after !== null;
     if (after === null) return;
     const expected = 'after must be the "cursor" or "checkpoint" of an event, such as "17.0"';
     // As a number, 17.10 would be 17.1.
@@ -71,10 +79,15 @@ export class Watch {
   /** Moves past an event, and resolves to what to yield for it. After an error, the cursor has not moved. */
   async advance(node: string, cursor: string, event: ChainEvent | undefined): Promise<WatchEvent | undefined> {
     const [, height, position] = CURSOR.exec(cursor) ?? [];
-    if ((cursor || event) && this.checksChain && !height) throw malformed(node, "its id is no cursor");
-    if (!event && height === cursor && cursor !== this.cursor && this.#progress) {
-      const data = await this.#block(node, BigInt(height));
-      if (data?.height === cursor) event = { kind: "block", data };
+    if ((cursor || event) && this.hasOptions && !height) throw malformed(node, "its id is no cursor");
+    if (!event && height === cursor && cursor !== this.cursor) {
+      // The hash of an earlier block would not reveal a restore to a height between the two.
+      const pending = this.#block(node, BigInt(height));
+      const data = await (this.#progress ? pending : pending.catch(() => undefined));
+      if (data?.height === cursor) {
+        this.#anchor = { height: BigInt(height), hash: data.hash };
+        if (this.#progress) event = { kind: "block", data };
+      }
     }
     const isSelected = event !== undefined && (await this.#selects(node, event));
     const hash = event?.kind === "block" ? event.data.hash : event?.data.block;
@@ -89,7 +102,16 @@ export class Watch {
 
   /** Why the cursor cannot be of the node's chain, as far as its blocks show. */
   async mismatch(node: string): Promise<string | undefined> {
-    if (!this.checksChain || !this.cursor) return undefined;
+    if (!CURSOR.test(this.cursor)) return undefined;
+    return this.#compare(node).catch((error) => {
+      // A proxy may pass on only the stream.
+      if (this.hasOptions || ![403, 404].includes(error?.status)) throw error;
+      warnOnce(`this watch would not notice a restored chain, because it cannot read blocks: ${error.message}`);
+      return undefined;
+    });
+  }
+
+  async #compare(node: string): Promise<string | undefined> {
     const [height = 0n, position = -1n] = this.cursor.split(".").map(BigInt);
     let block = await this.#block(node, height);
     if (block && BigInt(block.height) < height) {

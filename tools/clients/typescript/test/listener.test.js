@@ -18,10 +18,14 @@ const fullTier = { skip: !programs || "QUIPU_TEST_QUICK" in process.env };
 const signal = AbortSignal.timeout(240_000); // a watch that misses an event waits for ever
 
 for (const name of ["NETWORK", "KEY", "CONTACTS", "OUTPUT"]) process.env[`QUIPU_${name}`] = "missing";
+const RULES = `rule.bank = { check = "sender.organisation == 'bank'", message = "Only the bank." }
+rule.reveal = { prefix = "bid/", check = "time >= new.closes", message = "Too early." }
+rule.known = { prefix = "bid/", check = "raw('default', 'lot') != b'sold'", message = "Sold." }
+rule.heavy = { prefix = "sum/", check = "new.all(a, new.all(b, new.all(c, true)))", message = "Unbalanced." }`;
 const settings = {
   members: { ann: { roles: ["clerk"], organisation: "bank" } },
   namespaces: { loans: { writers: ["role:clerk", "member:client"], policy: "write-once" }, empty: {} },
-  rules: { loans: `rule.bank = { check = "sender.organisation == 'bank'", message = "Only the bank." }` },
+  rules: { loans: RULES },
 };
 const shared = programs && (await Ledger.start({ ...settings, programs }));
 const ann = shared?.client("ann");
@@ -45,6 +49,95 @@ test("the ledger has the members, policies and rules", live, async () => {
   await assert.rejects((await Client.fromFolder(shared.folder)).submit(put("2", "x", "loans")), /Only the bank/);
   await assert.rejects(Client.fromFolder("missing"), /quipu network up/);
   assert.throws(() => shared.client("bob"), /only client, ann/);
+});
+
+/** `lies` maps a part of a URL to a function that replaces its responses. Returns the transactions that are sent. */
+function intercept(t, lies) {
+  const [real, sent] = [fetch, []];
+  t.mock.method(globalThis, "fetch", async (url, init) => {
+    if (url.includes("/v1/transactions?")) sent.push(init.body);
+    const response = await real(url, init);
+    return lies[Object.keys(lies).find((part) => url.includes(part))]?.(response) ?? response;
+  });
+  return sent;
+}
+const claim = (fields) => async (response) => Response.json({ ...(await response.json()), ...fields });
+const refuse = (status, code) => () => Response.json({ code }, { status });
+const precheck = true;
+
+test("a precheck sends nothing that would fail", live, async (t) => {
+  const { height, position } = await ann.submit(put("held", "1"));
+  const [sent, early] = [intercept(t, {}), put("bid/early", '{"closes": 9000000000000}', "loans")];
+  const clock = t.mock.method(Date, "now", () => 1e13);
+  const refusal = { name: "PrecheckFailed", code: "rule_failed", message: /^Too early.*was not sent/ };
+  await assert.rejects(ann.submit(early, { precheck }), refusal);
+  clock.mock.restore();
+  assert.equal((await ann.submitMany([early], { precheck }))[0].rule.name, "reveal");
+  for (const condition of ["absent", { value: "2" }, { version: { height, position: "9" } }]) {
+    const operations = [require("held", condition), put("held", "secret")];
+    await assert.rejects(ann.submit(operations, { precheck }), { code: "condition_failed" });
+  }
+  await assert.rejects(ann.submit(early, { precheck: "yes" }), TypeError);
+  assert.equal(sent.length, 0);
+  const met = ["present", { value: "1" }, { version: { height, position } }].map((one) => require("held", one));
+  await ann.submit([...met, remove("held"), require("held", "absent")], { precheck });
+});
+
+for (const [what, lies] of [
+  ["the route is missing", { "/try": refuse(404, "no_route") }],
+  ["the memo is refused", { "/try": refuse(400, "invalid_request") }],
+  ["there is no verdict", { "/try": claim({ verdict: null }) }],
+  ["the node's clock is not confirmed", { "max_age=0": refuse(403, "forbidden") }],
+]) {
+  test(`a precheck fails closed if ${what}`, live, async (t) => {
+    const sent = intercept(t, lies);
+    await assert.rejects(ann.submit(put("bid/closed", '{"closes": 0}', "loans"), { memo: "m", precheck }));
+    assert.equal(sent.length, 0);
+  });
+}
+
+test("a precheck precedes every attempt", live, async (t) => {
+  // The first write outdates a declared read, and the second makes a rule false.
+  const thenWrite = (part, value) => async (response) => {
+    delete lies[part];
+    await ann.submit(put("lot", value));
+    return response;
+  };
+  const lies = { "/state/default/": thenWrite("/state/default/", "open"), "/receipt": thenWrite("/receipt", "sold") };
+  const sent = intercept(t, lies);
+  t.after(() => ann.submit(remove("lot")));
+  const operations = [put("bid/raced", '{"closes": 0}', "loans"), require("race", "absent")];
+  await assert.rejects(ann.submit(operations, { precheck }), /Sold.*failed attempt/);
+  assert.equal(sent.length, 3);
+});
+
+test("an exhausted budget is not reported as the message", live, async (t) => {
+  const [heavy, lies] = [put("sum/1", JSON.stringify(Array(40).fill(1)), "loans"), {}];
+  const isBudget = ({ message, rule }) => /budget/.test(rule.error) && /^(?!.*Unbalanced).*budget of/.test(message);
+  intercept(t, lies);
+  await assert.rejects(ann.submit(heavy), isBudget);
+  await assert.rejects(ann.submit(heavy, { precheck }), isBudget);
+  lies["/try"] = claim({ rule: { namespace: "loans", name: "heavy", message: "Unbalanced." } }); // as an older node
+  await assert.rejects(ann.submit(heavy), isBudget);
+  lies["/try"] = refuse(503, "busy");
+  await assert.rejects(ann.send(await ann.sign(heavy)), { name: "Failed", message: /^Unbalanced/ });
+});
+
+test("a watch without options compares its last block", live, async (t) => {
+  // The first stream ends after a keep-alive, and the chain has another block 1 from then on.
+  let streams = 0;
+  let reads = 0;
+  const restored = async (response) => {
+    const [block] = (await response.json()).blocks;
+    return Response.json({ blocks: [++reads === 1 ? block : { ...block, hash: "0".repeat(64) }] });
+  };
+  const stream = (response) => {
+    if (++streams > 1) return response;
+    response.body.cancel();
+    return new Response("id: 1\n\n", { headers: { "Content-Type": "text/event-stream" } });
+  };
+  intercept(t, { "/v1/events": stream, "/v1/blocks": restored });
+  await assert.rejects(first(ann, {}), { code: "unknown_cursor", message: /another hash/ });
 });
 
 test("a watch selects applied writes of a prefix", live, async () => {
@@ -162,14 +255,14 @@ test("a running watch notices a restored chain", fullTier, async (t) => {
   fs.cpSync(ledger.folder, copy, { recursive: true });
   await ledger.run("network", "up", "--detach");
   const lost = await client.submit(put("k", "lost"));
-  const events = client.watch({ from: "1", status: "applied", signal });
+  const events = client.watch({ from: lost.height, signal });
   assert.equal((await events.next()).value.data.id, lost.id);
   await ledger.run("network", "down");
   fs.rmSync(ledger.folder, { recursive: true });
   fs.renameSync(copy, ledger.folder);
   await ledger.run("network", "up", "--detach");
   for (const value of "123456") await client.submit(put("k", value));
-  await assert.rejects(Promise.all([events.next(), events.next()]), /another hash/);
+  await assert.rejects(Promise.all([events.next(), events.next(), events.next()]), /another hash/);
 });
 
 test("a watch resumes on another node", fullTier, async (t) => {

@@ -142,6 +142,10 @@ test("payments are limited, and can be repeated", live, async () => {
   for (const repeated of [false, true]) assert.equal((await asset.issue("5", { payee, id: "ts" })).repeated, repeated);
   const { rule, message } = await refused("limit", asset.transfer("5.01", { payee, id: "ts-more" }));
   assert.deepEqual([rule.message, message.split(" (")[0]], ["Too much.\u202e", "Too much.\\u{202e}"]);
+  await assert.rejects(asset.issue("6", { payee, id: "ts-more", precheck: true }), { name: "PrecheckFailed" });
+  await connect().submit(put("TS", '{"limit": 1}', "orders"));
+  assert.ok((await asset.issue("5", { payee, id: "ts", precheck: true, wait: "certified" })).repeated);
+  await connect().submit(put("TS", '{"limit": 500}', "orders"));
   if (process.env.QUIPU_TEST_ENGINE === "bft") return; // BFT shards are at level 7 from the start.
   await assert.rejects(asset.allow(1n, { spender: "ben", deadline: 2 ** 52, id: "ts-early" }), /protocol level 6/);
 });
@@ -157,6 +161,9 @@ test("shards and intents", live, async (t) => {
   const outcome = `intent ${intent} was aborted, and had no effect`;
   assert.equal(message, `${NO_ORDER} (rule 'order-exists' of namespace default; ${outcome})`);
   await refused("order-exists", router.apply(book("a")[1]));
+  for (const operations of [book("a"), book("a")[1]]) {
+    await assert.rejects(router.apply(operations, { precheck: true }), { name: "PrecheckFailed", code: "rule_failed" });
+  }
   for (const order of orders) await router.put(order, "{}");
   assert.equal((await router.apply(book("a")[1])).intent, null);
   const apart = shipment(orders[0], { order: orders[1], namespace });
@@ -177,5 +184,5 @@ test("shards and intents", live, async (t) => {
   delete lies["/network"];
   t.mock.method(IntentRun.prototype, "confirmDecision", async () => false, { times: 1 });
   await assert.rejects(router.apply(book("d")), { name: "Aborted", detail: "undeclared_read" });
-  assert.notEqual((await router.apply(book("d"))).intent, null);
+  assert.notEqual((await router.apply(book("d"), { precheck: true })).intent, null);
 });

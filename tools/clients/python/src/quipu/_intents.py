@@ -140,6 +140,9 @@ class IntentRun:
                     raise
                 self._set_status(network, ("refuse", (self._signed, failed.detail)), ("refused", failed.detail), [])
                 self._refusal, self._rule = failed.detail, failed.rule
+                if self._rule and (key := self._clients[network].key):
+                    sender = quipu.public_key(key)
+                    self._rule = self._clients[network]._with_error(self._rule, sender, self._legs[network])
 
     def _decide(self) -> None:
         if self._decision:

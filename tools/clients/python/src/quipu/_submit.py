@@ -24,6 +24,7 @@ class Options(TypedDict, total=False):
     lifetime: float | None
     wait: Literal["committed", "certified"]
     lock_timeout: float | None
+    precheck: bool
 
 
 def refuse_asyncio(client: object, counterpart: str) -> None:
@@ -43,6 +44,17 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
     operations = combine(*parts)
     try:
         result = _submit_with_current_issuers(client, operations, options)
+    except quipu.PrecheckFailed:
+        # The first call may have made a rule or a condition false for its repetition.
+        earlier = _find_earlier(client, operations)
+        if earlier and options.get("wait") == "certified":
+            if client._verifies():
+                earlier = _prove_earlier(client, earlier["id"], operations)
+            elif earlier["id"] is not None:
+                client.receipt(earlier["id"])  # waits for a certificate
+        if earlier:
+            return earlier
+        raise
     except quipu.Failed as failed:
         if failed.detail == "malformed" and failed.operation:
             if (puts := decode_puts([failed.operation])) and puts[0].level() > 1:

@@ -42,6 +42,9 @@ class OwnedOperations:
         return self._set_owner(key, owner, is_owned=False)
 
     def put(self, key: Data, value: Data, owner: str | None = None) -> list[Operation]:
+        # Checked here, because it is not used if the key has an owner.
+        if not isinstance(owner, str | None):
+            raise quipu.InvalidType(f"an owner must be str, not {type(owner).__name__}")
         put = quipu.put(key, value, self._keys.namespace)
         return [put] if self._keys.owner(key) else [*self._set_owner(key, owner, is_owned=False), put]
 

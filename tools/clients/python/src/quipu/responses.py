@@ -214,6 +214,7 @@ class RefusingRule(TypedDict):
     namespace: str | None
     name: str
     message: str | None
+    error: NotRequired[str]  # why the rule could not be evaluated, such as an exhausted budget; only in exceptions
 
 
 class _PolicyFields(TypedDict, total=False):

@@ -137,6 +137,10 @@ class Shards:
 
         After `InDoubt` or `quipu.Unsettled`, they may still be applied. After any other error they had no effect,
         as a node reports it."""
+        # An intent does not pass its options to `Client.submit`, which would check them.
+        if unknown := options.keys() - Options.__optional_keys__:
+            raise quipu.InvalidType(f"unknown option {min(unknown)!r}; use {', '.join(Options.__annotations__)}")
+        quipu._checked_flag(options.get("precheck", False), "precheck")
         if options.get("wait", "committed") not in ("committed", "certified"):
             raise quipu.InvalidValue('wait must be "committed" or "certified", because a shard may refuse the keys')
         lock_timeout = quipu._checked_seconds(options.get("lock_timeout"), "lock_timeout")
@@ -207,7 +211,7 @@ class Shards:
         return Written(shard, result, None)
 
     def _apply_as_intent(self, legs: dict[str, list[Operation]], options: Options) -> Written | Aborted:
-        timeout, reads = self._routes.timeout, self._missing_reads(legs)
+        timeout, reads = self._routes.timeout, self._missing_reads(legs, options)
         for declarations in count(1):
             declared = {network: legs[network] + reads[network] for network in legs}
             run = IntentRun(declared, self._routes.client, options.get("memo", b""))
@@ -226,19 +230,22 @@ class Shards:
                 for network in legs if is_undeclared else ():
                     self._routes.client(network)._network_summary()  # which tells the client about new rules
                 # A refusal does not name its condition. If the reads are the same, it was one of the caller's.
-                previous, reads = reads, self._missing_reads(legs)
+                previous, reads = reads, self._missing_reads(legs, options)
                 if reads == previous:
                     return aborted
         if options.get("wait") == "certified" and not run.confirm_decision(timeout):
             raise InDoubt(run.id, "no node has proven its commit")
         return written
 
-    def _missing_reads(self, legs: dict[str, list[Operation]]) -> dict[str, list[Operation]]:
+    def _missing_reads(self, legs: dict[str, list[Operation]], options: Options) -> dict[str, list[Operation]]:
         reads = {}
         for network, operations in legs.items():
             client = self._routes.client(network)
             client._refuse_plain_values(operations)
-            reads[network] = client._missing_reads(operations) if client._may_read(operations) else []
+            if options.get("precheck"):
+                reads[network] = client._precheck(operations)
+            else:
+                reads[network] = client._missing_reads(operations) if client._may_read(operations) else []
         return reads
 
     def _scan(self, prefix: bytes, end: bytes | None, reverse: bool) -> Iterator[ShardEntry]:

@@ -123,13 +123,15 @@ class Client(Wrapper[quipu.Client]):
         memo: Data = b"",
         lifetime: float | None = None,
         wait: Literal["committed", "certified", "none"] = "committed",
+        precheck: bool = False,
     ) -> list[Result | quipu.Error]:
         """`quipu.Client.submit_many`, with tasks instead of threads."""
 
         def submit(*operations: Operation, **options: Any) -> Result:
             return await_result(self.submit(*operations, **options))
 
-        pipeline = await self._call(lambda: self._blocking._pipeline(transactions, window, memo, lifetime, wait))
+        prepare = partial(self._blocking._pipeline, transactions, window, memo, lifetime, wait, precheck)
+        pipeline = await self._call(prepare)
         async with asyncio.TaskGroup() as workers:
             for _ in pipeline.outcomes[:window]:
                 workers.create_task(call(partial(pipeline.work, submit)))
