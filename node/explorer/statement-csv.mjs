@@ -2,9 +2,9 @@
 
 import { Refused, get } from "./api.js";
 
-/** @import {Posting} from "./assets-api.mjs" */
+/** @import {Account, Posting} from "./assets-api.mjs" */
 
-const HEADER = "time,kind,id,counterparty,amount,asset,balance,available,held,hold,height,transaction,memo,original\n";
+const HEADER = "time,kind,id,counterparty,amount,asset,balance,available,held,hold,height,transaction,memo,original";
 /** Without it, Excel does not read the file as UTF-8. */
 const BYTE_ORDER_MARK = "\uFEFF";
 const ESCAPED = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu;
@@ -13,23 +13,35 @@ const FORMULA = /^[\s"\p{Cf}]*[=+\-@\uFF1D\uFF0B\uFF0D\uFF20]/u;
 const RATE_LIMIT_PAUSE_MS = 1000;
 
 /**
+ * Who has drawn a payment under an allowance, if anyone. A draw is a transfer whose id does not belong to the payer.
+ * @type {(posting: Posting, account: Account) => string | null}
+ */
+export function spenderOf({ kind, amount, owner, counterparty }, { account }) {
+  const payer = amount.startsWith("-") ? account : counterparty;
+  return kind === "transfer" && !`${payer}/`.startsWith(`${owner}/`) ? owner : null;
+}
+
+/**
  * Reads all pages of a statement, oldest first. The cursor keeps them at one height.
  * @param {string} route
  * @param {Record<string, string>} filter
- * @param {string} asset
- * @param {(postings: number) => void} onProgress
+ * @param {Account} account
+ * @param {boolean} hasSpenders Adds the column of `--spenders`.
+ * @param {(postings: Posting[]) => void} onPage
  * @param {AbortSignal} signal
  * @returns {Promise<Blob>}
  */
-export async function statementCsv(route, filter, asset, onProgress, signal) {
+export async function statementCsv(route, filter, account, hasSpenders, onPage, signal) {
   const query = new URLSearchParams({ ...filter, limit: "1000" });
-  const parts = [BYTE_ORDER_MARK, HEADER];
-  for (let count = 0; ; ) {
+  const row = (cells = "", spender = "") => (hasSpenders ? `${cells},${spender}\n` : `${cells}\n`);
+  const parts = [BYTE_ORDER_MARK, row(HEADER, "spender")];
+  for (;;) {
     try {
       /** @type {{postings: Posting[], next: string | null}} */
       const { postings, next } = await get(`${route}?${query}`, signal);
-      parts.push(postings.map((posting) => csvLine(posting, asset)).join(""));
-      onProgress((count += postings.length));
+      const rows = postings.map((it) => row(csvCells(it, account.asset), textCell(spenderOf(it, account))));
+      parts.push(rows.join(""));
+      onPage(postings);
       if (next === null) return new Blob(parts, { type: "text/csv;charset=utf-8" });
       query.set("after", next);
     } catch (error) {
@@ -40,14 +52,14 @@ export async function statementCsv(route, filter, asset, onProgress, signal) {
 }
 
 /** @type {(posting: Posting, asset: string) => string} */
-function csvLine(posting, asset) {
+function csvCells(posting, asset) {
   const { time, kind, id, counterparty, amount, balance, available, held, hold, memo, original } = posting;
   const cells = [
     [new Date(Number(time)).toISOString(), kind, textCell(id), textCell(counterparty)],
     [amount, textCell(asset), balance, available, held, textCell(hold)],
     [posting.version.height, posting.transaction, textCell(memo), textCell(original)],
   ];
-  return `${cells.flat().join(",")}\n`;
+  return cells.flat().join(",");
 }
 
 /**

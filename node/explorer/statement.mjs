@@ -4,8 +4,8 @@ import { Refused, to } from "./api.js";
 import { amountTable, emptyText, pageLinks } from "./asset-tables.mjs";
 import { accountRoute, isUnknownParameter, readPage } from "./assets-api.mjs";
 import { data, el, facts, plural, section, utcTime } from "./dom.js";
-import { accountLink, amountView, instructionLink } from "./instructions.mjs";
-import { statementCsv } from "./statement-csv.mjs";
+import { accountLink, amountView, instructionLink, ownerLink } from "./instructions.mjs";
+import { spenderOf, statementCsv } from "./statement-csv.mjs";
 
 /**
  * @import {Account, Posting} from "./assets-api.mjs"
@@ -105,6 +105,7 @@ function periodForm(account, selection, addressOf, signal) {
   );
   const entered = () => ({ after: "", first: first.value, last: last.value });
   const button = el("button", { type: "button", class: "download" }, "Download CSV");
+  const spenders = el("input", { type: "checkbox" });
   const progress = el("p", { role: "status" });
   const form = el(
     "form",
@@ -115,6 +116,7 @@ function periodForm(account, selection, addressOf, signal) {
     Boolean(selection.first || selection.last) &&
       el("a", { href: addressOf({ after: "", first: "", last: "" }) }, "All dates"),
     button,
+    el("label", {}, spenders, "With spenders"),
     progress,
   );
   form.addEventListener("submit", (/** @type {Event} */ event) => {
@@ -124,7 +126,7 @@ function periodForm(account, selection, addressOf, signal) {
   button.addEventListener("click", async () => {
     if (!form.reportValidity()) return;
     button.disabled = true;
-    await download(account, entered(), progress, signal);
+    await download(account, entered(), spenders.checked, progress, signal);
     button.disabled = false;
   });
   return form;
@@ -132,21 +134,31 @@ function periodForm(account, selection, addressOf, signal) {
 
 /**
  * Saves the whole period or nothing, because a file that ends early would pass for complete.
- * @type {(account: Account, selection: Selection, progress: HTMLElement, signal: AbortSignal) => Promise<void>}
+ * @param {Account} account
+ * @param {Selection} selection
+ * @param {boolean} hasSpenders
+ * @param {HTMLElement} progress
+ * @param {AbortSignal} signal
  */
-async function download(account, selection, progress, signal) {
+async function download(account, selection, hasSpenders, progress, signal) {
   const say = (text = "", style = "quiet") => progress.replaceChildren(el("span", { class: style }, text));
   let total = 0;
-  const onProgress = (count = 0) => say(`Read ${plural((total = count), "posting")} so far…`);
+  let hasDraws = false;
+  const onPage = (/** @type {Posting[]} */ postings) => {
+    total += postings.length;
+    hasDraws ||= postings.some((posting) => spenderOf(posting, account));
+    say(`Read ${plural(total, "posting")} so far…`);
+  };
   try {
     const route = `${accountRoute(account)}/statement`;
-    const file = await statementCsv(route, timeFilter(selection), account.asset, onProgress, signal);
+    const file = await statementCsv(route, timeFilter(selection), account, hasSpenders, onPage, signal);
     const href = URL.createObjectURL(file);
     signal.addEventListener("abort", () => URL.revokeObjectURL(href));
     const { first, last } = selection;
     const name = ["statement", account.account, account.asset, first && `from-${first}`, last && `to-${last}`];
     el("a", { href, download: `${name.filter(Boolean).join("-").replace(/[^\p{L}\p{N}-]+/gu, "_")}.csv` }).click();
-    say(`Downloaded ${plural(total, "posting")}, oldest first.`);
+    const advice = hasDraws && !hasSpenders ? " A spender has drawn some of them. “With spenders” adds its name." : "";
+    say(`Downloaded ${plural(total, "posting")}, oldest first.${advice}`, advice ? "warn" : "quiet");
   } catch (error) {
     say(`Nothing was downloaded. ${problemText(error)}`, "bad");
   }
@@ -172,12 +184,14 @@ function counterpartyView(posting, account, isCredit) {
   const quiet = (/** @type {unknown[]} */ ...words) => el("span", { class: "quiet" }, words);
   const link = accountLink(account, posting.counterparty);
   const reserved = amountView(posting.held_change.replace("-", ""));
+  const spender = spenderOf(posting, account);
   if (kind === "hold") return [quiet(reserved, " held for "), link];
   return [
     kind === "void" ? quiet(reserved, " no longer held for ") : quiet(isCredit ? "from " : "to "),
     link,
     hold && quiet(" (hold ", data(hold), ")"),
     original && owner && quiet(" (refund of ", instructionLink(account, owner, original), ")"),
+    spender && quiet(" (drawn by ", ownerLink(spender), ")"),
     kind === "order" && el("span", { class: "warn" }, " (ordered by the issuer)"),
     kind === "takeover" && quiet(" (change of the issuer)"),
   ];

@@ -17,6 +17,7 @@ pub(crate) mod recoveries;
 pub(crate) mod refusal;
 pub(crate) mod rule_cause;
 pub(crate) mod rule_forecast;
+pub(crate) mod rule_hazards;
 pub(crate) mod shard_set;
 pub(crate) mod shards;
 pub(crate) mod write;

@@ -82,7 +82,7 @@ pub trait Backend: fmt::Display + Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Whether the place exists. A prefix in S3 does only while it has an object.
+    /// Whether the place exists. A prefix in S3 does only while it has an object, or an old version of one.
     ///
     /// # Errors
     /// If the storage fails.

@@ -20,6 +20,7 @@
 //! live in an arena (`heap`) and are never copied when passed on, and an error is only put into words at the end.
 
 mod budget;
+mod calls;
 mod date;
 mod decimal;
 mod error;
@@ -32,6 +33,7 @@ mod lexer;
 mod parser;
 mod pattern;
 mod program;
+mod relevance;
 mod scan;
 mod trace;
 mod transaction;
@@ -39,11 +41,13 @@ mod usage;
 mod value;
 
 pub use self::budget::Budget;
+pub(crate) use self::calls::{Call, Function};
 pub use self::decimal::Decimal;
 pub use self::error::{CompileError, Error, ErrorKind, JsonError};
 pub use self::evaluator::Evaluator;
 pub use self::host::{Binding, Host, ReadError, Stored};
 pub use self::program::Program;
+pub(crate) use self::relevance::Known;
 pub use self::trace::Part;
 pub(crate) use self::usage::Usage;
 pub use self::value::{Type, Value};

@@ -7,6 +7,7 @@
 mod bindings;
 mod check;
 mod detail_text;
+mod hazards;
 mod index;
 mod preview;
 mod variables;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::bindings::{Moment, RuleState, Setting};
 pub(crate) use self::check::{Checker, Mode, Target, Violation, Write, budget_of};
 pub use self::detail_text::DetailText;
+pub use self::hazards::Hazard;
 pub use self::preview::{DryRun, DryRunInput, Lookup, Read, Refusal, dry_run, dry_run_with};
 use crate::applications::cel::Program;
 use crate::applications::policy::Policy;

@@ -26,13 +26,19 @@ pub(crate) use self::request::is_approved_request;
 pub use self::request::{Approved, GovernanceAction, GovernanceRequest, REQUEST_PREFIX, Upgrade};
 pub(crate) use self::upgrades::is_unapproved_upgrade;
 pub use self::upgrades::{UpgradeVerdict, may_be_upgrade};
+use crate::applications::link::LINKED_KEY;
 use crate::applications::policy::Policy;
+use crate::applications::rule_list::RuleList;
+use crate::applications::shard::ShardRecord;
 pub use crate::chain::level::Level;
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Namespace, Operation};
+use crate::chain::state::DigestMode;
 #[cfg(feature = "store")]
 pub(crate) use crate::chain::system::POLICY_PREFIX;
+use crate::chain::system::system_key;
 pub use crate::chain::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
+use crate::execution::execute::StateView;
 
 /// The start of the key of every upgrade.
 pub(crate) const LEVEL_PREFIX: &str = "level/";
@@ -123,6 +129,43 @@ impl Governance {
             governance.on_policy(namespace, *policy);
         }
         governance
+    }
+
+    /// As much of a chain's governance as a trial execution of `operations` needs. `level` and `policies` are the
+    /// chain's, and `view` shows whether it has links, and which of the operations' namespaces have shards or rules.
+    ///
+    /// # Errors
+    /// If `view` fails.
+    pub fn for_operations<V: StateView>(
+        level: Level,
+        policies: &[(Namespace, Policy)],
+        operations: &[Operation],
+        view: &V,
+    ) -> Result<Self, V::Error> {
+        let mut governance = Self::restore(level, true, policies);
+        // At level 0, the records may be ordinary data.
+        if level == Level::INITIAL {
+            return Ok(governance);
+        }
+        let mut namespaces = BTreeSet::from_iter(operations.iter().map(Operation::namespace).cloned());
+        // The rules of an owned namespace also check the writes in its companion.
+        namespaces.extend(operations.iter().filter_map(|operation| Policy::base_of(operation.namespace())));
+        let mut keys = vec![system_key(LINKED_KEY.as_bytes())];
+        for namespace in &namespaces {
+            keys.extend([system_key(&ShardRecord::key(namespace)), system_key(&RuleList::key(namespace))]);
+        }
+        let mut records = view.values(&keys, DigestMode::Hashes)?.into_iter();
+        let mut next_exists = || records.next().flatten().is_some();
+        governance.links.is_linked = next_exists();
+        for namespace in namespaces {
+            if next_exists() {
+                governance.links.sharded.insert(namespace.clone());
+            }
+            if next_exists() {
+                governance.with_rules.insert(namespace);
+            }
+        }
+        Ok(governance)
     }
 
     /// The chain's protocol level.

@@ -24,6 +24,7 @@
 //! | Claim an owned key, hand it over, read its owner | [`ledger::policy::Owner`], [`Client::owner`] |
 //! | Learn why a policy refused a transaction | [`Client::detail`] |
 //! | Read, try or explain application [`rules`] | [`Client::rules`], [`Client::try_rules`], [`Client::explain_rules`] |
+//! | Send nothing that the ledger would refuse | [`Writer::with_precheck`], [`Client::precheck`] |
 //! | Store a value for chosen readers, or erase it | The module `private`, with the feature of that name |
 //! | Record a file by its hash | [`file_hash()`] |
 //! | Collect signatures for a membership change | [`change_request`] |

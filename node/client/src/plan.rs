@@ -4,7 +4,8 @@
 //! A [`Step`] names accounts, amounts and holds in text. Build one from a [`Draft`], or parse the JSON of `tx apply`
 //! with [`parse_file`] or [`parse_operation`]. A [`Plan`] looks up what the steps leave out, and appends each guard once.
 //! A *guard* is a condition that fails the transaction if an asset is not as the plan assumed. Planning sends no write,
-//! and checks neither ownership nor funds: the ledger refuses, and a [`Refusal`] explains why.
+//! and checks neither ownership nor funds: the ledger refuses, and a [`Refusal`] explains why. The ledger also
+//! applies some instructions that achieve nothing, so show the user the plan's [warnings](Plan::warnings).
 //!
 //! ```no_run
 //! use quipu_client::ledger::operation::Namespace;
@@ -34,6 +35,7 @@ mod owners;
 mod prepared;
 mod refund;
 mod repeat;
+mod review;
 pub mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +57,8 @@ pub use self::owners::{Kinds, namesakes, owners_in};
 pub use self::prepared::Prepared;
 pub use self::refund::DraftRefund;
 pub use self::repeat::Record;
+pub use self::review::Replaced;
+use self::review::{Review, replaced_record};
 use self::text::read_owner;
 use crate::client::claims::{CONCURRENT_READS, owners_of};
 use crate::{Delivery, Ending, SendError, Writer};
@@ -111,6 +115,7 @@ impl Step {
 struct PlannedStep {
     operations: Vec<Operation>,
     instruction: Option<Prepared>,
+    review: Review,
 }
 
 /// The steps of one transaction. Puts of new keys into an owned namespace also need [claims](crate::Client::claims).
@@ -141,9 +146,15 @@ impl Plan {
         self.steps.iter().map(|step| step.instruction.as_ref())
     }
 
+    /// For each step that replaces a status or an allowance, its instruction and the record that it replaces.
+    pub fn replaced(&self) -> impl Iterator<Item = (&Prepared, Replaced)> {
+        self.steps.iter().filter_map(|step| step.instruction.as_ref().zip(step.review.replaced))
+    }
+
     /// Appends a step.
     pub async fn add(&mut self, step: &Step) -> Result<(), PlanError> {
         let context = &mut self.context;
+        let mut review = Review::default();
         let (operations, instruction) = match step {
             Step::Operation(operation) => (vec![operation.clone()], None),
             Step::Instruction(draft) => {
@@ -155,8 +166,8 @@ impl Plan {
                     adopt_used_form(&assets, &mut prepared, id, &BTreeMap::new()).await?;
                 }
                 context.check_namesake(draft, &prepared).await?;
-                let unchanged = Box::pin(allowance::check_replaced(context, &prepared, &earlier)).await?;
-                (unchanged.into_iter().chain([prepared.to_put()]).collect(), Some(prepared))
+                review = Box::pin(Review::of(context, &prepared, &earlier, draft.replaces_freeze)).await?;
+                (review.precondition.take().into_iter().chain([prepared.to_put()]).collect(), Some(prepared))
             }
             Step::HandOver { namespace, key, to } => {
                 if let Some(client) = &context.client
@@ -172,7 +183,14 @@ impl Plan {
                 (owner.hand_over(&owners, key).into(), None)
             }
         };
-        self.steps.push(PlannedStep { operations, instruction });
+        if let Some(record) = instruction.as_ref().and_then(replaced_record) {
+            for earlier in &mut self.steps {
+                if earlier.instruction.as_ref().is_some_and(|it| it.namespace == *step.namespace()) {
+                    earlier.review.supersede(&record);
+                }
+            }
+        }
+        self.steps.push(PlannedStep { operations, instruction, review });
         Ok(())
     }
 
@@ -230,7 +248,7 @@ impl Plan {
         self.context
     }
 
-    /// The operations of the steps, and the guards.
+    /// The operations of the steps, and the guards. Fails if they repeat an instruction whose effect has been undone.
     pub fn operations(&self) -> Result<Vec<Operation>, PlanError> {
         let all = instructions_of(&self.steps);
         self.guarded_operations(&|prepared| prepared.issuer_guard(&all))
@@ -245,6 +263,8 @@ impl Plan {
         &self,
         issuer_guard: &dyn Fn(&Prepared) -> Option<Operation>,
     ) -> Result<Vec<Operation>, PlanError> {
+        // This needs all steps, because a later one may itself be what has undone an earlier one.
+        self.steps.iter().try_for_each(|step| step.review.require_in_effect())?;
         let mut operations = Vec::from_iter(self.steps.iter().flat_map(|step| step.operations.clone()));
         let mut guards = Vec::new();
         for prepared in instructions_of(&self.steps) {
@@ -342,6 +362,7 @@ impl Plan {
             let payee = self.context.show(payee);
             format!("the owner of {payee} is no longer in the network, so nobody can spend from it: {cause}")
         }));
+        warnings.extend(self.steps.iter().flat_map(|step| step.review.warnings()).cloned());
         if all.iter().any(|it| it.is_take_over()) {
             warnings.insert("programs of earlier releases still name the first issuer, and issue from it".to_owned());
             let ids = "each owner has its own ids, so repeating another owner's issue or forced transfer pays again";

@@ -131,7 +131,7 @@ impl Authenticator {
             (Some(identity), ..) => Ok(Arc::clone(identity)),
             (_, Some((known, identity)), _) if *known == hash => Ok(Arc::clone(identity)),
             (.., Some(oidc)) if token.contains('.') => oidc.identify(token, hash).await,
-            _ => Err(Problem::new(UNAUTHORIZED, "the token is unknown or has been revoked")),
+            _ => Err(invalid_token("is unknown or has been revoked")),
         }
     }
 
@@ -236,11 +236,18 @@ fn bearer_token(headers: &HeaderMap) -> Result<&str, Problem> {
         return Err(Problem::new(UNAUTHORIZED, "the request needs one Authorization header"));
     };
     let (scheme, token) = value.to_str().unwrap_or_default().split_once(' ').unwrap_or_default();
-    if !scheme.eq_ignore_ascii_case("bearer") || token.len() > MAX_TOKEN_BYTES {
-        let detail = format!("the Authorization header must be `Bearer` and a token of up to {MAX_TOKEN_BYTES} bytes");
-        return Err(Problem::new(UNAUTHORIZED, detail));
+    if !scheme.eq_ignore_ascii_case("bearer") {
+        return Err(Problem::new(UNAUTHORIZED, "the Authorization header must be `Bearer` and a token"));
+    }
+    if token.len() > MAX_TOKEN_BYTES {
+        return Err(invalid_token(&format!("has more than {MAX_TOKEN_BYTES} bytes")));
     }
     Ok(token.trim())
+}
+
+/// The 401 for a request that has a token.
+fn invalid_token(reason: &str) -> Problem {
+    Problem::new(UNAUTHORIZED, format!("the token {reason}")).with_invalid_token()
 }
 
 #[cfg(test)]

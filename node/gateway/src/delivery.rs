@@ -28,6 +28,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use quipu_client::linked::{Ledgers, LinkedError, Written};
+use quipu_client::rules::RulesError;
 use quipu_client::{Applied, ClientError, Journal, ReadError, SendError, SignedWrite, WriteError, Writer};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Operation;
@@ -103,8 +104,7 @@ impl Deliveries {
         let Some(key) = Key::of(caller, headers)? else {
             return Ok((deliver(caller, None, amend, ledgers, plan.await?).await?.0, false));
         };
-        let markers = self.markers.get();
-        let slot = markers.map(|markers| Slot::new(markers, ledgers, key, fingerprint));
+        let slot = self.markers.get().map(|markers| Slot::new(markers, ledgers, key, fingerprint));
         let lock = self.store.locks.try_lock(key);
         // A different request is refused without waiting.
         if lock.is_err()
@@ -136,8 +136,12 @@ impl Deliveries {
         };
         let (reply, end) = if let Some(reply) = earlier {
             (reply, End::Replayed)
+        } else if let Some(slot) = &slot
+            && let Some(first) = Box::pin(slot.find()).await?
+        {
+            // A transaction would fail on the marker too, but it would leave its values in the chain.
+            first
         } else {
-            markers.map_or(Ok(()), Markers::require_usable)?;
             let entry = Entry { store: Arc::clone(&self.store), key, fingerprint };
             let write = plan.await.and_then(|write| match &slot {
                 Some(slot) => slot.mark(write),
@@ -280,11 +284,13 @@ async fn deliver(
     let result = match write.shards {
         Some(shards) => {
             let shards = shards.with_memo(write.memo).with_journal(journal);
+            let shards = if write.prechecks { shards.with_precheck() } else { shards };
             Box::pin(shards.apply(&write.operations)).await
         }
         None => {
             let ledger = ledgers.first();
             let writer = ledger.writer().with_memo(write.memo).with_journal(journal);
+            let writer = if write.prechecks { writer.with_precheck() } else { writer };
             // A repeat sends a stored transaction unchecked, so none is signed until the namespaces are known.
             let applied = match ledger.client.refuse_plain_values(&write.operations, ledger.timeout).await {
                 Ok(()) => Box::pin(apply(&writer, &write.operations, write.is_marked)).await,
@@ -299,8 +305,12 @@ async fn deliver(
     let reply = Reply::of(&result, &write.origins, is_sharded);
     let latest = attempts.latest.lock().take();
     let Err(error) = &result else {
-        return Ok((amend(reply, &write.operations), End::Final));
+        return Ok((amend(reply, &write.operations).with_warnings(write.warnings), End::Final));
     };
+    // A final reply would need a marker, and so a transaction. The key stays free, and guards the caller's next try.
+    if reply::foreseen_reason(error).is_some() {
+        return Ok((reply, End::Open));
+    }
     let Some(latest) = latest else {
         return Ok(unsigned(reply));
     };
@@ -314,7 +324,7 @@ async fn deliver(
         | LinkedError::RuleFailed(..) => match Box::pin(ledgers.settle(&latest)).await.map_err(unknown)? {
             Some(written) => {
                 let reply = Reply::of(&Ok(written), &[], is_sharded);
-                Ok((amend(reply, &write.operations), End::Final))
+                Ok((amend(reply, &write.operations).with_warnings(write.warnings), End::Final))
             }
             // The caller is told to repeat the request, which must then be tried again.
             None if reply.status == StatusCode::CONFLICT => Ok((reply, End::Open)),
@@ -332,7 +342,11 @@ async fn deliver(
 /// [`Writer::apply`], which does not recognise a repeated payment if the first one had another marker.
 async fn apply(writer: &Writer, operations: &[Operation], is_marked: bool) -> Result<Applied, WriteError> {
     let result = writer.apply(operations).await;
-    if let Err(WriteError::Failed { reason, .. } | WriteError::RuleFailed { reason, .. }) = &result
+    if let Err(
+        WriteError::Failed { reason, .. }
+        | WriteError::RuleFailed { reason, .. }
+        | WriteError::Rules(RulesError::WouldFail { reason, .. }),
+    ) = &result
         && is_marked
         && matches!(reason, Reason::RequirementFailed { .. })
         && let Some((unmarked, _)) = operations.split_last_chunk::<{ marker::OPERATIONS }>()

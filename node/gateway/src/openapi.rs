@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
+use quipu_node::api::http::exact_key_parameter;
 use quipu_node::server::Problem;
 use utoipa::OpenApi;
 use utoipa::openapi::header::HeaderBuilder;
@@ -72,6 +73,10 @@ fn document() -> Document {
     for (path, item) in &mut document.paths.paths {
         let writes = [&mut item.post, &mut item.put, &mut item.delete].into_iter().flatten();
         for (operation, is_write) in writes.map(|it| (it, true)).chain(item.get.as_mut().map(|it| (it, false))) {
+            // The other reads have it from the node's document.
+            if path.ends_with("{key}") && (is_write || path.starts_with("/v1/private/")) {
+                operation.parameters.get_or_insert_default().push(exact_key_parameter().into());
+            }
             let common = COMMON_ERRORS.iter().filter(|_| path.starts_with("/v1/"));
             let of_writes = WRITE_ERRORS.iter().filter(|_| is_write);
             let responses = &mut operation.responses.responses;
@@ -100,4 +105,29 @@ fn document() -> Document {
 pub(crate) async fn serve() -> impl IntoResponse {
     static JSON: LazyLock<Bytes> = LazyLock::new(|| serde_json::to_vec(&document()).unwrap_or_default().into());
     ([(CONTENT_TYPE, "application/json")], JSON.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_node::api::http::node_document;
+
+    use super::*;
+
+    /// What openapi-generator declares beside the schemas in a Go client, and what its Java models use unqualified.
+    const TAKEN: &str = "APIClient APIKey APIResponse BasicAuth Configuration GenericOpenAPIError MappedNullable \
+        ServerConfiguration ServerVariable Bool Float32 Float64 Int Int32 Int64 Time AbstractOpenApiSchema ApiClient \
+        ApiException ApiResponse Arrays Boolean File Integer JSON List Long Map Object Objects Pair Set String";
+
+    #[test]
+    fn no_schema_has_a_name_that_a_generated_client_needs() {
+        for document in [document(), node_document()] {
+            let schemas = document.components.unwrap().schemas;
+            for name in schemas.keys() {
+                assert!(!TAKEN.split(' ').any(|taken| taken == name), "{name}");
+                // Go gets the type `NullableX` and the function `NewX` for each schema `X`.
+                assert!(!name.starts_with("Nullable"), "{name}");
+                assert!(!name.strip_prefix("New").is_some_and(|rest| schemas.contains_key(rest)), "{name}");
+            }
+        }
+    }
 }

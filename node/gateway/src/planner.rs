@@ -44,6 +44,11 @@ pub trait Draft: Send + Sync {
 
     /// Resolves accounts, amounts and holds, and adds the claims and guards that the namespaces' policies need.
     fn plan<'a>(&'a self, options: PlanOptions<'a>) -> BoxFuture<'a, Result<Planned, PlanError>>;
+
+    /// What the caller should know once the last plan has been applied, such as that a revocation has ended nothing.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// What a plan depends on, apart from the operations.

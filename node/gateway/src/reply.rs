@@ -15,6 +15,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
+use crate::auth::FORBIDDEN;
 use crate::planner::PlanError;
 
 const RETRY_MS: u64 = 1000;
@@ -77,6 +78,9 @@ pub(crate) struct WriteResult {
     /// For the erasure of a private value, the number of files that this request has deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<Number>,
+    /// What the write has not achieved, or has caused besides, such as a revocation that has ended no allowance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<String>>,
 }
 
 /// A problem, with what is known about the transaction.
@@ -94,7 +98,7 @@ pub(crate) struct Refusal {
     reason: Option<&'static str>,
     /// The index, from 0, of the request's operation that failed.
     failed_operation: Option<Number>,
-    /// The `namespace`, `name` and `message` of the rule that refused the write.
+    /// The `namespace`, `name` and `message` of the rule that refused the write, and its `error` if it gave no verdict.
     #[schema(value_type = Option<Object>)]
     rule: Option<RuleRefusal>,
     /// With `idempotency_key_reused`: the first request's `status`, which is `applied`, `refused` or `unknown`, and its
@@ -205,6 +209,11 @@ impl Reply {
         Self::json(self.status, &fields)
     }
 
+    /// Adds the warnings of its plan to the reply to an applied write.
+    pub(crate) fn with_warnings(self, warnings: Vec<String>) -> Self {
+        if warnings.is_empty() { self } else { self.with_field("warnings", warnings.into()) }
+    }
+
     /// Whether the write has failed only because its plan was outdated. Delivery verifies a failure before it replies.
     pub(crate) fn needs_new_plan(&self) -> bool {
         self.status == StatusCode::CONFLICT
@@ -236,8 +245,13 @@ impl IntoResponse for Reply {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let kind = if status.is_success() { "application/json" } else { "application/problem+json" };
+        let lacks_scope = status == StatusCode::FORBIDDEN && self.field("code") == FORBIDDEN.0;
         let mut response =
             (status, [(header::CONTENT_TYPE, HeaderValue::from_static(kind))], self.body).into_response();
+        if lacks_scope {
+            let challenge = HeaderValue::from_static(r#"Bearer error="insufficient_scope""#);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
         if matches!(status, StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE) {
             response.headers_mut().insert(header::RETRY_AFTER, (RETRY_MS / 1000).into());
         }
@@ -268,6 +282,10 @@ impl Refusal {
                 WriteError::Failed { id, reason, .. } | WriteError::RuleFailed { id, reason, .. },
             ) => (Some(shard), Some(*id), Some(*reason)),
             LinkedError::Write(shard, WriteError::Unsettled(signed)) => (Some(shard), Some(signed.id()), None),
+            // In an intent the index counts within one leg, so this leaves `LinkedError::Rules` out.
+            LinkedError::Write(shard, _) if foreseen_reason(error).is_some() => {
+                (Some(shard), None, foreseen_reason(error))
+            }
             _ => (None, None, None),
         };
         let index = match reason {
@@ -324,6 +342,24 @@ pub(crate) fn refused(code: &'static str, detail: String) -> Problem {
     Problem::new((code, StatusCode::UNPROCESSABLE_ENTITY, title, hint), detail)
 }
 
+/// The reason that the chain would record, if a precheck has held the write back.
+pub(crate) fn foreseen_reason(error: &LinkedError) -> Option<Reason> {
+    match error {
+        LinkedError::Write(_, WriteError::Rules(RulesError::WouldFail { reason, .. }))
+        | LinkedError::Rules(_, RulesError::WouldFail { reason, .. }) => Some(*reason),
+        _ => None,
+    }
+}
+
+/// Like [`refused`], for a write that a precheck has held back. Its key is not used up.
+fn held_back(code: &'static str, detail: String) -> Problem {
+    if TEMPORARY.map(Detail::code).contains(&code) {
+        return conflict(code, detail);
+    }
+    let hint = "remove the cause, and send the request again with the same Idempotency-Key";
+    Problem::new((code, StatusCode::UNPROCESSABLE_ENTITY, "The ledger would refuse the write", hint), detail)
+}
+
 /// The problem for an error of the client.
 pub(crate) fn problem(error: &LinkedError) -> Problem {
     let text = error.to_string();
@@ -349,7 +385,10 @@ pub(crate) fn problem(error: &LinkedError) -> Problem {
         LinkedError::Read(_, cause) | LinkedError::Write(_, WriteError::Request(cause)) => read_problem(cause, text),
         LinkedError::Rules(_, cause) | LinkedError::Write(_, WriteError::Rules(cause)) => match cause {
             RulesError::Read(cause) => read_problem(cause, text),
-            RulesError::UnknownSender(_) => Rejection::UnknownMember.into(),
+            RulesError::UnknownSender(_) | RulesError::WouldFail { reason: Reason::UnknownMember, .. } => {
+                Rejection::UnknownMember.into()
+            }
+            RulesError::WouldFail { reason, detail, .. } => held_back(detail.map_or(reason.code(), Detail::code), text),
             RulesError::OtherShard(..) => refused("read_on_other_shard", text),
             RulesError::PlainValue(_) => refused(PLAIN_VALUE, text),
             _ => refused(Detail::UndeclaredRead.code(), text),

@@ -52,6 +52,10 @@ pub(crate) struct Write {
     pub(crate) hash: Option<String>,
     /// Whether the operations end with those of a marker.
     pub(crate) is_marked: bool,
+    /// Whether nothing may be sent that the ledger would refuse.
+    pub(crate) prechecks: bool,
+    /// See [`Draft::warnings`].
+    pub(crate) warnings: Vec<String>,
 }
 
 /// An authenticated request to a write route, with its body.
@@ -64,6 +68,7 @@ pub(crate) struct WriteRequest {
     received_at: Instant,
     parts: Parts,
     must_certify: bool,
+    prechecks: bool,
     _memory: MemoryReservation,
 }
 
@@ -83,6 +88,7 @@ impl FromRequest<Gateway> for WriteRequest {
         let body = receive(&parts, body, gateway.settings.max_body_bytes, &mut memory).await?;
         let mut params = Params::from_request_parts(&mut parts, gateway).await?;
         let wait = params.take_choice("wait", &[("committed", false), ("certified", true)])?;
+        let prechecks = params.take_parsed("precheck")?.unwrap_or(false);
         Ok(Self {
             gateway: gateway.clone(),
             parts,
@@ -91,6 +97,7 @@ impl FromRequest<Gateway> for WriteRequest {
             body,
             received_at: Instant::now(),
             must_certify: wait.unwrap_or(false),
+            prechecks,
             _memory: memory,
         })
     }
@@ -139,7 +146,7 @@ impl WriteRequest {
         for namespace in &namespaces {
             scope::require(&member, caller, Access::Write, namespace).await?;
         }
-        let request = fingerprint(self.parts.uri.path(), format == BodyFormat::Json, &self.body);
+        let request = fingerprint(self.params.path(), format == BodyFormat::Json, &self.body);
         let default_id = |index| payment_id(caller.id(), headers, index);
         let plan = || {
             let options = PlanOptions {
@@ -228,5 +235,7 @@ async fn plan(
         let text = format!("the operations have {bytes} bytes, and a transaction at most {MAX_TRANSACTION_BYTES}");
         return Err(Problem::new(TOO_LARGE, text));
     }
-    Ok(Write { operations, memo, shards, origins, ..Write::default() })
+    let prechecks = request.prechecks;
+    let warnings = draft.warnings();
+    Ok(Write { operations, memo, shards, origins, prechecks, warnings, ..Write::default() })
 }

@@ -383,3 +383,57 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations: {summary: the relayer a cannot read 2 ledger(s)}
+  # Gateway a has lasting faults, and b only short ones. Gateway c has exited.
+  - interval: 1m
+    input_series:
+      - {series: 'up{instance="b", job="quipu-gateway"}', values: "1x7 0 1 1"}
+      - {series: 'up{instance="c", job="quipu-gateway"}', values: "1 0x9"}
+      - {series: 'quipu_gateway_store_failing{instance="a"}', values: "0 1x9"}
+      - {series: 'quipu_gateway_store_failing{instance="b"}', values: "0x7 1 0 0"}
+      - {series: 'quipu_gateway_certificate_stale{instance="a"}', values: "0 1x9"}
+      - {series: 'quipu_gateway_certificate_stale{instance="b"}', values: "0x7 1 0 0"}
+      - {series: 'quipu_gateway_requests_total{instance="a", kind="other", status="503"}', values: "0+12x10"}
+      - {series: 'quipu_gateway_requests_total{instance="b", kind="other", status="503"}', values: "0x6 2x3"}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuipuGatewayDown
+        exp_alerts:
+          - exp_labels: {instance: c, job: quipu-gateway, severity: critical}
+            exp_annotations: {summary: the gateway c is unreachable}
+      - eval_time: 8m
+        alertname: QuipuGatewayNotReady
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations: {summary: the gateway a is not ready}
+      - eval_time: 8m
+        alertname: QuipuGatewayStoreFails
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations: {summary: the gateway a cannot keep idempotency keys}
+      - eval_time: 8m
+        alertname: QuipuGatewayCertificateStale
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: the gateway a cannot use its new TLS files}
+  # Many reads must not hide the failing writes of a, nor probes the refused tokens of b. Gateway c has few errors.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_gateway_requests_total{instance="a", kind="read", status="200"}', values: "0+9000x20"}
+      - {series: 'quipu_gateway_requests_total{instance="a", kind="write", status="200"}', values: "0+90x20"}
+      - {series: 'quipu_gateway_requests_total{instance="a", kind="write", status="503"}', values: "0+10x20"}
+      - {series: 'quipu_gateway_requests_total{instance="b", kind="other", status="200"}', values: "0+100x20"}
+      - {series: 'quipu_gateway_requests_total{instance="b", kind="write", status="401"}', values: "0+10x20"}
+      - {series: 'quipu_gateway_requests_total{instance="c", kind="write", status="200"}', values: "0+900x20"}
+      - {series: 'quipu_gateway_requests_total{instance="c", kind="write", status="401"}', values: "0+90x20"}
+      - {series: 'quipu_gateway_requests_total{instance="c", kind="write", status="503"}', values: "0+10x20"}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuipuGatewayErrors
+        exp_alerts:
+          - exp_labels: {instance: a, kind: write, severity: warning}
+            exp_annotations: {summary: the gateway a fails more than 5 % of its write requests}
+      - eval_time: 20m
+        alertname: QuipuGatewayRefusesTokens
+        exp_alerts:
+          - exp_labels: {instance: b, severity: warning}
+            exp_annotations: {summary: most requests to the gateway b have no valid token}

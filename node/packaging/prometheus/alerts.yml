@@ -201,3 +201,38 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "the relayer {{ $labels.instance }} cannot read {{ $value }} ledger(s)"}
+      - alert: QuipuGatewayDown
+        expr: up{job="quipu-gateway"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "the gateway {{ $labels.instance }} is unreachable"}
+      # These are the answers of /readyz. A gateway that its load balancer has dropped gets no other requests.
+      - alert: QuipuGatewayNotReady
+        expr: sum by (instance) (rate(quipu_gateway_requests_total{kind="other", status="503"}[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations: {summary: "the gateway {{ $labels.instance }} is not ready"}
+      - alert: QuipuGatewayStoreFails
+        expr: quipu_gateway_store_failing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the gateway {{ $labels.instance }} cannot keep idempotency keys"}
+      - alert: QuipuGatewayErrors
+        expr: >-
+          sum by (instance, kind) (rate(quipu_gateway_requests_total{kind!="other", status=~"5.."}[5m]))
+          > 0.05 * sum by (instance, kind) (rate(quipu_gateway_requests_total[5m]))
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "the gateway {{ $labels.instance }} fails more than 5 % of its {{ $labels.kind }} requests"}
+      - alert: QuipuGatewayRefusesTokens
+        expr: >-
+          sum by (instance) (rate(quipu_gateway_requests_total{kind!="other", status="401"}[5m]))
+          > 0.5 * sum by (instance) (rate(quipu_gateway_requests_total{kind!="other"}[5m]))
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "most requests to the gateway {{ $labels.instance }} have no valid token"}
+      - alert: QuipuGatewayCertificateStale
+        expr: quipu_gateway_certificate_stale == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "the gateway {{ $labels.instance }} cannot use its new TLS files"}

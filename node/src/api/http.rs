@@ -23,6 +23,7 @@ mod explanation;
 mod freshness;
 mod hash_index;
 mod instruction;
+mod last_event;
 mod link_state;
 mod memberships;
 mod names;
@@ -65,7 +66,7 @@ use self::block_cache::BlockCache;
 use self::hash_index::BlockHashIndex;
 pub use self::instruction::instructions_json;
 #[doc(hidden)]
-pub use self::openapi::document as node_document;
+pub use self::openapi::{document as node_document, exact_key_parameter};
 pub use self::operation::{operations_json, outlines_json};
 #[doc(hidden)]
 pub use self::params::Params;

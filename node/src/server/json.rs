@@ -43,10 +43,11 @@ pub enum Text {
 
 /// Bytes as in `Text`, or null.
 // Describes an `Option<Text>` of a response. A generated Java client takes null only if the type itself lists it.
+// A generated Go client declares `NullableX` for each schema `X`, so this one cannot have that name.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 #[expect(dead_code, reason = "it only describes the JSON")]
-pub(crate) enum NullableText {
+pub(crate) enum TextOrNull {
     Text(String),
     Hex { hex: String },
     Null,

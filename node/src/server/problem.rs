@@ -39,6 +39,9 @@ pub struct Problem {
     /// With `not_found`: the intent that has locked the key, and may yet give it a value.
     #[serde(skip_serializing_if = "Option::is_none")]
     in_doubt: Option<Box<Digest>>,
+    /// Whether the request had a token that is not valid. Only the `WWW-Authenticate` header shows this.
+    #[serde(skip)]
+    has_invalid_token: bool,
 }
 
 /// The code, status, title and hint of a problem type.
@@ -81,6 +84,12 @@ pub const NOT_FOUND: ProblemType = (
     StatusCode::NOT_FOUND,
     "Not found",
     "check the request, try another height, or retry after the data is committed",
+);
+pub(crate) const UNKNOWN_CURSOR: ProblemType = (
+    "unknown_cursor",
+    StatusCode::NOT_FOUND,
+    "The event id is not of this chain",
+    "it is another network, or was restored from a backup; rebuild what you derived from its events",
 );
 pub(crate) const WRONG_POLICY: ProblemType = (
     "wrong_policy",
@@ -217,6 +226,7 @@ impl Problem {
             retry_after_ms: None,
             known_from: None,
             in_doubt: None,
+            has_invalid_token: false,
         }
     }
 
@@ -242,6 +252,21 @@ impl Problem {
         self
     }
 
+    /// Makes a 401 tell OAuth libraries that a new token may help. It is not for a request without a token.
+    pub fn with_invalid_token(mut self) -> Self {
+        self.has_invalid_token = true;
+        self
+    }
+
+    /// The `WWW-Authenticate` header (RFC 6750, section 3).
+    fn challenge(&self) -> Option<&'static str> {
+        match self.code {
+            "unauthorized" if self.has_invalid_token => Some(r#"Bearer error="invalid_token""#),
+            "forbidden" => Some(r#"Bearer error="insufficient_scope""#),
+            _ => (self.status == StatusCode::UNAUTHORIZED).then_some("Bearer"),
+        }
+    }
+
     fn with_code(code: &'static str, (_, status, title, hint): ProblemType, detail: String) -> Self {
         Self::new((code, status, title, hint), detail)
     }
@@ -265,9 +290,8 @@ impl IntoResponse for Problem {
             let coding = HeaderValue::from_static("identity");
             response.headers_mut().insert(header::ACCEPT_ENCODING, coding);
         }
-        if status == StatusCode::UNAUTHORIZED {
-            let scheme = HeaderValue::from_static("Bearer");
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);
+        if let Some(challenge) = self.challenge() {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
         response
     }

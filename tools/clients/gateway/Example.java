@@ -49,7 +49,8 @@ public final class Example {
 
     /** Sets a key, and returns the outcome as JSON. */
     String put(String namespace, String key, String value) throws IOException, InterruptedException, RefusedException {
-        String path = "/v1/state/" + escape(namespace) + "/" + escape(key);
+        // The key is in the query, because a proxy may merge the slashes of a path.
+        String path = "/v1/state/" + escape(namespace) + "/-?exact_key=" + escape(key);
         return write("PUT", path, "{\"value\":" + quote(value) + "}");
     }
 

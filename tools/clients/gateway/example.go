@@ -48,7 +48,8 @@ type payment struct {
 
 // put sets a key, and returns the outcome as JSON.
 func (g gateway) put(namespace, key, value string) ([]byte, error) {
-	path := "/v1/state/" + url.PathEscape(namespace) + "/" + url.PathEscape(key)
+	// The key is in the query, because a proxy may merge the slashes of a path.
+	path := "/v1/state/" + url.PathEscape(namespace) + "/-?exact_key=" + url.QueryEscape(key)
 	return g.write(http.MethodPut, path, map[string]string{"value": value})
 }
 

@@ -57,7 +57,8 @@ write() {
 }
 
 put() {
-    write "/v1/state/$(escape "$1")/$(escape "$2")" \
+    # The key is in the query, because a proxy may merge the slashes of a path.
+    write "/v1/state/$(escape "$1")/-?exact_key=$(escape "$2")" \
         --request PUT --header 'Content-Type: application/octet-stream' --data-raw "$3"
 }
 

@@ -709,6 +709,24 @@ def in_url(part):
     return urllib.parse.quote(as_bytes(part), safe="")
 
 
+def _fragile_key(path: str) -> bytes | None:
+    """The key in a path, if a proxy that merges slashes and resolves dot segments would change it."""
+    route = re.fullmatch("/v1/(?:state|history|proof|owners)/[^/?]+/([^/?]+)", path)
+    key = urllib.parse.unquote_to_bytes(route[1]) if route else b""
+    return key if re.search(rb"//|/\.\.?(/|\Z)", b"/" + key) else None
+
+
+def _check_key(content: Any, path: str) -> None:
+    """Fails if a response is about another key than the one in `path`."""
+    key = _fragile_key(path)
+    if key is None:
+        return
+    for entry in content.get("entries", [content]):
+        if as_bytes(entry.get("key", key)) != key:
+            advice = "a proxy has changed the path; upgrade the node, or see docs/proxies.md"
+            raise BadResponse(f"the response is for the key {entry['key']!r}, not {key!r}: {advice}")
+
+
 def _namespace_in(path: str) -> str:
     """The namespace in a path of the form `/v1/ROUTE/NAMESPACE/...`."""
     return urllib.parse.unquote(path.partition("?")[0].split("/")[3])
@@ -1467,9 +1485,14 @@ class Client:
 
     def _open_at(self, node: str, path: str, query: dict[str, Any], *request: Any) -> Any:
         token = _attempted_node.set(node)
+        key = _fragile_key(path)
         try:
+            if key is not None:
+                return self.open(f"{path.rpartition('/')[0]}/-", {**query, "exact_key": key}, *request)
             return self.open(path, query, *request)
         except Refused as refused:
+            if key is not None and refused.status == 400 and "no parameter 'exact_key'" in str(refused):
+                return self.open(path, query, *request)  # an older node
             # An older node refuses the parameter, and so may a proxy that passes on only the URLs that it knows.
             if path == "/v1/network" and query.get("members") == "false" and refused.status in (400, 403, 404):
                 return self.open(path, {}, *request)
@@ -1656,6 +1679,7 @@ class Client:
                     content = read_answer(answer, raw)
                 if not raw:
                     _check_shape(content, "GET" if body is None else "POST", node, path)
+                    _check_key(content, path)
                 return content
             except (Refused, OSError, http.client.HTTPException, TooLong, _Malformed) as error:
                 failures[node] = _explain(error)

@@ -68,6 +68,23 @@ class OneLedger(unittest.TestCase):
         self.gateway = Gateway(self, self.ledger.urls[0], lies)
         return quipu.Client(self.gateway.url, key=self.ann.key, genesis=self.ledger.folder)
 
+    def test_a_proxy_that_merges_slashes_gives_no_other_keys_value(self) -> None:
+        self.ann.submit(put("p//q", "double"), put("p/q", "single"))
+        client, real, is_old = self.ledger.client(), quipu.Client.open, False
+
+        def merge(client: quipu.Client, path: str, query: dict[str, Any], *request: Any) -> Any:
+            if is_old and "exact_key" in query:
+                raise quipu.Refused(400, {"detail": "this route has no parameter 'exact_key'"})
+            return real(client, path.replace("%2F%2F", "%2F"), query, *request)
+
+        with mock.patch.object(quipu.Client, "open", merge):
+            is_old = True
+            self.assertRaisesRegex(quipu.BadResponse, "a proxy", client.get, "p//q")
+            self.assertRaisesRegex(quipu.BadResponse, "a proxy", list, client.history("p//q"))
+            is_old = False
+            self.assertEqual(client.get("p//q")["value"], "double")
+            self.assertEqual([change["value"] for change in client.history("p//q")], ["double"])
+
     def sent(self) -> int:
         return sum(not body.startswith(b"{") for body in self.gateway.signed)
 

@@ -3,6 +3,7 @@
 pub(crate) mod intent;
 pub(crate) mod link;
 pub(crate) mod shard;
+mod shard_advice;
 mod shard_give_up;
 mod shard_list;
 mod shard_progress;

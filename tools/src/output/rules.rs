@@ -1,8 +1,14 @@
 //! The warnings about a list of rules.
 
-use quipu_ledger::rule_list::{NamedRule, RuleList, WriteKind};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::rule_list::{CompiledRules, NamedRule, RuleList, WriteKind};
 
 use super::describe::quoted;
+
+/// The hazards of `rules` in `namespace` that show without a chain.
+pub(crate) fn offline_hazards(rules: &CompiledRules, namespace: &Namespace) -> Vec<String> {
+    rules.hazards(namespace, &[], &|_| true).into_iter().map(|hazard| hazard.text).collect()
+}
 
 /// A warning for each rule on updates whose keys can be deleted unchecked.
 pub(crate) fn bypass_warnings(list: &RuleList) -> Vec<String> {

@@ -68,6 +68,21 @@ impl LedgerArgs {
         self
     }
 
+    /// These options as the words of another command.
+    pub(crate) fn words(&self) -> Vec<String> {
+        let mut words = Vec::new();
+        for path in &self.others {
+            words.extend(["--ledger".to_owned(), path.display().to_string()]);
+        }
+        for (name, file) in &self.keys {
+            words.extend(["--ledger-key".to_owned(), format!("{name}={}", file.display())]);
+        }
+        if let Some(file) = self.identity.given() {
+            words.extend(["--key".to_owned(), file.display().to_string()]);
+        }
+        words
+    }
+
     /// The paths of `--network` and of `--ledger`.
     pub(crate) fn paths(&self, global: &GlobalArgs) -> Vec<PathBuf> {
         global.network.iter().chain(&self.others).cloned().collect()
@@ -222,6 +237,12 @@ impl From<RulesError> for CliError {
                 Self::new(ExitKind::Rejected, "read_on_other_shard", error).detail(Some(Detail::UndeclaredRead))
             }
             RulesError::PlainValue(_) => Self::new(ExitKind::Rejected, "plain_value", error),
+            RulesError::WouldFail { reason, detail, ref rule, .. } => {
+                let failure = Self::new(ExitKind::Rejected, reason.code(), &error).detail(detail);
+                let Some(rule) = rule.as_deref() else { return failure };
+                let text = format!("nothing was sent, because the ledger would refuse it: {rule}");
+                failure.with_message(text).hint("`quipu rules try` shows why a rule refuses").rule(Some(rule))
+            }
             RulesError::UnknownTransaction(_) => Self::not_found(error),
             RulesError::HistoryUnavailable(_) => Self::new(ExitKind::Unavailable, "not_known_here", error),
             _ => Self::general("rules", error),

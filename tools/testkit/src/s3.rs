@@ -1,15 +1,16 @@
-//! A real S3 server for tests: SeaweedFS, on loopback.
+//! A real S3 server for tests: SeaweedFS or MinIO, on loopback.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{self, Command};
 use std::{env, fs, io};
 
 use rustix::process::Signal;
 
 use crate::http::Connection;
+use crate::process::must;
 use crate::{Process, reserve_address};
 
-/// The options that each take a free port.
+/// The options of SeaweedFS that each take a free port. MinIO uses only the first port.
 const PORT_OPTIONS: [&str; 8] = [
     "s3.port",
     "filer.port",
@@ -35,11 +36,13 @@ const FIXED_OPTIONS: [&str; 12] = [
     "-s3.port.iceberg=0",
 ];
 
+type Ports = [u16; PORT_OPTIONS.len()];
+
 /// A running server with the empty bucket [`Self::BUCKET`]. Dropping it kills the server and deletes its data.
 pub struct S3Server {
     process: Process,
     dir: PathBuf,
-    ports: [u16; PORT_OPTIONS.len()],
+    ports: Ports,
 }
 
 impl S3Server {
@@ -60,7 +63,7 @@ impl S3Server {
     #[must_use]
     #[track_caller]
     pub fn start() -> Option<Self> {
-        let started = Self::spawn().and_then(|server| {
+        let started = Self::spawn(Self::seaweedfs).and_then(|server| {
             server.process.wait_for_log("Start Seaweed S3 API Server");
             server.process.wait_for_log("added volume server");
             server.create_bucket().map(|()| server)
@@ -73,6 +76,24 @@ impl S3Server {
             }
             Err(error) => panic!("the S3 server did not start: {error}"),
         }
+    }
+
+    /// Like [`Self::start`], with the `minio` on the `PATH`, which only the full tier has. It lacks the key
+    /// [`Self::READER_KEY_ID`].
+    ///
+    /// # Panics
+    /// If the server does not start.
+    #[must_use]
+    #[track_caller]
+    pub fn start_minio() -> Option<Self> {
+        if crate::find_program("minio").is_none() {
+            crate::skip("MinIO (`minio`) is not on the PATH; the full tier installs it");
+            return None;
+        }
+        let server = must("start MinIO", Self::spawn(Self::minio));
+        server.process.wait_for_log("API: http");
+        server.request("PUT", "", "");
+        Some(server)
     }
 
     /// The server's URL.
@@ -142,20 +163,35 @@ impl S3Server {
         self.process.resume();
     }
 
-    fn spawn() -> io::Result<Self> {
+    /// `configure` clears the environment, because a server takes settings from variables and the home directory.
+    fn spawn(configure: fn(&Path, Ports) -> io::Result<Command>) -> io::Result<Self> {
         let ports = PORT_OPTIONS.map(|_| reserve_address().port());
         let dir = env::temp_dir().join(format!("quipu-s3-{}-{}", process::id(), ports[0]));
         fs::create_dir_all(&dir)?;
-        fs::write(dir.join("identities.json"), Self::identities())?;
-        let mut command = Command::new("weed");
-        command.arg("server").args(FIXED_OPTIONS);
-        let options = PORT_OPTIONS.iter().zip(ports);
-        command.args(options.map(|(option, port)| format!("-{option}={port}")));
-        // The server would take settings from variables, and from files in the home directory.
-        command.env_clear().envs(env::var_os("PATH").map(|path| ("PATH", path)));
+        let mut command = configure(&dir, ports)?;
+        command.envs(env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("HOME", &dir).env("TMPDIR", &dir).current_dir(&dir);
         let process = Process::try_spawn(command, &dir.join("log")).inspect_err(|_| drop(fs::remove_dir_all(&dir)))?;
         Ok(Self { process, dir, ports })
+    }
+
+    fn seaweedfs(dir: &Path, ports: Ports) -> io::Result<Command> {
+        fs::write(dir.join("identities.json"), Self::identities())?;
+        let mut command = Command::new("weed");
+        command.env_clear().arg("server").args(FIXED_OPTIONS);
+        let options = PORT_OPTIONS.iter().zip(ports);
+        command.args(options.map(|(option, port)| format!("-{option}={port}")));
+        Ok(command)
+    }
+
+    fn minio(dir: &Path, ports: Ports) -> io::Result<Command> {
+        fs::create_dir_all(dir.join("data"))?;
+        let mut command = Command::new("minio");
+        command.env_clear().args(["server", "--address", &format!("127.0.0.1:{}", ports[0]), "data"]);
+        command.env("MINIO_ROOT_USER", Self::KEY_ID).env("MINIO_ROOT_PASSWORD", Self::SECRET);
+        // It would otherwise ask the internet for a newer version, and open a port for its console.
+        command.env("MINIO_UPDATE", "off").env("MINIO_BROWSER", "off");
+        Ok(command)
     }
 
     fn identities() -> String {

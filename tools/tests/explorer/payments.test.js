@@ -300,6 +300,22 @@ test("allowances and draws are put into words, and listed page by page", async (
   assert.deepEqual(await rows("Allowances"), listed);
 });
 
+test("a statement and its file name the spender of a draw", async () => {
+  const usd = new Asset(client, "bank", "USD").operations;
+  const grant = await usd.allow("1", { account: MINT, spender: "development", deadline: DEADLINE });
+  await submitInstructions(client, [grant]);
+  const options = ["--asset", "USD", "--namespace", "bank"];
+  quipu("asset", "draw", "1", "--from", MINT, "--to", SHOP, "--spender", "development", ...options);
+  for (const name of [MINT, SHOP]) {
+    await visit(path("account", "bank", "USD", name));
+    assert.equal((await main()).match(/\(drawn by development\)/g).length, 1);
+    await page.getByLabel("With spenders").check();
+    const csv = await download();
+    assert.equal(csv.match(/,development\n/g).length, 1);
+    assert.equal(csv, `\uFEFF${quipu("asset", "statement", name, ...options, "--csv", "--spenders")}`);
+  }
+});
+
 test("an account's page works with a node that reports neither allowances nor a statement's balances", async (t) => {
   await intercept(t, "**/allowances?*", (route) => route.fulfill({ status: 404, json: { code: "no_route" } }));
   const json = { postings: [], next: null, opening_balance: null };

@@ -34,7 +34,7 @@ mod full_tier {
 
     use crate::load::connect;
     use crate::run::web::{compile_client, node_js_is_there, python_is_there};
-    use crate::run::{command, number, words};
+    use crate::run::{command, number, said, text, words};
     use crate::site::Site;
 
     const PYTHON: &str = "import quipu, sys
@@ -99,6 +99,27 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
             assert!(shown().starts_with(&Vec::from_iter(1..=height)), "{}", watch.log());
         }
         Height(height)
+    }
+
+    #[test]
+    #[ignore = "restores a node"]
+    fn a_watch_fails_if_the_chain_is_restored() {
+        let network = crate::run::network::Network::up(1);
+        let shell = |line: &str| said(Command::new("sh").args(["-ec", line]).current_dir(network.dir())).expect(0);
+        network.ok("network stop node1");
+        shell("cp -a node1 earlier");
+        network.ok("network start node1");
+        for _ in 0..8 {
+            network.ok("tx put key lost");
+        }
+        let watch = spawn(network.command(&words("watch --from 1 --timeout 10min")), network.path("watch.log"));
+        let last = text(&network.ok("tx put key last")["id"]);
+        wait_until("the watch shows the last write", || watch.log().contains(&last));
+
+        network.ok("network stop node1");
+        shell("rm -r node1; mv earlier node1");
+        network.ok("network start node1");
+        wait_until("the watch reports the restore", || watch.log().contains("unknown_cursor"));
     }
 
     #[test]

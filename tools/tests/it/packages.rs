@@ -187,7 +187,7 @@ fn the_typescript_client_packs_and_installs_with_its_types() {
     let installed = fs::read(project.path("node_modules/quipu-client/package.json")).unwrap();
     let installed: Value = serde_json::from_slice(&installed).unwrap();
     assert_eq!(installed["private"], Value::Null);
-    let files = project.run("cd node_modules/quipu-client; LC_ALL=C ls . dist | grep -v '\\.js$\\|\\.d\\.ts$'");
+    let files = project.run("cd node_modules/quipu-client; LC_ALL=C ls . dist | grep -v '\\.c\\?js$\\|\\.d\\.ts$'");
     assert_eq!(files, ".:\nLICENSE\nREADME.md\ndist\npackage.json\n\ndist:\n");
 
     project.copy(&format!("{TYPESCRIPT}/example/assets.ts"));
@@ -202,6 +202,26 @@ fn the_typescript_client_packs_and_installs_with_its_types() {
     ));
     project.run_application("node assets.js", "packed");
     project.run("node listener.js");
+
+    // Node.js has one copy of each class. A loader that cannot `require` an ES module gets the CommonJS bundle.
+    let compare = "import('quipu-client').then((it) => console.log(it.Client === require('quipu-client').Client))";
+    let node = "node --input-type=commonjs";
+    assert_eq!(project.run(&format!("{node} -e \"{compare}\"")), "true\n");
+    assert_eq!(project.run(&format!("{node} --no-experimental-require-module -e \"{compare}\"")), "false\n");
+    if quipu_testkit::by_tier(false, true) {
+        run_jest(&project);
+    }
+}
+
+/// Runs Jest without a configuration, in a CommonJS folder of a project that has the TypeScript client.
+fn run_jest(project: &Project) {
+    let jest = source("tools/tests/jest/node_modules/jest/bin/jest.js");
+    if !jest.exists() {
+        return quipu_testkit::skip("no npm packages in tools/tests/jest");
+    }
+    project.copy("tools/tests/jest/client.test.js");
+    project.run("mkdir jest; mv client.test.js jest; echo {} > jest/package.json");
+    project.run(&format!("cd jest; node '{}' --cacheDirectory cache", jest.display()));
 }
 
 #[test]

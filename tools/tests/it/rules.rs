@@ -2,6 +2,7 @@
 
 mod level_6;
 mod offline;
+mod precheck;
 mod shards;
 mod trade;
 

@@ -2,6 +2,7 @@
 
 Arguments: the description's file, and the gateway's URL. QUIPU_TOKEN has the token, and `openapi_client` must be on the
 module path. tools/tests/it/gateway/openapi.rs creates the namespaces, and verifies the files that this script writes.
+The Go and Java clients read the answers that it records in answers.jsonl.
 """
 
 import json
@@ -38,6 +39,8 @@ class Client(generated.ApiClient):
         if hasattr(response.data, "to_dict"):
             model, sent = self.sanitize_for_serialization(response.data), json.loads(response.raw_data)
             assert without_nulls(model) == without_nulls(sent), (model, sent)
+            with Path("answers.jsonl").open("a") as answers:
+                print(json.dumps({"model": type(response.data).__name__, "body": sent}), file=answers)
         return response
 
 

@@ -69,11 +69,11 @@ pub(crate) fn javascript(root: &Path, environment: &Environment) -> anyhow::Resu
 }
 
 /// The linters of the full tier: the folder and the extension of their files, their name, and a shell line that checks
-/// the file `$1`. Each file is a program of its own.
+/// the file `$1`. Each example is a program of its own. A test compiles those that need a generated client.
 const FULL_TIER: [(&str, &str, &str, &str); 6] = [
     ("", "go", "gofmt", r#"gofmt "$1" | diff "$1" -"#),
-    ("", "go", "go", r#"go vet "$1""#),
-    ("", "java", "javac", r#"javac -Xlint:all -Werror --release 17 -d "$SCRATCH" "$1""#),
+    ("tools/clients/", "go", "go", r#"go vet "$1""#),
+    ("tools/clients/", "java", "javac", r#"javac -Xlint:all -Werror --release 17 -d "$SCRATCH" "$1""#),
     ("", "java", "checkstyle", r#"checkstyle -c "$SETTINGS/checkstyle.xml" "$1""#),
     ("tools/clients/", "sh", "shellcheck", r#"shellcheck "$1""#),
     (".github/workflows/", "yml", "actionlint", r#"actionlint "$1""#),
@@ -232,13 +232,14 @@ mod tests {
                 return quipu_testkit::skip("a linter of the full tier is not installed");
             }
             let files = [
-                ("a.go", "package main\nfunc main() { x := 1; x = x }\n"),
-                ("A.java", "import java.util.*;\nclass A { List raw; }\n"),
+                ("tools/clients/a.go", "package main\nfunc main() { x := 1; x = x }\n"),
+                ("tools/clients/A.java", "import java.util.*;\nclass A { List raw; }\n"),
                 ("tools/clients/a.sh", "#!/bin/sh\nls $1\n"),
                 (".github/workflows/a.yml", "on: push\n"),
             ];
             let all = "gofmt and go and javac and checkstyle and shellcheck and actionlint";
-            let good = [("a.go", "package main\n\nfunc main() {}\n"), ("A.java", "class A {}\n")];
+            let good =
+                [("tools/clients/a.go", "package main\n\nfunc main() {}\n"), ("tools/clients/A.java", "class A {}\n")];
             expect(examples_and_workflows, &[(&files, all), (&good, "")]);
         }
     }

@@ -111,7 +111,8 @@ impl S3 {
 
     fn page(&self, prefix: &str, mut options: PaginatedListOptions) -> io::Result<Page> {
         options.extensions.insert(Expected::Listing);
-        let mut listed = self.wait("list the files", self.store.list_paginated(Some(prefix), options))?;
+        let listed = self.wait("list the files", self.store.list_paginated(Some(prefix), options));
+        let mut listed = listed.map_err(|error| failure::name_permission(error, "s3:ListBucket"))?;
         Ok(listed.result.extensions.remove().ok_or(ErrorKind::InvalidData)?)
     }
 
@@ -203,7 +204,8 @@ impl Backend for S3 {
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
-        self.wait(&format!("delete {name}"), self.store.delete(&self.path(name)?))
+        let deletion = self.wait(&format!("delete {name}"), self.store.delete(&self.path(name)?));
+        deletion.map_err(|error| failure::name_permission(error, "s3:DeleteObject"))
     }
 
     fn erase(&self, name: &str) -> io::Result<()> {
@@ -217,7 +219,8 @@ impl Backend for S3 {
     fn exists(&self) -> io::Result<bool> {
         let options = PaginatedListOptions { max_keys: Some(1), ..PaginatedListOptions::default() };
         let page = self.page(&self.folder, options)?;
-        Ok(self.folder.is_empty() || !page.contents.is_empty() || page.next_continuation_token.is_some())
+        let shows_objects = !page.contents.is_empty() || page.next_continuation_token.is_some();
+        Ok(self.folder.is_empty() || shows_objects || self.has_versions()?)
     }
 }
 

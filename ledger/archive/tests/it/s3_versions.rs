@@ -1,13 +1,16 @@
-//! Erasure in S3: a real bucket with versioning, and scripted servers that refuse or lack parts of the API.
+//! Erasure in S3: real buckets with versioning, and scripted servers that refuse or lack parts of the API.
 
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
 use proptest::prelude::*;
+use quipu_archive::Backend;
 use quipu_testkit::{S3Server, ScriptedServer};
 
 use crate::harness::{connect, settings};
 use crate::s3::open;
 
+const BUSY: (u16, &str) = (503, "<Error><Code>SlowDown</Code></Error>");
 const DENIED: (u16, &str) = (403, "<Error><Code>AccessDenied</Code></Error>");
 const UNKNOWN: (u16, &str) = (501, "<Error><Code>NotImplemented</Code></Error>");
 /// From a server that ignores the query.
@@ -18,6 +21,11 @@ const VERSION: &str = "<Version><Key>v/a</Key><VersionId>1</VersionId></Version>
 
 /// Turns on versioning and Object Lock, so it must be the server's last use.
 pub fn an_erasure_leaves_no_version(server: &S3Server) {
+    versions_of_every_kind_are_erased(server);
+    a_legal_hold_fails_the_erasure(server);
+}
+
+fn versions_of_every_kind_are_erased(server: &S3Server) {
     let backend = open(&server.endpoint(), "vault +ü&");
     let write = |name| backend.write(name, &mut &b"secret"[..]).unwrap();
     assert!(!backend.exists().unwrap());
@@ -41,6 +49,13 @@ pub fn an_erasure_leaves_no_version(server: &S3Server) {
     assert_eq!(server.count_versions("vault"), 1);
 
     server.set_versioning("Enabled");
+    backend.delete("ab").unwrap();
+    assert!(backend.exists().unwrap(), "a hidden file is still there");
+    backend.erase("ab").unwrap();
+    assert!(!backend.exists().unwrap());
+}
+
+fn a_legal_hold_fails_the_erasure(server: &S3Server) {
     let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
     let in_s3 = |xml: &str| xml.replacen('>', r#" xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#, 1);
     server.request("PUT", "?object-lock=", &in_s3(lock));
@@ -60,38 +75,79 @@ fn assert_refused(result: io::Result<()>, text: &str) {
     assert!(error.kind() == ErrorKind::PermissionDenied && error.to_string().contains(text), "{error}");
 }
 
-/// Erases `a` on a server with these answers about versions and versioning, whose deletions have `headers`.
-fn erase(versions: (u16, &str), versioning: (u16, &str), headers: &str) -> io::Result<()> {
-    let [versions, versioning] = [versions, versioning].map(|(status, body)| ScriptedServer::answer(status, "", body));
-    let deletion = ScriptedServer::answer(204, headers, "");
-    let server = ScriptedServer::start(move |_, head| {
-        Some(match head {
-            _ if head.contains("?versions=") => versions.clone(),
-            _ if head.contains("?versioning=") => versioning.clone(),
-            _ => deletion.clone(),
-        })
-    });
-    connect("s3://bucket/v", settings(&server?.endpoint, "id", "secret")).erase("a")
+/// A backend whose server gives these answers about versions and versioning, and lists no files.
+fn scripted(versions: (u16, &str), versioning: (u16, &str)) -> Arc<dyn Backend> {
+    let [versions, versioning, files] =
+        [versions, versioning, PLAIN].map(|(status, body)| ScriptedServer::answer(status, "", body));
+    let done = ScriptedServer::answer(200, "ETag: 1\r\n", "");
+    serve(move |head| match head {
+        _ if head.contains("?versions=") => versions.clone(),
+        _ if head.contains("?versioning=") => versioning.clone(),
+        _ if head.starts_with("GET") => files.clone(),
+        _ => done.clone(),
+    })
+}
+
+fn serve(answer: impl Fn(&str) -> String + Send + 'static) -> Arc<dyn Backend> {
+    let server = ScriptedServer::start(move |_, head| Some(answer(head))).unwrap();
+    let mut settings = settings(&server.endpoint, "id", "secret");
+    settings.retries = 0;
+    connect("s3://bucket/v", settings)
+}
+
+fn erase(versions: (u16, &str), versioning: (u16, &str)) -> io::Result<()> {
+    scripted(versions, versioning).erase("a")
 }
 
 #[test]
 fn without_a_listing_of_versions_only_a_bucket_that_never_had_them_is_erased() {
-    for refusal in [DENIED, UNKNOWN, PLAIN] {
-        erase(refusal, NEVER, "").unwrap();
-        erase(refusal, refusal, "").unwrap();
-        assert_refused(erase(refusal, SUSPENDED, ""), "s3:ListBucketVersions");
-        assert_refused(erase(refusal, refusal, "x-amz-delete-marker: true\r\n"), "s3:ListBucketVersions");
+    let cut_off = (200, "<ListVersionsResult><IsTruncated>false</IsTruncated>");
+    let with_error = (200, "<ListVersionsResult><Error><Code>InternalError</Code></Error></ListVersionsResult>");
+    for fault in [BUSY, DENIED, UNKNOWN, PLAIN, cut_off, with_error] {
+        erase(fault, NEVER).unwrap();
+        let error = erase(fault, SUSPENDED).unwrap_err();
+        assert!(error.to_string().ends_with("s3:ListBucketVersions"), "{fault:?}: {error}");
     }
+    for (versions, versioning) in [(BUSY, DENIED), (DENIED, DENIED), (UNKNOWN, BUSY), (cut_off, UNKNOWN)] {
+        let error = erase(versions, versioning).unwrap_err();
+        assert!(error.to_string().ends_with("s3:GetBucketVersioning"), "{versions:?}: {error}");
+    }
+    for unsupported in [UNKNOWN, PLAIN] {
+        assert_refused(erase(unsupported, unsupported), "s3:GetBucketVersioning");
+    }
+}
+
+#[test]
+fn a_failed_listing_of_versions_does_not_pass_for_a_missing_vault() {
+    scripted(BUSY, SUSPENDED).exists().unwrap_err();
+    assert!(!scripted(UNKNOWN, NEVER).exists().unwrap());
+}
+
+#[test]
+fn a_file_that_outlives_its_deletion_fails_the_erasure() {
+    let listing = "<ListBucketResult><Contents><Key>v/a</Key><Size>1</Size></Contents></ListBucketResult>";
+    let backend = serve(move |head| {
+        ScriptedServer::answer(200, "", if head.contains("?versioning=") { NEVER.1 } else { listing })
+    });
+    assert_refused(backend.erase("a"), "still lists");
+}
+
+#[test]
+fn a_refusal_names_the_permission() {
+    let backend = serve(|_| ScriptedServer::answer(DENIED.0, "", DENIED.1));
+    assert_refused(backend.erase("a"), "s3:DeleteObject");
+    assert_refused(backend.list("").map(drop), "s3:ListBucket");
 }
 
 #[test]
 fn a_version_that_outlives_its_deletion_or_an_endless_listing_fails_the_erasure() {
     let page = |rest: &str| format!("<ListVersionsResult>{VERSION}{rest}</ListVersionsResult>");
-    assert_refused(erase((200, &page("")), SUSPENDED, ""), "still lists");
-    for next in ["", "<NextKeyMarker>same</NextKeyMarker>"] {
-        let endless = page(&format!("<IsTruncated>true</IsTruncated>{next}"));
-        let error = erase((200, &endless), SUSPENDED, "").unwrap_err();
-        assert!(error.to_string().ends_with("does not end"), "{error}");
+    assert_refused(erase((200, &page("")), SUSPENDED), "still lists");
+    let truncated = "<IsTruncated>true</IsTruncated>";
+    let next = "<NextKeyMarker>same</NextKeyMarker>";
+    for end in [truncated.to_owned(), next.to_owned(), format!("{truncated}{next}")] {
+        let error = erase((200, &page(&end)), SUSPENDED).unwrap_err();
+        assert!(error.to_string().contains("does not end"), "{error}");
     }
 }
 
@@ -99,9 +155,7 @@ fn a_version_that_outlives_its_deletion_or_an_endless_listing_fails_the_erasure(
 fn a_file_that_is_not_found_can_still_have_versions() {
     let page = ScriptedServer::answer(200, "", &format!("<ListVersionsResult>{VERSION}</ListVersionsResult>"));
     let gone = ScriptedServer::answer(404, "", "<Error><Code>NoSuchKey</Code></Error>");
-    let answer = move |_, head: &str| Some(if head.contains("?versions=") { &page } else { &gone }.clone());
-    let server = ScriptedServer::start(answer).unwrap();
-    let backend = connect("s3://bucket/v", settings(&server.endpoint, "id", "secret"));
+    let backend = serve(move |head| if head.contains("?versions=") { page.clone() } else { gone.clone() });
     assert_refused(backend.erase("a"), "still lists");
 }
 
@@ -111,12 +165,35 @@ fn no_listing_of_versions_causes_a_panic() {
     proptest!(config, |(id in "[^<&]{0,12}", rest in "(<IsTruncated>|<Version>)?(?s:.){0,8}")| {
         let version = VERSION.replace('1', &id);
         let page = format!("<ListVersionsResult>{version}{rest}</ListVersionsResult>");
-        prop_assert!(erase((200, &page), SUSPENDED, "").is_err());
+        prop_assert!(erase((200, &page), SUSPENDED).is_err());
     });
 }
 
 mod full_tier {
+    use quipu_archive::S3Credentials;
+
     use super::*;
+
+    #[test]
+    #[ignore = "full tier: it starts MinIO"]
+    fn an_erasure_on_minio_leaves_no_version_or_fails() {
+        let Some(server) = S3Server::start_minio() else { return };
+        versions_of_every_kind_are_erased(&server);
+
+        // An anonymous client may write and delete files, but learns nothing about the bucket.
+        let actions = r#""Action": ["s3:PutObject", "s3:DeleteObject"], "Resource": "arn:aws:s3:::quipu/*""#;
+        let statement = format!(r#"{{"Effect": "Allow", "Principal": "*", {actions}}}"#);
+        server.request("PUT", "?policy=", &format!(r#"{{"Version": "2012-10-17", "Statement": [{statement}]}}"#));
+        let mut anonymous = settings(&server.endpoint(), "", "");
+        anonymous.credentials = S3Credentials::Anonymous;
+        let restricted = connect("s3://quipu/vault", anonymous);
+        let backend = open(&server.endpoint(), "vault");
+        backend.write("a", &mut &b"secret"[..]).unwrap();
+        assert_refused(restricted.erase("a"), "s3:ListBucketVersions");
+        assert_eq!(server.count_versions("vault"), 2, "the version, and one marker");
+        backend.erase("a").unwrap();
+        assert_eq!(server.count_versions("vault"), 0);
+    }
 
     #[test]
     #[ignore = "full tier: it writes over a thousand versions"]

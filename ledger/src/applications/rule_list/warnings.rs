@@ -2,7 +2,7 @@
 //! a mistake can let every write pass.
 
 use super::{CompiledRules, NamedRule, Trigger, WriteKind, variables};
-use crate::applications::cel::{Type, Usage, Value};
+use crate::applications::cel::{Function, Type, Usage, Value};
 use crate::applications::policy::Policy;
 use crate::chain::level::Level;
 
@@ -164,7 +164,11 @@ impl CompiledRules {
             });
             let mistakes =
                 (program.usages().into_iter()).filter_map(|usage| mistake(rule, &ops, &usage, has_assets, level));
-            for line in never.chain(mistakes).map(|text| format!("rule '{}' {text}", rule.name)) {
+            // A rule that calls `changes` ties the ids with its prefix to other writes, and is no limit to avoid.
+            let is_limit = || program.calls().iter().all(|call| call.function != Function::Changes);
+            let avoidable = (has_assets && !rule.prefix.is_empty() && is_limit())
+                .then(|| "has a prefix, which a sender avoids by choosing another payment id".to_owned());
+            for line in never.chain(mistakes).chain(avoidable).map(|text| format!("rule '{}' {text}", rule.name)) {
                 if !lines.contains(&line) {
                     lines.push(line);
                 }

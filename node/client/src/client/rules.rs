@@ -8,6 +8,7 @@ mod declare;
 mod explain;
 mod plain;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub const MAX_ATTEMPTS: usize = 5;
 pub const MAX_LOADED_BYTES: usize = 32 * 1024 * 1024;
 /// The longest wait for a rule's message. No node may have it, and the refusal is known without it.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Part of the error of a rule that has run out of steps.
+const BUDGET_ERROR: &str = "the budget of steps is exhausted";
 
 /// The rule that refused a write. It is displayed with control characters escaped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -43,13 +46,13 @@ pub struct RuleRefusal {
     pub name: String,
     /// The message that the rule had then. `None` if it could not be read.
     pub message: Option<String>,
-    /// Why the rule gave neither true nor false. The ledger does not record this, so it is `None` unless the caller fills it
-    /// in from [`Client::explain_rules`].
+    /// Why the rule gave neither true nor false, such as an exhausted budget. The ledger does not record this. For the
+    /// rule in an error, the client evaluates the operations again. Elsewhere it is `None`; see [`Client::explain_rules`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// Why rules could not be evaluated.
+/// Why rules could not be evaluated, or why the client has kept a transaction out of the chain.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RulesError {
@@ -83,6 +86,26 @@ pub enum RulesError {
          sent; store it with `quipu private put`, or under /v1/private of the gateway"
     )]
     PlainValue(Namespace),
+    /// The [precheck](crate::Writer::with_precheck) has found that the ledger would refuse the transaction. It was not sent.
+    #[error("{}", would_fail_text(*reason, *detail, rule.as_deref()))]
+    #[non_exhaustive]
+    WouldFail {
+        /// What the chain would record.
+        reason: Reason,
+        /// The precise cause, if a policy or a rule would refuse the transaction.
+        detail: Option<Detail>,
+        /// The rule and its message.
+        rule: Option<Box<RuleRefusal>>,
+    },
+}
+
+fn would_fail_text(reason: Reason, detail: Option<Detail>, rule: Option<&RuleRefusal>) -> String {
+    const OUTCOME: &str = "nothing was sent, because the ledger would refuse it";
+    match (rule, detail) {
+        (Some(rule), _) => rule.error_text(OUTCOME),
+        (None, Some(detail)) => format!("{OUTCOME}: {detail}"),
+        (None, None) => format!("{OUTCOME}: {reason}"),
+    }
 }
 
 impl RuleRefusal {
@@ -104,8 +127,12 @@ impl RuleRefusal {
         })
     }
 
-    /// The text of an error. It begins with the message, which is what an application's user can act on.
+    /// The text of an error. It begins with the message, which is what an application's user can act on. A rule
+    /// that has run out of steps has not found what its message says, so that text begins with the cause.
     pub(crate) fn error_text(&self, outcome: impl fmt::Display) -> String {
+        if self.error.as_ref().is_some_and(|error| error.contains(BUDGET_ERROR)) {
+            return format!("{outcome}: {}", Self { message: None, ..self.clone() });
+        }
         let mut rule = self.clone();
         match rule.message.take().filter(|message| !message.is_empty()) {
             Some(message) => format!("{} ({rule}; {outcome})", escape_inline(message.as_bytes())),
@@ -223,6 +250,27 @@ impl Client {
             rule.message = Box::pin(self.rule_message(rule, status.version.height, timeout)).await;
         }
         Ok((Some(detail), rule))
+    }
+
+    /// The error with which `rule` refuses these operations now. A refused transaction has changed nothing, so this is
+    /// normally the error that it had. Unlike [`Self::explain_rules`], this needs neither a block nor any history.
+    pub(crate) async fn rule_error(
+        &self,
+        rule: &RuleRefusal,
+        sender: PublicKey,
+        operations: &[Operation],
+        memo: &[u8],
+        timeout: Duration,
+    ) -> Option<String> {
+        let timeout = timeout.min(MESSAGE_TIMEOUT);
+        if !self.0.rules.may_have(rule) {
+            self.forget_rules();
+        }
+        let overrides = BTreeMap::new();
+        let trial = Box::pin(self.try_rules_with_memo(sender, operations, memo, None, &overrides, timeout));
+        let refusal = tokio::time::timeout(timeout, trial).await.ok()?.ok()?.refusal?;
+        let is_same = refusal.rule.name == rule.name && rule.namespace.as_ref() == Some(&refusal.namespace);
+        refusal.error.filter(|_| is_same)
     }
 
     /// The message of a rule that refused a write in the block at `height`.

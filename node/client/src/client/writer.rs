@@ -3,6 +3,7 @@
 pub(crate) mod decision;
 mod draft;
 mod driver;
+mod precheck;
 mod signing;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,7 @@ pub struct Writer {
     pub(crate) journal: Option<Arc<dyn Journal>>,
     pub(super) lifetime: Option<Lifetime>,
     adds_claims: bool,
+    pub(crate) prechecks: bool,
     /// The owner of claimed keys, if it is not the sender.
     owner: Option<String>,
     /// Held by the task that is asking the signer. It keeps the signer's first failure.
@@ -128,7 +130,7 @@ pub enum WriteError {
         /// The rule and its message.
         rule: Box<RuleRefusal>,
     },
-    /// The keys that the rules read cannot be declared. This call changed nothing.
+    /// The keys that the rules read cannot be declared, or a precheck has failed. This call changed nothing.
     #[error(transparent)]
     Rules(RulesError),
     /// The signer gave no valid signature. This call changed nothing.
@@ -180,6 +182,7 @@ impl Client {
             journal: None,
             lifetime: None,
             adds_claims: false,
+            prechecks: false,
             owner: None,
             turn: None,
             listener: None,
@@ -208,6 +211,18 @@ impl Writer {
     pub fn with_claims(mut self, owner: Option<String>) -> Self {
         self.adds_claims = true;
         self.owner = owner;
+        self
+    }
+
+    /// Returns a writer that sends nothing that the ledger would refuse, because a refused transaction stays in the chain
+    /// with its values. It first executes each transaction locally, with its rules, conditions, grants and policies, on the
+    /// state that a node reports. The transaction must pass at the time of the last block, and at the local time.
+    ///
+    /// A write then fails with [`RulesError::WouldFail`] in [`WriteError::Rules`]. If the check cannot be completed,
+    /// nothing is sent either. Another write, or a deadline, can still come between the check and the execution.
+    #[must_use]
+    pub fn with_precheck(mut self) -> Self {
+        self.prechecks = true;
         self
     }
 
@@ -246,6 +261,9 @@ impl Writer {
     /// earlier draw with the same id and payer keeps its spender. A draw on the account of `asset`'s issuer is not sent
     /// again if the issuer's guard fails, because it would spend the former issuer's own money.
     ///
+    /// It does not read what the instruction replaces, so a revocation that ends nothing succeeds, and a freeze can weaken
+    /// another. The planner (`plan::Plan`, with the feature `plan`) checks that, and returns warnings.
+    ///
     /// # Errors
     /// [`WriteError`].
     pub async fn instruct(&self, asset: &Asset, id: Name, action: AssetAction) -> Result<Applied, WriteError> {
@@ -281,7 +299,13 @@ impl Writer {
     /// # Errors
     /// [`WriteError`].
     pub async fn apply(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
-        self.conclude(self.deliver(operations, &[]).await?).await
+        match self.deliver(operations, &[]).await {
+            Ok(delivery) => self.conclude(delivery).await,
+            Err(error @ WriteError::Rules(RulesError::WouldFail { .. })) => {
+                Box::pin(self.find_earlier(operations)).await?.ok_or(error)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Drafts and sends `operations`, with the whole timeout for each step. See [`Draft::proving`] for `causes`.
@@ -319,7 +343,13 @@ impl Writer {
         }
         Err(match (delivery.ending, delivery.rule.map(Box::new)) {
             (Ending::Undeclarable(error), _) => SendError::from(error).into(),
-            (_, Some(rule)) => WriteError::RuleFailed { id, reason, rule },
+            (_, Some(mut rule)) => {
+                let body = delivery.transaction.body();
+                let error = self.client.rule_error(&rule, body.sender, &body.operations, &body.memo, self.timeout);
+                let error = Box::pin(error).await;
+                rule.error = error;
+                WriteError::RuleFailed { id, reason, rule }
+            }
             (_, None) => WriteError::Failed { id, reason, detail },
         })
     }

@@ -64,7 +64,7 @@ pub enum LinkedError {
     /// Like [`Self::Aborted`], because an application rule refused one of the operations.
     #[error("{}", .1.error_text(format_args!("intent {} was aborted, and had no effect", .0)))]
     RuleFailed(IntentId, Box<RuleRefusal>),
-    /// The ledger's rules could not be evaluated.
+    /// The ledger's rules could not be evaluated, or the precheck of its part of an intent has failed.
     #[error("ledger '{0}': {1}")]
     Rules(String, RulesError),
     /// The namespace has different rules on the two shards, so no bucket moves between them.
@@ -89,6 +89,7 @@ fn write_text(ledger: &str, error: &WriteError) -> String {
         WriteError::RuleFailed { id, rule, .. } => {
             rule.error_text(format_args!("transaction {id} had no effect on ledger '{ledger}'"))
         }
+        WriteError::Rules(RulesError::WouldFail { .. }) => error.to_string(),
         _ => format!("ledger '{ledger}': {error}"),
     }
 }
@@ -104,6 +105,8 @@ impl LinkedError {
         match self {
             Self::Write(_, WriteError::Failed { detail, .. }) | Self::Aborted(_, detail) => *detail,
             Self::Write(_, WriteError::RuleFailed { .. }) | Self::RuleFailed(..) => Some(Detail::RuleFailed),
+            Self::Write(_, WriteError::Rules(RulesError::WouldFail { detail, .. }))
+            | Self::Rules(_, RulesError::WouldFail { detail, .. }) => *detail,
             _ => None,
         }
     }
@@ -113,6 +116,8 @@ impl LinkedError {
     pub fn rule(&self) -> Option<&RuleRefusal> {
         match self {
             Self::Write(_, WriteError::RuleFailed { rule, .. }) | Self::RuleFailed(_, rule) => Some(rule),
+            Self::Write(_, WriteError::Rules(RulesError::WouldFail { rule, .. }))
+            | Self::Rules(_, RulesError::WouldFail { rule, .. }) => rule.as_deref(),
             _ => None,
         }
     }

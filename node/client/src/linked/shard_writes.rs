@@ -1,6 +1,6 @@
 //! Writes to a sharded namespace: one transaction if all keys are on one shard, and otherwise an intent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quipu_crypto::id::{Height, NetworkId, TimeMs};
@@ -17,6 +17,7 @@ use crate::backoff::Backoff;
 use crate::client::decision::{Failure, Part, Remedy, Retries, Step};
 use crate::client::{record_in, run_signer, wall_time};
 use crate::protocol::Consistency;
+use crate::rules::{RuleRefusal, RulesError};
 use crate::{Applied, Delivery, Ending, FailureCheck, Journal, ProofError, SignedWrite, WriteError};
 
 /// The deadline of an intent that spans shards. If its client dies, a relayer commits it earlier, or aborts it then.
@@ -48,6 +49,17 @@ impl Shards {
     #[must_use]
     pub fn with_journal(mut self, journal: Arc<dyn Journal>) -> Self {
         self.journal = Some(journal);
+        self
+    }
+
+    /// Returns a client whose [`Self::apply`] has the [precheck](crate::Writer::with_precheck). If the keys are on several
+    /// shards, it checks the operations of each before it signs the intent.
+    ///
+    /// If a bucket moves between the check and the execution, the old shard keeps a refused transaction. The next attempt
+    /// can still end with an error that says that nothing was sent.
+    #[must_use]
+    pub fn with_precheck(mut self) -> Self {
+        self.prechecks = true;
         self
     }
 
@@ -92,12 +104,14 @@ impl Shards {
             let mut writer = ledger.writer();
             writer.memo = self.memo.clone();
             writer.journal = self.journal.clone();
+            writer.prechecks = self.prechecks;
             let delivery = writer.deliver(&stored, Self::MOVED).await;
             delivery.map_err(|error| LinkedError::Write(ledger.name, error))
         };
         let mut backoff = self.begin().await;
         let mut retries = Retries::DEFAULT;
         retries.by_caller = Self::MOVED;
+        let mut aborted = None;
         loop {
             if let Some(delivery) = self.deliver(operations, send).await? {
                 let ledger = self.ledger(delivery.transaction.body().network).await?;
@@ -106,7 +120,8 @@ impl Shards {
                     Err(error) => Err(LinkedError::Write(ledger.name, error)),
                 };
             }
-            if let Some(written) = Box::pin(self.apply_as_intent(operations, &mut retries, &mut backoff)).await? {
+            let attempt = self.apply_as_intent(operations, &mut retries, &mut backoff, &mut aborted);
+            if let Some(written) = Box::pin(attempt).await? {
                 return Ok(written);
             }
         }
@@ -126,6 +141,10 @@ impl Shards {
         mut send: impl FnMut(NetworkId, Vec<Operation>) -> Sending,
     ) -> Result<Option<Delivery>, E> {
         let mut backoff = self.begin().await;
+        // Otherwise a refused transaction corrects an outdated route, but a precheck sends none.
+        if self.prechecks {
+            Box::pin(self.confirm_routes(operations)).await?;
+        }
         loop {
             let Ok([(network, stored)]) = <[_; 1]>::try_from(self.split(operations)?) else {
                 return Ok(None);
@@ -142,12 +161,52 @@ impl Shards {
         }
     }
 
+    /// Reads a key of each bucket of `operations`, which corrects the bucket's route.
+    async fn confirm_routes(&self, operations: &[Operation]) -> Result<(), LinkedError> {
+        let mut buckets = BTreeSet::new();
+        for operation in operations {
+            if *operation.namespace() == self.namespace && buckets.insert(Bucket::of(operation.key())) {
+                self.get(operation.key(), None, Consistency::Linearizable).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless each shard would apply its leg as a transaction.
+    async fn precheck_legs(&self, intent: &Intent) -> Result<(), LinkedError> {
+        for leg in &intent.legs {
+            let ledger = self.ledger(leg.network).await?;
+            match ledger.writer().precheck_unsigned(&leg.operations).await.map_err(WriteError::from) {
+                Ok(()) => {}
+                Err(WriteError::Rules(error)) => return Err(LinkedError::Rules(ledger.name, error)),
+                Err(error) => return Err(LinkedError::Write(ledger.name, error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// The rule for which a shard has refused `intent`, with its error if it had one.
+    async fn refusing_rule(&self, intent: &Intent, network: NetworkId) -> Result<Option<RuleRefusal>, LinkedError> {
+        let ledger = self.ledgers.get(network).await?;
+        let Some(mut rule) = ledger.refusing_rule(intent.id()).await else {
+            return Ok(None);
+        };
+        let leg = intent.legs.iter().find(|leg| leg.network == network);
+        if let Some(leg) = leg {
+            let error = ledger.client.rule_error(&rule, leg.signer, &leg.operations, &[], ledger.timeout).await;
+            rule.error = error;
+        }
+        Ok(Some(rule))
+    }
+
     /// Applies operations that span shards. `None` means that they have provably failed, and must be routed again.
+    /// `aborted` is the last intent of this write, with the cause of its abort.
     async fn apply_as_intent(
         &self,
         operations: &[Operation],
         retries: &mut Retries,
         backoff: &mut Backoff,
+        aborted: &mut Option<(IntentId, Option<Detail>)>,
     ) -> Result<Option<Written>, LinkedError> {
         let groups = self.split(operations)?;
         if groups.len() == 1 {
@@ -159,8 +218,21 @@ impl Shards {
             let cause = "operations that span shards cannot have a memo".to_owned();
             return Err(LinkedError::Write(home.name, WriteError::Unsigned(cause)));
         }
+        if self.prechecks {
+            // Otherwise a refusal shows that the cached rules are outdated.
+            self.ledgers.forget_rules();
+        }
         let mut intent = self.draft_intent(&home, groups.clone()).await?;
         loop {
+            if self.prechecks {
+                match (Box::pin(self.precheck_legs(&intent)).await, *aborted) {
+                    // This error would claim that nothing was sent, but the last intent is in the chain.
+                    (Err(LinkedError::Rules(_, RulesError::WouldFail { .. })), Some((id, detail))) => {
+                        return Err(LinkedError::Aborted(id, detail));
+                    }
+                    (checked, _) => checked?,
+                }
+            }
             let signed = self.sign_intent(&home, intent.clone()).await?;
             let id = intent.id();
             let mut run = self.ledgers.relay(&signed);
@@ -169,11 +241,12 @@ impl Shards {
                 return Ok(Some(Written::Intent(home, id)));
             }
             if let Some((network, Some(Detail::RuleFailed))) = run.refusal()
-                && let Some(rule) = self.ledgers.get(network).await?.refusing_rule(id).await
+                && let Some(rule) = Box::pin(self.refusing_rule(&intent, network)).await?
             {
                 return Err(LinkedError::RuleFailed(id, Box::new(rule)));
             }
             let detail = run.refusal().and_then(|(_, detail)| detail);
+            *aborted = Some((id, detail));
             let has_reads = intent.legs.iter().flat_map(|leg| &leg.operations).count() > operations.len();
             // A refusal does not say whose condition has failed, so it may have been a declared read.
             let failure = match detail {

@@ -40,6 +40,7 @@ pub struct Shards {
     pub(super) routes: Arc<RwLock<Routes>>,
     pub(super) memo: Vec<u8>,
     pub(super) journal: Option<Arc<dyn Journal>>,
+    pub(super) prechecks: bool,
     /// When the ring was last compared with that of the first ledger. `None` before the first survey.
     checked_at: Arc<Mutex<Option<Instant>>>,
     /// When the last survey for routing began. It is locked during one, so that concurrent requests share it.
@@ -85,6 +86,7 @@ impl Shards {
             routes: Arc::new(RwLock::new(Routes::planned_by(ring))),
             memo: Vec::new(),
             journal: None,
+            prechecks: false,
             checked_at: Arc::default(),
             surveyed_at: Arc::default(),
         }

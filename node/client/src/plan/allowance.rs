@@ -1,13 +1,12 @@
 //! Grants and revocations of allowances as users write them.
 
-use quipu_ledger::asset::{Account, AssetAction, Grant, RecordKey};
-use quipu_ledger::codec;
+use quipu_ledger::asset::{AssetAction, Grant};
 use quipu_ledger::display::quoted;
-use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name, Owner};
 
 use super::text::read_amount;
-use super::{AssetContext, Deadline, PlanError, Prepared};
+use super::{AssetContext, Deadline, PlanError};
 
 /// The grant or the revocation of an allowance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,56 +46,6 @@ impl DraftAllowance {
             });
         }
         Ok(AssetAction::Allow { account, spender, grant })
-    }
-}
-
-/// Reads the allowance that `prepared` replaces. For a grant, returns the condition that it is unchanged. A revocation
-/// has none, or the spender could keep it from succeeding by drawing a cent at a time.
-pub(super) async fn check_replaced(
-    context: &mut AssetContext,
-    prepared: &Prepared,
-    earlier: &[&Prepared],
-) -> Result<Option<Operation>, PlanError> {
-    let AssetAction::Allow { account, spender, grant } = &prepared.instruction.action else {
-        return Ok(None);
-    };
-    let namespace = &prepared.namespace;
-    let asset = &prepared.instruction.asset;
-    let mut in_asset = earlier.iter().filter(|it| it.namespace == *namespace && it.instruction.asset == *asset);
-    let is_changed_earlier = in_asset.any(|it| changed_allowance(it) == Some((account, spender)));
-    // The ledger refuses any other signer, and that is the error to show.
-    if context.is_offline() || is_changed_earlier || !context.acts_for(&account.owner) {
-        return Ok(None);
-    }
-    let assets = context.assets(namespace).await?;
-    let old = assets.allowance(account, asset, spender, None).await?;
-    if grant.is_some() {
-        return Ok(Some(Operation::Require {
-            namespace: assets.balances().clone(),
-            key: codec::encode(&RecordKey::Allowance(account.clone(), asset.clone(), spender.clone())),
-            condition: old.map_or(Condition::Absent, |old| Condition::Value(codec::encode(&old))),
-        }));
-    }
-    // The ledger would apply a revocation with a mistyped name, and leave the real allowance in force.
-    if old.is_none() && !spender.is_listed_in(&context.membership) {
-        let stored = assets.instruction(&prepared.id).await?;
-        if !stored.is_some_and(|stored| prepared.is_repeat_of(&stored.value)) {
-            let name = context.show_owner(spender);
-            let account = context.show(account);
-            let text = format!("{name} is not in the network, and has no allowance on {account}");
-            let hint = "`quipu asset balance` lists the spenders";
-            return Err(PlanError::refused(Detail::UnknownOwner, text, hint));
-        }
-    }
-    Ok(None)
-}
-
-/// The account and the spender of the allowance that an instruction changes.
-const fn changed_allowance(prepared: &Prepared) -> Option<(&Account, &Owner)> {
-    match &prepared.instruction.action {
-        AssetAction::Allow { account, spender, .. } => Some((account, spender)),
-        AssetAction::Draw(payment) => Some((&payment.from, &prepared.id.owner)),
-        _ => None,
     }
 }
 

@@ -31,6 +31,8 @@ pub struct Draft {
     pub id_scope: IdScope,
     /// What the instruction does.
     pub action: DraftAction,
+    /// Confirms that a freeze of only the debits may replace a full freeze.
+    pub replaces_freeze: bool,
 }
 
 /// What a [`Draft`] asks for. A [`Name`] is the asset's. An account is `OWNER[/LABEL]`, and `None` is the signer's own.
@@ -180,7 +182,7 @@ impl Draft {
     /// An instruction whose `id` is unique among those of its owner.
     #[must_use]
     pub const fn new(namespace: Namespace, id: Option<Name>, action: DraftAction) -> Self {
-        Self { namespace, id, id_scope: IdScope::Owner, action }
+        Self { namespace, id, id_scope: IdScope::Owner, action, replaces_freeze: false }
     }
 
     /// Looks up what the draft leaves out. `earlier` are the instructions before it in the same transaction.

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use quipu_crypto::random::RandomError;
+use quipu_ledger::asset::Account;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::governance::Level;
 use quipu_ledger::operation::Namespace;
@@ -42,6 +43,9 @@ pub enum PlanError {
     /// Like [`Self::LevelTooLow`], for a grant, a revocation or a draw.
     #[error("allowances need protocol level 6, and the chain has level {0}")]
     LevelLacksAllowances(Level),
+    /// A freeze of only the debits would replace a full freeze of this account in this asset.
+    #[error("{0} is frozen in full, and a freeze of only its debits would let it receive {1} again")]
+    WeakensFreeze(Account, Name),
 }
 
 impl PlanError {
@@ -64,6 +68,9 @@ impl PlanError {
                  draw its spender's",
                 spell("owner")
             ),
+            Self::WeakensFreeze(..) => {
+                format!("nothing was sent; an account has only one freeze, and {} replaces it", spell("replace"))
+            }
             _ => String::new(),
         }
     }

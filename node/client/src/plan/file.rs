@@ -230,6 +230,7 @@ struct Fields {
     spender: Option<Text>,
     id_scope: Option<Text>,
     debits_only: Option<bool>,
+    replace: Option<bool>,
     withdraw: Option<bool>,
 }
 
@@ -255,6 +256,7 @@ impl Fields {
             ("spender", self.spender.take()),
             ("id_scope", self.id_scope.take()),
             ("debits_only", self.debits_only.map(Text::from)),
+            ("replace", self.replace.map(Text::from)),
             ("withdraw", self.withdraw.map(Text::from)),
         ];
         let mut named = NamedFields { op: &op, fields };

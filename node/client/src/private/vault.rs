@@ -59,8 +59,8 @@ impl Vault {
         self.directory.as_ref().is_some_and(|dir| !dir.is_dir())
     }
 
-    /// Whether the directory exists, or the prefix in S3 has an object. If not, the place may be mistyped. A vault that
-    /// the caller may not list counts as existing.
+    /// Whether the directory exists, or the prefix in S3 has an object or an old version. If not, the place may be
+    /// mistyped. A vault that the caller may not list counts as existing.
     ///
     /// # Errors
     /// If the storage fails.

@@ -11,12 +11,18 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::key_set::{KeyCache, KeySet, KeySource};
-use super::{FORBIDDEN, Identity, Problem, ProblemType, UNAUTHORIZED, jws};
+use super::{FORBIDDEN, Identity, Problem, ProblemType, invalid_token, jws};
 use crate::config::{OidcSettings, RequiredClaim, TokenHash};
 
 /// The limit that OpenID Connect sets for the `sub` claim.
 const MAX_SUBJECT_BYTES: usize = 255;
 const MAX_CACHED_TOKENS: usize = 4096;
+/// The claims in which issuers name a token's kind: Keycloak's, Amazon Cognito's, and that of several libraries.
+const KIND_CLAIMS: [&str; 3] = ["typ", "token_use", "token_type"];
+/// Their values for a token that is no bearer access token. Other values pass, because some issuers use these claims
+/// for something else. `DPoP` is an access token that is valid only with a proof, which the gateway does not check.
+const OTHER_KINDS: [&str; 8] =
+    ["ID", "id_token", "Serialized-ID", "Refresh", "refresh_token", "Offline", "Logout", "DPoP"];
 
 const ISSUER_UNAVAILABLE: ProblemType = (
     "issuer_unavailable",
@@ -85,9 +91,8 @@ impl OidcVerifier {
         let header = header.filter(|header| header.alg.family() != AlgorithmFamily::Hmac);
         let header = header.ok_or_else(|| refusal(&ErrorKind::InvalidToken))?;
         // RFC 8725, section 3.11: the issuer's keys also sign JWTs that grant no access.
-        let kind = media_type(header.typ.as_deref().unwrap_or("JWT"));
-        if !self.settings.token_types.as_slice().iter().any(|it| media_type(it) == kind) {
-            return Err(unauthorized("has a `typ` that is not among the `token_types` of [oidc]"));
+        if !self.accepts_type(header.typ.as_deref().unwrap_or("JWT")) {
+            return Err(invalid_token("has a `typ` that is not among the `token_types` of [oidc]"));
         }
         // Without a key id, only the signature can show whether the key is known.
         let has_key = |keys: &KeySet| match header.kid {
@@ -103,15 +108,28 @@ impl OidcVerifier {
         let claims = self.decode(token, &header, &keys).map_err(|error| refusal(&error))?;
         // A logout token need not have a `typ`. This claim marks it, and every other security event token (RFC 8417).
         if claims.get("events").is_some_and(Value::is_object) {
-            return Err(unauthorized("reports an event, such as a logout; send an access token"));
+            return Err(invalid_token("reports an event, such as a logout; send an access token"));
+        }
+        for name in KIND_CLAIMS {
+            let value = claims.get(name).and_then(Value::as_str).unwrap_or_default();
+            if let Some(kind) = OTHER_KINDS.iter().find(|kind| kind.eq_ignore_ascii_case(value))
+                && !self.accepts_type(kind)
+            {
+                return Err(invalid_token(&format!("has the `{name}` {kind}; send a bearer access token")));
+            }
         }
         if let Some(name) = &self.settings.audience_claim {
             let audiences = self.settings.audience.as_slice();
             if !audiences.iter().any(|audience| has_claim(&claims, name, audience)) {
-                return Err(unauthorized(&format!("does not have the audience in its `{name}` claim")));
+                return Err(invalid_token(&format!("does not have the audience in its `{name}` claim")));
             }
         }
         Ok((claims, keys))
+    }
+
+    fn accepts_type(&self, name: &str) -> bool {
+        let wanted = media_type(name);
+        self.settings.token_types.as_slice().iter().any(|it| media_type(it) == wanted)
     }
 
     fn decode(&self, token: &str, header: &Header, keys: &KeySet) -> Result<Value, ErrorKind> {
@@ -136,7 +154,10 @@ impl OidcVerifier {
 
     /// The caller's identity: `oidc:ISSUER#SUBJECT`, or `oidc:ISSUER?CLAIM#SUBJECT` for a claim other than `sub`.
     fn id_of(&self, claims: &Value) -> Result<String, Problem> {
-        let issuer = self.settings.issuers().find(|name| has_claim(claims, "iss", name));
+        // The library also takes an array, but a token has one issuer (RFC 7519, section 4.1.1).
+        let claimed = claims.get("iss").and_then(Value::as_str);
+        let claimed = claimed.ok_or_else(|| refusal(&ErrorKind::InvalidClaimFormat("iss".to_owned())))?;
+        let issuer = self.settings.issuers().find(|name| name.as_str() == claimed);
         let issuer = issuer.ok_or_else(|| refusal(&ErrorKind::InvalidIssuer))?;
         let names = self.settings.subject_claims.as_slice();
         let (name, subject) = names
@@ -226,9 +247,5 @@ fn refusal(error: &ErrorKind) -> Problem {
         }
         _ => "is not a JWT with the algorithm RS256/384/512, PS256/384/512, ES256/384 or EdDSA",
     };
-    unauthorized(reason)
-}
-
-fn unauthorized(reason: &str) -> Problem {
-    Problem::new(UNAUTHORIZED, format!("the token {reason}"))
+    invalid_token(reason)
 }

@@ -65,7 +65,7 @@ async fn a_token_gives_exactly_its_grant() {
     for wrong in ["", &token[1..], &token.to_uppercase(), &hex::encode(hash_token(&token))] {
         check(&auth, wrong, "401 the token is unknown").await;
     }
-    check(&auth, &"a".repeat(MAX_TOKEN_BYTES + 1), "401 the Authorization header").await;
+    check(&auth, &"a".repeat(MAX_TOKEN_BYTES + 1), "401 the token has more than").await;
     let bearer = format!("bEARER  {token}");
     let basic = format!("Basic {token}");
     assert!(call_with(&auth, &[&bearer]).await.is_ok());

@@ -22,7 +22,7 @@ pub(crate) struct OidcSettings {
     /// The first of these claims that a token has identifies the caller.
     #[serde(default = "default_subject_claims")]
     pub(crate) subject_claims: Names,
-    /// The accepted values of the header `typ`.
+    /// The accepted values of the header `typ`, and the kinds of token that are accepted besides access tokens.
     #[serde(default = "default_token_types")]
     pub(crate) token_types: Names,
     /// The address of the key set. By default, the issuer's discovery document names it.

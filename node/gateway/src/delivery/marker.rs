@@ -61,6 +61,8 @@ enum Outcome {
     Applied {
         #[serde(skip_serializing_if = "Option::is_none")]
         hash: Option<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        warnings: Vec<String>,
     },
     /// The request has changed nothing, and got this reply.
     Answered { status: u16, body: String },
@@ -146,7 +148,8 @@ impl<'a> Slot<'a> {
             )));
         }
         let hash = write.hash.take();
-        write.operations.extend(self.operations(Outcome::Applied { hash }));
+        let warnings = write.warnings.clone();
+        write.operations.extend(self.operations(Outcome::Applied { hash, warnings }));
         write.is_marked = true;
         Ok(write)
     }
@@ -210,7 +213,7 @@ impl<'a> Slot<'a> {
         };
         let first = match marker.outcome {
             Outcome::Answered { status, body } => Reply { status, body: body.into_bytes() },
-            Outcome::Applied { hash } => Reply::applied(id, version, hash),
+            Outcome::Applied { hash, warnings } => Reply::applied(id, version, hash).with_warnings(warnings),
         };
         Ok(Some(if marker.request == self.request { (first, End::Replayed) } else { (reused(&first), End::Open) }))
     }

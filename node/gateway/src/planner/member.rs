@@ -38,6 +38,8 @@ struct AssetCache {
 struct Steps<'p> {
     planner: &'p MemberPlanner,
     steps: Vec<Step>,
+    /// Those of the last plan.
+    warnings: Mutex<Vec<String>>,
 }
 
 impl Planner for MemberPlanner {
@@ -51,7 +53,7 @@ impl Planner for MemberPlanner {
             Source::One(operation) => plan::parse_operation(operation, namespace).map(|step| vec![step]),
         };
         let steps = steps.map_err(|error| error.to_string())?;
-        Ok(Box::new(Steps { planner: self, steps }))
+        Ok(Box::new(Steps { planner: self, steps, warnings: Mutex::default() }))
     }
 }
 
@@ -105,6 +107,10 @@ impl Draft for Steps<'_> {
             })
         })
     }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().clone()
+    }
 }
 
 impl Steps<'_> {
@@ -142,6 +148,7 @@ impl Steps<'_> {
             operations: plan.operations()?,
             origins: plan.step_numbers().map(|number| number.try_into().ok()).collect(),
         };
+        *self.warnings.lock() = Vec::from_iter(plan.warnings());
         if uses_cache {
             planner.remember(plan.into_context(), read_at);
         }
@@ -178,6 +185,9 @@ fn convert(error: &plan::PlanError, message: String) -> PlanError {
         plan::PlanError::Random(_) => PlanError::Unavailable(message),
         plan::PlanError::Refused(detail, ..) => PlanError::Refused(detail.code(), message),
         plan::PlanError::WrongPolicy(_) => PlanError::Refused("wrong_policy", message),
+        plan::PlanError::WeakensFreeze(..) => {
+            PlanError::Refused("weakens_freeze", format!("{message}; confirm that with `replace`"))
+        }
         plan::PlanError::LevelTooLow(_) | plan::PlanError::LevelLacksAllowances(_) => {
             PlanError::Refused("level_too_low", message)
         }

@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use axum::extract::State;
-use axum::http::Uri;
 use axum::response::Response;
 use quipu_client::private::PrivateValue;
 use quipu_client::protocol::Entry;
@@ -48,14 +47,14 @@ pub(crate) async fn get(
     caller: Caller,
     memory: MemoryReservation,
     params: Params,
-    uri: Uri,
 ) -> Result<Response, Problem> {
     // A disconnect cannot stop a read of the vault, so it must not release that read's permit either.
     let tasks = gateway.clone();
     let respond = async move {
         let is_raw = params.raw;
+        let path = params.path().to_owned();
         let result = Box::pin(read(&gateway, &caller, params)).await;
-        audit::private_read(caller.id(), uri.path(), result.as_ref().map(|(_, found)| found.version));
+        audit::private_read(caller.id(), &path, result.as_ref().map(|(_, found)| found.version));
         let (KeyPath { namespace, key }, found) = result?;
         let key = key.into_bytes();
         let value = found.value().to_vec();

@@ -2,13 +2,16 @@
 //!
 //! Only whole events are relayed, and the next node resumes after the last of them, so the subscriber sees no gap and no
 //! duplicate. If no node continues, the stream ends, and the subscriber gets the cause when it reconnects.
+//! The next node also checks the hash of the last block, because the subscriber does not see that the node has changed.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
+use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::{OpenStream, RETRY_PAUSE, UNCONFIRMED};
@@ -66,7 +69,12 @@ impl Relay {
         if !self.reader.target.has_position() {
             return None;
         }
-        let answer = self.reader.fetch().await.ok()?;
+        let mut answer = self.reader.fetch().await.ok()?;
+        if answer.status == StatusCode::BAD_REQUEST {
+            // An older node takes only the id.
+            self.reader.target.forget_block_hash()?;
+            answer = self.reader.fetch().await.ok()?;
+        }
         self.source = answer.stream?;
         // The headers have been sent, so the warning is a comment.
         Some(if answer.is_unconfirmed { format!(": {UNCONFIRMED}\n\n").into_bytes() } else { b":\n\n".to_vec() })
@@ -82,6 +90,7 @@ impl Relay {
             };
             let name = field("event: ").unwrap_or_default();
             let data = field("data: ").unwrap_or_default();
+            let block_hash = block_hash_in(data);
             let data = match name {
                 "transaction" => self.reader.visibility.transaction(data.as_bytes()).await.ok()?,
                 "block" => Some(data.into()),
@@ -93,10 +102,25 @@ impl Relay {
                 None => output.extend(format!("id: {id}").bytes()),
             }
             output.extend_from_slice(b"\n\n");
-            self.reader.target.resume_after(id.parse().ok()?);
+            self.reader.target.advance_to(id, block_hash)?;
         }
         Some(output)
     }
+}
+
+/// The hash of the block that the data of an event belongs to.
+fn block_hash_in(data: &str) -> Option<&str> {
+    #[derive(Deserialize)]
+    struct Hashes<'a> {
+        /// In a transaction.
+        #[serde(borrow)]
+        block: Option<&'a str>,
+        /// In a block.
+        #[serde(borrow)]
+        hash: Option<&'a str>,
+    }
+    let hashes: Hashes<'_> = serde_json::from_str(data).ok()?;
+    hashes.block.or(hashes.hash)
 }
 
 /// Appends `chunk` to `partial`, and removes the events that are complete now.

@@ -118,7 +118,11 @@ pub(super) async fn history(
         reader.select_shard(&ledger.network().to_string()).await?;
     }
     let stored = percent_encode(&stored_key(key), NON_ALPHANUMERIC).to_string();
-    reader.target.path = format!("/v1/history/{}/{stored}", shards.namespace());
+    if reader.target.has_parameter("exact_key") {
+        reader.target.set_parameter("exact_key", &stored);
+    } else {
+        reader.target.path = format!("/v1/history/{}/{stored}", shards.namespace());
+    }
     let answer = reader.fetch().await?;
     if answer.status != StatusCode::OK {
         return answer.into_response(reader.memory);

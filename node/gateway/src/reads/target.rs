@@ -45,7 +45,7 @@ impl Target {
         let mut segments = decoded.split(|byte| b"/\\".contains(byte));
         if segments.any(|segment| matches!(segment, b"." | b"..")) {
             return Err(Problem::invalid(
-                "the path has a segment '.' or '..'; to read such a key, scan with it as the 'prefix'",
+                "the path has a segment '.' or '..'; write '-' in the key's place, and send the key as 'exact_key'",
             ));
         }
         Ok(())
@@ -64,8 +64,39 @@ impl Target {
         self.query.retain(|field| !is_named(field, name));
     }
 
+    /// `value` must be percent-encoded.
+    pub(super) fn set_parameter(&mut self, name: &str, value: &str) {
+        self.remove_parameter(name);
+        self.query.push(format!("{name}={value}"));
+    }
+
     pub(super) fn resume_after(&mut self, id: HeaderValue) {
         self.headers.insert(LAST_EVENT_ID, id);
+    }
+
+    /// Moves a stream's position to the event `id`. A node checks `block_hash`, and so notices a restored chain.
+    pub(super) fn advance_to(&mut self, id: &str, block_hash: Option<&str>) -> Option<()> {
+        let header = match block_hash {
+            Some(hash) => format!("{id}@{hash}"),
+            // A keep-alive repeats the id without the hash.
+            None if self.checked_id() == Some(id) => return Some(()),
+            None => id.to_owned(),
+        };
+        self.resume_after(header.parse().ok()?);
+        Some(())
+    }
+
+    /// Removes the block's hash from a stream's position. Returns `None` if it has none.
+    pub(super) fn forget_block_hash(&mut self) -> Option<()> {
+        let id: HeaderValue = self.checked_id()?.parse().ok()?;
+        self.resume_after(id);
+        Some(())
+    }
+
+    /// The event id of a stream's position, if that has a block's hash too.
+    fn checked_id(&self) -> Option<&str> {
+        let header = self.headers.get(LAST_EVENT_ID)?.to_str().ok()?;
+        header.split_once('@').map(|(id, _)| id)
     }
 
     /// Whether a stream starts at the same event on every node.
@@ -97,6 +128,19 @@ mod tests {
     use reqwest::Url;
 
     use super::*;
+
+    #[test]
+    fn a_position_keeps_its_block_hash_until_it_moves() {
+        let mut target = Target::fixed("/v1/events");
+        for (id, hash, header) in [("7", Some("ab"), "7@ab"), ("7", None, "7@ab"), ("8", None, "8")] {
+            target.advance_to(id, hash).unwrap();
+            assert_eq!(target.headers[LAST_EVENT_ID], header);
+        }
+        assert_eq!(target.forget_block_hash(), None);
+        target.advance_to("9.0", Some("cd")).unwrap();
+        assert_eq!(target.forget_block_hash(), Some(()));
+        assert_eq!(target.headers[LAST_EVENT_ID], "9.0");
+    }
 
     proptest! {
         #[test]

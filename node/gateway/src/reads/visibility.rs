@@ -117,24 +117,34 @@ impl Visibility {
         }
         let mut transaction = parse(json)?;
         let operations = transaction.get_mut("operations");
-        let is_removed = operations.is_some_and(|operations| self.remove_marker(operations));
-        Ok(is_removed.then(|| transaction.to_string().into_bytes()))
+        let removed = operations.map(|operations| self.remove_marker(operations)).unwrap_or_default();
+        if removed.is_empty() {
+            return Ok(None);
+        }
+        if let Some(index) = transaction.get_mut("failed_operation") {
+            *index = index_without(index, &removed).into();
+        }
+        Ok(Some(transaction.to_string().into_bytes()))
     }
 
     /// Removes the operations on a marker if there are others, so that a caller's own write does not count as using
-    /// the idempotency namespace. Returns whether it did.
-    fn remove_marker(&self, operations: &mut Value) -> bool {
+    /// the idempotency namespace. Returns their indexes.
+    fn remove_marker(&self, operations: &mut Value) -> Vec<usize> {
         let markers = self.member.markers().filter(|_| self.shared.is_none());
         let Some((markers, operations)) = markers.zip(operations.as_array_mut()) else {
-            return false;
+            return Vec::new();
         };
         let is_marker = |operation: &Value| {
             let text = |name| operation.get(name).and_then(Value::as_str).unwrap_or_default();
             markers.reserves(text("namespace"), text("key").as_bytes())
         };
-        let is_mixed = operations.iter().any(is_marker) && !operations.iter().all(is_marker);
-        operations.retain(|operation| !is_mixed || !is_marker(operation));
-        is_mixed
+        if operations.iter().all(is_marker) {
+            return Vec::new();
+        }
+        let removed = operations.iter().enumerate().filter(|&(_, operation)| is_marker(operation));
+        let removed = Vec::from_iter(removed.map(|(index, _)| index));
+        operations.retain(|operation| !is_marker(operation));
+        removed
     }
 
     /// `None` if there is nothing to remove.
@@ -158,6 +168,14 @@ impl Visibility {
         }
         Ok(hidden)
     }
+}
+
+/// What an operation's index becomes without the operations at `removed`. `None` if it is among them. A marker need not
+/// be last, because the reads that rules need are declared after it.
+fn index_without(index: &Value, removed: &[usize]) -> Option<String> {
+    let index = index.as_str()?.parse::<usize>().ok().filter(|index| !removed.contains(index))?;
+    let earlier = removed.iter().filter(|other| **other < index).count();
+    Some(index.checked_sub(earlier)?.to_string())
 }
 
 fn namespaces_in(value: &mut Value) -> BTreeSet<String> {
@@ -199,4 +217,16 @@ pub(super) fn parse(json: &[u8]) -> Result<Value, Problem> {
 
 pub(super) fn foreign_transaction() -> Problem {
     Problem::new(FORBIDDEN, "the transaction uses a namespace that this token may not read")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_follows_its_operation_and_never_names_a_removed_one() {
+        let indexes = ["0", "1", "2", "3"].map(|index| index_without(&Value::from(index), &[1, 2]));
+        assert_eq!(indexes, [Some("0".to_owned()), None, None, Some("1".to_owned())]);
+        assert_eq!(index_without(&Value::Null, &[1, 2]), None);
+    }
 }

@@ -4,6 +4,8 @@
 //! fingerprint therefore leaves the value out. Its stored reply has the salted hash that the chain has too, and a
 //! repeat is compared with the vault's file for that hash.
 
+use std::io;
+
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
@@ -22,6 +24,9 @@ use crate::reply::{Reply, unavailable};
 impl WriteRequest {
     async fn open_private(&self) -> Result<PrivateRequest<'_>, Problem> {
         self.params.reject_unknown()?;
+        if self.prechecks {
+            return Err(Problem::invalid("'precheck' does not apply here: a private value never reaches the chain"));
+        }
         PrivateRequest::open(&self.gateway, &self.caller, Access::Write, &self.params, self.received_at).await
     }
 
@@ -51,7 +56,7 @@ impl WriteRequest {
             *last_hash.lock() = Some(put.hash.clone());
             Ok(Write { hash: Some(put.hash), ..write(put.operations) })
         };
-        let public = fingerprint(self.parts.uri.path(), true, &codec::encode(&readers));
+        let public = fingerprint(self.params.path(), true, &codec::encode(&readers));
         let (reply, is_replay) = self.deliver(&request.member, &[].into(), public, with_hash, plan).await?;
         let hash = reply.field("hash");
         // Another gateway has put its own ciphertext, or settled the key in another way.
@@ -90,6 +95,12 @@ impl WriteRequest {
                 // Another organisation's files may be in another vault, so a 200 would be false.
                 values.check_identity(&request.identity).await?;
                 values.check_erase(&request.vault, &path.key).await?;
+                // A prefix in S3 vanishes with its last object, so an empty one is a mistake only in the first erasure.
+                // The check precedes the transaction, because a repeat of the request must fail too.
+                if !operations.is_empty() && !request.vault.exists().await? {
+                    let cause = io::Error::new(io::ErrorKind::NotFound, "it does not exist; check --vault");
+                    return Err(PrivateError::Vault(request.vault.to_string(), cause));
+                }
                 // This gives the reply a transaction even if the key is erased already.
                 operations.push(Operation::Require {
                     namespace: path.namespace.clone(),
@@ -99,7 +110,7 @@ impl WriteRequest {
                 Ok(write(operations))
             })
         };
-        let public = fingerprint(self.parts.uri.path(), false, &[]);
+        let public = fingerprint(self.params.path(), false, &[]);
         let (mut reply, is_replay) = self.deliver(&request.member, &[].into(), public, |reply, _| reply, plan).await?;
         // A replay does this too, because the first request may have ended before it.
         if reply.status == StatusCode::OK {
@@ -107,7 +118,7 @@ impl WriteRequest {
             let ids = RequestIds::current();
             tracing::info!(
                 caller = self.caller.id(),
-                path = self.parts.uri.path(),
+                path = self.params.path(),
                 deleted,
                 request_id = ids.request_id(),
                 trace_id = ids.trace_id(),

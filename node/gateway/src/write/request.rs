@@ -86,6 +86,8 @@ struct RequestedOperation {
     spender: Option<String>,
     /// Whether the account of a `freeze` can still receive.
     debits_only: Option<bool>,
+    /// Confirms that a `freeze` with `debits_only` may replace a full freeze.
+    replace: Option<bool>,
     /// Whether a `set-issuer` withdraws the nomination.
     withdraw: Option<bool>,
 }

@@ -28,10 +28,18 @@ struct Wait {
     wait: Option<String>,
 }
 
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "it only describes the parameter")]
+struct Precheck {
+    /// With `true`, nothing is sent if the ledger would refuse the write, so that its values stay out of the chain.
+    precheck: Option<bool>,
+}
+
 /// Apply operations as one atomic transaction
 #[utoipa::path(
     post, path = "/v1/apply", tag = "writes",
-    params(Idempotency, Wait),
+    params(Idempotency, Wait, Precheck),
     request_body = ApplyRequest,
     responses(
         (status = 200, description = "All operations were applied", body = WriteResult),
@@ -48,7 +56,7 @@ pub(crate) async fn apply(request: WriteRequest) -> Result<Response, Problem> {
     params(
         ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", example = "default"),
         ("key" = String, Path, min_length = 1, description = "The key, percent-encoded", example = "greeting"),
-        Idempotency, Wait,
+        Idempotency, Wait, Precheck,
     ),
     request_body(content((PutRequest = "application/json"), (inline(Binary) = "application/octet-stream"))),
     responses(
@@ -67,7 +75,7 @@ pub(crate) async fn put(request: WriteRequest) -> Result<Response, Problem> {
 /// Transfer an amount of an asset
 #[utoipa::path(
     post, path = "/v1/payments", tag = "writes",
-    params(Idempotency, Wait),
+    params(Idempotency, Wait, Precheck),
     request_body = PaymentRequest,
     responses(
         (status = 200, description = "The payment was made", body = WriteResult),

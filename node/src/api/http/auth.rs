@@ -219,7 +219,7 @@ fn bearer_token(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
 }
 
 fn unknown_token() -> Problem {
-    Problem::new(UNAUTHORISED, "the node does not know this token")
+    Problem::new(UNAUTHORISED, "the node does not know this token").with_invalid_token()
 }
 
 fn fingerprint(secret: &[u8]) -> Fingerprint {
@@ -287,6 +287,17 @@ mod tests {
             request.headers_mut().append(name.clone(), value.parse().unwrap());
         }
         request.into_parts().0
+    }
+
+    #[test]
+    fn the_challenge_names_an_error_only_if_the_request_has_a_token() {
+        let challenge = |headers: &[(HeaderName, &str)]| {
+            let problem = guard().check_token(&request(headers).headers).err().unwrap();
+            problem.into_response().headers()[header::WWW_AUTHENTICATE].clone()
+        };
+        assert_eq!(challenge(&[]), "Bearer");
+        assert_eq!(challenge(&[(header::AUTHORIZATION, "Basic c2VjcmV0")]), "Bearer");
+        assert_eq!(challenge(&[(header::AUTHORIZATION, "Bearer wrong")]), r#"Bearer error="invalid_token""#);
     }
 
     #[test]

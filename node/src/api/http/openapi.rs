@@ -7,10 +7,12 @@ use std::sync::LazyLock;
 use axum::body::Bytes;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityScheme};
-use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, ResponseBuilder};
-use utoipa::{Modify, OpenApi};
+use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, Required, ResponseBuilder};
+use utoipa::{Modify, OpenApi, PartialSchema as _};
 
+use super::params::EXACT_KEY;
 use super::routes::{
     accounts, activity, allowances, assets, blocks, events, governance, governance_history, history, instructions,
     intents, links, login, network, owners, rule_trial, rules, search, shards, state, statement, transactions,
@@ -77,6 +79,9 @@ impl Modify for SecurityAndErrors {
         for (path, item) in &mut document.paths.paths {
             let auth_errors: &[_] = if path.starts_with("/v1/") { &AUTH_ERRORS } else { &[] };
             for operation in [&mut item.get, &mut item.post].into_iter().flatten() {
+                if path.ends_with("{key}") {
+                    operation.parameters.get_or_insert_default().push(exact_key_parameter().into());
+                }
                 let body_errors: &[_] = if operation.request_body.is_some() { &BODY_ERRORS } else { &[] };
                 let responses = &mut operation.responses.responses;
                 for (status, description) in COMMON_ERRORS.iter().chain(auth_errors).chain(body_errors) {
@@ -92,6 +97,13 @@ impl Modify for SecurityAndErrors {
             }
         }
     }
+}
+
+/// Describes the query parameter that every route with a key in its path has.
+pub fn exact_key_parameter() -> Parameter {
+    let description = "The key, if the path has `-` in its place. A proxy may change a key in the path, but not here.";
+    let parameter = ParameterBuilder::new().name(EXACT_KEY).parameter_in(ParameterIn::Query);
+    parameter.required(Required::False).description(Some(description)).schema(Some(String::schema())).build()
 }
 
 /// Generates the API description.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use crate::server::json::{NullableText, Text, TransactionPosition};
+use crate::server::json::{Text, TextOrNull, TransactionPosition};
 
 /// Maximum number of operations that a history entry lists.
 const MAX_OUTLINES: usize = 20;
@@ -98,7 +98,7 @@ enum ConditionSchema {
         /// The key's value has this version.
         version: Option<TransactionPosition>,
         /// The key has this value. It is null in a history entry; get the transaction to see it.
-        #[schema(value_type = NullableText, required = false)]
+        #[schema(value_type = TextOrNull, required = false)]
         value: Option<Text>,
     },
 }

@@ -7,7 +7,6 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use axum::extract::FromRequestParts;
-use axum::http::Uri;
 use axum::http::request::Parts;
 use quipu_client::protocol::{Consistency, MAX_PAGE_ENTRIES};
 use quipu_ledger::codec::DecodeError;
@@ -20,10 +19,17 @@ use crate::server::problem::Problem;
 
 /// The page size if the request has no `limit`.
 const DEFAULT_PAGE_SIZE: u32 = 100;
+/// The routes `/v1/NAME/{namespace}/{key}` of the node and the gateway.
+const KEY_ROUTES: [&[u8]; 5] = [b"state", b"history", b"proof", b"owners", b"private"];
+/// The query parameter that carries a key past proxies and URL libraries, which normalise a path but not a query.
+pub(super) const EXACT_KEY: &str = "exact_key";
+/// The schemes whose URLs always have two slashes after the colon.
+const URL_SCHEMES: [&str; 12] =
+    ["http", "https", "ws", "wss", "ftp", "ftps", "sftp", "ssh", "s3", "gs", "ipfs", "spiffe"];
 
 /// The percent-decoded path segments and query parameters of a request.
 pub struct Params {
-    uri: Uri,
+    encoded_path: String,
     path: Vec<Vec<u8>>,
     query: Vec<(String, Vec<u8>)>,
     /// Whether the `Accept` header prefers raw bytes to JSON.
@@ -41,9 +47,35 @@ impl<S: Sync> FromRequestParts<S> for Params {
         let fields = query.split('&').filter(|field| !field.is_empty());
         let query = fields.map(parse_field).collect::<Result<_, _>>()?;
         let raw = accept::prefers_raw(&parts.headers);
-        let uri = parts.uri.clone();
-        Ok(Self { uri, path, query, raw })
+        let mut params = Self { encoded_path: parts.uri.path().to_owned(), path, query, raw };
+        if matches!(params.path.as_slice(), [_, route, _, _] if KEY_ROUTES.contains(&route.as_slice())) {
+            params.resolve_key()?;
+        }
+        Ok(params)
     }
+}
+
+/// Whether `key` contains a URL that has lost one of its two slashes, such as `https:/example.org`.
+fn has_merged_slashes(key: &[u8]) -> bool {
+    let key = String::from_utf8_lossy(key).to_ascii_lowercase();
+    key.match_indices(":/").any(|(colon, _)| {
+        let (before, rest) = key.split_at(colon);
+        let scheme = before.rsplit(|character: char| !character.is_ascii_alphanumeric()).next().unwrap_or_default();
+        URL_SCHEMES.contains(&scheme) && !rest.starts_with("://")
+    })
+}
+
+fn percent_encode(bytes: &[u8]) -> String {
+    let mut encoded = String::with_capacity(bytes.len());
+    for &byte in bytes {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            encoded.push(char::from(byte));
+        } else {
+            encoded.push('%');
+            encoded.push_str(&hex::encode_upper([byte]));
+        }
+    }
+    encoded
 }
 
 fn parse_field(field: &str) -> Result<(String, Vec<u8>), Problem> {
@@ -90,6 +122,35 @@ fn missing(label: &str) -> Problem {
 }
 
 impl Params {
+    /// Puts the value of [`EXACT_KEY`] in the place of the key `-`. Without it, refuses a key that a proxy has
+    /// evidently changed. Most changes leave no trace: `a//b` arrives as `a/b`, and `a/../b` as `b`.
+    fn resolve_key(&mut self) -> Result<(), Problem> {
+        let exact = self.take_bytes(EXACT_KEY)?;
+        let Some(key) = self.path.last_mut() else {
+            return Ok(());
+        };
+        let Some(exact) = exact else {
+            // If the slash is still encoded, no proxy has decoded the path.
+            if self.encoded_path.contains(":/") && has_merged_slashes(key) {
+                return Err(Problem::invalid(format!(
+                    "the key has a URL with only one slash after its scheme, so a proxy has probably merged two; \
+                     write '-' in the key's place, and send the key as '{EXACT_KEY}' in the query"
+                )));
+            }
+            return Ok(());
+        };
+        let route = self.encoded_path.strip_suffix('-').filter(|_| key.as_slice() == b"-");
+        let route = route.ok_or_else(|| Problem::invalid(format!("with '{EXACT_KEY}', the path's key must be '-'")))?;
+        self.encoded_path = format!("{route}{}", percent_encode(&exact));
+        *key = exact;
+        Ok(())
+    }
+
+    /// The percent-encoded path. It has the key even if the request has that in `exact_key`.
+    pub fn path(&self) -> &str {
+        &self.encoded_path
+    }
+
     /// Returns the path segment at index `index`. `label` names it in error messages.
     pub fn segment(&self, index: usize, label: &str) -> Result<&[u8], Problem> {
         let name = self.path.get(index).filter(|name| !name.is_empty());
@@ -108,12 +169,12 @@ impl Params {
 
     /// Returns the path segment at index `index` of a path that has no key; see [`decode_dotted`].
     pub(super) fn dotted_segment(&self, index: usize, label: &str) -> Result<Vec<u8>, Problem> {
-        decode_dotted(self.uri.path().split('/').skip(1).nth(index), label)
+        decode_dotted(self.encoded_path.split('/').skip(1).nth(index), label)
     }
 
     /// Returns the key, which is all that follows the third segment; see `decode_dotted`.
     pub fn dotted_key(&self) -> Result<Vec<u8>, Problem> {
-        decode_dotted(self.uri.path().splitn(5, '/').nth(4), "key")
+        decode_dotted(self.encoded_path.splitn(5, '/').nth(4), "key")
     }
 
     /// Parses `dotted_segment` as a namespace.
@@ -239,6 +300,34 @@ mod tests {
         assert_eq!(asked.segment(3, "key").unwrap(), b"b/c\0\xff+");
         assert_eq!(asked.take_bytes("prefix").unwrap().unwrap(), b"\xfe +");
         assert!(asked.reject_unknown().is_ok());
+    }
+
+    #[tokio::test]
+    async fn the_query_can_carry_any_key() {
+        for key in [&b"https://a/../b"[..], b"/", b"..", b"=.", b"-", b"\0\xff+ %&"] {
+            let encoded = percent_encode(key);
+            let asked = asked(&format!("/v1/owners/a/-?exact_key={encoded}")).await.unwrap();
+            assert_eq!(asked.segment(3, "key").unwrap(), key);
+            assert_eq!(asked.dotted_key().unwrap(), key);
+            assert_eq!(asked.path(), format!("/v1/owners/a/{encoded}"));
+            assert!(asked.reject_unknown().is_ok());
+        }
+        for uri in ["/v1/state/a/b-?exact_key=c", "/v1/state/a/-?exact_key=c&exact_key=d"] {
+            assert!(asked(uri).await.is_err(), "{uri}");
+        }
+        for uri in ["/v1/state/a?exact_key=c", "/v1/assets/a/-?exact_key=c"] {
+            assert!(asked(uri).await.unwrap().reject_unknown().is_err(), "{uri}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_url_whose_slashes_were_merged_is_refused() {
+        for key in ["https:/a/b", "HTTP:/", "see%20s3:/a", "https://a/http:/b"] {
+            assert!(asked(&format!("/v1/state/a/{key}")).await.is_err(), "{key}");
+        }
+        for key in ["https://a/b", "https:%2Fa", "C:/a", "news:/a", "a/b"] {
+            assert!(asked(&format!("/v1/state/a/{key}")).await.is_ok(), "{key}");
+        }
     }
 
     #[tokio::test]

@@ -57,6 +57,9 @@ pub(super) struct RuleRefusalView {
     pub(super) name: String,
     /// The message that the rule had then; null if the rules have changed since, and this node lacks their history.
     pub(super) message: Option<String>,
+    /// Why the rule gave neither true nor false, such as an exhausted budget. Only a trial of operations has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
 }
 
 impl From<&NamedRule> for RuleView {
@@ -111,6 +114,7 @@ impl RuleMessages {
             message: list.as_ref().and_then(|list| Some(list.find(&rule.name)?.message.clone())),
             namespace: rule.namespace.map(String::from),
             name: rule.name,
+            error: None,
         })
     }
 }

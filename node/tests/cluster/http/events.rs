@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use quipu_testkit::http::{Connection, Event, get};
+use quipu_testkit::http::{Connection, Event, get, request};
 
 use super::Served;
 
@@ -92,6 +92,33 @@ fn nothing_is_missed_and_nothing_comes_twice_however_often_the_line_breaks() {
     let newest: u64 = get(served.address, "/v1/status").expect(200)["executed"].as_str().unwrap().parse().unwrap();
     for height in 0..=newest {
         assert_eq!(blocks.told().id, height.to_string());
+    }
+    expect_foreign_ids_to_be_refused(served.address);
+}
+
+/// Needs a chain with at least two transactions.
+fn expect_foreign_ids_to_be_refused(address: SocketAddr) {
+    let query = "from=0&only=transactions";
+    let mut reader = Reader::open(address, query);
+    let first = reader.told();
+    let second = reader.told();
+    reader.last = format!("{}@{}", first.id, first.data["block"].as_str().unwrap());
+    reader.resume();
+    assert_eq!(reader.told().id, second.id);
+
+    let height = first.data["height"].as_str().unwrap();
+    let other_hash = "0".repeat(64);
+    for (id, status, cause) in [
+        ("99999".to_owned(), 404, "the chain ends at block"),
+        (format!("{}.0", u64::MAX), 404, "the chain ends at block"),
+        (format!("{height}.9999"), 404, "no such transaction"),
+        (format!("{height}@{other_hash}"), 404, "another hash"),
+        (format!("{}@{other_hash}", first.id), 404, "another hash"),
+        (format!("{height}@ab"), 400, "not a valid event id"),
+    ] {
+        let headers = [("Last-Event-ID", id.as_str())];
+        let problem = request(address, "GET /v1/events", &headers, b"").unwrap().expect(status);
+        assert!(problem["detail"].as_str().unwrap().contains(cause), "{id}: {problem}");
     }
 }
 

@@ -69,6 +69,11 @@ fn events_logins_and_keys_work_with_the_defaults_of_nginx() {
     assert_eq!(next_transaction(&mut stream), Some(id));
     let entry = request(open(), "GET /quipu/v1/state/default/account%2F1", &[BEARER]).expect(200);
     assert_eq!(entry["key"], "account/1");
+    // This nginx decodes a path, merges its slashes and resolves its dots, but it leaves the query alone.
+    request(open(), "GET /quipu/v1/state/default/https%3A%2F%2Fa", &[BEARER]).refused(400, "invalid_request");
+    submit(&served, open(), "/a//../b+\0");
+    let exact = "GET /quipu/v1/state/default/-?exact_key=%2Fa%2F%2F..%2Fb%2B%00";
+    assert_eq!(request(open(), exact, &[BEARER]).expect(200)["key"], "/a//../b+\0");
 
     let origin = ("Origin", "https://ledger.example.org");
     assert_eq!(request(open(), "GET /explorer.js", &[origin]).status, 200);

@@ -207,12 +207,15 @@ fn whatever_metric_is_looked_at_exists() {
     let names = CATALOGUE.iter().map(|metric| metric.name);
     let names = names.chain(PEER_CATALOGUE.iter().map(|metric| metric.name));
     let names = names.chain(witness::CATALOGUE.iter().map(|metric| metric.name));
-    // The mirror, the feeder and the relayer are not part of this crate. Their own tests read these metrics.
+    // The mirror, the feeder, the relayer and the gateway are not part of this crate. Their tests read these metrics.
     let names = names.chain([
         "quipu_mirror_lag_seconds",
         "quipu_feeder_lag_seconds",
         "quipu_feeder_fork",
         "quipu_relay_unreachable_ledgers",
+        "quipu_gateway_requests_total",
+        "quipu_gateway_store_failing",
+        "quipu_gateway_certificate_stale",
     ]);
     let known: BTreeSet<String> = names.map(str::to_owned).collect();
     for file in [

@@ -212,6 +212,32 @@ const namespaceIn = (path: string): string => decodeURIComponent(path.split(/[/?
 /** `fetch` drops a part of a path that is `.` or `..`, also where it is percent-encoded. */
 const isDropped = (key: Data): boolean => /^(%2e){1,2}$/.test(inUrl(key));
 
+/** The key in a path, as `inUrl` writes it, if a proxy that merges slashes or resolves dots would change it. */
+function fragileKey(path: string): string | undefined {
+  const key = /^\/v1\/(?:state|history|proof|owners)\/[^/?]+\/((?:%[0-9a-f]{2})+)$/.exec(path)?.[1];
+  return key !== undefined && /%2f%2f|%2f(%2e){1,2}(%2f|$)/.test(`%2f${key}`) ? key : undefined;
+}
+
+/** Opens `path`, with a fragile key in the query unless the node is too old for that. */
+async function withExactKey<T>(path: string, open: (target: string) => Promise<T>): Promise<T> {
+  const key = fragileKey(path);
+  if (key === undefined) return open(path);
+  try {
+    return await open(`${path.slice(0, -key.length)}-?exact_key=${key}`);
+  } catch (error) {
+    if (error instanceof Refused && error.message.includes("no parameter 'exact_key'")) return open(path);
+    throw error;
+  }
+}
+
+/** Throws if a response is about another key than `key`, which is from `fragileKey`. */
+function checkKey(answer: { key?: Data; entries?: { key?: Data }[] }, key: string): void {
+  const other = (answer.entries ?? [answer]).find((entry) => entry.key !== undefined && inUrl(entry.key) !== key);
+  if (other === undefined) return;
+  const advice = "a proxy has changed the path; upgrade the node, or see docs/proxies.md";
+  throw new BadResponse(`the response is for another key, '${other.key}': ${advice}`);
+}
+
 /** Keys and values that are not UTF-8 stand as {"hex": ...} in JSON. */
 function readJson(json: string): any {
   return JSON.parse(json, (_, value) => {
@@ -921,10 +947,13 @@ export class Client {
     }
   }
 
-  #json(path: string, query: Query = {}, body?: Uint8Array, hasArrived = false): Promise<any> {
+  async #json(path: string, query: Query = {}, body?: Uint8Array, hasArrived = false): Promise<any> {
     const route = `${body ? "POST" : "GET"} ${path.split("?")[0]}`;
     const decode: Decode<unknown> = (answer, { url }) => checkShape(decodeObject(answer), route, url);
-    return this.#ask(path, query, body, "application/json", decode, hasArrived);
+    const answer: any = await this.#ask(path, query, body, "application/json", decode, hasArrived);
+    const key = fragileKey(path);
+    if (key !== undefined) checkKey(answer, key);
+    return answer;
   }
 
   #bytes<T>(path: string, query: Query, decode: Decode<T>): Promise<T> {
@@ -956,7 +985,9 @@ export class Client {
       let isLacking = false;
       const node = rotation.next().value;
       try {
-        const response = await this.#open(node, path, query, body, { Accept: accept }, this.#timeoutMs);
+        const response = await withExactKey(path, (target) =>
+          this.#open(node, target, query, body, { Accept: accept }, this.#timeoutMs),
+        );
         return await readAnswer(response, this.#timeoutMs, decode);
       } catch (error) {
         hasArrived ||= mayHaveArrived(error) || (this[VERIFIER].isEnabled && isTlsAlert(error));

@@ -51,6 +51,22 @@ test("the ledger has the members, policies and rules", live, async () => {
   assert.throws(() => shared.client("bob"), /only client, ann/);
 });
 
+test("a proxy that merges slashes gives no other key's value", live, async (t) => {
+  await ann.submit([put("p//q", "double"), put("p/q", "single")]);
+  const real = fetch;
+  let isOld = true;
+  t.mock.method(globalThis, "fetch", async (url, init) => {
+    const refusal = { code: "invalid_request", detail: "this route has no parameter 'exact_key'" };
+    if (isOld && url.includes("exact_key")) return Response.json(refusal, { status: 400 });
+    return real(url.replace(/^([^?]*)%2f%2f/, "$1%2f"), init);
+  });
+  await assert.rejects(ann.get("p//q"), /a proxy/);
+  await assert.rejects(ann.history("p//q").next(), /a proxy/);
+  isOld = false;
+  assert.equal((await ann.get("p//q")).value, "double");
+  assert.equal((await ann.history("p//q").next()).value.value, "double");
+});
+
 /** `lies` maps a part of a URL to a function that replaces its responses. Returns the transactions that are sent. */
 function intercept(t, lies) {
   const [real, sent] = [fetch, []];

@@ -22,10 +22,10 @@ use crate::output::Output;
 pub(crate) enum RulesCommand {
     /// Replace the rules of a namespace with those in a file.
     ///
-    /// Compiles the rules and runs the file's tests first. Existing values are not checked again. A file with only the
-    /// line `[rule]` removes all rules. Upgrades the chain to the protocol level that the rules need, 5 or 6, which
-    /// cannot be rolled back. Needs the administrators' approval, and a member's key to send the requests. An interrupted
-    /// command can be repeated.
+    /// Compiles the rules and runs the file's tests first. It only warns of ways around the rules, so run `rules check`
+    /// before it. Existing values are not checked again. A file with only the line `[rule]` removes all rules.
+    /// Upgrades the chain to the protocol level that the rules need, 5 or 6, which cannot be rolled back. Needs the
+    /// administrators' approval, and a member's key to send the requests. An interrupted command can be repeated.
     Set(set::Set),
     /// Print the rules of a namespace, as a file that `rules set` accepts.
     ///
@@ -38,7 +38,10 @@ pub(crate) enum RulesCommand {
     /// of the first rule that refuses. The tests run at the lowest protocol level that the rules need, or at the highest
     /// if more pass there. Exits with code 1 on a mismatch.
     Test(test::Test),
-    /// List the stored values that the rules cannot handle, and send nothing.
+    /// Find ways around the rules, and stored values that they cannot handle, and send nothing.
+    ///
+    /// Exits with code 1 (`unsafe_rules`) if the rules leave the namespace open, as a copy does that still names its first
+    /// namespace.
     ///
     /// For each key on every shard, tries an unchanged put and a delete with you as the sender. A key fails if the rules
     /// refuse both, at least one with an error such as a missing field. Lists up to 10,000 such keys, and exits with code 1

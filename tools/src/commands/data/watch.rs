@@ -1,6 +1,7 @@
 //! `watch`: prints each block as it is executed.
 //!
-//! No block is skipped or repeated, even across node failures, partitions and leader changes.
+//! No block is skipped or repeated, even across node failures, partitions and leader changes. If the chain is
+//! restored to an earlier block, the command fails.
 
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use clap::Args;
 use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Consistency, Unavailable};
 use quipu_client::{Client, ReadError, Reader};
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -80,6 +82,8 @@ impl Watch {
         let last_at_start = last_height(&session.client, left_of_start()).await?;
         let mut has_warned = false;
         let mut next = self.from.unwrap_or(last_at_start.next());
+        // The hash of the block before `next`, once it is known.
+        let mut parent: Option<Hash> = None;
         let end = self.limit.map(|limit| next.plus(limit));
         while end.is_none_or(|end| next < end) {
             let last = last_height(&session.client, retry_timeout).await?;
@@ -90,6 +94,7 @@ impl Watch {
             if last < next && self.once {
                 break;
             } else if last < next {
+                parent = check_parent(&session.client.reader(check_timeout), last, next, parent).await?;
                 is_current =
                     wait_for_block(&reader, next).await || session.client.find_current_node(check_timeout).await;
                 continue;
@@ -112,6 +117,9 @@ impl Watch {
                     Err(ReadError::NotExecuted { .. }) => break tokio::time::sleep(LAG_PAUSE).await,
                     fetched => fetched?,
                 };
+                if parent.is_some_and(|parent| parent != recorded.block().header().previous) {
+                    return Err(chain_replaced(&format!("block {next} follows another block")));
+                }
                 let origins = fetcher.of_block(recorded.block()).await?;
                 if output.is_json() {
                     output.line(detailed_json(&recorded, &origins))
@@ -120,11 +128,39 @@ impl Watch {
                 } else {
                     output.line(block_line(&recorded, &origins))
                 }?;
+                parent = Some(recorded.block().hash());
                 next = next.next();
             }
         }
         Ok(())
     }
+}
+
+/// Returns the hash of the block before `next`, if that is known or can be read. Fails if the chain has lost that block.
+/// `last` is the last block of some node, which may lag.
+async fn check_parent(
+    reader: &Reader,
+    last: Height,
+    next: Height,
+    parent: Option<Hash>,
+) -> Result<Option<Hash>, CliError> {
+    if parent.is_none() && last.next() == next {
+        let recorded = reader.block_unless_pruned(last).await.ok();
+        return Ok(recorded.map(|recorded| recorded.block().hash()));
+    }
+    if parent.is_some()
+        && last.next() < next
+        && let Ok(end) = reader.height(Consistency::Linearizable).await
+        && end.next() < next
+    {
+        return Err(chain_replaced(&format!("it ends at block {end}, and the next block to show is {next}")));
+    }
+    Ok(parent)
+}
+
+fn chain_replaced(cause: &str) -> CliError {
+    CliError::verification("unknown_cursor", format!("the chain is not the one that was being watched: {cause}"))
+        .hint("it was probably restored from a backup; rebuild what you derived from its blocks, with --from")
 }
 
 /// The height of a node's last block. It retries for `timeout`.

@@ -15,6 +15,7 @@ use quipu_ledger::shard::Ring;
 use serde_json::json;
 
 use super::link::{read_url, report};
+use super::shard_advice::old_ring_warning;
 use super::shard_give_up::GiveUp;
 use super::shard_list;
 use super::shard_progress::RingProgress;
@@ -223,6 +224,7 @@ async fn compare_shards(routed: &Shards, global: &GlobalArgs, output: Output) ->
         }
     }
     let mut warnings = agreement::warnings(&shards);
+    warnings.extend(old_ring_warning(routed, &shards, "", global));
     for line in agreement::engines(&shards).await {
         warnings.push(format!("the shards differ in {line}"));
     }
@@ -318,7 +320,7 @@ impl Add {
         let opened = self.ring.target.ledgers.clone().with_ledgers(&given);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let progress = RingProgress::read(&shards).await?;
+            let progress = RingProgress::read(&shards, global).await?;
             let mut args = self.ring.clone();
             let mut ring = progress.ring.clone();
             if !ring.ledgers.contains(&network) {
@@ -348,7 +350,7 @@ impl Add {
         let network = genesis_of(&global.for_ledger(last))?.network_id();
         let is_added = self.ring.target.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let progress = RingProgress::read(&shards).await?;
+            let progress = RingProgress::read(&shards, global).await?;
             if progress.is_adding(network) {
                 return Ok(false);
             }
@@ -367,7 +369,7 @@ impl Remove {
         self.ring.target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
             let ledger = find_ledger(ledgers, &self.name).await?;
-            let progress = RingProgress::read(&shards).await?;
+            let progress = RingProgress::read(&shards, global).await?;
             let network = ledger.network();
             let name = &ledger.name;
             let mut ring = progress.ring.clone();

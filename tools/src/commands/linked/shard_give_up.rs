@@ -2,12 +2,14 @@
 
 use clap::Args;
 use quipu_client::linked::{Ledger, LinkedError, MoveProgress, Shards};
+use quipu_client::plan::shell_word;
 use quipu_ledger::governance::GovernanceAction;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::link::report;
 use super::shard::{NamespaceArgs, read_shard_set};
+use super::shard_advice::{old_ring_warning, path_word};
 use crate::args::GlobalArgs;
 use crate::commands::governance::agreement;
 use crate::commands::governance::reconfigure::{ActionArgs, Requested};
@@ -52,7 +54,7 @@ impl GiveUp {
                 }
             }
             let MoveProgress { buckets, keys, .. } = discard(&shards, &shard, output).await?;
-            if let Err(error) = warn_of_differences(&shards, global, output).await {
+            if let Err(error) = self.warn_of_differences(&shards, global, output).await {
                 output.warn(format_args!("shards not compared: {}", error.message));
             }
             requested.lines.push(format!("{}: discarded {buckets} buckets with {keys} stale keys", shard.name));
@@ -92,6 +94,36 @@ impl GiveUp {
         let plan = vec![(shard.clone(), vec![GovernanceAction::GiveUp(Box::new(request))])];
         self.approval.request(plan, &dirs, global, output).await
     }
+
+    /// Warns of what else the shard has forgotten, and of the level that only it may have now.
+    async fn warn_of_differences(&self, shards: &Shards, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let Some(set) = read_shard_set(shards.ledgers(), global).await? else {
+            return Ok(());
+        };
+        output.warn_all(old_ring_warning(shards, &set, &self.key_options(), global));
+        let own_ring = format!("ring of {}:", shards.namespace());
+        let mut other_rings = agreement::rings(&set);
+        other_rings.retain(|line| !line.starts_with(&own_ring));
+        let network = global.network.as_deref().map(|path| format!(" --network {}", path_word(path)));
+        let upgrade = format!("quipu network upgrade{}", network.unwrap_or_default());
+        for (lines, remedy) in [
+            (other_rings, "`quipu shard move` with that --namespace names the next step".to_owned()),
+            (agreement::access(&set), format!("repeat that change or, for the level, run `{upgrade}`")),
+        ] {
+            output.warn_all(lines.iter().map(|line| format!("the shards differ in {line}; {remedy}")));
+        }
+        output.warn_all([agreement::buckets(&set), agreement::missing(&set)].concat());
+        Ok(())
+    }
+
+    /// The options with which this command has reached the ledgers and approved its request, each after a space.
+    fn key_options(&self) -> String {
+        let mut words = self.target.ledgers.words();
+        for file in self.approval.administrator_files() {
+            words.extend(["--administrator".to_owned(), file.display().to_string()]);
+        }
+        words.iter().map(|word| shell_word(word)).fold(String::new(), |line, word| line + " " + &word)
+    }
 }
 
 async fn discard(shards: &Shards, shard: &Ledger, output: Output) -> Result<MoveProgress, CliError> {
@@ -104,19 +136,4 @@ async fn discard(shards: &Shards, shard: &Ledger, output: Output) -> Result<Move
     let resume = "the buckets are given up, but stale keys are left; repeat the command";
     let discarded = shards.discard(shard, show).await;
     discarded.map_err(|error| CliError::from(error).add_hint(resume))
-}
-
-/// Warns of what else the shard has forgotten, and of the level that only it may have now.
-async fn warn_of_differences(shards: &Shards, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-    let Some(set) = read_shard_set(shards.ledgers(), global).await? else {
-        return Ok(());
-    };
-    for (lines, remedy) in [
-        (agreement::rings(&set), "repeat the last `quipu shard add` or `quipu shard remove`"),
-        (agreement::access(&set), "repeat that change or, for the level, run `quipu network upgrade`"),
-    ] {
-        output.warn_all(lines.iter().map(|line| format!("the shards differ in {line}; {remedy}")));
-    }
-    output.warn_all([agreement::buckets(&set), agreement::missing(&set)].concat());
-    Ok(())
 }

@@ -7,6 +7,8 @@ use quipu_crypto::id::NetworkId;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{Bucket, Ring, ShardRecord};
 
+use super::shard_advice::catch_up_command;
+use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 
 pub(super) struct RingProgress {
@@ -15,14 +17,16 @@ pub(super) struct RingProgress {
     /// The ring and the buckets of each shard that has responded.
     parts: BTreeMap<NetworkId, (Ring, ShardRecord)>,
     failures: BTreeMap<NetworkId, LinkedError>,
+    /// The command that gives the newest ring to the shards that lack it.
+    catch_up: Option<String>,
 }
 
 impl RingProgress {
     /// Fails if a shard has forgotten a move. With a newer ring, its claim to the moved buckets would look current.
-    pub(super) async fn read(shards: &Shards) -> Result<Self, CliError> {
+    pub(super) async fn read(shards: &Shards, global: &GlobalArgs) -> Result<Self, CliError> {
         let states = shards.survey().await;
         shards.refuse_rolled_back(&states).await?;
-        let mut parts = BTreeMap::new();
+        let mut parts: BTreeMap<NetworkId, (Ring, ShardRecord)> = BTreeMap::new();
         let mut failures = BTreeMap::new();
         for (network, state) in states {
             match state {
@@ -30,7 +34,9 @@ impl RingProgress {
                 Err(error) => failures.extend([(network, error)]),
             }
         }
-        Ok(Self { ring: shards.ring(), parts, failures })
+        let rings = Vec::from_iter(parts.iter().map(|(network, (ring, _))| (*network, ring)));
+        let catch_up = catch_up_command(shards, &rings, global);
+        Ok(Self { ring: shards.ring(), parts, failures, catch_up })
     }
 
     /// Fails unless every shard has the newest ring, and exactly the buckets that it gives them.
@@ -46,9 +52,12 @@ impl RingProgress {
         if self.ring.ledgers.iter().all(is_settled) {
             return Ok(());
         }
-        Err(CliError::refused(Detail::OutOfTurn, "the last change of the shards is not complete").hint(
-            "repeat the command that began it, or run `quipu shard move`; `quipu shard remove` cancels an addition",
-        ))
+        let remedy = match &self.catch_up {
+            Some(command) => format!("a shard has an older ring, so run `{command}`"),
+            None => "repeat the command that began it, or run `quipu shard move`".to_owned(),
+        };
+        Err(CliError::refused(Detail::OutOfTurn, "the last change of the shards is not complete")
+            .hint(format!("{remedy}; `quipu shard remove` cancels an addition")))
     }
 
     /// Fails unless the shards are settled, or the removal of `network` cancels its addition.

@@ -41,6 +41,9 @@ fn a_spender_draws_within_its_allowance_until_that_is_revoked() {
         assert_has(&statement, "rent (drawn by bob)");
         assert_eq!(statement.matches("drawn by").count(), 1, "{statement}");
     }
+    let csv = bank.text("asset statement alice EUR! --csv --spenders");
+    let last_cells = Vec::from_iter(csv.lines().map(|row| row.rsplit(',').next().unwrap()));
+    assert_eq!(last_cells, ["spender", "", "bob", ""]);
     check_http(&bank, &granted);
 
     let replaced = bank.ok(GRANT);
@@ -93,6 +96,59 @@ mod full_tier {
         for is_repeat in [false, true] {
             assert_eq!(bank.ok(APPLY)["already"], is_repeat);
         }
+    }
+
+    #[test]
+    #[ignore = "starts a network and a gateway"]
+    fn files_and_the_gateway_have_the_checks_of_each_command() {
+        let bank = granted();
+        bank.ok("namespace allow-controls cash");
+        bank.ok("asset define USD --decimals 2 --namespace cash");
+        for account in ["client/a", "client/b"] {
+            bank.ok(&format!("asset open {account} --asset USD --namespace cash"));
+        }
+        let gateway = bank.gateway();
+        let file = |mut operation: Value| {
+            operation["asset"] = json!("USD");
+            bank.write("steps.json", &json!([operation]).to_string());
+            json!({"namespace": "cash", "operations": [operation]})
+        };
+        let apply = "tx apply steps.json --namespace cash";
+        for (operation, warning) in [
+            (json!({"op": "revoke", "spender": "bob"}), "had no allowance"),
+            (json!({"op": "unfreeze", "account": "client/a"}), "was not frozen"),
+            (json!({"op": "set-issuer", "withdraw": true}), "had no nominee"),
+        ] {
+            let body = file(operation).to_string();
+            assert_has(&bank.ok(apply)["warnings"].to_string(), warning);
+            let key = warning.replace(' ', "-");
+            for _first_and_repeat in 0..2 {
+                let reply = gateway.send("POST", "/v1/apply", &[("Idempotency-Key", key.as_str())], body.as_bytes());
+                assert_has(&reply.expect(200)["warnings"].to_string(), warning);
+            }
+        }
+        bank.ok("asset hold 1 --to client/b --deadline 1h --asset USD --namespace cash");
+        let closed = gateway.post("/v1/apply", &file(json!({"op": "close", "account": "client/b"})));
+        assert_has(&closed.expect(200)["warnings"].to_string(), "can no longer be posted");
+
+        let freeze = json!({"op": "freeze", "account": "client/a", "id": "sanctions"});
+        let body = file(freeze.clone()).to_string();
+        let freeze_once = || gateway.send("POST", "/v1/apply", &[("Idempotency-Key", "k")], body.as_bytes());
+        let first = freeze_once().expect(200);
+        assert_eq!(bank.ok(&format!("{apply} --precheck"))["id"], first["id"]);
+        let mut weaken = json!({"op": "freeze", "account": "client/a", "debits_only": true});
+        gateway.post("/v1/apply", &file(weaken.clone())).refused(422, "weakens_freeze");
+        bank.fails(6, apply, "weakens_freeze");
+        weaken["replace"] = json!(true);
+        file(weaken);
+        assert_eq!(bank.ok(apply)["previous_status"], "frozen");
+
+        gateway.post("/v1/apply", &file(freeze)).refused(422, "id_used");
+        for option in ["", " --precheck"] {
+            bank.fails(6, &format!("{apply}{option}"), "has since been undone");
+        }
+        assert_eq!(freeze_once().expect(200), first);
+        bank.fails(6, "asset transfer 101 --to bob EUR! --key alice.key --precheck", "nothing was sent");
     }
 
     #[test]

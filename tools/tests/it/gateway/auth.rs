@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quipu_testkit::http::Response;
+use quipu_testkit::http::{self, Response};
 use quipu_testkit::wait_for;
 use serde_json::json;
 
@@ -28,12 +28,15 @@ fn tokens_are_added_limited_and_revoked_while_the_gateway_runs() {
 
     let shop = add("shop --key client.key --access write");
     let first = put(&gateway, &shop, "default").expect(200);
-    assert_eq!(put(&gateway, &shop, "other").expect(403)["code"], "forbidden");
+    let foreign = put(&gateway, &shop, "other");
+    assert_eq!(foreign.expect(403)["code"], "forbidden");
+    assert_eq!(foreign.header("www-authenticate"), Some(r#"Bearer error="insufficient_scope""#));
     assert_ne!(put(&gateway, &gateway.token, "default").expect(200)["id"], first["id"]);
 
     run("revoke shop").expect(0);
     let refused = put(&gateway, &shop, "default");
-    assert_eq!((refused.status, refused.header("www-authenticate")), (401, Some("Bearer")));
+    assert_eq!((refused.status, refused.header("www-authenticate")), (401, Some(r#"Bearer error="invalid_token""#)));
+    assert_eq!(http::get(gateway.address, "/v1/status").header("www-authenticate"), Some("Bearer"));
     let renewed = add("shop --key client.key --access write");
     assert_eq!(put(&gateway, &renewed, "default").expect(200), first);
 

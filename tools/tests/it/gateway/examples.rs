@@ -112,7 +112,7 @@ impl Example<'_> {
     }
 
     fn puts_once(&self) {
-        let key = "a b/c+d?%é";
+        let key = "a b//../c+d?%&é";
         let value = "@\"quoted\" \\ é\n\tline";
         self.write_despite_lost_answers(&["put", "default", key, value]);
         let history = self.network.quipu(&["history", key]).expect(0).json();

@@ -252,6 +252,13 @@ mod full_tier {
         let add = "gateway token add ann --dir gw --key agent:ann.pub --namespace * --access read --private write";
         gateway.token = text(&said(command(add).env("QUIPU_OUTPUT", "json")).expect(0).json()["token"]);
         wait_until("the gateway warns", || gateway.log().contains("the vault has no objects"));
+        fs::create_dir_all(network.path("vault")).unwrap();
+        network.write("value", SECRET);
+        network.ok(&format!("private put elsewhere --value-file value {OURS}"));
+        for _ in 0..2 {
+            let headers = [("Idempotency-Key", "mistyped"), ("Content-Type", "")];
+            gateway.send("DELETE", "/v1/private/deals/elsewhere", &headers, b"").expect(503);
+        }
         put(&gateway, "first", SECRET).expect(200);
         assert_eq!(erase(&gateway, "erase").expect(200)["deleted"], "1");
         agent.ssh_add(&["-D"]);

@@ -190,4 +190,7 @@ fn every_read_has_the_nodes_answer() {
     for pair in events.windows(2) {
         assert_eq!(api.watch("from=1", &pair[0].0).next().unwrap(), pair[1]);
     }
+    for id in ["99999".to_owned(), format!("1@{}", "0".repeat(64))] {
+        api.get("/v1/events", &[("Last-Event-ID", id.as_str())]).refused(404, "unknown_cursor");
+    }
 }

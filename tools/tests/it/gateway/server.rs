@@ -143,6 +143,7 @@ fn it_counts_requests_and_logs_failed_authentications() {
     for page in [gateway.get("/metrics"), http::get(scraped, "/metrics")] {
         assert_eq!(page.metric::<u64>(r#"quipu_gateway_requests_total{kind="write",status="401"}"#), 30);
         assert_eq!(page.metric::<u64>(r#"quipu_gateway_request_duration_seconds_count{kind="write"}"#), 30);
+        assert_eq!(page.metric::<u8>("quipu_gateway_store_failing"), 0);
         for name in page.text().lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
             assert!(include_str!("../../../../docs/gateway.md").contains(name), "the manual lacks {name}");
         }

@@ -33,6 +33,13 @@ fn puts_are_applied_atomically_certified_and_logged_without_secrets() {
     assert_eq!(gateway.send("PUT", "/v1/state/default/%ff", &raw, b"\xfe\0").expect(200)["certified"], false);
     assert_eq!(network.ok("get --hex ff")["value"], json!({"hex": "fe00"}));
 
+    // A key in the query is part of the request that an idempotency key stands for.
+    let once = |key: &str| gateway.send("PUT", &format!("/v1/state/default/{key}"), &[("Idempotency-Key", "k")], body);
+    once("https:/a/b").refused(400, "invalid_request");
+    once("-?exact_key=https://a/../b").expect(200);
+    once("-?exact_key=other").refused(422, "idempotency_key_reused");
+    assert_eq!(gateway.get("/v1/state/default/-?exact_key=https://a/../b").expect(200)["key"], "https://a/../b");
+
     let version = json!({"height": first["height"], "position": first["position"]});
     let swap = |key| {
         let require = json!({"op": "require", "key": "a/\u{e9}", "version": version});
@@ -164,6 +171,24 @@ fn the_reads_of_a_new_rule_are_declared_and_its_refusal_is_named() {
     let refused = gateway.send("PUT", "/v1/state/default/a", &[], br#"{"value": "2"}"#).expect(422);
     assert_eq!([&refused["code"], &refused["rule"]["message"]], ["rule_failed", "too much"]);
     assert!(refused["detail"].as_str().unwrap().starts_with("too much (rule 'limit'"), "{refused}");
+
+    // A precheck signs nothing, and leaves the key free.
+    let checked = |body: &str| {
+        gateway.send("PUT", "/v1/state/default/a?precheck=true", &[("Idempotency-Key", "k")], body.as_bytes())
+    };
+    let held_back = checked(r#"{"value": "2"}"#).expect(422);
+    assert_eq!([&held_back["code"], &held_back["failed_operation"]], ["rule_failed", "0"]);
+    assert!(held_back["id"].is_null() && text(&held_back["detail"]).contains("nothing was sent"), "{held_back}");
+    checked(r#"{"value": "0"}"#).expect(200);
+
+    let endless = "rule.endless = { check = 'new.all(a, new.all(b, true))', message = 'too much' }";
+    network.write("rules.toml", endless);
+    network.ok("rules set rules.toml --namespace default");
+    let large = json!({"op": "put", "key": "a", "value": json!(vec![0; 500]).to_string()});
+    // The gateway's client keeps the old rules for a few seconds, which must not hide the cause.
+    let stopped = apply(&gateway, "default", &[large]).expect(422);
+    assert!(text(&stopped["rule"]["error"]).contains("budget"), "{stopped}");
+    assert!(!text(&stopped["detail"]).contains("too much"), "{stopped}");
 }
 
 #[test]

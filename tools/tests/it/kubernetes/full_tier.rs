@@ -45,6 +45,7 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
         ("--set=node.config=[timing", "not valid TOML"),
         ("--set=node.config=http=1", "http must be a table"),
         ("--set=node.config=operations.listen=''", "the chart sets operations.listen"),
+        ("--set=shutdownDelaySeconds=61", "/shutdownDelaySeconds"),
         ("--set=gateway.replicas=2", "need gateway.idempotencyNamespace"),
         ("--set=gateway.idempotencyNamespace=A", "/gateway/idempotencyNamespace"),
         ("--set=gateway.config=", "/gateway/config"),
@@ -120,6 +121,9 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
         }
         let covering = budgets.iter().filter(|budget| selects(&budget["spec"]["selector"]["matchLabels"], pod));
         let container = &pod["spec"]["containers"][0];
+        let mut ports = items(&container["ports"]);
+        let is_load_balanced = ports.any(|port| port["name"] == "http" || port["name"] == "https");
+        assert_eq!(container["lifecycle"]["preStop"]["sleep"]["seconds"] == 10, is_load_balanced);
         let is_one_of_several_gateways = text(&pod["metadata"]["name"]).starts_with("exposed-gateway");
         assert_eq!(covering.count(), usize::from(container["name"] == "node" || is_one_of_several_gateways));
         assert_eq!(

@@ -89,7 +89,9 @@ mod full_tier {
         assert_has(&net.run("doctor .").expect(1).out, "stale keys");
         let resumed = net.ok("shard give-up shard1 --network shard2");
         assert_eq!([&resumed["keys"], &resumed["requests"]], [&json!("151"), &json!([])]);
-        assert_has(&resumed["warnings"].to_string(), "repeat the last `quipu shard add`");
+        let advice = resumed["warnings"].to_string();
+        let (_, next) = advice.split_once("to give it the current one, run `quipu ").unwrap();
+        let (next, _) = next.split_once('`').unwrap();
         assert_eq!(net.run("shard give-up shard1").expect(1).error().0, "not_rolled_back");
         let history = net.ok(&format!("history {tag}/updated"));
         assert_eq!(history["entries"].column("value"), ["stale", "current"]);
@@ -99,7 +101,8 @@ mod full_tier {
             "discard stale keys",
         );
 
-        for line in ["shard add south", "network upgrade", "doctor .", "shard remove south"] {
+        assert_has(&net.ok("shard move")["warnings"].to_string(), "run `quipu shard add ");
+        for line in [next, "network upgrade", "doctor .", "shard remove south"] {
             net.ok(line);
         }
         assert_eq!(net.ok(&format!("get {tag}/updated"))["shard"], "shard1");

@@ -33,6 +33,7 @@ fn the_tools_use_the_level_that_the_ledger_uses() {
     set(&network, "default", check, &test.replace("pass", "r")).expect(0);
     assert_has(&warnings(), "passes at protocol level 5, but not at 6");
     network.ok(&format!("tx put k {large}"));
+    assert_has(&super::precheck::held_back(&network, "tx delete k").error().1, "evaluation error (old: the budget");
     let refused = refused_by(network.run("tx delete k"), "r");
     assert_has(&refused.error().1, "no effect: evaluation error (old: the budget");
     network.write("delete.json", r#"[{"op": "delete", "key": "k"}]"#);

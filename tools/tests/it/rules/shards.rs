@@ -79,6 +79,11 @@ fn rules_reach_every_shard_and_read_only_their_own() {
     let unreadable = json!({"op": "put", "key": format!("{{{two}}}a"), "value": "text"});
     network.write("both.json", json!([put(one, format!("{{{one}}}")), unreadable]).to_string());
     assert_has(&refused_by(network.run("tx apply both.json"), "parent").error().1, "not valid JSON");
+    for line in ["tx apply both.json".to_owned(), format!("tx put {{{two}}}a text")] {
+        network.run(&format!("{line} --precheck")).complains(6, "nothing was sent");
+    }
+    network.write("both.json", json!([one, two].map(|tag| put(tag, format!("{{{tag}}}")))).to_string());
+    network.ok("tx apply both.json --precheck");
 
     // The head of each family has no parent.
     let report = network.run("rules check").expect(1).json();

@@ -14,6 +14,7 @@ pub(super) const GO: Tool = Tool::new("go", "go-nocgo=1.26.3");
 pub(super) const HELM: Tool = Tool::new("helm", "kubernetes-helm=4.2.0");
 pub(super) const KUBE_APISERVER: Tool = Tool::new("kube-apiserver", "kubernetes-server=1.34.3");
 pub(super) const KUBECTL: Tool = Tool::new("kubectl", "kubernetes-client=1.34.3");
+pub(super) const MINIO: Tool = Tool::new("minio", "minio-server=2025.01.20.14.49.07");
 pub(super) const SHELLCHECK: Tool = Tool::new("shellcheck", "shellcheck=0.11.0");
 
 impl Tool {
@@ -36,5 +37,7 @@ impl Tool {
 
 /// The programs that are installed in the target folder.
 pub(super) fn installed(target: &Path) -> impl Iterator<Item = PathBuf> {
-    [ACTIONLINT, GO, HELM, KUBE_APISERVER, KUBECTL, SHELLCHECK].into_iter().filter_map(|tool| tool.installed(target))
+    [ACTIONLINT, GO, HELM, KUBE_APISERVER, KUBECTL, MINIO, SHELLCHECK]
+        .into_iter()
+        .filter_map(|tool| tool.installed(target))
 }

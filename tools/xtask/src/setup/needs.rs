@@ -231,7 +231,8 @@ pub(super) const FULL_TIER: &[Need] = &[
         install: Some((BY_UNPACKING, downloads::install_pgbouncer)),
         optional: true,
     },
-    conda_forge!(conda::GO, "runs and lints the Go example"),
+    conda_forge!(conda::GO, "runs and lints the Go example, and compiles generated clients"),
+    conda_forge!(conda::MINIO, "is the second S3 server in tests of erasure"),
     conda_forge!(conda::ACTIONLINT, "lints the GitHub workflows"),
     conda_forge!(conda::SHELLCHECK, "lints the curl example and the workflows' commands"),
     Need {
@@ -244,7 +245,7 @@ pub(super) const FULL_TIER: &[Need] = &[
     debian("checkstyle", "lints the Java example", |_| location(quipu_testkit::find_program("checkstyle"))),
     Need {
         name: "openapi-generator",
-        why: "generates a client of the gateway in a test",
+        why: "generates clients of the gateway and the node in a test",
         advice: "check that pip can reach PyPI",
         find: |target| location(downloads::openapi_generator(target)),
         package: None,
@@ -252,9 +253,9 @@ pub(super) const FULL_TIER: &[Need] = &[
         optional: true,
     },
     Need {
-        name: "oidc-provider",
-        why: "is the identity provider in a test of the gateway",
-        advice: "run `npm ci` in tools/tests/oidc",
+        name: "oidc-provider, Jest",
+        why: "test the gateway and the TypeScript client",
+        advice: "run `npm ci` in tools/tests/oidc and tools/tests/jest",
         find: |_| javascript::packages(javascript::FULL_TIER_PACKAGES),
         package: None,
         install: Some((WITH_NPM, |target| {

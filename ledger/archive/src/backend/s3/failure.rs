@@ -19,6 +19,9 @@ pub(super) const EMPTY_RANGE: ErrorKind = ErrorKind::UnexpectedEof;
 pub(super) const UPLOAD_ENDED: ErrorKind = ErrorKind::StaleNetworkFileHandle;
 /// The kind of the error for a request that the server does not understand.
 pub(super) const BAD_REQUEST: ErrorKind = ErrorKind::Unsupported;
+/// How the error for a refused request ends if the server names no more specific cause.
+pub(super) const DENIAL_ADVICE: &str =
+    "; check the credentials and their permissions, and whether the bucket requires SSE-KMS";
 
 /// Error codes that are retried with any status, besides those that contain `Throttl`. They include all that botocore's
 /// standard mode retries, and S3's codes for an upload that was changed on its way or collided with another.
@@ -123,10 +126,17 @@ fn advice(status: u16, code: Option<&str>) -> &'static str {
         (301, _) | (_, Some("AuthorizationHeaderMalformed" | "IllegalLocationConstraintException")) => {
             "; check the region"
         }
-        (401 | 403, _) => "; check the credentials and their permissions, and whether the bucket requires SSE-KMS",
+        (401 | 403, _) => DENIAL_ADVICE,
         (400 | 404 | 405, None) => "; check that the endpoint is an S3 server",
         _ => "",
     }
+}
+
+/// Replaces the general advice of a refusal with the `permission` that the request needs.
+pub(super) fn name_permission(error: io::Error, permission: &str) -> io::Error {
+    let text = error.to_string();
+    let Some(cause) = text.strip_suffix(DENIAL_ADVICE) else { return error };
+    io::Error::new(error.kind(), format!("{cause}; check the credentials, and that they have {permission}"))
 }
 
 /// The code in an error document of S3.

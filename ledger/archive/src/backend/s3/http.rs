@@ -109,9 +109,7 @@ impl Service {
                 Ok(HttpResponse::from_parts(head, EMPTY_LISTING.to_vec().into()))
             }
             Some(Expected::Replaced(_)) => {
-                let headers = head.headers.clone();
-                let body = bytes;
-                head.extensions.insert(Answer { headers, body });
+                head.extensions.insert(Answer { body: bytes });
                 Ok(HttpResponse::from_parts(head, EMPTY_LISTING.to_vec().into()))
             }
             None => Ok(HttpResponse::from_parts(head, bytes.into())),

@@ -10,7 +10,7 @@ use object_store::aws::{AmazonS3ConfigKey, AwsAuthorizer, AwsCredentialProvider}
 use object_store::client::HttpRequest;
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use reqwest::Method;
-use reqwest::header::{AUTHORIZATION, HeaderMap};
+use reqwest::header::AUTHORIZATION;
 
 use super::S3;
 use super::http::Expected;
@@ -28,7 +28,6 @@ pub(super) struct Replacement {
 /// A successful answer to a [`Replacement`].
 #[derive(Clone)]
 pub(super) struct Answer {
-    pub(super) headers: HeaderMap,
     pub(super) body: Vec<u8>,
 }
 

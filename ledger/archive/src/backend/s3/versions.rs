@@ -1,5 +1,8 @@
 //! Erasing a file in a bucket that has or once had versioning. There, a plain deletion only adds a *delete marker*, which
 //! hides the file's versions.
+//!
+//! An erasure succeeds only on the server's word that no version is left. A failed request proves nothing, and neither
+//! does a missing header: MinIO reports no delete marker for an unused name, or while versioning is suspended.
 
 use std::io::{self, ErrorKind};
 
@@ -11,8 +14,6 @@ use crate::backend::{Backend as _, MAX_LISTED};
 
 /// How often the versions of a file are deleted, while another writer adds new ones.
 const ROUNDS: usize = 3;
-/// A file that never exists. The answer to its deletion shows whether the bucket has versioning.
-const PROBE: &str = ".versioning-probe";
 
 #[derive(Deserialize)]
 enum Document {
@@ -22,6 +23,8 @@ enum Document {
         #[serde(rename = "Status")]
         status: Option<String>,
     },
+    /// The answer of a server that ignores a query which it does not know.
+    ListBucketResult {},
 }
 
 /// The answer to `ListObjectVersions`.
@@ -32,8 +35,7 @@ struct Page {
     versions: Vec<Version>,
     #[serde(default, rename = "DeleteMarker")]
     markers: Vec<Version>,
-    #[serde(default)]
-    is_truncated: bool,
+    is_truncated: Option<bool>,
     #[serde(default)]
     next_key_marker: String,
     #[serde(default)]
@@ -52,19 +54,34 @@ pub(super) struct Version {
 }
 
 impl S3 {
-    /// The versions and delete markers of the files whose names start with `prefix`. It needs no permission to list
-    /// them if the bucket has never had versioning.
+    /// The versions and delete markers of the files whose names start with `prefix`. If they cannot be listed, it
+    /// succeeds only if the server states that the bucket has never had versioning.
     pub(super) fn versions(&self, prefix: &str) -> io::Result<Vec<Version>> {
-        self.list_versions(prefix).or_else(|error| {
-            if self.has_had_versioning().is_ok_and(|has_had| !has_had) {
-                return Ok(Vec::new());
+        let error = match self.list_versions(prefix) {
+            Ok(versions) => return Ok(versions),
+            Err(error) => error,
+        };
+        let advice = match self.has_had_versioning() {
+            Ok(false) => return Ok(Vec::new()),
+            Ok(true) => "the bucket may keep old versions, and finding them needs s3:ListBucketVersions",
+            Err(_) => {
+                "the bucket may keep old versions; finding them needs s3:ListBucketVersions, and ruling them out needs \
+                 s3:GetBucketVersioning"
             }
-            let advice = "the bucket may keep old versions, and finding them needs s3:ListBucketVersions";
-            Err(with_advice(&error, advice))
-        })
+        };
+        Err(with_advice(&error, advice))
     }
 
-    /// Succeeds only after a listing that shows no version of the file.
+    /// Whether the folder has any version that the server is willing to list, even behind a delete marker.
+    pub(super) fn has_versions(&self) -> io::Result<bool> {
+        match self.list_versions("") {
+            Ok(versions) => Ok(!versions.is_empty()),
+            Err(error) if is_refusal(&error) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Succeeds only after listings that show neither the file nor a version of it.
     pub(super) fn erase_versions(&self, name: &str) -> io::Result<()> {
         let list = || {
             let mut versions = self.versions(name)?;
@@ -91,10 +108,11 @@ impl S3 {
             }
             versions = list()?;
         }
-        if versions.is_empty() {
+        // On a server that lists no versions, only the plain listing can confirm the deletion.
+        if versions.is_empty() && self.list(name)?.iter().all(|file| file.name != name) {
             return Ok(());
         }
-        let text = "the server still lists versions that it has reported as deleted";
+        let text = "the server still lists what it has reported as deleted";
         Err(io::Error::new(ErrorKind::PermissionDenied, text))
     }
 
@@ -102,25 +120,28 @@ impl S3 {
         let prefix = format!("{}{prefix}", self.folder);
         let mut versions = Vec::new();
         let mut after = <[String; 2]>::default();
-        let failed = |kind, cause| io::Error::new(kind, format!("cannot list the versions: {cause}"));
+        let action = "list the versions";
         for number in 0_usize.. {
             // There is no delimiter, because with one SeaweedFS omits versions.
             let mut query = vec![("versions", ""), ("prefix", prefix.as_str())];
             let start = ["key-marker", "version-id-marker"].into_iter().zip(after.iter().map(String::as_str));
             query.extend(start.filter(|(_, value)| !value.is_empty()));
-            let Some(Document::ListVersionsResult(mut page)) = self.document("list the versions", &query)? else {
-                return Err(failed(failure::BAD_REQUEST, "the server does not support ListObjectVersions"));
+            let Document::ListVersionsResult(mut page) = self.document(action, &query)? else {
+                return Err(unsupported(action));
             };
             for marker in &mut page.markers {
                 marker.is_marker = true;
             }
             versions.extend(page.versions.into_iter().chain(page.markers));
-            if !page.is_truncated {
+            if !page.is_truncated.unwrap_or(!page.next_key_marker.is_empty()) {
                 let in_folder = |version: Version| {
                     let name = self.name_of(&version.name)?.to_owned();
                     Some(Version { name, ..version })
                 };
                 return Ok(versions.into_iter().filter_map(in_folder).collect());
+            }
+            if page.next_key_marker.is_empty() {
+                break;
             }
             let next = [page.next_key_marker, page.next_version_id_marker];
             if next == after || versions.len() > MAX_LISTED || is_endless(number, versions.len(), &next.concat()) {
@@ -128,23 +149,27 @@ impl S3 {
             }
             after = next;
         }
-        Err(failed(ErrorKind::InvalidData, "the server's listing does not end"))
+        Err(io::Error::new(ErrorKind::InvalidData, format!("cannot {action}: the server's listing does not end")))
     }
 
     fn has_had_versioning(&self) -> io::Result<bool> {
-        let configuration = self.document("read the versioning", &[("versioning", "")]);
-        if let Ok(Some(Document::VersioningConfiguration { status })) = configuration {
-            return Ok(status.is_some_and(|status| !["", "Disabled"].contains(&status.as_str())));
-        }
-        let headers = self.request("delete a file", Method::DELETE, Some(PROBE), &[])?.headers;
-        Ok(headers.get("x-amz-delete-marker").is_some_and(|value| value == "true"))
+        let action = "read the versioning";
+        let Document::VersioningConfiguration { status } = self.document(action, &[("versioning", "")])? else {
+            return Err(unsupported(action));
+        };
+        Ok(status.is_some_and(|status| !["", "Disabled"].contains(&status.as_str())))
     }
 
-    /// Reads a document about the bucket. `None` if the answer is something else.
-    fn document(&self, action: &str, query: &[(&str, &str)]) -> io::Result<Option<Document>> {
-        let answer = self.request(action, Method::GET, None, query)?;
-        Ok(listing::parse_xml(&answer.body))
+    /// Reads a document about the bucket. It fails if the document is cut off or contains an error.
+    fn document(&self, action: &str, query: &[(&str, &str)]) -> io::Result<Document> {
+        let body = self.request(action, Method::GET, None, query)?.body;
+        let document = listing::parse_xml::<Document>(&body).filter(|_| failure::error_code(&body).is_none());
+        document.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, format!("cannot {action}: unexpected answer")))
     }
+}
+
+fn unsupported(action: &str) -> io::Error {
+    io::Error::new(failure::BAD_REQUEST, format!("cannot {action}: the server does not support that"))
 }
 
 /// Fails if `deletion` has, unless there was nothing to delete.
@@ -155,13 +180,15 @@ fn unless_gone<T>(deletion: io::Result<T>) -> io::Result<()> {
     }
 }
 
-/// Adds advice to a refusal, which some servers send with the status 400 or 501. Other errors stay as they are.
+/// Some servers refuse with the status 400 or 501.
+fn is_refusal(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::PermissionDenied | failure::BAD_REQUEST)
+}
+
+/// Adds advice to an error. The result never has the kind `NotFound`, which would pass for a finished deletion.
 fn with_advice(error: &io::Error, advice: &str) -> io::Error {
+    let kind = if is_refusal(error) { ErrorKind::PermissionDenied } else { ErrorKind::Other };
     let text = error.to_string();
-    if !matches!(error.kind(), ErrorKind::PermissionDenied | failure::BAD_REQUEST) {
-        return io::Error::other(text);
-    }
-    // The general advice for the status would mislead here.
-    let cause = text.split("; check ").next().unwrap_or_default();
-    io::Error::new(ErrorKind::PermissionDenied, format!("{cause}; {advice}"))
+    let cause = text.trim_end_matches(failure::DENIAL_ADVICE);
+    io::Error::new(kind, format!("{cause}; {advice}"))
 }

@@ -16,6 +16,7 @@ use quipu_ledger::rule_list::{CompiledRules, RuleList};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use super::RuleRefusal;
 use super::plain::admits_only_hashes;
 use crate::client::values::Values;
 use crate::{Client, ReadError};
@@ -82,6 +83,13 @@ impl RuleCache {
             self.ordinary.write().insert(namespace.clone());
         }
         is_private
+    }
+
+    /// False if the cached rules of its namespace lack `rule`, and so are older than its refusal.
+    pub(super) fn may_have(&self, rule: &RuleRefusal) -> bool {
+        let known = self.current();
+        let rules = known.as_ref().zip(rule.namespace.as_ref()).and_then(|(known, name)| known.all.get(name));
+        rules.is_none_or(|rules| rules.list().find(&rule.name).is_some())
     }
 
     fn current(&self) -> Option<Arc<KnownRules>> {

@@ -1,5 +1,7 @@
 //! Carries a write to its end: signs it, submits it, and after a failure does what [`Retries::decide`] says.
 
+use std::ops::Range;
+
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::{Outcome, Reason};
@@ -11,7 +13,9 @@ use crate::backoff::Backoff;
 use crate::client::record_in;
 use crate::protocol::TransactionStatus;
 use crate::rules::{RuleRefusal, RulesError};
-use crate::{Claimed, ClientError, Draft, FailureCheck, Note, ProofError, ReadError, SendError, SignedWrite, Writer};
+use crate::{
+    Claimed, ClientError, Draft, FailureCheck, Note, ProofError, ReadError, SendError, SignedWrite, WriteError, Writer,
+};
 
 /// The last transaction of a write. It is in the chain, with any outcome.
 #[derive(Clone, Debug)]
@@ -63,12 +67,7 @@ impl Delivery {
     }
 
     pub(crate) fn failed_index(&self) -> Option<usize> {
-        match self.status.outcome {
-            Outcome::Failed(Reason::NotPermitted { operation } | Reason::RequirementFailed { operation }) => {
-                usize::try_from(operation).ok()
-            }
-            _ => None,
-        }
+        failed_index(self.status.outcome)
     }
 
     fn operations(&self) -> &[Operation] {
@@ -81,14 +80,7 @@ impl Delivery {
     }
 
     fn failure(&self) -> Failure {
-        let is_unmet = matches!(self.status.outcome, Outcome::Failed(Reason::RequirementFailed { .. }));
-        let at = match (self.failed_index(), self.failed_operation()) {
-            (Some(index), _) if is_unmet && index < self.claims => Part::Claim,
-            (Some(index), _) if is_unmet && index >= self.given => Part::Read,
-            (_, Some(Operation::Put { .. })) => Part::Put,
-            _ => Part::Other,
-        };
-        Failure::new(self.detail, at)
+        Failure::new(self.detail, failed_part(self.status.outcome, self.operations(), self.claims..self.given))
     }
 
     /// The operations, with the opposite of the declared read if the transaction has failed at one.
@@ -102,6 +94,26 @@ impl Delivery {
             };
         }
         operations
+    }
+}
+
+fn failed_index(outcome: Outcome) -> Option<usize> {
+    match outcome {
+        Outcome::Failed(Reason::NotPermitted { operation } | Reason::RequirementFailed { operation }) => {
+            usize::try_from(operation).ok()
+        }
+        _ => None,
+    }
+}
+
+/// Where a transaction with these operations has failed. `own` are the indexes of the caller's operations.
+pub(super) fn failed_part(outcome: Outcome, operations: &[Operation], own: Range<usize>) -> Part {
+    let is_unmet = matches!(outcome, Outcome::Failed(Reason::RequirementFailed { .. }));
+    match failed_index(outcome).map(|index| (index, operations.get(index))) {
+        Some((index, _)) if is_unmet && index < own.start => Part::Claim,
+        Some((index, _)) if is_unmet && index >= own.end => Part::Read,
+        Some((_, Some(Operation::Put { .. }))) => Part::Put,
+        _ => Part::Other,
     }
 }
 
@@ -122,15 +134,17 @@ impl Writer {
     /// - The declared reads were outdated, up to [`MAX_ATTEMPTS`](crate::rules::MAX_ATTEMPTS) transactions in all.
     /// - Its [claims](Self::with_claims) were outdated, once.
     ///
+    /// With a [precheck](Self::with_precheck), each of these transactions must pass it.
+    ///
     /// # Errors
     /// [`SendError`], which concerns the last transaction. All earlier ones have provably failed.
     pub async fn send(&self, draft: Draft) -> Result<Delivery, SendError> {
         let mut progress = Progress { retries: draft.retries, backoff: Backoff::new(self.timeout), has_waited: false };
-        let mut delivery = self.attempt(draft).await?;
+        let mut delivery = self.attempt(draft, progress.retries).await?;
         while delivery.status.outcome != Outcome::Applied {
             let retry = async {
                 match self.recover(&mut delivery, &mut progress).await? {
-                    Some(draft) => self.attempt(draft).await.map(Some),
+                    Some(draft) => self.attempt(draft, progress.retries).await.map(Some),
                     None => Ok(None),
                 }
             };
@@ -138,14 +152,19 @@ impl Writer {
                 Ok(Some(next)) => delivery = next,
                 // With other reads, the transaction may exceed a limit.
                 Ok(None) | Err(SendError::Invalid(_)) => break,
+                // This error would claim that nothing was sent, but the last transaction is in the chain.
+                Err(SendError::Unsent(WriteError::Rules(RulesError::WouldFail { .. }))) => break,
                 Err(error) => return Err(error),
             }
         }
         Ok(delivery)
     }
 
-    /// Has one transaction executed.
-    async fn attempt(&self, draft: Draft) -> Result<Delivery, SendError> {
+    /// Has one transaction executed. `retries` are the remedies for a failure that the precheck foresees.
+    async fn attempt(&self, mut draft: Draft, retries: Retries) -> Result<Delivery, SendError> {
+        if self.prechecks {
+            draft = Box::pin(self.prechecked(draft, retries)).await?;
+        }
         draft.undeclarable.map_or(Ok(()), Err)?;
         let ((transaction, status), is_new) = match draft.content {
             Content::Unsigned(operations) => (self.sign_and_submit(operations, draft.lookups).await?, true),

@@ -52,7 +52,11 @@ impl Writer {
         self.sign_in_turn(|| Ok(body)).await
     }
 
-    fn body(&self, operations: Vec<Operation>, expires_at: Option<TimeMs>) -> Result<TransactionBody, SendError> {
+    pub(super) fn body(
+        &self,
+        operations: Vec<Operation>,
+        expires_at: Option<TimeMs>,
+    ) -> Result<TransactionBody, SendError> {
         Ok(TransactionBody {
             version: TRANSACTION_VERSION,
             network: self.network,

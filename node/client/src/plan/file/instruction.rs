@@ -102,7 +102,8 @@ impl NamedFields<'_> {
             Some("account") => IdScope::Account,
             Some(_) => return Err(r#"`id_scope` is "owner" or "account""#.to_owned()),
         };
-        Ok(Draft { namespace, id, id_scope, action })
+        let replaces_freeze = op == "freeze" && self.flag("replace");
+        Ok(Draft { namespace, id, id_scope, action, replaces_freeze })
     }
 
     fn flag(&mut self, name: &str) -> bool {

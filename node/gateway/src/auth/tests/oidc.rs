@@ -150,6 +150,14 @@ async fn claims_are_validated_and_select_the_first_matching_caller() {
             "401 the token reports an event",
         ),
         (json!({"events": ["concert"]}), "200"),
+        (json!({"typ": "Bearer", "token_use": "access", "token_type": "employee"}), "200"),
+        (json!({"typ": "ID"}), "401 the token has the `typ` ID"),
+        (json!({"typ": "Refresh"}), "401 the token has the `typ` Refresh"),
+        (json!({"typ": "Offline"}), "401 the token has the `typ` Offline"),
+        (json!({"typ": "DPoP"}), "401 the token has the `typ` DPoP"),
+        (json!({"token_use": "id"}), "401 the token has the `token_use` ID"),
+        (json!({"token_type": "refresh"}), "401 the token has the `token_type` Refresh"),
+        (json!({"iss": [url]}), "401 the token has no valid `iss`"),
         (json!({"sub": null, "client_id": "app", "scope": "pay"}), "401 the token has no valid `sub`"),
         (json!({"aud": null, "client_id": "gateway"}), "401 the token has no valid `aud`"),
         (json!({"scope": "pay", "aud": ["x", "gateway"]}), subject.as_str()),
@@ -172,6 +180,16 @@ async fn claims_are_validated_and_select_the_first_matching_caller() {
         (json!({"sub": "b\né", "example.org/team": "ops"}), &team),
     ];
     issuer.check_cases(&cases.map(|(claims, expected)| (json!({"claims": claims}), expected))).await;
+}
+
+#[tokio::test]
+async fn token_types_can_admit_one_more_kind_of_token() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (keys, tokens) = issuer.sign(&json!([{"claims": {"typ": "ID"}}, {"claims": {"typ": "Refresh"}}]));
+    issuer.serve("/keys", &json!({"keys": keys}));
+    let auth = issuer.gateway("token_types = ['JWT', 'at+jwt', 'ID']");
+    check_online(&auth, &tokens[0], "200").await;
+    check_online(&auth, &tokens[1], "401 the token has the `typ` Refresh").await;
 }
 
 /// The manual's example for `provider`, with one caller, and with the keys of `issuer` in place of the provider's.

@@ -1,7 +1,8 @@
 //! The event stream route: executed blocks and transactions as server-sent events.
 //!
 //! Invariants:
-//! - A subscriber that resumes from its last event id sees no gaps and no duplicates.
+//! - A subscriber that resumes from its last event id sees no gaps and no duplicates. An id that this chain cannot
+//!   have sent is refused.
 //! - The next chunk is built only after the previous one has been consumed, so a slow subscriber holds one chunk.
 //!
 //! An event without data only advances the id. A subscriber whose filter rarely matches then does not have to scan the
@@ -24,12 +25,13 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::api::http::block_cache::CachedBlock;
 use crate::api::http::event_filter::EventFilter;
+use crate::api::http::last_event::LastEvent;
 use crate::api::http::params::Params;
 use crate::api::http::subscriptions::Subscription;
 use crate::api::http::{Api, ApiResult};
 use crate::server::client_limits::{ClientAddr, SMALL_BODY_BYTES};
 use crate::server::credentials::AccessGrant;
-use crate::server::json::{Number, parse_version};
+use crate::server::json::Number;
 use crate::server::problem::Problem;
 
 /// Interval of the heartbeat on a quiet stream. It is well below the read timeouts of proxies (nginx: 60 s).
@@ -73,12 +75,15 @@ enum EventKinds {
             description = "Only instructions that name an account of this owner; needs `namespace`"),
         ("only" = Option<String>, Query, pattern = "^(blocks|transactions)$",
             description = "`blocks` or `transactions`; default: both"),
-        ("Last-Event-ID" = Option<String>, Header, description = "Resumes after this event id; overrides `from`"),
+        ("Last-Event-ID" = Option<String>, Header,
+            description = "Resumes after this event id; overrides `from`. Append `@` and the hash of the event's block \
+                to have that checked too"),
     ),
     responses(
         (status = 200, description = "An open-ended stream of events", body = String,
             content_type = "text/event-stream"),
-        (status = 404, description = "There is no such member or assets namespace, or this node lacks the first block"),
+        (status = 404, description = "There is no such member or assets namespace, this node lacks the first block, or \
+            the event id is not of this chain"),
     ),
 )]
 pub(in crate::api::http) async fn follow(
@@ -94,10 +99,16 @@ pub(in crate::api::http) async fn follow(
     let kinds = params.take_choice("only", &choices)?.unwrap_or(EventKinds::Both);
     params.reject_unknown()?;
     let last = headers.get("last-event-id").filter(|last| !last.is_empty());
-    let last = last.map(|last| EventCursor::after(last.as_bytes())).transpose()?;
+    let invalid = || Problem::invalid("'Last-Event-ID' is not a valid event id");
+    let last = last.map(|last| LastEvent::parse(last.as_bytes()).ok_or_else(invalid)).transpose()?;
+    // If this node cannot tell, the stream ends at once. After an error status, `EventSource` would not try again.
+    let is_stalled = match last {
+        Some(last) => !last.check(&api).await?,
+        None => false,
+    };
     let executed = *api.service.status.watch_executed().borrow();
     let (subscription, announced_from) = api.subscriptions.subscribe(&filter, executed);
-    let cursor = last.or(from).unwrap_or_else(|| announced_from.into());
+    let cursor = last.map(EventCursor::after).or(from).unwrap_or_else(|| announced_from.into());
     if cursor.height < announced_from {
         // Fail now if the block is missing, while the response can still have an error status.
         api.blocks.block(cursor.height)?;
@@ -106,7 +117,7 @@ pub(in crate::api::http) async fn follow(
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let event_stream = EventStream {
         stalls: api.stalls.subscribe(),
-        is_stalled: false,
+        is_stalled,
         api,
         client,
         filter,
@@ -159,18 +170,12 @@ impl From<Height> for EventCursor {
 }
 
 impl EventCursor {
-    /// The cursor just after the event with this id.
-    fn after(id: &[u8]) -> Result<Self, Problem> {
-        let height = str::from_utf8(id).ok().and_then(|id| id.parse::<Height>().ok());
-        if let Some(height) = height {
-            return Ok(height.next().into());
+    /// The cursor just after this event.
+    fn after(last: LastEvent) -> Self {
+        match last.position {
+            Some(position) => Self { height: last.height, position: position.saturating_add(1), has_match: true },
+            None => last.height.next().into(),
         }
-        let version = parse_version(id).ok_or_else(|| Problem::invalid("'Last-Event-ID' is not a valid event id"))?;
-        Ok(Self {
-            height: version.height,
-            position: usize::try_from(version.position).unwrap_or(usize::MAX).saturating_add(1),
-            has_match: true,
-        })
     }
 
     /// Builds the next chunk of events from a block, and advances to the next block when this one is complete.

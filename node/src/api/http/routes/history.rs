@@ -18,7 +18,7 @@ use crate::api::http::operation::OperationOutline;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, ApiResult, available, operation, spec};
 use crate::server::client_limits::MemoryReservation;
-use crate::server::json::{Digest, NullableText, Number, Text, TransactionPosition, parse_version};
+use crate::server::json::{Digest, Number, Text, TextOrNull, TransactionPosition, parse_version};
 use crate::server::problem::Problem;
 
 /// Versions that are read at a time. The two limits below are checked after each batch.
@@ -35,7 +35,7 @@ pub struct VersionView {
     namespace: String,
     key: Text,
     /// The value; null if the transaction deleted the key.
-    #[schema(value_type = NullableText, required = false)]
+    #[schema(value_type = TextOrNull, required = false)]
     value: Option<Text>,
     deleted: bool,
     version: TransactionPosition,

@@ -15,7 +15,7 @@ use crate::api::http::instruction::InstructionContent;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, ApiResult, names, spec};
 use crate::server::client_limits::MemoryReservation;
-use crate::server::json::{Decimal, Digest, NullableText, Number, Text, TransactionPosition};
+use crate::server::json::{Decimal, Digest, Number, Text, TextOrNull, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
 
 /// An instruction that was applied.
@@ -34,7 +34,7 @@ pub(in crate::api::http) struct StoredInstruction {
     /// The state was read as it was after this block.
     height: Number,
     /// The memo of its transaction; null if that is empty, in an intent, or if this node does not have the block.
-    #[schema(value_type = NullableText, required = false)]
+    #[schema(value_type = TextOrNull, required = false)]
     memo: Option<Text>,
     /// The sum of the refunds of a transfer or a post; null for any other kind.
     refunded: Option<Decimal>,

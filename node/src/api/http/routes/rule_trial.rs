@@ -282,6 +282,7 @@ impl TrialView {
                 namespace: Some(refusal.namespace.to_string()),
                 name: refusal.rule.name.clone(),
                 message: Some(refusal.rule.message.clone()),
+                error: refusal.error.clone(),
             }),
             failed_operation: refusal.map(|refusal| refusal.operation.into()),
             reads: reads.collect(),

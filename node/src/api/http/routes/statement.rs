@@ -13,7 +13,7 @@ use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, ApiResult, names, spec};
 use crate::server::client_limits::MemoryReservation;
-use crate::server::json::{Decimal, Digest, NullableText, Number, Text, TransactionPosition, parse_version};
+use crate::server::json::{Decimal, Digest, Number, Text, TextOrNull, TransactionPosition, parse_version};
 use crate::server::problem::{NOT_FOUND, Problem};
 
 /// The effect of one instruction on an account.
@@ -44,7 +44,7 @@ pub struct PostingView {
     /// The sum of `available` and `held`.
     balance: Decimal,
     /// The reference: the memo of the transaction. Null if that is empty, and for a payment in an intent.
-    #[schema(value_type = NullableText, required = false)]
+    #[schema(value_type = TextOrNull, required = false)]
     memo: Option<Text>,
     /// The id of the payment that a refund pays back.
     original: Option<String>,

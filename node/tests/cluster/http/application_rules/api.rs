@@ -90,6 +90,7 @@ pub(super) async fn a_trial_has_the_limits_of_a_transaction(bank: &Bank) {
     let stopped = bank.try_rules(trial(&[put("default", "k", json!(vec![0; 1000]).to_string())])).expect(200);
     assert_eq!(stopped["rule"]["name"], "endless");
     assert_eq!(stopped["steps"], stopped["budget"]);
+    assert!(text(&stopped["rule"]["error"]).contains("budget"), "{stopped}");
 }
 
 pub(super) async fn a_refusal_keeps_the_message_of_its_block(bank: &Bank) {

@@ -48,6 +48,9 @@ pub(crate) struct Import {
     /// Check the file and show what it would pay and which rows the ledger would refuse now, but send nothing.
     #[arg(long)]
     dry_run: bool,
+    /// Always refused, with the reason.
+    #[arg(long, hide = true)]
+    precheck: bool,
     #[command(flatten)]
     columns: ColumnArgs,
     #[command(flatten)]
@@ -60,6 +63,9 @@ pub(crate) struct Import {
 
 impl Import {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        if self.precheck {
+            return Err(crate::commands::data::tx::send::import_precheck_error());
+        }
         let session = Session::open(global, &self.identity)?;
         self.wait.check(&session)?;
         let input = crate::input::records(&self.file)?;

@@ -13,7 +13,6 @@ use quipu_ledger::policy::Name;
 use super::expired::ExpiredHolds;
 use super::id_scope::IdScopeArg;
 use super::plan::{UserPlan, check_reason, context_for};
-use super::review::Review;
 use crate::args::GlobalArgs;
 use crate::commands::data::tx::send::SendArgs;
 use crate::error::CliError;
@@ -418,6 +417,7 @@ impl InstructionCommand {
         if let Self::Transfer(transfer) | Self::Hold(Hold { transfer, .. }) = self {
             draft.id_scope = transfer.id_scope.into();
         }
+        draft.replaces_freeze = matches!(self, Self::Freeze(it) if it.replace);
         let step = Step::Instruction(draft);
         let sending = &args.sending;
         check_reason(&step, sending)?;
@@ -433,8 +433,6 @@ impl InstructionCommand {
             if let Some(path) = sending.offline_file() {
                 return sending.sign_offline(&session, output, &planned.plan.operations()?, path);
             }
-            let may_weaken = matches!(self, Self::Freeze(it) if it.replace);
-            planned.review = Review::of(&mut planned.plan, may_weaken).await?;
             planned.send(&session, sending, None, global, output).await
         })
     }

@@ -10,10 +10,10 @@ use quipu_ledger::result::{Outcome, Reason};
 use serde_json::{Value, json};
 
 use super::explain::refusal_error;
-use super::repeat;
-use super::review::{Review, outdated_error};
+use super::repeat::{self, Repeat};
+use super::review::{ReplacedView, outdated_error};
 use crate::args::GlobalArgs;
-use crate::commands::data::tx::send::{Executed, SendArgs};
+use crate::commands::data::tx::send::{Executed, SendArgs, Sender};
 use crate::commands::data::tx::status_text;
 use crate::error::{CliError, ExitKind};
 use crate::output::format::with_fields;
@@ -50,16 +50,14 @@ pub(crate) fn check_reason(step: &Step, sending: &SendArgs) -> Result<(), CliErr
 /// A plan, and the line of each step if they come from a file.
 pub(crate) struct UserPlan {
     pub(crate) plan: Plan,
-    pub(super) review: Review,
     lines: Vec<Option<usize>>,
 }
 
 impl UserPlan {
     pub(crate) fn new(context: AssetContext) -> Self {
         let plan = Plan::new(context);
-        let review = Review::default();
         let lines = Vec::new();
-        Self { plan, review, lines }
+        Self { plan, lines }
     }
 
     /// Appends a step, which is in `line` if it comes from a file.
@@ -80,7 +78,13 @@ impl UserPlan {
         output: Output,
     ) -> Result<(), CliError> {
         let sender = sending.sender(global, output);
-        let sent = self.plan.send(&sender.writer(session, claims)).await;
+        let sent = self.plan.send::<CliError>(&sender.writer(session, claims)).await;
+        let is_refused = sent.as_ref().is_err_and(|failure| failure.exit == ExitKind::Rejected);
+        // The plan itself refuses a repeat whose effect has been undone, and that is no success.
+        let is_held_back = sending.prechecks() && is_refused && self.plan.operations().is_ok();
+        if is_held_back && let Some(repeat) = repeat::find(session, &mut self.plan).await? {
+            return self.report_unsent_repeat(session, &sender, &repeat, output).await;
+        }
         let executed = sender.confirm(session, sent).await;
         let mut executed = executed.map_err(|failure| self.with_retry_hint(failure))?;
         let status = &executed.status;
@@ -89,15 +93,14 @@ impl UserPlan {
             if status.outcome != Outcome::Applied || self.has_no_instruction() {
                 return executed.report(output);
             }
-            let text = executed.certification.text(status_text(status))
-                + &instructions::lines(sent, Some(status.outcome))
-                + &self.review.text;
+            let mut text =
+                executed.certification.text(status_text(status)) + &instructions::lines(sent, Some(status.outcome));
             let mut json = self.json(status, sent);
-            let mut warnings = self.plan.warnings();
-            warnings.extend(self.review.warnings);
-            if let Some(field) = self.review.field {
-                json = with_fields(json, [field]);
+            if let Some(replaced) = ReplacedView::of(&self.plan) {
+                text += &replaced.text;
+                json = with_fields(json, [replaced.field]);
             }
+            let warnings = self.plan.warnings();
             output.warn_all(&warnings);
             if !warnings.is_empty() {
                 json = with_fields(json, [("warnings", json!(warnings))]);
@@ -115,6 +118,25 @@ impl UserPlan {
             None if executed.certification.check().is_err() => executed.report(output),
             None => self.report_refusal(session, &executed, index, output).await,
         }
+    }
+
+    /// Reports instructions that the precheck has held back only because they were made before.
+    async fn report_unsent_repeat(
+        &self,
+        session: &Session,
+        sender: &Sender<'_>,
+        repeat: &Repeat,
+        output: Output,
+    ) -> Result<(), CliError> {
+        let original = repeat.status();
+        let mut certification = sender.certify(session, original).await?;
+        if let Some(status) = &original {
+            repeat.verify(session, status, &mut certification).await;
+        }
+        let (json, first_line, rest) = repeat.report(Some(&self.plan.context().membership));
+        let text = certification.text(first_line) + &rest;
+        output.done(&certification.add_to(json), text, "the instructions were made")?;
+        certification.check()
     }
 
     fn has_no_instruction(&self) -> bool {
@@ -226,6 +248,9 @@ impl From<PlanError> for CliError {
             PlanError::LevelTooLow(_) => Self::new(ExitKind::Rejected, "level_too_low", error).hint(LEVEL_4_HINT),
             PlanError::LevelLacksAllowances(_) => {
                 Self::new(ExitKind::Rejected, "level_too_low", error).hint(ALLOWANCES_HINT)
+            }
+            PlanError::WeakensFreeze(..) => {
+                Self::new(ExitKind::Rejected, "weakens_freeze", error).hint(hint + r#" (in a file: "replace": true)"#)
             }
             PlanError::WrongPolicy(_) => Self::new(ExitKind::Rejected, "wrong_policy", error).hint(
                 "choose one with --namespace (see `quipu namespace list`), or create one with `quipu namespace add \

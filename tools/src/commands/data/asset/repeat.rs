@@ -44,6 +44,11 @@ impl Repeat {
         Self { original, has_other_writes: false, records: vec![(StateKey::new(put.namespace(), put.key()), value)] }
     }
 
+    /// The status of the transaction that made the instructions. `None` if the nodes have pruned it.
+    pub(super) fn status(&self) -> Option<TransactionStatus> {
+        self.original.as_ref().map(|(status, _)| *status)
+    }
+
     /// The receipt of the `refused` transaction does not show that it was a repetition. This withdraws its
     /// `certification` unless proofs show that.
     pub(crate) async fn verify(

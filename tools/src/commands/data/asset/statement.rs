@@ -8,11 +8,11 @@ use quipu_client::plan::text::read_name;
 use quipu_client::protocol::Unavailable;
 use quipu_client::{Assets, ClientError, Listing, ReadError, ReadOptions};
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_ledger::asset::{Account, Decimals, PostingKind, StatementFilter, StatementLine};
+use quipu_ledger::asset::{Account, Decimals, Posting, PostingKind, StatementFilter, StatementLine};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
-use quipu_ledger::policy::Name;
+use quipu_ledger::policy::{Name, Owner};
 use quipu_node::api::http::view::PostingView;
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ use crate::output::format::{read_version, to_json};
 /// The number of postings that are read and printed at a time.
 const PAGE_POSTINGS: usize = 1000;
 const CSV_HEADER: &str =
-    "time,kind,id,counterparty,amount,asset,balance,available,held,hold,height,transaction,memo,original\n";
+    "time,kind,id,counterparty,amount,asset,balance,available,held,hold,height,transaction,memo,original";
 
 #[derive(Args, Debug)]
 // A printed continuation can be appended to a command that already has these options.
@@ -42,6 +42,9 @@ pub(crate) struct Statement {
     /// With --csv: add rows for the opening and the closing balance, which text and JSON always have.
     #[arg(long, requires = "csv")]
     balances: bool,
+    /// With --csv: add the column `spender`, which names who has drawn a payment under an allowance.
+    #[arg(long, requires = "csv")]
+    spenders: bool,
     /// Stop after the transaction that reaches this many postings (default: no limit).
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
@@ -108,7 +111,7 @@ impl Statement {
         };
         let mut pending = match format {
             Format::Text => text_line(["time", "kind", "amount", "balance", "held", "counterparty", "id", "memo"]),
-            Format::Csv => CSV_HEADER.to_owned(),
+            Format::Csv => self.csv_row(CSV_HEADER, "spender"),
             Format::Json => {
                 let [account, asset] = [account.to_text(&context.membership).as_str(), asset.as_str()].map(Value::from);
                 format!(r#"{{"namespace":"{namespace}","asset":{asset},"account":{account},"postings":["#)
@@ -120,6 +123,7 @@ impl Statement {
         options.after = self.after;
         options.at = self.reading.at;
         let mut totals = None;
+        let mut has_draws = false;
         let (next, height) = loop {
             let wanted = limit.saturating_sub(count);
             options.limit = if self.memo.is_some() { PAGE_POSTINGS } else { wanted.min(PAGE_POSTINGS) };
@@ -139,6 +143,7 @@ impl Statement {
                     pending.push(',');
                 }
                 pending += &self.render(&account, line, format, decimals, &context.membership);
+                has_draws |= spender(&account, &line.posting).is_some();
                 count = count.saturating_add(1);
             }
             output.bytes(std::mem::take(&mut pending).as_bytes())?;
@@ -152,6 +157,9 @@ impl Statement {
         match next {
             Some(next) => output.note(format_args!("there is more: --after {next} --at {height}")),
             None => output.bytes(self.total_row(&totals, !self.reverse, format).as_bytes())?,
+        }
+        if format == Format::Csv && has_draws && !self.spenders {
+            output.warn("a spender has drawn some of these payments; --spenders adds a column that names it");
         }
         if format == Format::Json {
             let next = Value::from(next.map(|next| next.to_string()));
@@ -199,10 +207,15 @@ impl Statement {
             Format::Csv if self.balances => {
                 let asset = csv_text(self.asset.as_str());
                 let balance = balance.unwrap_or_default();
-                format!("{time},{kind},,,,{asset},{balance},,,,,,,\n")
+                self.csv_row(&format!("{time},{kind},,,,{asset},{balance},,,,,,,"), "")
             }
             _ => String::new(),
         }
+    }
+
+    /// Ends a row. The last column is optional, because existing readers may rely on the number of columns.
+    fn csv_row(&self, cells: &str, spender: &str) -> String {
+        if self.spenders { format!("{cells},{spender}\n") } else { format!("{cells}\n") }
     }
 
     /// Nodes of earlier releases know neither filters nor memos, but can still serve a plain statement.
@@ -248,17 +261,14 @@ impl Statement {
         let id = &posting.id.id;
         let counterparty = posting.counterparty.to_text(membership);
         let hold = posting.hold.as_ref();
+        let spender = spender(account, posting).map(|spender| spender.to_text(membership));
         match format {
             Format::Text => {
-                let payer = if posting.amount < 0 { account } else { &posting.counterparty };
-                let id = match (hold, original) {
-                    (Some(hold), _) => format!("{id} (hold {hold})"),
-                    (_, Some(original)) => format!("{id} (for {original})"),
+                let id = match (hold, original, spender) {
+                    (Some(hold), ..) => format!("{id} (hold {hold})"),
+                    (_, Some(original), _) => format!("{id} (for {original})"),
+                    (.., Some(spender)) => format!("{id} (drawn by {})", escape_inline(spender.as_bytes())),
                     _ if posting.kind == PostingKind::Order => format!("{id} (ordered by the issuer)"),
-                    _ if posting.kind == PostingKind::Transfer && posting.id.owner != payer.owner => {
-                        let spender = escape_inline(posting.id.owner.to_text(membership).as_bytes());
-                        format!("{id} (drawn by {spender})")
-                    }
                     _ => id.to_string(),
                 };
                 text_line([
@@ -279,10 +289,11 @@ impl Statement {
                     [id.as_str(), &counterparty, self.asset.as_str(), hold, original].map(csv_text);
                 let height = posting.version.height;
                 let transaction = posting.transaction;
-                format!(
+                let cells = format!(
                     "{time},{kind},{id},{counterparty},{amount},{asset},{balance},{available},{held},{hold},{height},\
-                     {transaction},{memo},{original}\n"
-                )
+                     {transaction},{memo},{original}"
+                );
+                self.csv_row(&cells, &csv_text(spender.unwrap_or_default()))
             }
             Format::Json => to_json(PostingView::of_line(line, decimals, membership)).to_string(),
         }
@@ -305,6 +316,12 @@ impl Page {
             self.next = last;
         }
     }
+}
+
+/// Who has drawn a payment of `account`. A draw is a transfer whose id does not belong to the payer.
+fn spender<'p>(account: &Account, posting: &'p Posting) -> Option<&'p Owner> {
+    let payer = if posting.amount < 0 { account } else { &posting.counterparty };
+    (posting.kind == PostingKind::Transfer && posting.id.owner != payer.owner).then_some(&posting.id.owner)
 }
 
 /// Reads a date, or a time with its offset. No block is older than 1970.

@@ -1,4 +1,5 @@
-//! `rules check`: finds the stored values that rules cannot handle, so that their keys can be neither changed nor deleted.
+//! `rules check`: finds the ways around rules, and the stored values that they cannot handle, whose keys can be neither
+//! changed nor deleted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ use quipu_node::api::http::view::Text;
 use serde::Serialize;
 
 use super::file::RuleFile;
-use super::set::values_can_change;
+use super::set::{is_known, values_can_change};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::namespace::missing_error;
 use crate::commands::governance::reconfigure::printable;
@@ -30,9 +31,11 @@ use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{read_namespace, to_json};
 use crate::output::progress::Progress;
+use crate::output::rules::bypass_warnings;
 use crate::output::text::counted;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
+use crate::rpc::rule_hazards::read_hazards;
 use crate::rpc::shards::{find_shards, run_with_ledgers};
 use crate::session::Session;
 
@@ -58,6 +61,8 @@ struct ReportView {
     failed: String,
     keys: Vec<KeyView>,
     warnings: Vec<String>,
+    /// The warnings that make the command fail.
+    hazards: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -106,12 +111,26 @@ impl Check {
             if policy == Some(Policy::Assets) {
                 view.warnings.extend(rules.upgrade_warnings());
             }
+            view.warnings.extend(bypass_warnings(rules.list()));
+            let exists = |other: &Namespace| is_known(&current.membership, other);
+            for hazard in read_hazards(&session.client, namespace, &rules, exists, timeout).await? {
+                if hazard.is_serious {
+                    view.hazards.push(hazard.text.clone());
+                }
+                view.warnings.push(hazard.text);
+            }
             Ok((view, remark))
         })?;
         let lines = String::from_iter(view.keys.iter().map(|key| key.line.as_str()));
         let ReportView { checked, failed, .. } = &view;
         output.data(&to_json(&view), format!("{lines}{checked} checked, {failed} failed{remark}"))?;
         output.warn_all(&view.warnings);
+        if let Some(first) = view.hazards.first() {
+            let text = format!("the rules do not protect namespace {namespace}: {first}");
+            return Err(CliError::general("unsafe_rules", text).hint(
+                "correct the file; if a call names another namespace on purpose, write the name as dyn('NAME')",
+            ));
+        }
         if view.keys.is_empty() {
             return Ok(());
         }
@@ -127,7 +146,13 @@ impl Check {
 
 impl ReportView {
     fn new(checked: usize, failed: usize, keys: Vec<KeyView>) -> Self {
-        Self { checked: checked.to_string(), failed: failed.to_string(), keys, warnings: Vec::new() }
+        Self {
+            checked: checked.to_string(),
+            failed: failed.to_string(),
+            keys,
+            warnings: Vec::new(),
+            hazards: Vec::new(),
+        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! `rules set`: requests the rules of a file for a namespace, on every shard.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -9,7 +8,6 @@ use quipu_ledger::limits::MAX_POLICY_NAMESPACE_BYTES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Policy};
-use quipu_ledger::rule_list::NamedRule;
 
 use super::file::RuleFile;
 use super::test::run_tests;
@@ -18,10 +16,8 @@ use crate::commands::governance::namespace::missing_error;
 use crate::commands::governance::reconfigure::{Goal, SharedChangeArgs, has_keys};
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::describe::quoted;
 use crate::output::format::read_namespace;
-
-const QUOTES: [char; 2] = ['\'', '"'];
+use crate::rpc::rule_hazards::read_hazards;
 
 #[derive(Args, Debug)]
 pub(crate) struct Set {
@@ -63,7 +59,10 @@ impl Set {
             })?;
             let rules = &file.rules.list().0;
             let mut lines = file.warnings(policy, level);
-            lines.extend(rules.iter().flat_map(|rule| warnings(rule, membership, policy)));
+            let is_listed = |other: &Namespace| is_known(membership, other);
+            let hazards = read_hazards(context.client, name, &file.rules, is_listed, global.read_timeout()).await?;
+            // The returned warnings are dropped if the namespace already has these rules.
+            output.warn_all(hazards.iter().map(|hazard| &hazard.text));
             if !rules.is_empty()
                 && values_can_change(policy)
                 && has_keys(context.client, name, global.read_timeout()).await?
@@ -107,21 +106,4 @@ pub(crate) fn require_rules_name(name: &Namespace) -> Result<(), CliError> {
 pub(super) fn is_known(membership: &Membership, name: &Namespace) -> bool {
     let base = Policy::base_of(name);
     name.as_str() == SYSTEM_NAMESPACE || base.iter().chain([name]).any(|name| membership.rights(name).is_some())
-}
-
-/// Likely mistakes that only the ledger shows. `policy` is that of the rule's namespace.
-fn warnings(rule: &NamedRule, membership: &Membership, policy: Option<Policy>) -> Vec<String> {
-    // A search of the text is enough for a warning.
-    let calls = ["get(", "raw(", "changes(", "paid("].into_iter().flat_map(|call| rule.check.split(call).skip(1));
-    let literals = calls.filter_map(|rest| rest.trim_start().strip_prefix(QUOTES)?.split_once(QUOTES));
-    let names = literals.filter(|(_, rest)| rest.trim_start().starts_with(',')).map(|(name, _)| name);
-    let unknown =
-        BTreeSet::from_iter(names.filter(|name| !Namespace::new(*name).is_ok_and(|name| is_known(membership, &name))));
-    let unknown = unknown.iter().map(|name| {
-        format!("reads the namespace {}, which does not exist, so it finds nothing there", quoted(name.as_bytes()))
-    });
-    let is_avoidable = policy == Some(Policy::Assets) && !rule.prefix.is_empty();
-    let avoidable =
-        is_avoidable.then(|| "has a prefix, which a sender avoids by choosing another payment id".to_owned());
-    unknown.chain(avoidable).map(|text| format!("rule '{}' {text}", rule.name)).collect()
 }

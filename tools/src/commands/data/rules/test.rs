@@ -15,7 +15,7 @@ use crate::commands::governance::reconfigure::printable;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, to_json};
-use crate::output::rules::bypass_warnings;
+use crate::output::rules::{bypass_warnings, offline_hazards};
 use crate::output::text::counted;
 
 #[derive(Args, Debug)]
@@ -121,6 +121,7 @@ impl Test {
             warnings: [
                 bypass_warnings(list),
                 file.warnings(file.implied_policy(), Level::HIGHEST),
+                offline_hazards(&file.rules, &self.namespace),
                 Vec::from_iter(level_warning),
             ]
             .concat(),

@@ -61,6 +61,9 @@ pub(crate) struct Import {
     /// it also lists the records that the namespace's rules would refuse, and then exits with code 6.
     #[arg(long)]
     dry_run: bool,
+    /// Always refused, with the reason.
+    #[arg(long, hide = true)]
+    precheck: bool,
     #[command(flatten)]
     read: RecordFileArgs,
     /// The namespace to write to.
@@ -87,6 +90,9 @@ pub(crate) struct Import {
 
 impl Import {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        if self.precheck {
+            return Err(super::send::import_precheck_error());
+        }
         // Hints that all commands share call the key file `--key`, which here is a field of the records.
         self.import(global, output).map_err(|error| {
             let hint = error.hint.replace(KEY_OPTION, "--identity or QUIPU_KEY");

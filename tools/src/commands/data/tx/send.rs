@@ -52,6 +52,11 @@ pub(crate) struct SendArgs {
     /// the keys that rules read.
     #[arg(long, requires = "save", conflicts_with = "level")]
     offline: bool,
+    /// First execute the transaction here, on the current state, and send nothing if a rule, a condition or a policy
+    /// would refuse it. A refused transaction stays in the chain, where every member can read its values. Exits with
+    /// code 6 like a refusal. If the check cannot be completed, nothing is sent either.
+    #[arg(long)]
+    precheck: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -87,6 +92,12 @@ pub(super) fn lookup_timeout(timeout: Duration) -> Duration {
     quarter.min(chain_time::CHAIN_TIME_TIMEOUT)
 }
 
+/// The error for `--precheck` on an import.
+pub(crate) fn import_precheck_error() -> CliError {
+    let text = "an import has no --precheck: its transactions are sent together, and each can change another's verdict";
+    CliError::usage(text).hint("nothing was sent; list the refusals with --dry-run, or use `quipu tx apply --precheck`")
+}
+
 impl SendArgs {
     /// Signs and sends `operations` as they are, and reports the outcome.
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output, operations: &[Operation]) -> Result<(), CliError> {
@@ -117,6 +128,10 @@ impl SendArgs {
 
     /// Opens the session. This only reads files: the session connects on its first request.
     pub(crate) fn open(&self, global: &GlobalArgs) -> Result<Session, CliError> {
+        if self.precheck && self.offline {
+            return Err(CliError::usage("--precheck reads the ledger's state, so it cannot be used with --offline")
+                .hint("sign without it, and send the file with `quipu tx submit --precheck`"));
+        }
         let session = Session::open(global, &self.identity)?;
         self.wait.check(&session)?;
         Ok(session)
@@ -129,6 +144,10 @@ impl SendArgs {
 
     pub(crate) fn sender<'a>(&'a self, global: &'a GlobalArgs, output: Output) -> Sender<'a> {
         Sender { args: self, global, output, saved: self.save.clone().map(SaveFile::new).map(Arc::new) }
+    }
+
+    pub(crate) const fn prechecks(&self) -> bool {
+        self.precheck
     }
 
     pub(crate) fn has_memo(&self) -> bool {
@@ -187,6 +206,9 @@ impl Sender<'_> {
         if let Some(claims) = claims {
             writer = writer.with_claims(claims.owner.clone());
         }
+        if self.args.precheck {
+            writer = writer.with_precheck();
+        }
         match &self.saved {
             Some(saved) => writer.with_journal(saved.clone()),
             None => writer,
@@ -228,6 +250,21 @@ impl Sender<'_> {
             certification,
             holder,
             shard: None,
+        })
+    }
+
+    /// Waits for the requested confirmation level of a transaction that was looked up. `None` stands for one that could
+    /// not be read.
+    pub(crate) async fn certify(
+        &self,
+        session: &Session,
+        status: Option<TransactionStatus>,
+    ) -> Result<CertificationStatus, CliError> {
+        let wait = self.args.wait;
+        Ok(match status {
+            Some(_) => wait.wait_for_all(session, self.global, status).await?,
+            None if wait.is_certified() => CertificationStatus::TimedOut(None),
+            None => CertificationStatus::NotRequested,
         })
     }
 

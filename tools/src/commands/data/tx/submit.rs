@@ -34,6 +34,10 @@ use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session};
 pub(crate) struct Submit {
     /// A file written by the --save option of `tx put`, `tx delete`, `tx apply` or `tx import`.
     file: PathBuf,
+    /// First execute the transaction here, and send nothing if the ledger would refuse it; see `quipu tx put --help`.
+    /// The file must have only one transaction.
+    #[arg(long)]
+    precheck: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -78,6 +82,13 @@ impl Submit {
             let text = format!("{}: holds no transaction", self.file.display());
             return Err(CliError::general("empty", text));
         };
+        if self.precheck {
+            if count > 1 {
+                let text = format!("--precheck needs a single transaction, but the file has {count}");
+                return Err(CliError::usage(text).hint("nothing was sent; each of them could change another's verdict"));
+            }
+            session.client.precheck(&last, session.read_timeout()).await?;
+        }
         let source = SignedFileReader::open(&self.file, network)?.map(|transaction| transaction.map(signed_item));
         let operations = last.body().operations.as_slice();
         let before = current_executed_height(session, global.timeout).await?;

@@ -93,6 +93,11 @@ impl ActionArgs {
         self
     }
 
+    /// The values of `--administrator`.
+    pub(crate) fn administrator_files(&self) -> &[PathBuf] {
+        &self.administrators
+    }
+
     /// Whether the requests are only written to files.
     pub(crate) const fn is_offline(&self) -> bool {
         self.sign.is_some()

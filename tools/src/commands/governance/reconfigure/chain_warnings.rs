@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quipu_client::change_request::RequestBundle;
-use quipu_ledger::governance::{Level, system_namespace};
+use quipu_ledger::governance::{GovernanceAction, Level, system_namespace};
 use quipu_ledger::link::LINK_PREFIX;
 use quipu_ledger::rule_list::{RULES_PREFIX, RuleList};
 use quipu_node::clock;
@@ -15,6 +15,7 @@ use super::warnings::{data_stays, unknown_roles};
 use crate::error::CliError;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::{FetchedMembership, system_records};
+use crate::rpc::rule_hazards::read_hazards;
 use crate::session::Session;
 
 /// The chain does not record which programs use it. Up to this age, a network is assumed to have none of an earlier
@@ -53,6 +54,13 @@ impl RequestSummary {
             if !has_keys(client, &removed.name, timeout).await? {
                 ruled_out.push(data_stays(&removed.name));
             }
+        }
+        if let Some(GovernanceAction::SetRules(name, list)) = bundle.policy.as_ref().map(|it| &it.request.action)
+            && let Ok(rules) = list.clone().compile()
+        {
+            // A new shard gets its namespaces in another request, so none counts as missing here.
+            let hazards = read_hazards(client, name, &rules, |_| true, timeout).await?;
+            summary.add_warnings(hazards.into_iter().map(|hazard| hazard.text));
         }
         let mut roles = unknown_roles(old, new);
         if !roles.is_empty() {

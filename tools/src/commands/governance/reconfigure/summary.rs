@@ -20,7 +20,7 @@ use super::warnings::warnings;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
-use crate::output::rules::bypass_warnings;
+use crate::output::rules::{bypass_warnings, offline_hazards};
 use crate::output::tolerance::Tolerance;
 use crate::session::keys::{SharedKey, announce};
 
@@ -159,12 +159,13 @@ impl DescribeRequest for RequestBundle {
                  to transfer their funds without the owner's consent; this cannot be undone"
             ));
         }
-        if let Some(GovernanceAction::SetRules(_, list)) = self.policy.as_ref().map(|it| &it.request.action) {
+        if let Some(GovernanceAction::SetRules(name, list)) = self.policy.as_ref().map(|it| &it.request.action) {
             lines.extend(bypass_warnings(list));
             // Another program may have written the request.
-            if let Err(error) = list.clone().compile() {
-                lines.push(printable(&format!("do not approve this request: its rules are invalid: {error}")));
-            }
+            lines.extend(match list.clone().compile() {
+                Ok(rules) => offline_hazards(&rules, name),
+                Err(error) => vec![printable(&format!("do not approve this request: its rules are invalid: {error}"))],
+            });
         }
         if let Some(change) = &self.change {
             let after = &change.request.membership;

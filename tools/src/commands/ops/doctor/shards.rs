@@ -98,12 +98,12 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
         return Ok(Vec::new());
     };
     let findings = [
-        (Failed, agreement::access(&shards), "repeat the governance command that reached only some shards"),
         (
             Failed,
-            agreement::rings(&shards),
-            "finish `quipu shard add` or `quipu shard remove`, unless a shard was restored",
+            agreement::access(&shards),
+            "repeat the governance command that reached only some shards; for the level, run `quipu network upgrade`",
         ),
+        (Failed, agreement::rings(&shards), "run `quipu shard move` for that namespace, which names the next command"),
         (
             Failed,
             agreement::buckets(&shards),

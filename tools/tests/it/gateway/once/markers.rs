@@ -43,7 +43,7 @@ mod full_tier {
     #[ignore = "full tier"]
     fn two_gateways_give_a_request_one_outcome() {
         let network = bank(1);
-        let [(gateway, one), (_second, two)] = start_two(&network, "");
+        let [(gateway, one), (second, two)] = start_two(&network, "");
         for (key, request) in [("put", puts(&["a"])), ("create", create("b")), ("pay", payment(5))] {
             send_to_both([&one, &two], key, &request, 200);
         }
@@ -58,9 +58,11 @@ mod full_tier {
 
         // Another request with the key does not take it from the first.
         let first = one.send("reused", &puts(&["c"])).expect(200);
+        let signed = signatures(&second);
         let reused = two.send("reused", &puts(&["d"])).expect(422);
         assert_eq!(reused["first_outcome"]["id"], first["id"]);
         assert_eq!(two.send("reused", &puts(&["c"])).expect(200), first);
+        assert_eq!(signatures(&second), signed, "a repeat would leave its values in the chain");
 
         // A payment's own id still works under a new key.
         let mut invoice = payment(1);
@@ -79,6 +81,18 @@ mod full_tier {
         let seen = get(format!("/v1/transactions/{id}")).expect(200);
         assert_eq!((&seen["redacted"], seen["operations"].rows().len()), (&Value::Null, 1));
         wait_until("the receipt is served", || get(format!("/v1/transactions/{id}/receipt")).status == 200);
+
+        // This is what the loser of a race between two gateways sends. Its failure must not point at the hidden marker.
+        let marker = network.ok("scan --namespace markers")["entries"][0]["key"].clone();
+        let lost = json!([
+            {"op": "put", "key": "f", "value": "v"},
+            {"op": "require", "namespace": "markers", "key": marker, "absent": true},
+        ]);
+        let (_plain, plain) = start(&network, "plain", &[]);
+        let lost = plain.send("lost", &apply(lost)).expect(422);
+        assert_eq!(lost["failed_operation"], "1");
+        let seen = get(format!("/v1/transactions/{}", text(&lost["id"]))).expect(200);
+        assert_eq!((&seen["failed_operation"], seen["operations"].rows().len()), (&Value::Null, 1));
     }
 
     #[test]

@@ -28,6 +28,8 @@ fn sharded_keys_are_read_by_their_plain_names() {
         assert_eq!(api.get(&format!("/v1/state/default/{key}"), &[RAW]).body, b"open");
         let version = &api.ok(&format!("/v1/history/default/{key}"))["entries"][0];
         assert_eq!(json!([version["key"], version["id"]]), json!([key, id]));
+        assert_eq!(api.ok(&format!("/v1/history/default/-?exact_key={key}"))["entries"][0]["id"], id);
+        assert!(api.ok("/v1/history/default/-?exact_key=a/../b")["entries"][0].is_null());
         assert_eq!(api.ok(&format!("/v1/transactions/{id}"))["status"], "applied");
         let query = format!("namespace=default&shard={shard}&from={}", text(&written["height"]));
         assert_eq!(api.watch(&query, "").next().unwrap().1["id"], id);

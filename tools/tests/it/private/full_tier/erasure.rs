@@ -42,6 +42,7 @@ fn erase_and_sync_leave_no_version_in_a_bucket() {
     assert_eq!(test.private("acme", "erase other").expect(0).json()["deleted"], "2");
     let synced = test.private("bank", "sync --vault @bank --identity lost").expect(1);
     assert_eq!(synced.json()["deleted"], "2");
+    assert!(!synced.out.contains("no vault") && !synced.err.contains("no vault"), "its files were only hidden");
     assert_eq!(versions(), [0, 0]);
 }
 

@@ -85,6 +85,7 @@ impl Sender<'_> {
     }
 
     async fn send_to_shards(&self, shards: &Shards, claimed: Claimed) -> Result<Sent, CliError> {
+        let shards = &if self.args.precheck { shards.clone().with_precheck() } else { shards.clone() };
         let send = |network, stored: Vec<Operation>| async move {
             let ledger = shards.ledger(network).await?;
             let writer = self.writer(&Session::of_ledger(&ledger, self.global), None);
@@ -129,11 +130,7 @@ impl Sender<'_> {
         // The operations have been applied, so a failed read must not look like a failed write.
         let status = read_status(&ledger, id).await;
         let session = Session::of_ledger(&ledger, global);
-        let mut certification = match status {
-            Some(_) => args.wait.wait_for_all(&session, global, status).await?,
-            None if args.wait.is_certified() => CertificationStatus::TimedOut(None),
-            None => CertificationStatus::NotRequested,
-        };
+        let mut certification = self.certify(&session, status).await?;
         // A node has named the deciding transaction, so its receipt alone does not prove the decision.
         if let (Some(intent), Some(status)) = (intent, status) {
             let proof = ledger.proven_decision(intent, status.version.height);
