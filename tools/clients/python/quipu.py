@@ -112,8 +112,9 @@ class Busy(Refused, ConnectionError):
 
 
 class PrecheckFailed(Refused):
-    """With `precheck`, the transaction was not sent, because a rule or a condition would make it fail. `code` is
-    `rule_failed`, `undeclared_read` or `condition_failed`. `rule` is as in `Failed`."""
+    """With `precheck`, the transaction was not sent, because it would fail or its outcome cannot be foreseen. `code`
+    is `rule_failed`, `undeclared_read`, `condition_failed`, `policy_failed`, `id_used` or `unforeseeable`.
+    `rule` is as in `Failed`."""
 
     def __init__(self, code: str, text: str, rule: Any = None) -> None:
         super().__init__(422, {"code": code, "detail": text})
@@ -1198,16 +1199,40 @@ class Client:
             # clock, and block time never decreases. So the transaction cannot run before the time of the first trial.
             self.ask("/v1/proof/quipu.system/-", raw=True, max_age=0)
             trial = self._accepted_trial(operations, memo, outcome)
-        written = set()
+        self._check_operations(operations, outcome)
+        return _reads_of(trial)
+
+    def _check_operations(self, operations: list[Any], outcome: str) -> None:
+        """Follows the operations in order, and raises unless their policies and conditions are known to accept them."""
+        write_once = self._write_once_namespaces(operations, outcome)
+        written: dict[Any, Any] = {}  # the conditions that hold after a key's last write; its version is not known yet
         for operation in operations:
             kind, (namespace, key, *rest) = operation
-            # An instruction or a claim may change these records, or its caller may act on the failed condition.
-            is_record = namespace == "quipu.system" or namespace.endswith((".owner", ".balance"))
+            after = written.get((namespace, key))
             if kind != "require":
-                written.add((namespace, key))
-            elif not (is_record or (namespace, key) in written or _holds(rest[0], self.get(key, namespace))):
-                raise PrecheckFailed("condition_failed", f"a condition is false ({_describe(operation)}; {outcome})")
-        return _reads_of(trial)
+                if namespace in write_once and (kind == "delete" or after or self.get(key, namespace)):
+                    cause = f"the namespace is write-once ({_describe(operation)}; {outcome})"
+                    raise PrecheckFailed("policy_failed", cause)
+                written[namespace, key] = [("present", None), ("value", rest[0])] if rest else [("absent", None)]
+            # The caller may act on a failed condition in that namespace, for example by correcting its routes.
+            elif namespace != "quipu.system":
+                if not (tuple(rest[0]) in after if after else _holds(rest[0], self.get(key, namespace))):
+                    cause = f"a condition is false ({_describe(operation)}; {outcome})"
+                    raise PrecheckFailed("condition_failed", cause)
+
+    def _write_once_namespaces(self, operations: list[Any], outcome: str) -> set[str]:
+        """The written namespaces that are write-once. Raises for any other policy, which a client cannot execute."""
+        written = {namespace for kind, (namespace, *_) in operations if kind != "require"}
+        write_once = set()
+        for name in sorted(written | {re.sub(r"\.(owner|balance)$", "", name) for name in written}):
+            if (policy := self.get(f"policy/{name}", "quipu.system")) is None:
+                continue
+            if not _holds(("value", b"\x00"), policy):  # the encoding of write-once
+                cause = f"this client cannot foresee whether the policy of the namespace {name} accepts the transaction"
+                advice = "use the precheck of the quipu command or the gateway, or send it without a precheck"
+                raise PrecheckFailed("unforeseeable", f"{cause}; {outcome}; {advice}")
+            write_once.add(name)
+        return write_once
 
     def _accepted_trial(self, operations: list[Any], memo: str | bytes, outcome: str) -> Any:
         try:

@@ -20,6 +20,7 @@ from unittest import mock
 
 import quipu
 from quipu import put
+from quipu.assets import Asset
 from quipu.policies import OwnedKeys
 from quipu.shards import Shards
 from quipu.testing import CommandFailed, Ledger
@@ -105,6 +106,49 @@ class OneLedger(unittest.TestCase):
         self.assertEqual(self.sent(), 0)
         true = [quipu.require("held", one) for one in ("present", {"value": "1"}, {"version": version})]
         client.submit(true, quipu.delete("held"), quipu.require("held", "absent"), precheck=True)
+
+    def asset(self, name: str, client: quipu.Client) -> Asset:
+        """An asset of Ann's mint, in a new namespace of the same name."""
+        self.ledger.run("namespace", "add", name, "--policy=assets", "--controls", "--writers=everyone")
+        asset = Asset(client, name, "EUR")
+        asset.define(decimals=2, issuer="ann/mint")
+        asset.open()
+        return asset
+
+    def test_a_precheck_sends_nothing_that_a_policy_may_refuse(self) -> None:
+        asset, once = self.asset("cash", self.behind({})), put("once", "1", "loans")
+        self.ledger.run("namespace", "add", "land", "--policy=owned", "--writers=everyone")
+        asset.client.submit(once, precheck=True)
+        sent, twice = self.sent(), put("twice", "1", "loans")
+        for code, operations in [
+            ("unforeseeable", asset.operations.transfer(1, payee="ann/mint", id="overdraft")),
+            ("unforeseeable", put("plot", "1", "land")),
+            ("policy_failed", once),
+            ("policy_failed", [twice, twice]),
+            ("policy_failed", quipu.delete("once", "loans")),
+            ("condition_failed", [put("k", "1"), quipu.require("k", {"value": "2"})]),
+            ("condition_failed", [put("k", "1"), quipu.require("plot", "present", "land.owner")]),
+        ]:
+            with self.assertRaises(quipu.PrecheckFailed) as caught:
+                asset.client.submit(operations, memo="secret", precheck=True)
+            self.assertEqual((caught.exception.code, self.sent()), (code, sent))
+
+    def test_a_repetition_fails_if_it_has_been_undone(self) -> None:
+        asset, grant = self.asset("bank", self.ann), {"spender": "client", "deadline": 2**52}
+        rules = Path(self.ledger.folder, "bank.toml")
+        rules.write_text('rule.grants = { on = ["allow"], check = "true", message = "Never." }')
+        self.ledger.run("rules", "set", rules, "--namespace=bank")
+        for name, do, undo in [
+            ("allow", lambda **id: asset.allow(1, **grant, **id), lambda: asset.allow(2, **grant, id="more")),
+            ("revoke", lambda **id: asset.revoke("client", **id), lambda: asset.allow(1, **grant, id="again")),
+            ("freeze", lambda **id: asset.freeze("ann", **id), lambda: asset.unfreeze("ann")),
+            ("unfreeze", lambda **id: asset.unfreeze("ann", **id), lambda: asset.freeze("ann")),
+            ("nominate", lambda **id: asset.set_issuer("ann", **id), lambda: asset.set_issuer(None)),
+        ]:
+            self.assertEqual([do(id=name)["repeated"] for _ in range(2)], [False, True])
+            undo()
+            self.assertRaisesRegex(quipu.Failed, "since been undone", do, id=name)
+            self.assertRaisesRegex(quipu.PrecheckFailed, "since been undone", do, id=name, precheck=True)
 
     def test_a_precheck_fails_closed(self) -> None:
         for lies in [

@@ -47,9 +47,20 @@ export function checkOptions(call: string, names: Names, options: unknown, ...su
     if (value === undefined || names.includes(name)) continue;
     const text = `${call} has no option '${name}'; ${advice(value, names)}`;
     // A warning would come too late, because the transaction would be published.
-    if (/^pre.?check$/i.test(name)) throw new TypeError(text);
+    if (/^pre.?check$/i.test(name) || (value && /^(dry.?run|simulate)$/i.test(name))) throw new TypeError(text);
+    // The account of an instruction has a default, so `AssetOperations` compares that one.
+    const isFilter = names.includes("account") && !names.includes("id");
+    if (isFilter && resemblesAccount(name) && value !== null && value !== Object(options).account) {
+      throw new TypeError(text);
+    }
     warnOnce(text);
   }
+}
+
+/** Whether `name` is "account", apart from its case and one letter that is missing, surplus, wrong or misplaced. */
+export function resemblesAccount(name: string): boolean {
+  const shortened = (word: string) => [word, ...[...word].map((_, at) => word.slice(0, at) + word.slice(at + 1))];
+  return shortened(name.toLowerCase()).some((word) => shortened("account").includes(word));
 }
 
 function advice(wrong: unknown, names: Names): string {

@@ -3,11 +3,11 @@
 import { blake3 } from "@noble/hashes/blake3.js";
 
 import { type Amount, MAX_UNITS, parseAmount, parseTotal } from "./amounts.js";
-import { checkMethods } from "./arguments.js";
+import { checkMethods, resemblesAccount } from "./arguments.js";
 import { AssetReader, type AssetState } from "./asset-state.js";
 import type { Client } from "./client.js";
 import { decode, fromHex, toHex } from "./encoding.js";
-import { type Guarded, allowanceKey, guards, issuerOf } from "./instructions.js";
+import { type Guarded, allowanceKey, decodePuts, guards, issuerOf, paymentOf, subjectOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
 import { put, require } from "./operations.js";
 import { type Directory, accountText, checkedName, isSameAccount, ownerText } from "./owners.js";
@@ -124,6 +124,16 @@ export class AssetOperations {
   #proposed: AssetState | undefined;
 
   static {
+    const methods = this.prototype as unknown as Record<string, (...given: unknown[]) => Promise<Operation[]>>;
+    for (const [name, [index, names]] of Object.entries(INSTRUCTIONS)) {
+      const build = methods[name]!;
+      const checked = async function (this: AssetOperations, ...given: unknown[]) {
+        const operations = await build.apply(this, given);
+        await this.#refuseOtherAccounts(name, names, given[index] ?? {}, operations);
+        return operations;
+      };
+      methods[name] = Object.defineProperty(checked, "length", { value: build.length });
+    }
     checkMethods("AssetOperations", this.prototype, INSTRUCTIONS);
   }
 
@@ -274,6 +284,21 @@ export class AssetOperations {
     // A repetition must state the same issuer and amount as the first call.
     const action: Action = ["takeover", { ...(earlier?.action[0] === "takeover" ? earlier.action[1] : now), to }];
     return this.#instruct(to.owner, id, action, { ...asset, laterIssuer: null });
+  }
+
+  /** Throws if an unknown option, such as `from`, names another account than the one that `operations` use. */
+  async #refuseOtherAccounts(call: string, names: string[], options: object, operations: Operation[]): Promise<void> {
+    for (const [name, value] of Object.entries(options)) {
+      if (value === undefined || value === null || names.includes(name)) continue;
+      if (name !== "from" && !resemblesAccount(name)) continue;
+      const { action } = decodePuts(operations)[0]!;
+      const { payer, payee } = paymentOf(action);
+      const used = [payer ?? subjectOf(action), name === "from" ? null : payee];
+      const named = typeof value === "string" ? await this.#directory.account(value) : null;
+      if (named && used.some((account) => account && isSameAccount(account, named))) continue;
+      const fault = `${call} has no option '${name}', and would not use the account that it names`;
+      throw new TypeError(`${fault}; its options include ${names.join(", ")}`);
+    }
   }
 
   async #pay(kind: "transfer" | "draw", owner: Owner, id: string, amount: Amount, payer: Account, payee: string) {

@@ -79,8 +79,9 @@ export class Refused extends Error {
 }
 
 /**
- * With `precheck`, the transaction was not sent, because a rule or a condition would make it fail. `code` is
- * `rule_failed`, `undeclared_read` or `condition_failed`. `rule` is as in `Failed`.
+ * With `precheck`, the transaction was not sent, because it would fail or its outcome cannot be foreseen. `code` is
+ * `rule_failed`, `undeclared_read`, `condition_failed`, `policy_failed`, `id_used` or `unforeseeable`.
+ * `rule` is as in `Failed`.
  */
 export class PrecheckFailed extends Refused {
   override name = "PrecheckFailed";

@@ -108,7 +108,7 @@ export function paymentOf([kind, content]: records.Action): Partial<records.Paym
 }
 
 /** The one account of an action that moves no money. */
-function subjectOf([kind, content]: records.Action): records.Account | null {
+export function subjectOf([kind, content]: records.Action): records.Account | null {
   if (kind === "open" || kind === "close" || kind === "nominate") return content;
   return kind === "define" ? content.issuer : kind === "freeze" || kind === "allow" ? content.account : null;
 }

@@ -5,6 +5,7 @@ import { same } from "./encoding.js";
 import type { Operation } from "./ledger.js";
 import { describe, toBytes } from "./operations.js";
 import { segment } from "./owners.js";
+import { Policy } from "./records.js";
 import type { Entry } from "./responses.js";
 import { type Trial, describeRule, requiresOf, ruleOf } from "./rules.js";
 import { BadResponse } from "./shapes.js";
@@ -12,8 +13,8 @@ import { BadResponse } from "./shapes.js";
 type Condition = Extract<Operation, ["require", unknown]>[1]["condition"];
 
 /**
- * Resolves to the operations with their declared reads, if the rules accept them and their conditions hold. `tryRules`
- * makes a dry run of them. `earlier` is the id of an attempt of the same call that has failed.
+ * Resolves to the operations with their declared reads, if their rules, policies and conditions accept them.
+ * `tryRules` makes a dry run of them. `earlier` is the id of an attempt of the same call that has failed.
  */
 export async function precheck(
   client: Client,
@@ -30,17 +31,52 @@ export async function precheck(
     await client.proof("-", { namespace: "quipu.system", maxAgeMs: 0 });
     trial = await acceptedTrial(tryRules, outcome);
   }
+  await checkOperations(client, operations, outcome);
+  return [...operations, ...requiresOf(trial)];
+}
+
+/** Follows the operations in order, and throws unless their policies and conditions are known to accept them. */
+async function checkOperations(client: Client, operations: Operation[], outcome: string): Promise<void> {
+  const writeOnce = await writeOnceNamespaces(client, operations, outcome);
   for (const [index, operation] of operations.entries()) {
-    if (operation[0] !== "require") continue;
-    const { namespace, key, condition } = operation[1];
-    // An instruction or a claim may change these records, or its caller may act on the failed condition.
-    if (/^quipu\.system$|\.(owner|balance)$/.test(namespace)) continue;
+    const [kind, { namespace, key }] = operation;
+    // The caller may act on such a failed condition, for example by correcting its routes.
+    if (kind === "require" ? namespace === "quipu.system" : !writeOnce.has(namespace)) continue;
     const writesKey = ([kind, other]: Operation) =>
       kind !== "require" && other.namespace === namespace && same(other.key, key);
-    if (operations.slice(0, index).some(writesKey) || holds(condition, await client.get(key, { namespace }))) continue;
-    throw new PrecheckFailed("condition_failed", `a condition is false (${describe(operation)}; ${outcome})`);
+    const written = operations.slice(0, index).filter(writesKey).at(-1);
+    if (operation[0] === "require") {
+      const { condition } = operation[1];
+      if (written ? holdsAfter(condition, written) : holds(condition, await client.get(key, { namespace }))) continue;
+      throw new PrecheckFailed("condition_failed", `a condition is false (${describe(operation)}; ${outcome})`);
+    }
+    if (kind === "delete" || written || (await client.get(key, { namespace }))) {
+      throw new PrecheckFailed("policy_failed", `the namespace is write-once (${describe(operation)}; ${outcome})`);
+    }
   }
-  return [...operations, ...requiresOf(trial)];
+}
+
+/** The written namespaces that are write-once. Throws for any other policy, which only the ledger can execute. */
+async function writeOnceNamespaces(client: Client, operations: Operation[], outcome: string): Promise<Set<string>> {
+  const written = operations.flatMap(([kind, { namespace }]) => (kind === "require" ? [] : [namespace]));
+  const writeOnce = new Set<string>();
+  for (const name of new Set(written.flatMap((name) => [name, name.replace(/\.(owner|balance)$/, "")]))) {
+    const policy = await client.get(`policy/${name}`, { namespace: "quipu.system" });
+    if (policy === null) continue;
+    if (!holds(["value", Policy.write("write-once")], policy)) {
+      const cause = `this client cannot foresee whether the policy of the namespace ${name} accepts the transaction`;
+      const advice = "use the precheck of the quipu command or the gateway, or send it without a precheck";
+      throw new PrecheckFailed("unforeseeable", `${cause}; ${outcome}; ${advice}`);
+    }
+    writeOnce.add(name);
+  }
+  return writeOnce;
+}
+
+/** A write's version depends on its block, so a condition on it counts as false. */
+function holdsAfter([kind, wanted]: Condition, write: Operation): boolean {
+  if (write[0] !== "put") return kind === "absent";
+  return kind === "value" ? same(write[1].value, wanted) : kind === "present";
 }
 
 async function acceptedTrial(tryRules: () => Promise<Trial>, outcome: string): Promise<Trial> {

@@ -59,5 +59,6 @@ export const RecordKey = variants({
   refunded: InstructionId,
   allowance: structure({ account: Account, asset: Name, spender: Owner }),
 });
+export const AccountStatus = choice("debits_frozen", "frozen", "closed");
 export const AllowanceRecord = structure({ left: u128, deadline: u64 });
 export const Balance = structure({ available: i128, held: i128, credit_limit: option(Amount) });

@@ -10,6 +10,7 @@ import { put, remove } from "./operations.js";
 import { explicitText, isSameAccount, segment } from "./owners.js";
 import type { InstructionId } from "./records.js";
 import type { Applied, Data, Result, StoredInstruction } from "./responses.js";
+import { findUndone } from "./undone.js";
 
 /** How often one call renews an issuer guard. Each renewal follows a take-over. */
 const MOST_RENEWALS = 4;
@@ -28,6 +29,7 @@ export interface SubmitOptions {
  *
  * If one earlier transaction has applied the same instructions, and all other puts and deletes, the result is that
  * transaction with `repeated` set. So after any error, and after a crash, it is safe to make the same call again.
+ * The call throws instead if a later transaction has undone its change to an allowance, a freeze or a nominee.
  */
 export async function submitInstructions(
   client: Client,
@@ -51,6 +53,8 @@ export async function submitInstructions(
         if (client[VERIFIER].isEnabled) earlier = await proveEarlier(client, earlier.id, operations);
         else if (earlier.id !== null) await client.receipt(earlier.id); // waits for a certificate
       }
+      const undone = earlier && (await findUndone(client, operations));
+      if (undone) throw new PrecheckFailed("id_used", undone);
       if (earlier) return earlier;
     }
     if (!(error instanceof Failed) || error.result.reason !== "requirement_failed") throw error;
@@ -69,6 +73,8 @@ export async function submitInstructions(
       // A receipt waits for a certificate, which covers all earlier blocks too.
       else if (!error.result.certified) await client.receipt(error.result.id);
     }
+    const undone = earlier && (await findUndone(client, operations));
+    if (undone) throw new Failed({ ...result, detail: "id_used", detail_message: undone }, operations);
     if (earlier) return earlier;
     if (!isIdUsed && !detail && operation && decodePuts(operations).some((put) => isReplacedBy(operation, put))) {
       throw explained("the allowance has changed since it was read; look at what is left before you replace it");

@@ -64,6 +64,18 @@ test("a precheck that would have no effect is an error", async () => {
   assert.equal(fetched.callCount(), 0);
 });
 
+test("an unknown option that asks for no effect, or selects another account, is an error", async () => {
+  for (const name of ["dryRun", "dry_run", "simulate"]) {
+    await assert.rejects(client.submit(put("k", "v"), { [name]: true }), { name: "TypeError", message: /no option/ });
+  }
+  for (const name of ["acount", "accuont", "Account", "accounts"]) {
+    assert.throws(() => asset.holds({ [name]: "ann" }), /no option/);
+  }
+  assert.equal(fetched.callCount(), 0);
+  asset.holds({ account: "ann", acount: "ann", amount: "1", dryRun: false });
+  assert.equal(warned.callCount(), 3);
+});
+
 test("inherited options and callbacks of arrays work", async () => {
   await asset.definition(Object.create({ at: "7" }));
   assert.match(fetched.calls[0].arguments[0], /\?at=7$/);

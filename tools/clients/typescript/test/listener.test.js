@@ -9,7 +9,7 @@ import { dirname } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { Client, Shards, put, remove, require } from "quipu-client";
+import { Asset, Client, Shards, put, remove, require } from "quipu-client";
 import { Ledger } from "quipu-client/testing";
 
 const programs = process.env.QUIPU_PROGRAMS;
@@ -97,6 +97,64 @@ test("a precheck sends nothing that would fail", live, async (t) => {
   assert.equal(sent.length, 0);
   const met = ["present", { value: "1" }, { version: { height, position } }].map((one) => require("held", one));
   await ann.submit([...met, remove("held"), require("held", "absent")], { precheck });
+});
+
+/** An asset of Ann's mint, in a new namespace. */
+async function newAsset(namespace) {
+  await shared.run("namespace", "add", namespace, "--policy=assets", "--controls", "--writers=everyone");
+  const asset = new Asset(ann, namespace, "EUR");
+  await asset.define({ decimals: 2, issuer: "ann/mint" });
+  await asset.open();
+  return asset;
+}
+
+test("a precheck sends nothing that a policy may refuse", live, async (t) => {
+  const [asset, single, twice] = [await newAsset("cash"), put("once", "1", "loans"), put("twice", "1", "loans")];
+  await shared.run("namespace", "add", "land", "--policy=owned", "--writers=everyone");
+  await ann.submit(single, { precheck });
+  const sent = intercept(t, {});
+  for (const [code, operations] of [
+    ["unforeseeable", await asset.operations.transfer("1", { payee: "ann/mint", id: "overdraft" })],
+    ["unforeseeable", put("plot", "1", "land")],
+    ["policy_failed", single],
+    ["policy_failed", [twice, twice]],
+    ["policy_failed", remove("once", "loans")],
+    ["condition_failed", [put("k", "1"), require("k", { value: "2" })]],
+    ["condition_failed", [put("k", "1"), require("plot", "present", "land.owner")]],
+  ]) {
+    await assert.rejects(ann.submit(operations, { memo: "secret", precheck }), { name: "PrecheckFailed", code });
+  }
+  assert.equal(sent.length, 0);
+});
+
+test("an unknown option may name no other account than the one that is used", live, async (t) => {
+  t.mock.method(console, "warn", () => {});
+  const [asset, payment] = [await newAsset("till"), { payee: "ann/mint", id: "1" }];
+  await asset.issue("1", { payee: "ann", id: "start", from: "ann/mint" });
+  const [sent, refusal] = [intercept(t, {}), { name: "TypeError", message: /would not use the account/ }];
+  await assert.rejects(asset.transfer("1", { ...payment, from: "ann/savings" }), refusal);
+  await assert.rejects(asset.allow("1", { spender: "client", deadline: 1, id: "1", acount: "ann/savings" }), refusal);
+  assert.equal(sent.length, 0);
+  await asset.transfer("1", { ...payment, from: "ann", amount: "1" });
+});
+
+test("a repetition fails if it has been undone", live, async () => {
+  const [asset, rules] = [await newAsset("bank"), `${shared.folder}/bank.toml`];
+  fs.writeFileSync(rules, 'rule.grants = { on = ["allow"], check = "true", message = "Never." }');
+  await shared.run("rules", "set", rules, "--namespace=bank");
+  const allow = (limit, options) => asset.allow(limit, { spender: "client", deadline: 2 ** 52, ...options });
+  for (const [id, act, undo] of [
+    ["allow", (options) => allow("1", options), () => allow("2", { id: "more" })],
+    ["revoke", (options) => asset.revoke("client", options), () => allow("1", { id: "again" })],
+    ["freeze", (options) => asset.freeze("ann", options), () => asset.unfreeze("ann")],
+    ["unfreeze", (options) => asset.unfreeze("ann", options), () => asset.freeze("ann")],
+    ["nominate", (options) => asset.setIssuer("ann", options), () => asset.setIssuer(null)],
+  ]) {
+    for (const repeated of [false, true]) assert.equal((await act({ id })).repeated, repeated);
+    await undo();
+    await assert.rejects(act({ id }), { name: "Failed", detail: "id_used", message: /since been undone/ });
+    await assert.rejects(act({ id, precheck }), { name: "PrecheckFailed", code: "id_used" });
+  }
 });
 
 for (const [what, lies] of [

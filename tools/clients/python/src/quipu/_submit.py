@@ -7,6 +7,7 @@ import quipu
 from quipu._asset_state import AssetReader
 from quipu._instructions import Operations, combine, decode_puts, guarded_issuer, issuer_guard
 from quipu._owners import Owner, explicit_text, segment
+from quipu._undone import find_undone
 from quipu.responses import Applied, Operation, Result
 
 # The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
@@ -37,7 +38,8 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
     """Submits `combine(*parts)` as one atomic transaction. A refusal raises `quipu.Failed`, which has the `detail`.
 
     If one earlier transaction has applied the same instructions, and all other puts and deletes, the result is that
-    transaction with `repeated` set. So after any error, and after a crash, it is safe to make the same call again."""
+    transaction with `repeated` set. So after any error, and after a crash, it is safe to make the same call again.
+    The call raises instead if a later transaction has undone its change to an allowance, a freeze or a nominee."""
     refuse_asyncio(client, "Client.submit_instructions")
     if options.get("wait", "committed") not in ("committed", "certified"):
         raise quipu.InvalidValue('wait must be "committed" or "certified"; use Client.submit to not wait')
@@ -52,6 +54,8 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
                 earlier = _prove_earlier(client, earlier["id"], operations)
             elif earlier["id"] is not None:
                 client.receipt(earlier["id"])  # waits for a certificate
+        if earlier and (undone := find_undone(client, operations)):
+            raise quipu.PrecheckFailed("id_used", undone) from None
         if earlier:
             return earlier
         raise
@@ -66,6 +70,9 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
                     earlier = _prove_earlier(client, earlier["id"], operations)
                 elif not failed.result["certified"]:
                     client.receipt(failed.result["id"])  # waits for a certificate, which covers all earlier blocks too
+            if earlier and (undone := find_undone(client, operations)):
+                failed.result["detail"] = "id_used"
+                raise _explained(failed, undone, operations) from None
             if earlier:
                 return earlier
         elif failed.detail != "id_used":
