@@ -33,12 +33,11 @@ use crate::applications::shard::ShardRecord;
 pub use crate::chain::level::Level;
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Namespace, Operation};
-use crate::chain::state::DigestMode;
+use crate::chain::state::{PriorValue, StateKey};
 #[cfg(feature = "store")]
 pub(crate) use crate::chain::system::POLICY_PREFIX;
 use crate::chain::system::system_key;
 pub use crate::chain::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
-use crate::execution::execute::StateView;
 
 /// The start of the key of every upgrade.
 pub(crate) const LEVEL_PREFIX: &str = "level/";
@@ -132,16 +131,17 @@ impl Governance {
     }
 
     /// As much of a chain's governance as a trial execution of `operations` needs. `level` and `policies` are the
-    /// chain's, and `view` shows whether it has links, and which of the operations' namespaces have shards or rules.
+    /// chain's, and `read` gives the values of keys. They show whether it has links, and which of the operations' namespaces
+    /// have shards or rules.
     ///
     /// # Errors
-    /// If `view` fails.
-    pub fn for_operations<V: StateView>(
+    /// If `read` fails.
+    pub fn for_operations<E>(
         level: Level,
         policies: &[(Namespace, Policy)],
         operations: &[Operation],
-        view: &V,
-    ) -> Result<Self, V::Error> {
+        read: impl FnOnce(&[StateKey]) -> Result<Vec<Option<PriorValue>>, E>,
+    ) -> Result<Self, E> {
         let mut governance = Self::restore(level, true, policies);
         // At level 0, the records may be ordinary data.
         if level == Level::INITIAL {
@@ -154,7 +154,7 @@ impl Governance {
         for namespace in &namespaces {
             keys.extend([system_key(&ShardRecord::key(namespace)), system_key(&RuleList::key(namespace))]);
         }
-        let mut records = view.values(&keys, DigestMode::Hashes)?.into_iter();
+        let mut records = read(&keys)?.into_iter();
         let mut next_exists = || records.next().flatten().is_some();
         governance.links.is_linked = next_exists();
         for namespace in namespaces {

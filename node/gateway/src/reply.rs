@@ -75,6 +75,9 @@ pub(crate) struct WriteResult {
     /// For the put of a private value, what the chain holds: `sha256:` and a salted hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     hash: Option<String>,
+    /// For the erasure of a private value, the key that is erased.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
     /// For the erasure of a private value, the number of files that this request has deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<Number>,

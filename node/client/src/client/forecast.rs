@@ -118,7 +118,8 @@ impl<'a> Forecast<'a> {
 
     fn execute(&self, block: &Block) -> Result<Option<RulesError>, ExecuteError<Missing>> {
         let operations = &self.body.operations;
-        let governance = Governance::for_operations(self.chain.level, &self.chain.policies, operations, &self.state)?;
+        let read = |keys: &[StateKey]| self.state.values(keys, DigestMode::Hashes);
+        let governance = Governance::for_operations(self.chain.level, &self.chain.policies, operations, read)?;
         let executed = execute_governed(&Sequential, &self.state, block, &self.membership, &governance)?;
         let result = executed.effects.results.first().expect("each transaction of a block has a result");
         let Outcome::Failed(reason) = result.outcome else {

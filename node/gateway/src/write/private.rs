@@ -124,6 +124,7 @@ impl WriteRequest {
                 trace_id = ids.trace_id(),
                 "private erasure"
             );
+            reply = reply.with_field("key", path.key.as_str().into());
             reply = reply.with_field("deleted", deleted.to_string().into());
         }
         self.respond(&request.member, reply, is_replay).await

@@ -91,6 +91,7 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
     let file = paths(network.path("vault")).remove(0);
     assert_refused(&gateway.send("DELETE", &format!("{PRICE}%0D"), &[], b""), 404, "not_found");
     let mut erased = erase(&gateway, "erase").expect(200);
+    assert_eq!(erased["key"], "price");
     assert_eq!(erased["deleted"], "2");
     erased["deleted"] = json!("1");
     for key in ["erase", "again"] {
