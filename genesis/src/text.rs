@@ -6,6 +6,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use jiff::Timestamp;
+use jiff::fmt::temporal::Pieces;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Incarnation, NetworkId, TimeMs};
 use quipu_crypto::key::PublicKey;
@@ -32,11 +33,12 @@ pub fn write_time(time: TimeMs) -> String {
 }
 
 /// Parses a date, which starts at midnight UTC, or a time with its offset. No block is older than 1970, so an earlier
-/// time gives zero.
+/// time gives zero. A space may stand for the plus of the offset, which is what the query of a URL makes of it.
 #[must_use]
 pub fn read_date_or_time(text: &str) -> Option<TimeMs> {
     // A `Timestamp` ends before 9999-12-31, which often stands for "no end".
-    let pieces = jiff::fmt::temporal::Pieces::parse(text).ok()?;
+    let with_plus = text.rsplit_once(' ').map(|(time, offset)| format!("{time}+{offset}")).unwrap_or_default();
+    let pieces = Pieces::parse(text).or_else(|_| Pieces::parse(with_plus.as_str())).ok()?;
     let offset = match pieces.time() {
         Some(_) => pieces.to_numeric_offset()?,
         None if pieces.time_zone_annotation().is_some() => return None,

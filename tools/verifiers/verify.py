@@ -4649,13 +4649,18 @@ def stored_values(body: Any) -> dict[tuple[str, bytes, bytes], bytes]:
     return values
 
 
+class _OtherDocument(Wrong):
+    """The receipt is valid, but not for this document."""
+
+
 def match_document(path: str, transaction: Any) -> str:
     """Says where an applied transaction has stored the hash of a file. `-` is standard input."""
     with open(0 if path == "-" else path, "rb") as file:
         digest = "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
     name = "standard input" if path == "-" else shown(os.fsencode(path))
     places = [place for place, value in stored_values(transaction.body).items() if value == digest.encode()]
-    expect(places, f"{name} has the hash {digest}, which transaction {transaction.id.hex()} did not store")
+    if not places:
+        raise _OtherDocument(f"{name} has the hash {digest}, which transaction {transaction.id.hex()} did not store")
     space, key, _ = min(places)
     return f"{name} has the hash that is stored under '{shown(key)}' in {space}"
 
@@ -4663,7 +4668,10 @@ def match_document(path: str, transaction: Any) -> str:
 def run_receipt(options, network, zero):
     genesis = read_block(zero)
     with open(options.file, "rb") as file:
-        proven = check_receipt(file.read(3 * 2**20 + 1), genesis, options.trust)
+        data = file.read(3 * 2**20 + 1)
+    advice = "" if options.document is None else "; give the receipt first, and the document after --file"
+    expect(data[:1] == b"\x02", f"it is not a receipt of a known version{advice}")
+    proven = check_receipt(data, genesis, options.trust)
     transaction, outcome, place, certified, signed, voters = proven
     expect_recent(certified.header.time, options.max_age)
     witnessed = read_witnessed(options, zero)
@@ -4802,6 +4810,9 @@ def main():
     except OSError as error:
         print(f"error: {error}", file=sys.stderr)
         return 1
+    except _OtherDocument as fault:
+        print(f"error: the receipt is genuine, but the document does not match it: {fault}", file=sys.stderr)
+        return 3
     except Wrong as fault:
         print(f"error: {options.file} is refused: {fault}", file=sys.stderr)
         return 3

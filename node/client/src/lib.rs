@@ -87,6 +87,7 @@
 #![doc = concat!("```no_run\n", include_str!("../examples/hello.rs"), "```")]
 #![forbid(unsafe_code)]
 
+mod at;
 mod backoff;
 pub mod change_request;
 mod client;
@@ -109,6 +110,7 @@ pub use quipu_crypto as crypto;
 pub use quipu_genesis as genesis;
 pub use quipu_ledger as ledger;
 
+pub use self::at::At;
 pub use self::client::{
     Applied, Asset, Assets, BlockReader, ClaimError, Claimed, Claims, Client, ClientError, ClientSettings, Delivery,
     Draft, Ending, Endpoint, FailureCheck, Found, Journal, KnownNetwork, Listing, Lookup, Note, ProofError, ReadBudget,

@@ -74,8 +74,6 @@ pub use self::operation::{operations_json, outlines_json};
 pub use self::params::Params;
 use self::rule_lists::RuleListCache;
 use self::subscriptions::Subscriptions;
-#[doc(hidden)]
-pub use self::time::At;
 use super::peer_statuses::PeerStatusCache;
 use crate::api::service::ClientService;
 use crate::archive::MAX_WAITING_READS;

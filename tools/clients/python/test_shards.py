@@ -10,6 +10,7 @@ import time
 import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -367,6 +368,10 @@ class Sharded(unittest.TestCase):
             self.assertEqual(values(router, pair), [str(number)] * 2)
             check(router)
 
+        tagged = [f"py/{{{number}}}/" for number in range(40)]
+        router.apply(quipu.put(prefix + name, "old") for prefix in tagged for name in "ab")
+        written = max(int(router.history(key)[-1]["time"] or 0) for key in [prefix + "a" for prefix in tagged])
+        then = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=written)
         during("add", work)
         owners = router.ring().owners()
         moved = next(key for key in keys if owners[bucket_of(key)] not in first.ledgers)
@@ -375,6 +380,18 @@ class Sharded(unittest.TestCase):
         self.assertEqual(proven.value, expected[moved])
         moves = [change["deleted"] for change in idle[0].history(moved) if change["moved"]]
         self.assertEqual(moves, [True, False])
+
+        # The past of a moved key is on its former shard.
+        prefix = next(prefix for prefix in tagged if owners[bucket_of(prefix)] not in first.ledgers)
+        router.put(prefix + "a", "new")
+        self.assertEqual(router.get(prefix + "a", at=then)["value"], "old")
+        self.assertEqual(router.get(prefix + "a", at="9999-01-01")["value"], "new")
+        listed = [(entry["key"], entry["value"]) for entry in router.scan(prefix, at=then, end=prefix + "b")]
+        self.assertEqual(listed, [(prefix + "a", "old")])
+        shard, proof = router.proof(prefix + "a", at=then)
+        self.assertEqual(shards.verify_shard_proof(proof, genesis_of(shard), prefix + "a").value, "old")
+        self.assertRaisesRegex(NoRoute, "no shard served", router.get, moved, at="2000-01-01")
+        self.assertRaisesRegex(quipu.InvalidValue, "quipu scan --at", router.scan, "py/", at=then)
 
         during("remove", work)
         during("stop", lambda _: None)

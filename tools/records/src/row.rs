@@ -10,6 +10,9 @@ use super::findings::listed;
 use super::lines::is_padding;
 use super::{InputError, json, quoted};
 
+const MISSING_FIELD_HINT: &str =
+    "if an option names this field, check its spelling and letter case there; otherwise correct the file";
+
 /// The columns of a CSV file that are read.
 #[derive(Debug)]
 pub(super) struct Columns {
@@ -92,7 +95,7 @@ impl Row {
         };
         if !written.starts_with('{') {
             let text = format!("has no field {}, because {} is not an object", quoted(path), quoted(parent));
-            return Err(InputError::at(self.line, text));
+            return Err(InputError::at(self.line, text).with_hint(MISSING_FIELD_HINT));
         }
         let object = json::row(written.to_owned(), self.line, &format!("{parent}."))?;
         let deeper = object.nested(path)?;
@@ -143,7 +146,7 @@ impl Row {
         let field = self.fields().find(|(field_name, _)| *field_name == name);
         field.map(|(_, written)| written).ok_or_else(|| {
             let text = format!("has no field {}; it has {}", quoted(name), listed(self.names()));
-            InputError::at(self.names_line(), text)
+            InputError::at(self.names_line(), text).with_hint(MISSING_FIELD_HINT)
         })
     }
 

@@ -236,6 +236,8 @@ test("a state proof says what it shows, and confirms only the document in it", a
 });
 
 test("the page works by keyboard, and its policy forbids requests", async () => {
+  // The first listener turns interception on, which takes a moment. A dialogue that opened before that would be missed.
+  page.on("filechooser", () => {});
   await open(GENESIS);
   for (const name of ["note.receipt", "note.txt"]) {
     await page.keyboard.press("Tab");

@@ -64,3 +64,18 @@ test("the tables have the founding members, and break no ordinary word at any wi
     assert.deepEqual(await page.locator("th, td").evaluateAll(brokenWords), [], `at ${width}`);
   }
 });
+
+test("on a phone, the tip's hash stays out of the column of labels", async () => {
+  const url = pathToFileURL(join(QUIPU_REPORTS, "passed.html")).href;
+  const page = await openPage(browser, url);
+  await page.goto(url);
+  await page.setViewportSize({ width: 390, height: 900 });
+  const overhang = ({ firstChild: text }) => {
+    const range = new Range();
+    range.setStart(text, "tip".padEnd(14).length);
+    range.setEnd(text, text.data.trimEnd().length);
+    const lefts = [...range.getClientRects()].map(({ left }) => left);
+    return lefts[0] - Math.min(...lefts);
+  };
+  assert.ok((await page.locator("pre span", { hasText: /^tip / }).first().evaluate(overhang)) < 2);
+});

@@ -151,6 +151,7 @@ fn exit_codes(network: &Network) {
     assert_eq!((text(&never.json()["status"]), never.error().0), ("never".into(), "never".into()));
     let running = network.run("verify node1/data --genesis genesis.toml").expect(1);
     assert_eq!(running.error().0, "in_use");
+    assert!(text(&running.error_object()["hint"]).contains("`quipu verify node1`"));
     let unknown = network.run("network stop node9").expect(2);
     assert!(unknown.error().1.contains("node9"));
     // What was done is told, even where the answer cannot be.

@@ -153,6 +153,15 @@ fn get_receipts_of_a_later_member(parties: &Parties, founders: &str) {
     assert_eq!(network.read_text("mail.sender"), "ann@example.org");
     assert_eq!(parties.receipt(&id, "ann", &[])["sender_proof"], "ann.sender");
 
+    // After a membership change, only a sender proof shows that a founding member still had its name.
+    let late = text(&network.ok("tx put plate 18")["id"]);
+    assert_eq!(parties.receipt(&late, "late", &[])["sender_name"]["at_transaction"], false);
+    assert_eq!(parties.receipt(&late, "late", &["--with-sender-proof"])["sender_proof"], "late.sender");
+    parties.hand_over("late.sender");
+    assert_eq!(name("late")["at_transaction"], true);
+    let too_new = parties.receipt(founders, "too-new", &["--with-sender-proof", "--newest"]);
+    assert_has(&too_new["warnings"].to_string(), "no sender proof shows the name");
+
     // A founding member needs no sender proof, and that of the replaced receipt must not stay.
     network.ok(&format!("receipt get {founders} --out ann"));
     network.ok(&format!("receipt get {founders} --out founder --newest"));

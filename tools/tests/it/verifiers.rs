@@ -36,7 +36,8 @@ fn get_state_proofs(network: &Network, height: &str) {
 fn expect_only_the_stored_file_accepted(network: &Network) {
     let check = |receipt, file| network.verify_py(&["receipt", receipt, "--file", file]);
     assert_has(&check("stored", "contract").expect(0).out, "is stored under 'contract' in default");
-    check("stored", "many.ndjson").expect(3);
+    assert_has(&check("stored", "many.ndjson").expect(3).err, "error: the receipt is genuine, but the document");
+    assert_has(&check("contract", "stored").expect(3).err, "contract is refused: it is not a receipt");
     check("refused", "contract").expect(3);
     check("stored", "nowhere").expect(1);
 }

@@ -4,11 +4,12 @@ use std::time::Instant;
 
 use axum::extract::State;
 use axum::response::Response;
+use quipu_client::At;
 use quipu_client::private::PrivateValue;
 use quipu_client::protocol::Entry;
 use quipu_crypto::id::Height;
+use quipu_node::api::http::Params;
 use quipu_node::api::http::view::EntryView;
-use quipu_node::api::http::{At, Params};
 use quipu_node::server::{Binary, MemoryReservation, Number, Problem};
 use serde::Serialize;
 use utoipa::ToSchema;

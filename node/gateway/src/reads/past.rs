@@ -2,12 +2,11 @@
 
 use std::time::SystemTime;
 
-use quipu_client::ReadError;
-use quipu_client::linked::{Ledger, LinkedError, Shards};
+use quipu_client::linked::{Ledger, LinkedError, PastShard, Shards};
 use quipu_client::protocol::Consistency;
+use quipu_client::{At, ReadError};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::shard::{Bucket, BucketSet};
-use quipu_node::api::http::At;
 use quipu_node::server::Problem;
 
 use super::sharded::problem;
@@ -28,15 +27,14 @@ pub(super) async fn shard_before(
     key: &[u8],
     end: TimeMs,
     consistency: Consistency,
-) -> Result<(Ledger, Height), Problem> {
+) -> Result<PastShard, Problem> {
     await_time(shards.ledgers().first(), end).await?;
     let buckets = BucketSet::from_iter([Bucket::of(key)]);
     let serving = shards.serving_before(&buckets, end, consistency).await.map_err(problem)?;
     // Not "not found": the key may have had a value.
-    let shard = serving.into_iter().flatten().next().ok_or_else(|| {
+    serving.into_iter().flatten().next().ok_or_else(|| {
         Problem::invalid("no shard served the key then: it was moving, or the namespace was not sharded yet")
-    })?;
-    Ok((shard.ledger, shard.height))
+    })
 }
 
 /// Waits until it is `end`, if that is soon. A later time selects the latest state.

@@ -3,17 +3,17 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use quipu_client::ReadError;
-use quipu_client::linked::{Ledger, LinkedError, Shards};
+use quipu_client::linked::{Ledger, LinkedError, PastShard, Shards};
 use quipu_client::protocol::{Consistency, Entry};
+use quipu_client::{At, ReadError};
 use quipu_crypto::id::Height;
 use quipu_ledger::limits::MAX_KEY_BYTES;
 use quipu_ledger::proof::StateQuery;
-use quipu_ledger::shard::{SHARD_PROOF_VERSION, ShardProof, ShardRecord, stored_key};
+use quipu_ledger::shard::{Bucket, SHARD_PROOF_VERSION, ShardProof, ShardRecord, stored_key};
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_key;
+use quipu_node::api::http::Params;
 use quipu_node::api::http::view::{EntryView, Text};
-use quipu_node::api::http::{At, Params};
 use quipu_node::server::{Digest, MemoryReservation, NOT_FOUND, Number, Problem};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -27,6 +27,9 @@ use crate::reply;
 /// Limits of a page. The first bounds the memory for merging, because a value can have 128 KiB.
 const MAX_PAGE_ENTRIES: usize = 100;
 const MAX_PAGE_BYTES: usize = 2 * 1024 * 1024;
+
+const UNSUPPORTED_PAST_SCAN: &str = "in a scan of a sharded namespace, 'at' must be a time, and the prefix must have a \
+                                     {tag}; for any other prefix, use `quipu scan --at TIME`";
 
 /// The node's view of a value, with the shard to which its heights refer.
 #[derive(Serialize)]
@@ -49,7 +52,7 @@ pub(super) async fn value(shards: &Shards, mut params: Params, memory: MemoryRes
         None => shards.get(key, None, consistency).await.map_err(problem)?,
         Some(At::Height(height)) => shards.get(key, Some(height), consistency).await.map_err(problem)?,
         Some(At::Before(end)) => {
-            let (ledger, height) = Box::pin(shard_before(shards, key, end, consistency)).await?;
+            let PastShard { ledger, height, .. } = Box::pin(shard_before(shards, key, end, consistency)).await?;
             let reader = ledger.reader();
             let read = reader.get_at(namespace, &stored_key(key), Some(height), consistency).await;
             let (entry, _) = read.map_err(|error| read_problem(&ledger, error))?;
@@ -81,10 +84,23 @@ pub(super) async fn scan(shards: &Shards, mut params: Params, reader: Reader) ->
     let after = after.map_err(|_| Problem::invalid("'after' must be the `next` of the previous page"))?;
     let limit = usize::try_from(params.take_limit()?).unwrap_or(1).min(MAX_PAGE_ENTRIES);
     let consistency = params.take_consistency()?;
-    reject_rest(&mut params, "at")?;
+    let at: Option<At> = params.take_parsed("at")?;
+    params.reject_unknown()?;
+    let past = match at {
+        None => None,
+        Some(At::Before(end)) if Bucket::of_prefix(&range.prefix).is_some() => {
+            Some(Box::pin(shard_before(shards, &range.prefix, end, consistency)).await?)
+        }
+        // A height has no meaning across shards, and a page at a time would cost a request for each bucket.
+        Some(_) => return Err(Problem::invalid(UNSUPPORTED_PAST_SCAN)),
+    };
     let turn = timeout(shards.ledgers().first().timeout, reader.gateway.upstreams.scans.acquire()).await;
     let _turn = turn.map_err(|_| reply::unavailable("too many scans of sharded namespaces are waiting"))?;
-    let listing = shards.scan(&range, after.as_deref(), limit, consistency).await.map_err(problem)?;
+    let listing = match past {
+        Some(shard) => Box::pin(PastShard::scan(&[shard], &range, after.as_deref(), limit, consistency)).await,
+        None => shards.scan(&range, after.as_deref(), limit, consistency).await,
+    };
+    let listing = listing.map_err(problem)?;
     let mut entries = Vec::new();
     let mut next = listing.next;
     let mut bytes = 0_usize;
@@ -113,7 +129,8 @@ pub(super) async fn proof(shards: &Shards, mut params: Params, memory: MemoryRes
         None => None,
         Some(At::Height(height)) => Some(height),
         Some(At::Before(end)) => {
-            let (ledger, height) = Box::pin(shard_before(shards, key, end, Consistency::Linearizable)).await?;
+            let PastShard { ledger, height, .. } =
+                Box::pin(shard_before(shards, key, end, Consistency::Linearizable)).await?;
             let proof = Box::pin(prove_on(&ledger, shards, key, height)).await.map_err(problem)?;
             return memory.raw(proof.encode(), [("quipu-shard", ledger.name), ("quipu-height", height.to_string())]);
         }

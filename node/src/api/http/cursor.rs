@@ -4,13 +4,13 @@
 use std::fmt::Display;
 use std::ops::Range;
 
+use quipu_client::At;
 use quipu_client::protocol::Consistency;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Version;
 
 use super::Api;
 use super::params::Params;
-use super::time::At;
 use crate::server::json::parse_version;
 use crate::server::problem::Problem;
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use quipu_client::protocol::Unavailable;
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::governance::{Level, system_namespace};
-use quipu_ledger::members::{MemberEdit, Signer};
+use quipu_ledger::governance::Level;
+use quipu_ledger::members::MemberEdit;
 use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use serde::Serialize;
@@ -37,7 +37,7 @@ pub(super) struct BlockSenders {
     height: Height,
     membership: Arc<Membership>,
     allows_edits: bool,
-    /// The members whose keys come from edits, as far as [`Self::look_up`] has read them. They have no roles.
+    /// The members whose keys come from edits, as far as [`Self::look_up`] has read them.
     rekeyed: BTreeMap<PublicKey, Member>,
 }
 
@@ -75,13 +75,8 @@ impl BlockSenders {
         service.read_store(|| {
             let view = service.store.view()?;
             for key in unnamed {
-                // `ReadView::past_sender` would also search all members for each key's roles, which no view shows.
-                let record = view.get(&system_namespace(), &Signer::key(&key))?;
-                let earlier = record.filter(|record| record.version.height < self.height);
-                if let Some(signer) = earlier.and_then(|record| Signer::decode(&record.value).ok()) {
-                    let name = signer.name.as_str().to_owned();
-                    let organisation = signer.organisation.as_str().to_owned();
-                    self.rekeyed.insert(key, Member { key, name, organisation, roles: Vec::new() });
+                if let Some(member) = view.past_sender(&key, self.height, &self.membership)? {
+                    self.rekeyed.insert(key, member);
                 }
             }
             Ok(())

@@ -92,7 +92,7 @@ function checkOwnership(data: Uint8Array, zero: MembershipBlock, key: Data, { na
   return keys;
 }
 
-function serves(record: Data | null, key: Data): boolean {
+export function serves(record: Data | null, key: Data): boolean {
   return record !== null && decodeBuckets(toHex(decode(ShardRecord, toBytes(record)).serving)).includes(bucketOf(key));
 }
 

@@ -2,18 +2,19 @@
 
 import { SUBMIT_OPTIONS, checkMethods, checkOptions } from "./arguments.js";
 import { Client, Failed, PRECHECK, Refused, VERIFIER, WITH_READS } from "./client.js";
-import { compare, fromHex, toHex } from "./encoding.js";
+import { compare, fromHex, joined, toHex } from "./encoding.js";
 import { Aborted, InDoubt, IntentRun, type Leg } from "./intents.js";
 import type { Operation } from "./ledger.js";
 import { checkedNamespace, checkedOperations, put, remove, toBytes, toData } from "./operations.js";
 import { checkedFlag } from "./parameters.js";
+import { shardAt } from "./past.js";
 import type { Change, Data, Entry, Result } from "./responses.js";
 import { ALL_BUCKETS, type Ring, bucketOf, decodeBuckets, encodeBuckets, storedKey, tagOf } from "./ring.js";
 import { type RouteOptions, Routes, type Shard, type Table } from "./routes.js";
 import { MOST_DECLARATIONS, contentOf } from "./rules.js";
 import { fetchShardProof } from "./shard-proofs.js";
 import type { SubmitOptions } from "./submit.js";
-import type { When } from "./time.js";
+import { type When, isTime } from "./time.js";
 
 const LONGEST_VALUE = 128 * 1024;
 const PAGE_SIZE = 1000;
@@ -27,6 +28,11 @@ function withReads(legs: Leg[], precheck = false): Promise<Leg[]> {
 }
 
 const contentOfLegs = (legs: Leg[]): string => contentOf(legs.flatMap(({ operations }) => operations));
+
+function rangeQuery(prefix: Data, end: Data | undefined, reverse: boolean): string {
+  const inUrl = (data: Data) => toHex(toBytes(data)).replace(/../g, "%$&");
+  return `prefix=${inUrl(prefix)}${end === undefined ? "" : `&end=${inUrl(end)}`}&reverse=${reverse}`;
+}
 
 export type ShardOptions = RouteOptions;
 
@@ -70,12 +76,12 @@ export class Shards {
     checkMethods("Shards", this.prototype, {
       shard: [1, []],
       shardOf: [1, []],
-      get: [1, []],
+      get: [1, ["at"]],
       proof: [1, ["at", "maxAgeMs"]],
       put: [2, SUBMIT_OPTIONS],
       delete: [1, SUBMIT_OPTIONS],
       apply: [1, SUBMIT_OPTIONS],
-      scan: [1, ["end", "reverse"], "throws"],
+      scan: [1, ["at", "end", "reverse"], "throws"],
       history: [1, ["former"]],
     });
   }
@@ -104,20 +110,27 @@ export class Shards {
     return this.shard((await this.#read(key)).shard);
   }
 
-  /** The value of a key and its version. Null if it has none. */
-  async get(key: Data): Promise<ShardEntry | null> {
-    const { shard, entry } = await this.#read(key);
+  /**
+   * The value of a key and its version. Null if it has none. `at` is a time, which is read on the shard that served
+   * the key then, or a height of the shard that serves it now.
+   */
+  async get(key: Data, { at }: { at?: When } = {}): Promise<ShardEntry | null> {
+    const { shard, entry } = await (at === undefined ? this.#read(key) : this.#readAt(key, at));
     return entry && { ...entry, key: toData(toBytes(key)), shard };
   }
 
   /**
-   * Fetches the proof of a key's value or absence, and that its shard served the key's bucket. `at` is a time, or a
-   * height of the shard that serves it now. `maxAgeMs` is as in `Client.proof`.
+   * Fetches the proof of a key's value or absence, and that its shard served the key's bucket. `at` is as in `get`,
+   * and `maxAgeMs` as in `Client.proof`.
    */
   async proof(key: Data, options: { at?: When; maxAgeMs?: number } = {}): Promise<ShardProof> {
     // Checked here, because a `TypeError` in an attempt would count as a broken connection.
     const bucket = bucketOf(key);
     if (!Number.isFinite(options.maxAgeMs ?? 0)) throw new TypeError("maxAgeMs must be a number");
+    if (isTime(options.at)) {
+      const { shard, height } = await shardAt(this.#routes, this.namespace, key, options.at!);
+      return { shard, data: await fetchShardProof(shard.client, key, this.namespace, { ...options, at: height }) };
+    }
     return this.#routes.retry(async ({ owners }) => {
       const network = owners[bucket]!;
       const data = await fetchShardProof(await this.#routes.client(network), key, this.namespace, options);
@@ -157,13 +170,17 @@ export class Shards {
 
   /**
    * All keys that begin with `prefix`, in order. It throws rather than leave out a bucket. It is no snapshot: each page
-   * of each shard is read at its own height. `end` and `reverse` are as in `Client.scan`.
+   * of each shard is read at its own height. `end` and `reverse` are as in `Client.scan`. `at` is as in `get`, and
+   * needs a prefix with a `{tag}`.
    */
-  async *scan(prefix: Data = "", options: { end?: Data; reverse?: boolean } = {}): AsyncGenerator<ShardEntry> {
-    const { end, reverse = false } = options;
+  async *scan(
+    prefix: Data = "",
+    options: { at?: When; end?: Data; reverse?: boolean } = {},
+  ): AsyncGenerator<ShardEntry> {
+    const { at, end, reverse = false } = options;
     if (typeof reverse !== "boolean") throw new TypeError(`reverse must be a boolean, not ${typeof reverse}`);
-    const inUrl = (data: Data) => toHex(toBytes(data)).replace(/../g, "%$&");
-    const range = `prefix=${inUrl(prefix)}${end === undefined ? "" : `&end=${inUrl(end)}`}&reverse=${reverse}`;
+    if (at !== undefined) return yield* this.#scanAt(prefix, at, end, reverse);
+    const range = rangeQuery(prefix, end, reverse);
     const buckets = tagOf(toBytes(prefix)) ? [bucketOf(prefix)] : ALL_BUCKETS;
     const order = (a: Data, b: Data) => (reverse ? -1 : 1) * compare(toBytes(a), toBytes(b));
     for (let after: string | undefined; ; ) {
@@ -198,6 +215,32 @@ export class Shards {
       const shard = owners[bucket]!;
       return { shard, entry: await (await this.#routes.client(shard)).get(stored, { namespace: this.namespace }) };
     });
+  }
+
+  async #readAt(key: Data, at: When): Promise<{ shard: string; entry: Entry | null }> {
+    const stored = storedKey(key);
+    const { shard, height } = await shardAt(this.#routes, this.namespace, key, at);
+    return { shard: shard.network, entry: await shard.client.get(stored, { namespace: this.namespace, at: height }) };
+  }
+
+  async *#scanAt(prefix: Data, at: When, end: Data | undefined, reverse: boolean): AsyncGenerator<ShardEntry> {
+    if (tagOf(toBytes(prefix)) === null) {
+      // Nodes merge buckets only in their latest state, so each page would cost a request for each bucket.
+      throw new RangeError("at needs a prefix with a {tag}; for any other prefix, use `quipu scan --at TIME`");
+    }
+    const stored = storedKey(prefix);
+    const { shard, height } = await shardAt(this.#routes, this.namespace, prefix, at);
+    const range = rangeQuery(stored, end === undefined ? end : joined(stored.subarray(0, 2), toBytes(end)), reverse);
+    const path = `/v1/state/${encodeURIComponent(this.namespace)}?${range}&limit=${PAGE_SIZE}`;
+    // `Client.scan` would warn that it covers only one shard.
+    for (let after: string | undefined; ; ) {
+      const page: Omit<Page<Entry>, "buckets"> = await shard.client.ask(path, { at: height, after });
+      for (const entry of page.entries) {
+        yield { ...entry, key: toData(toBytes(entry.key).subarray(2)), shard: shard.network };
+      }
+      if (page.next === null) return;
+      after = page.next;
+    }
   }
 
   /** Groups operations by the shard that is believed to serve them, and adds the bucket to their keys. */

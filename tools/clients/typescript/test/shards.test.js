@@ -332,12 +332,29 @@ test("shards change under a running client", live, async () => {
     await check(router);
   }
 
+  const tagged = numbered("", 40).map((tag) => `ts/{${tag}}/`);
+  await router.apply(tagged.flatMap((prefix) => putAll([`${prefix}a`, `${prefix}b`], "old")));
+  const histories = await Promise.all(tagged.map((prefix) => router.history(`${prefix}a`)));
+  const at = new Date(Math.max(...histories.map((changes) => Number(changes.at(-1).time))));
   await during("add", work);
   const owners = ringOwners(await router.ring());
   const moved = keys.find((key) => !first.ledgers.includes(owners[bucketOf(key)]));
   assert.equal((await idle[0].put(moved, expected.get(moved))).shard.name, "shard3");
   const moves = (await idle[0].history(moved)).flatMap((change) => (change.moved ? [change.deleted] : []));
   assert.deepEqual(moves, [true, false]);
+
+  // The past of a moved key is on its former shard.
+  const prefix = tagged.find((prefix) => !first.ledgers.includes(owners[bucketOf(prefix)]));
+  const key = `${prefix}a`;
+  await router.put(key, "new");
+  assert.equal((await router.get(key, { at })).value, "old");
+  assert.equal((await router.get(key, { at: "9999-01-01" })).value, "new");
+  const listed = (await take(router.scan(prefix, { at, end: `${prefix}b` }))).map(({ key, value }) => [key, value]);
+  assert.deepEqual(listed, [[key, "old"]]);
+  const { shard, data } = await router.proof(key, { at });
+  assert.equal(quipu.verifyShardProof(data, await shard.client.genesis(), key).value, "old");
+  await assert.rejects(router.get(key, { at: "2000-01-01" }), /no shard served/);
+  await assert.rejects(take(router.scan("ts/", { at })), /quipu scan --at/);
 
   await during("remove", work);
   await during("stop", () => {});

@@ -40,6 +40,7 @@ fn an_unusable_nested_field_is_refused_with_its_line_and_path() {
     ] {
         refuses([r#"{"m":{"id":1}}"#, record].join("\n"), "--key m.id", &format!("line 2 {cause}"));
     }
+    refuses(r#"{"data":{"vin":1}}"#, "--key data.VIN", "it has 'data.vin'; nothing was sent; if an option names");
     refuses(r#"{"id":1,"m":{"v":null}}"#, "--value m.v", "line 1 has a field 'm.v' that is null");
 }
 

@@ -9,7 +9,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{with_fields, without};
-use crate::rpc::at::{At, read_at, resolve_at};
+use crate::rpc::at::{At, resolve_at};
 use crate::rpc::block::{detailed_json, header_text, transaction_lines};
 use crate::rpc::changes::{change_lines, read_changes};
 use crate::rpc::origin::fetch::OriginFetcher;
@@ -30,7 +30,7 @@ pub(crate) enum BlockCommand {
 #[derive(Args, Debug)]
 pub(crate) struct Show {
     /// The block's height, or a time or a date as for `quipu get --at` (default: the last executed block).
-    #[arg(value_name = "WHEN", value_parser = read_at)]
+    #[arg(value_name = "WHEN")]
     at: Option<At>,
     #[command(flatten)]
     identity: IdentityArgs,

@@ -21,7 +21,7 @@ use crate::commands::audit::proof::{ProofArgs, ProvenRead};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
-use crate::rpc::at::{At, read_at, resolve_at, shards_before, warn_of_unproven_time, with_height};
+use crate::rpc::at::{At, resolve_at, shards_before, warn_of_unproven_time, with_height};
 use crate::rpc::locks::LockHolder;
 use crate::rpc::shards::{Routed, route_read, run_with_ledgers, with_shard};
 use crate::session::Session;
@@ -34,7 +34,7 @@ pub(crate) struct Get {
     /// Read an earlier state: after the block at a height, at a time such as 2030-01-31T17:00:00+01:00, or at the start
     /// of a date in UTC (default: the latest state). In a sharded namespace, a height is one of the shard that has the
     /// key now.
-    #[arg(long, value_name = "WHEN", value_parser = read_at)]
+    #[arg(long, value_name = "WHEN")]
     at: Option<At>,
     /// Print only the value's bytes, without a trailing newline.
     #[arg(long)]

@@ -16,7 +16,7 @@ use crate::commands::data::scan::read_options;
 use crate::error::CliError;
 use crate::output::format::{read_bytes, read_time, read_version, with_fields};
 use crate::output::{Output, describe};
-use crate::rpc::at::{At, check_period, read_at, resolve_at};
+use crate::rpc::at::{At, check_period, resolve_at};
 use crate::rpc::origin::TransactionOrigin;
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::shards::{Routed, route_read, run_with_ledgers, with_missing, with_shard};
@@ -37,7 +37,7 @@ pub(crate) struct History {
     after: Option<Version>,
     /// Return only versions up to a height, a time, or the start of a date (default: the last executed block). In a
     /// sharded namespace, a height is one of the key's shard, and the key must not have moved.
-    #[arg(long, value_name = "WHEN", value_parser = read_at)]
+    #[arg(long, value_name = "WHEN")]
     at: Option<At>,
     /// Return only versions from this time on: a date, which starts at midnight UTC, or a time such as
     /// 2030-01-31T17:00:00+01:00.

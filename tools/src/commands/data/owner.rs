@@ -17,7 +17,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, read_namespace};
-use crate::rpc::at::{At, read_at, resolve_at, with_height};
+use crate::rpc::at::{At, resolve_at, with_height};
 use crate::rpc::claims::{owners_of, parse_owner};
 use crate::rpc::locks::LockHolder;
 use crate::session::Session;
@@ -57,7 +57,7 @@ pub(crate) struct Show {
     target: OwnedKey,
     /// Read an earlier state: after the block at a height, at a time such as 2030-01-31T17:00:00+01:00, or at the start
     /// of a date in UTC (default: the latest state).
-    #[arg(long, value_name = "WHEN", value_parser = read_at)]
+    #[arg(long, value_name = "WHEN")]
     at: Option<At>,
     #[command(flatten)]
     identity: IdentityArgs,

@@ -19,7 +19,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
-use crate::rpc::at::{At, read_at, resolve_at, warn_of_unproven_time};
+use crate::rpc::at::{At, resolve_at, warn_of_unproven_time};
 use crate::rpc::shards::{Routed, route_read, run_with_ledgers, with_shard};
 use crate::session::Session;
 
@@ -53,7 +53,7 @@ pub(crate) struct Scan {
     /// Read an earlier state: after the block at a height, at a time such as 2030-01-31T17:00:00+01:00, or at the start
     /// of a date in UTC (default: the latest state). In a sharded namespace, a height and --proof need a prefix with a
     /// {tag}, whose keys are on one shard.
-    #[arg(long, value_name = "WHEN", value_parser = read_at)]
+    #[arg(long, value_name = "WHEN")]
     at: Option<At>,
     #[command(flatten)]
     proving: ProofArgs,

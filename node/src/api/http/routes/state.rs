@@ -2,6 +2,7 @@
 //!
 //! Reads are linearizable unless the request has `consistency=local`.
 
+use quipu_client::At;
 use quipu_client::protocol::{Consistency, Entry, ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE};
@@ -15,7 +16,6 @@ use utoipa::ToSchema;
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::policies::{is_companion, is_upgraded};
-use crate::api::http::time::At;
 use crate::api::http::{Api, ApiResult, available, freshness, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Binary, Digest, Number, Text, TransactionPosition};

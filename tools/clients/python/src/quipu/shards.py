@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Unpack
 
 import quipu
 from quipu._intents import Aborted, InDoubt, IntentRun
+from quipu._past import shard_at
 from quipu._ring import BUCKETS, Ring, bucket_of, decode_buckets, encode_buckets, stored_key, tag_of
 from quipu._routes import Connect, Link, NoRoute, Routes, Shard, Urls
 from quipu._shard_proofs import fetch_shard_proof, verify_shard_proof, verify_shard_scan_proof
@@ -110,14 +111,23 @@ class Shards:
         """The shard that serves a key now."""
         return self.shard(self._read(key)[0])
 
-    def get(self, key: Data) -> ShardValue | None:
-        """The value of a key and its version. None if it has none."""
-        network, value = self._read(key)
+    def get(self, key: Data, *, at: int | str | date | None = None) -> ShardValue | None:
+        """The value of a key and its version. None if it has none. `at` is a time, which is read on the shard that
+        served the key then, or a height of the shard that serves it now."""
+        if at is None:
+            network, value = self._read(key)
+        else:
+            stored = stored_key(key)
+            shard, height = shard_at(self._routes, self.namespace, bucket_of(key), at)
+            network, value = shard.network, shard.client.get(stored, self.namespace, height)
         return None if value is None else {**value, "key": quipu._as_data(quipu.as_bytes(key)), "shard": network}
 
     def proof(self, key: Data, *, at: int | str | date | None = None, max_age: float | None = None) -> ShardProof:
-        """Fetches the proof of a key's value or absence, and that its shard served the key's bucket. `at` is a time,
-        or a height of the shard that serves it now. `max_age` is as in `Client.proof`."""
+        """Fetches the proof of a key's value or absence, and that its shard served the key's bucket. `at` is as in
+        `get`, and `max_age` as in `Client.proof`."""
+        if at is not None and quipu._is_time(at):
+            shard, height = shard_at(self._routes, self.namespace, bucket_of(key), at)
+            return ShardProof(shard, fetch_shard_proof(shard.client, key, self.namespace, height, max_age))
 
         def attempt() -> ShardProof:
             network = self._routes.table()[1][bucket_of(key)]
@@ -152,13 +162,23 @@ class Shards:
             raise outcome
         return outcome
 
-    def scan(self, prefix: Data = "", *, end: Data | None = None, reverse: bool = False) -> Iterator[ShardEntry]:
+    def scan(
+        self, prefix: Data = "", *, at: int | str | date | None = None, end: Data | None = None, reverse: bool = False
+    ) -> Iterator[ShardEntry]:
         """All keys that begin with `prefix`, in order. It raises an error rather than leave out a bucket. It is no
-        snapshot: each page of each shard is read at its own height. `end` and `reverse` are as in `Client.scan`."""
+        snapshot: each page of each shard is read at its own height. `end` and `reverse` are as in `Client.scan`.
+
+        `at` is as in `get`, and needs a prefix with a `{tag}`."""
         if not isinstance(reverse, bool):
             raise quipu.InvalidType(f"reverse must be bool, not {type(reverse).__name__}")
         end = None if end is None else quipu.as_bytes(end, "end")
-        return self._scan(quipu.as_bytes(prefix, "a prefix"), end, reverse)
+        prefix = quipu.as_bytes(prefix, "a prefix")
+        if at is None:
+            return self._scan(prefix, end, reverse)
+        if tag_of(prefix) is None:
+            # Nodes merge buckets only in their latest state, so each page would cost a request for each bucket.
+            raise quipu.InvalidValue("at needs a prefix with a {tag}; for any other prefix, use `quipu scan --at TIME`")
+        return self._scan_at(prefix, at, end, reverse)
 
     def history(self, key: Data, *, former: bool = True) -> list[ShardChange]:
         """The versions of a key on all shards, by block time. History stays on the ledger where it was made, so this
@@ -170,6 +190,21 @@ class Shards:
             networks = (self._routes.table()[1][bucket_of(key)],)
         histories = [self._routes.retry(partial(self._history_on, network, stored)) for network in networks]
         return list(heapq.merge(*histories, key=lambda change: int(change.get("time") or 0)))
+
+    def _scan_at(self, prefix: bytes, at: int | str | date, end: bytes | None, reverse: bool) -> Iterator[ShardEntry]:
+        stored = stored_key(prefix)
+        shard, height = shard_at(self._routes, self.namespace, bucket_of(prefix), at)
+        path = f"/v1/state/{quipu.in_url(self.namespace)}"
+        order = {"end": None if end is None else stored[:2] + end, "reverse": "true" if reverse else None}
+        after = None
+        # `Client.scan` would warn that it covers only one shard.
+        while True:
+            page = shard.client.ask(path, prefix=stored, at=height, after=after, limit=_PAGE_SIZE, **order)
+            for entry in page["entries"]:
+                yield {**entry, "key": quipu._as_data(quipu.as_bytes(entry["key"])[2:]), "shard": shard.network}
+            if page["next"] is None:
+                return
+            after = quipu.position(page["next"])
 
     def _read(self, key: Data) -> tuple[str, Value | None]:
         stored, bucket = stored_key(key), bucket_of(key)

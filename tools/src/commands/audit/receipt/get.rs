@@ -50,6 +50,10 @@ pub(crate) struct Get {
     /// name with `.sender` appended, and that file can show all members.
     #[arg(long)]
     no_sender_proof: bool,
+    /// Also write a sender proof for a founding member, if a membership change has left its name at the transaction
+    /// unproven. That file shows all members.
+    #[arg(long, conflicts_with = "no_sender_proof")]
+    with_sender_proof: bool,
     #[command(flatten)]
     identity: IdentityArgs,
 }
@@ -102,6 +106,7 @@ impl Get {
             if path.is_file() && !is_stream {
                 match origin.save(&proven, &path) {
                     Ok(file) => sender_proof = file,
+                    Err(error) if self.with_sender_proof => return Err(error),
                     Err(error) => output.warn(format_args!("the receipt has no sender proof: {}", error.message)),
                 }
             }
@@ -163,9 +168,19 @@ impl Get {
             .map_err(|error| certification::verification_error("the node's response", "receipt", &error))?;
         let mut origin = Origin::new(&proven, &session.genesis, self.trust);
         if !self.no_sender_proof
-            && let Err(error) = Box::pin(origin.fetch(&proven, session, timeout)).await
+            && let Err(error) = Box::pin(origin.fetch(&proven, session, timeout, self.with_sender_proof)).await
         {
-            output.warn(format_args!("no sender proof could be fetched: {}", error.message));
+            let message = format!("no sender proof could be fetched: {}", error.message);
+            if self.with_sender_proof {
+                return Err(CliError::general("no_sender_proof", message));
+            }
+            output.warn(message);
+        }
+        if self.with_sender_proof && !origin.is_named_at_transaction() {
+            output.warn(
+                "no sender proof shows the name at the transaction: the receipt's certificate is from after a later \
+                 membership change, as with --newest, or no membership block lists the key",
+            );
         }
         Ok((proven, bytes, origin))
     }

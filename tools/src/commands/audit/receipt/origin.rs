@@ -78,12 +78,14 @@ impl Origin {
         Ok(())
     }
 
-    /// Fetches and verifies a sender proof, unless there is none or it would repeat the name in the genesis.
+    /// Fetches and verifies a sender proof, unless there is none or it would repeat the name in the genesis. With
+    /// `is_requested`, it also takes one that repeats the name, if only that proves it at the transaction.
     pub(super) async fn fetch(
         &mut self,
         proven: &VerifiedReceipt,
         session: &Session,
         timeout: Duration,
+        is_requested: bool,
     ) -> Result<(), CliError> {
         let reader = session.client.reader(timeout);
         let genesis = self.genesis.block();
@@ -97,7 +99,7 @@ impl Origin {
             proof = (!is_unlisted).then_some(listed);
         }
         // No edit is needed for a key that the genesis lists while it is in force.
-        if proof.is_none() && !self.name.as_ref().is_some_and(|name| name.at_transaction) {
+        if proof.is_none() && !self.is_named_at_transaction() {
             let namespace = system_namespace();
             let record_key = Signer::key(&key);
             let (record, _) = Box::pin(reader.get_at(&namespace, &record_key, None, Consistency::Local)).await?;
@@ -108,11 +110,16 @@ impl Origin {
         let Some(proof) = proof else { return Ok(()) };
         let name = proof.verify(proven, &genesis, self.trust).map_err(|error| CliError::general("protocol", error))?;
         let is_same = |known: &SenderName| known.name == name.name && known.organisation == name.organisation;
-        if !self.name.as_ref().is_some_and(is_same) {
+        if !self.name.as_ref().is_some_and(is_same) || (is_requested && name.at_transaction) {
             self.name = Some(name);
             self.fetched = Some(proof);
         }
         Ok(())
+    }
+
+    /// Whether the sender is proven to have had its name at the transaction.
+    pub(super) fn is_named_at_transaction(&self) -> bool {
+        self.name.as_ref().is_some_and(|name| name.at_transaction)
     }
 
     /// The unverified proof from the edit at `version`.
@@ -157,6 +164,9 @@ impl Origin {
     /// The words for the line `name`.
     pub(super) fn name_text(&self) -> String {
         match &self.name {
+            Some(name) if name.source == NameSource::Genesis && !name.at_transaction => {
+                format!("{name} (see `quipu receipt get --with-sender-proof`)")
+            }
             Some(name) => name.to_string(),
             None => "not proven: the genesis does not list this key, and there is no valid sender proof".to_owned(),
         }

@@ -22,8 +22,11 @@ impl From<VerifyError> for CliError {
                 "forbidden",
                 "verify as a user who can read all files of the copy, such as the user that runs the node",
             ),
-            VerifyError::InUse { .. } => {
-                ("in_use", "stop the node, or verify a copy that was made while it was stopped")
+            VerifyError::InUse { dir, .. } => {
+                return Self::general("in_use", format!("{} is in use", dir.display())).hint(
+                    "to verify a running node, give its name, as in `quipu verify node1`, or its KEY@HOST:PORT; to \
+                     verify its files, stop the node or use a backup",
+                );
             }
             VerifyError::Format { .. } => ("format", "use the quipu binary from the node's release"),
             VerifyError::Backup(_) => ("file", ENVIRONMENT_HINT),

@@ -14,7 +14,7 @@ use crate::commands::data::get::future_height_error;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_namespace;
-use crate::rpc::at::{At, read_at, resolve_at};
+use crate::rpc::at::{At, resolve_at};
 use crate::session::Session;
 
 #[derive(Args, Debug)]
@@ -24,7 +24,7 @@ pub(super) struct AssetReadArgs {
     pub(super) namespace: Namespace,
     /// Read an earlier state: after the block at a height, at a time such as 2030-01-31T17:00:00+01:00, or at the start
     /// of a date in UTC (default: the latest state).
-    #[arg(long, value_name = "WHEN", value_parser = read_at)]
+    #[arg(long, value_name = "WHEN")]
     pub(super) at: Option<At>,
     #[command(flatten)]
     identity: IdentityArgs,

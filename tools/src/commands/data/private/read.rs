@@ -21,7 +21,7 @@ use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
 use crate::output::format::{bytes_json, to_json, with_fields};
-use crate::rpc::at::{At, read_at, resolve_at, with_height};
+use crate::rpc::at::{At, resolve_at, with_height};
 use crate::session::{READ_TIMEOUT, Session};
 
 /// One version of a key.
@@ -31,7 +31,7 @@ struct Source {
     key: String,
     /// Read an earlier state: after the block at a height, at a time such as 2030-01-31T17:00:00+01:00, or at the start
     /// of a date in UTC (default: the latest state).
-    #[arg(long, value_name = "WHEN", value_parser = read_at)]
+    #[arg(long, value_name = "WHEN")]
     at: Option<At>,
     #[command(flatten)]
     args: PrivateArgs,

@@ -16,7 +16,7 @@ use crate::input;
 use crate::output::Output;
 use crate::output::format::{to_json, with_fields};
 use crate::output::text::counted;
-use crate::rpc::at::{At, read_at};
+use crate::rpc::at::{At, height_at};
 use crate::session::{SUBMIT_TIMEOUT, Session};
 
 #[derive(Args, Debug)]
@@ -65,7 +65,7 @@ pub(crate) struct Share {
     #[arg(long, value_name = "ORG")]
     with: String,
     /// Also share the versions that were current at these heights, times or dates. `quipu history` lists them.
-    #[arg(long, value_name = "WHEN,...", value_delimiter = ',', value_parser = read_at)]
+    #[arg(long, value_name = "WHEN,...", value_delimiter = ',')]
     at: Vec<At>,
     #[command(flatten)]
     args: PrivateArgs,
@@ -81,7 +81,7 @@ impl Share {
             let reader = session.reader();
             let mut heights = Vec::new();
             for at in &self.at {
-                heights.push(at.height(&reader, Consistency::Linearizable, output).await?);
+                heights.push(height_at(*at, &reader, Consistency::Linearizable, output).await?);
             }
             private.share_versions(&vault, &identity, &self.key, &self.with, &heights).await
         })?;

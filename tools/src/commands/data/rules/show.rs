@@ -13,7 +13,7 @@ use crate::commands::governance::namespace::missing_error;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, to_json};
-use crate::rpc::at::{At, read_at, resolve_at, with_height};
+use crate::rpc::at::{At, resolve_at, with_height};
 use crate::rpc::shard_set::ShardSet;
 use crate::session::Session;
 
@@ -24,7 +24,7 @@ pub(crate) struct Show {
     namespace: Namespace,
     /// Read an earlier state: after the block at a height, at a time such as 2030-01-31T17:00:00+01:00, or at the start
     /// of a date in UTC (default: the latest state). On a sharded network, it reads one shard.
-    #[arg(long, value_name = "WHEN", value_parser = read_at)]
+    #[arg(long, value_name = "WHEN")]
     at: Option<At>,
     #[command(flatten)]
     identity: IdentityArgs,

@@ -11,6 +11,22 @@ use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::text;
 
+fn expect_a_tag_scanned_at_a_time(api: &Api, write: impl Fn(&str)) {
+    write("old");
+    let version = &api.ok("/v1/history/default/%7Bcar%7D%2Fa")["entries"][0];
+    let at = write_time(TimeMs(text(&version["time"]).parse().unwrap()));
+    write("new");
+    let path = format!("/v1/state/default?prefix=%7Bcar%7D&limit=1&at={at}");
+    let first = api.ok(&path);
+    let second = api.ok(&format!("{path}&after={}", text(&first["next"])));
+    for (page, key) in [(first, "{car}/a"), (second, "{car}/b")] {
+        assert_eq!(json!([page["entries"][0]["key"], page["entries"][0]["value"]]), json!([key, "old"]));
+    }
+    let untagged = api.get(&format!("/v1/state/default?prefix=city&at={at}"), &[]);
+    assert_eq!(untagged.status, 400);
+    assert!(String::from_utf8_lossy(&untagged.body).contains("quipu scan --at"));
+}
+
 #[test]
 fn sharded_keys_are_read_by_their_plain_names() {
     let network = Network::sharded(2);
@@ -66,6 +82,10 @@ fn sharded_keys_are_read_by_their_plain_names() {
         let event = stream.map(|(_, data)| data.to_string()).find(|data| data.contains("closed"));
         assert!(!event.unwrap().contains("quipu.system"));
     }
+
+    expect_a_tag_scanned_at_a_time(&api, |value| {
+        apply(&gateway, &[put("default", "{car}/a", value), put("default", "{car}/b", value)]);
+    });
 
     for (length, status) in [(1022, 200), (1023, 400)] {
         assert_eq!(gateway.get(&format!("/v1/proof/default/{}", "k".repeat(length))).status, status);

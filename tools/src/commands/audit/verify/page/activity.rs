@@ -268,8 +268,17 @@ impl Activity {
             page.list(&change.lines);
             page.omitted(*cut);
             let approvers = Vec::from_iter(change.approvers.iter().map(|it| it.organisation.as_str()));
-            page.element("div", &format!("Approved by {}.", approvers.join(", ")));
+            page.element("div", &approval_text(change.kind, &approvers.join(", ")));
         }
+    }
+}
+
+/// Who authorised a change, in the explorer's words.
+fn approval_text(kind: ChangeKind, organisations: &str) -> String {
+    if kind == ChangeKind::MemberEdit {
+        format!("Decided by {organisations} alone.")
+    } else {
+        format!("Approved by {organisations}.")
     }
 }
 
@@ -298,5 +307,16 @@ fn explain(reason: Reason, detail: Option<Detail>) -> String {
         (None, Reason::NotPermitted { .. }) => "The sender was not permitted to make this change.".to_owned(),
         (None, Reason::RequirementFailed { .. }) => "A required condition did not hold.".to_owned(),
         (None, _) => sentence(&reason.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edit_is_decided_alone_and_a_request_is_approved() {
+        assert_eq!(approval_text(ChangeKind::MemberEdit, "dmv"), "Decided by dmv alone.");
+        assert_eq!(approval_text(ChangeKind::Request, "dmv, bank"), "Approved by dmv, bank.");
     }
 }

@@ -54,8 +54,9 @@ impl Html {
         });
     }
 
+    /// The output of a command. Each line is an element, so that it can wrap with an indent.
     pub(super) fn preformatted(&mut self, text: &str) {
-        self.repeat("pre", text.lines(), |page, line| page.0 += &(escape(line) + "\n"));
+        self.repeat("pre", text.lines(), |page, line| page.0 += &format!("<span>{}\n</span>", escape(line)));
     }
 
     /// A table. Each cell has its heading as a label, which a narrow screen shows in place of the columns.
