@@ -71,7 +71,8 @@ enum Command {
     /// the state.
     ///
     /// SIGTERM and SIGINT stop the node; a leader first tries to transfer leadership. SIGHUP reloads the TLS
-    /// certificates, tokens, log filter and deny list. Other changes to node.toml take effect at the next start.
+    /// certificates, tokens, log filter and deny list, and reopens the access log. Other changes to node.toml take
+    /// effect at the next start.
     Run {
         /// The node's directory, which must contain the network's genesis.toml
         #[arg(long)]

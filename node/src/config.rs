@@ -3,6 +3,7 @@
 //! Every field is validated before the node starts. A flag takes precedence over the environment, then the file, then
 //! the default. Unknown fields are errors, so that a mistyped name is not silently ignored.
 
+mod access_log;
 mod admin;
 mod archive;
 mod deny;
@@ -28,6 +29,7 @@ use quipu_ledger::limits::MIN_FREE_BYTES;
 use quipu_ledger::store::StoreOptions;
 use serde::{Deserialize, Serialize};
 
+pub use self::access_log::AccessLogConfig;
 pub use self::admin::AdminConfig;
 pub use self::archive::{ArchiveConfig, CredentialsKind};
 pub use self::extra::ExtraSections;

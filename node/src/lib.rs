@@ -27,7 +27,7 @@
 //! | [`membership`], [`evidence`] | The current membership for other threads; detection and proof of misbehaviour |
 //! | [`network`] | QUIC connections to peers and clients |
 //! | `threads` | Thread priorities, and ending the process if a long-lived thread or task panics |
-//! | [`telemetry`] | Status, latency histograms, logs and the version |
+//! | [`telemetry`] | Status, latency histograms, the log, the access log and the version |
 //! | [`config`] | `node.toml` and the node directory |
 //! | [`limits`] | The limits on queues, memory and time |
 //! | [`protocol`], [`clock`], `command_line` | Peer messages; clocks; what both programs' command lines share |

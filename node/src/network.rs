@@ -18,6 +18,7 @@ mod fence;
 mod inbound;
 mod peers;
 pub(crate) mod reachability;
+mod read_log;
 mod send_queue;
 mod session;
 
@@ -47,6 +48,7 @@ use tokio::time::timeout;
 use self::context::{ClientConnections, NetworkContext};
 pub(crate) use self::inbound::{InboundEvent, InboundKind, InboundSender, QuotaSender};
 pub use self::peers::{Peers, SessionStats};
+pub(crate) use self::read_log::ReadLog;
 #[doc(hidden)]
 pub use crate::compat::in_network::*;
 use crate::config::Timing;
@@ -235,7 +237,7 @@ impl Network {
     ) -> Result<Self, NetworkError> {
         let peers = Peers::new(Level::INITIAL);
         let peer_events = InboundSender::PeerEvents(peer_events, peers.clone());
-        Self::start_with(peers, settings, key, directory, peer_events, handler)
+        Self::start_with(peers, settings, key, directory, peer_events, handler, None)
     }
 
     /// Like [`Self::start`], with an empty table of sessions whose fence is in place before the first connection.
@@ -246,6 +248,7 @@ impl Network {
         directory: watch::Receiver<Arc<ConnectionDirectory>>,
         peer_events: InboundSender,
         handler: Arc<dyn RequestHandler>,
+        read_log: Option<ReadLog>,
     ) -> Result<Self, NetworkError> {
         let identity = TlsIdentity::new(key).map_err(|error| NetworkError::Key(error.to_string()))?;
         let endpoint = listen(&settings, key, &identity)?;
@@ -265,6 +268,7 @@ impl Network {
             events: peer_events,
             peers: peers.clone(),
             handler,
+            read_log,
             clients: Arc::clone(&clients),
             closing: closed,
             _alive: alive,

@@ -3,6 +3,7 @@
 //!
 //! The gateway and the daemons of the `quipu` command line also use this module. It is not a stable interface.
 
+pub(crate) mod access;
 pub(crate) mod body;
 pub(crate) mod client_limits;
 pub(crate) mod credentials;
@@ -17,6 +18,8 @@ pub(crate) mod tls;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+#[doc(hidden)]
+pub use self::access::note_routes;
 pub use self::body::{BodyFormat, body_format, check_write_headers, read as read_body};
 pub use self::client_limits::MemoryReservation;
 pub use self::json::{Binary, Digest, Number};
@@ -26,6 +29,8 @@ pub use self::shutdown::Shutdown;
 pub use crate::collections::rate_limiter::RateLimiter;
 pub use crate::diagnostics::log_limiter::LogLimiter;
 pub use crate::diagnostics::request_ids::RequestIds;
+#[doc(hidden)]
+pub use crate::telemetry::access_log::{AccessLine, AccessLog, CurrentAccess};
 
 /// Why an HTTP listener could not start.
 #[derive(Debug, thiserror::Error)]

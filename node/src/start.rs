@@ -18,6 +18,7 @@ mod syncing_service;
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, Incarnation};
@@ -50,6 +51,7 @@ use crate::server::tls::Certificate;
 use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;
 use crate::sync::membership_query::MembershipQuery;
+use crate::telemetry::access_log::{self, AccessLog};
 use crate::telemetry::logging::LogFilter;
 
 /// Name of the file that a running node holds a lock on.
@@ -187,6 +189,8 @@ pub struct PreparedNode {
     /// The incarnation of the data directory.
     pub incarnation: Incarnation,
     pub(crate) credentials: SharedCredentials,
+    /// Opened by [`run`], if the node has one. A reload reopens it.
+    access_log: Arc<OnceLock<AccessLog>>,
     deny: DenyList,
     slow_write: SlowWriteThreshold,
     key: SecretKey,
@@ -237,6 +241,9 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
     for tls in tls_settings.into_iter().flatten() {
         Certificate::load(dir, tls)?;
     }
+    if let Some(path) = extra.access_log.as_ref().map(|config| config.path(dir)) {
+        access_log::check(&path).map_err(|source| StartError::File { path, source })?;
+    }
     let key_path = dir.join(KEY_FILE);
     let key = key_file::read(&key_path, passphrase)?;
     let genesis_path = dir.join(GENESIS_FILE);
@@ -263,6 +270,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         genesis,
         incarnation,
         credentials: SharedCredentials::default(),
+        access_log: Arc::default(),
         deny: DenyList::default(),
         key,
         next_key,
@@ -313,6 +321,10 @@ pub async fn run(
     stop: impl Future<Output = ()>,
 ) -> Result<ExitReason, StartError> {
     let lock = lock_directory(&prepared.dir)?;
+    if let Some(path) = prepared.extra.access_log.as_ref().map(|config| config.path(&prepared.dir)) {
+        let log = AccessLog::open(&path).map_err(|source| StartError::File { path, source })?;
+        prepared.access_log.get_or_init(|| log);
+    }
     let health = Health::default();
     let systemd = SystemdNotifier::begin(health.clone());
     let config = &prepared.config.operations;
@@ -323,6 +335,9 @@ pub async fn run(
         systemd.stopping();
     };
     let result = start_and_serve(&prepared, &health, &systemd, stop).await;
+    if let Some(log) = prepared.access_log.get() {
+        log.flush().await;
+    }
     drop(lock);
     result
 }

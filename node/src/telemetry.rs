@@ -1,5 +1,6 @@
 //! What a node reports about itself: status, latency of its pipeline stages, and logs.
 
+pub(crate) mod access_log;
 pub(crate) mod archive;
 pub mod latency;
 pub mod logging;

@@ -73,8 +73,20 @@ pub trait Backend: fmt::Display + Send + Sync {
         self.delete(name)
     }
 
+    /// Deletes every version that the storage keeps of a file, except the current one. A backend that has
+    /// [versions](Self::list_versioned) must implement this.
+    ///
+    /// # Errors
+    /// As [`Self::erase`].
+    fn erase_old_versions(&self, name: &str) -> io::Result<()> {
+        if self.list_versioned(name)?.iter().filter(|listed| *listed == name).count() > 1 {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "this storage cannot delete old versions"));
+        }
+        Ok(())
+    }
+
     /// Lists the names that start with `prefix` and of which the storage keeps versions, including those of deleted
-    /// files. A name may be repeated.
+    /// files. A name is repeated for each of its versions and delete markers.
     ///
     /// # Errors
     /// As [`Self::erase`].

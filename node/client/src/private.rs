@@ -9,6 +9,9 @@
 //! the network has them and the client comes from [`Client::for_network`](crate::Client::for_network). A proof shows
 //! that a record was true, but not that it is the newest, so each write also has conditions on the records that it used.
 //!
+//! Prefer a [post-quantum identity](Identity::create_post_quantum). Each reader has its own file, so the readers of a value
+//! can have keys of both kinds, and the value is as safe as the weakest of its files.
+//!
 //! If a call fails or is cancelled, repeat it. Only [`Vault::is_absent`] and the methods of [`Identity`] block.
 //!
 //! ```no_run
@@ -36,6 +39,7 @@ mod identity;
 mod opening;
 mod publish;
 mod read;
+mod recipient;
 mod records;
 mod sync;
 #[cfg(test)]

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
-use quipu_node::server::{Problem, ProblemType};
+use quipu_node::server::{CurrentAccess, Problem, ProblemType};
 
 use self::oidc::OidcVerifier;
 use self::rate_limit::CallerLimits;
@@ -120,6 +120,7 @@ impl Authenticator {
     pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
         let token = bearer_token(headers)?;
         let identity = self.identify(token).await?;
+        CurrentAccess::note(|line| line.set("caller", &identity.id));
         self.0.rate_limiter.lock().check(&identity, Instant::now())?;
         Ok(Caller { identity, token: token.into(), authenticator: self.clone() })
     }

@@ -4,7 +4,7 @@
 //!
 //! | Step | Module |
 //! | --- | --- |
-//! | Accepted by the node's listener, with its timeouts, TLS and quotas | `server` |
+//! | Accepted by the node's listener, with its timeouts, TLS, quotas and access log | `server` |
 //! | Authenticated, and mapped to a member key and namespaces | `auth`, `auth_log`, `config`, `member` |
 //! | Parsed, and checked against those namespaces | `planner`, `scope` |
 //! | Looked up by its idempotency key; or else planned, signed, recorded and sent | `delivery`, `audit`, `log` |

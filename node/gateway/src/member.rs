@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quipu_client::linked::{Ledgers, LinkedError, Shards};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Policy;
-use quipu_node::server::Problem;
+use quipu_node::server::{CurrentAccess, Problem};
 
 use crate::config::Access;
 use crate::delivery::marker::Markers;
@@ -24,6 +24,9 @@ use crate::rotation::Rotation;
 const MAX_READ_AGE: Duration = Duration::from_secs(1);
 /// The number of layouts at which those of unused namespaces are dropped. Callers can invent names.
 const MAX_LAYOUTS: usize = 4096;
+/// How long a request waits for the member's name, and how long after a failure the next one asks again.
+const NAME_TIMEOUT: Duration = Duration::from_secs(2);
+const NAME_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct Member {
     pub(crate) ledgers: Ledgers,
@@ -32,6 +35,10 @@ pub(crate) struct Member {
     pub(crate) checks: KeyChecks,
     markers: Arc<OnceLock<Markers>>,
     layouts: Mutex<BTreeMap<Namespace, Layout>>,
+    /// The name that the ledger has for the key. It is looked up only for the access log.
+    name: OnceLock<String>,
+    /// When the last lookup of the name ended. It is locked during a lookup.
+    name_lookup: tokio::sync::Mutex<Option<Instant>>,
 }
 
 /// The policy and the shards of a namespace.
@@ -67,6 +74,28 @@ impl Member {
             checks: KeyChecks::default(),
             markers,
             layouts: Mutex::default(),
+            name: OnceLock::new(),
+            name_lookup: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Adds the key to the request's line in the access log, and the member's name once a node has given it.
+    pub(crate) async fn note_in_access_log(&self) {
+        let ledger = self.ledgers.first();
+        let key = ledger.signer().public();
+        CurrentAccess::note(|line| line.set("public_key", key));
+        if self.name.get().is_none() {
+            let mut last_lookup = self.name_lookup.lock().await;
+            if last_lookup.is_none_or(|ended| ended.elapsed() >= NAME_RETRY_INTERVAL) {
+                let reader = ledger.client.reader(NAME_TIMEOUT);
+                if let Ok(Some(member)) = reader.member(&key).await {
+                    self.name.get_or_init(|| member.name);
+                }
+                *last_lookup = Some(Instant::now());
+            }
+        }
+        if let Some(name) = self.name.get() {
+            CurrentAccess::note(|line| line.set("member", name));
         }
     }
 

@@ -13,7 +13,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
 use prometheus_client::encoding::text;
-use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
@@ -69,6 +69,12 @@ impl Metrics {
             ),
         ] {
             registry.register(name, help, ConstGauge::new(value));
+        }
+        if let Some(log) = gateway.listener.access_log() {
+            let help = "1 if the access log cannot be written, so that requests are refused";
+            registry.register("access_log_failing", help, ConstGauge::new(usize::from(log.is_failing())));
+            let help = "Requests whose lines could not be written to the access log";
+            registry.register("access_log_lost_requests", help, ConstCounter::new(log.lost_requests()));
         }
         let mut page = String::new();
         text::encode(&mut page, &registry)?;

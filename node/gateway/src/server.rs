@@ -3,7 +3,7 @@
 use std::fs::DirBuilder;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -19,7 +19,7 @@ use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Namespace;
 use quipu_node::config::Proxy;
 use quipu_node::config::http::Tls;
-use quipu_node::server::{HttpError, Listener, NO_ROUTE, Problem, Shutdown, WRONG_METHOD};
+use quipu_node::server::{HttpError, Listener, NO_ROUTE, Problem, Shutdown, WRONG_METHOD, note_routes};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -184,6 +184,14 @@ impl Server {
         Self { proxy, ..self }
     }
 
+    /// Appends a line for every request to the file `path`, or to `/dev/stdout`. SIGHUP reopens the file.
+    ///
+    /// # Errors
+    /// If the file cannot be opened, or an access log is already open.
+    pub fn open_access_log(&self, path: &Path) -> io::Result<()> {
+        self.gateway.listener.open_access_log(path)
+    }
+
     /// A function that returns the current metrics as OpenMetrics text.
     pub fn metrics(&self) -> impl Fn() -> Result<String, fmt::Error> + Clone + Send + Sync + use<> {
         let metrics = Arc::clone(&self.metrics);
@@ -218,7 +226,7 @@ impl Server {
         let router = service_fn(move |request| metrics::record(Arc::clone(&self.metrics), request, router.clone()));
         let serving = (gateway.listener).serve_behind(self.proxy, self.socket, router, stop, DRAIN_TIMEOUT);
         let ((), stopped_at) = tokio::join!(serving, async {
-            self.shutdown.run_until(reload_tls_on(self.hangups, &gateway)).await;
+            self.shutdown.run_until(reload_on(self.hangups, &gateway)).await;
             tracing::info!("the gateway is stopping");
             notify(NotifyState::Stopping);
             self.stop.send_replace(true);
@@ -229,12 +237,18 @@ impl Server {
             tracing::warn!("some writes have no outcome yet; their callers must retry with the same idempotency key");
         }
         join_all(gateway.open_members().iter().map(|member| member.ledgers.close())).await;
+        if let Some(log) = gateway.listener.access_log() {
+            log.flush().await;
+        }
     }
 }
 
-/// Reloads the TLS files at each SIGHUP. It does not return while the runtime is running.
-async fn reload_tls_on(mut hangups: Signal, gateway: &Gateway) {
+/// Reopens the access log and reloads the TLS files at each SIGHUP. It does not return while the runtime is running.
+async fn reload_on(mut hangups: Signal, gateway: &Gateway) {
     while hangups.recv().await.is_some() {
+        if let Some(log) = gateway.listener.access_log() {
+            log.reopen();
+        }
         match gateway.settings.tls.as_ref().map(|tls| gateway.listener.load_tls(tls)) {
             Some(Ok(())) => tracing::info!("reloaded the TLS certificate"),
             Some(Err(error)) => tracing::error!(%error, "keeping the previous TLS certificate"),
@@ -253,7 +267,7 @@ fn router(gateway: &Gateway, metrics: Arc<Metrics>) -> Router {
     let scrape = move |_: Caller, State(gateway): State<Gateway>| std::future::ready(metrics.response(&gateway));
     let private = get(private::read::get).put(routes::put_private).delete(routes::erase_private);
     let no_store = map_response(async |response: Response| (reads::RESPONSE_HEADERS, response));
-    reads::routes()
+    let router = reads::routes()
         .route("/v1/private/{namespace}/{*key}", private.route_layer(no_store))
         .route("/v1/apply", post(routes::apply))
         .route("/v1/payments", post(routes::pay))
@@ -266,5 +280,6 @@ fn router(gateway: &Gateway, metrics: Arc<Metrics>) -> Router {
             Problem::new(WRONG_METHOD, format!("this route does not support {method}"))
         })
         .fallback(async |uri: Uri| Problem::new(NO_ROUTE, format!("the gateway has no route '{}'", uri.path())))
-        .with_state(gateway.clone())
+        .with_state(gateway.clone());
+    if gateway.listener.access_log().is_some() { note_routes(router) } else { router }
 }

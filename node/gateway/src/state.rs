@@ -9,7 +9,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use quipu_node::server::{Listener, MemoryReservation, Problem, RequestIds};
+use quipu_node::server::{CurrentAccess, Listener, MemoryReservation, Problem, RequestIds};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
 use crate::auth::{Authenticator, Caller};
@@ -66,6 +66,7 @@ impl Gateway {
     ) -> Result<T, Problem> {
         let permit = Arc::clone(&self.writes).try_acquire_owned();
         let permit = permit.map_err(|_| reply::unavailable("the gateway has too many writes in progress"))?;
+        let request = CurrentAccess::get().scope(request);
         let task = tokio::spawn(RequestIds::current().scope(request).inspect(move |_| drop(permit)));
         task.await.map_err(|_| reply::unknown("the request was interrupted"))?
     }
@@ -73,10 +74,14 @@ impl Gateway {
     /// The member that signs for `caller`. The cause of a failure names local files, so only the log has it.
     pub(crate) async fn member(&self, caller: &Caller, received_at: Instant) -> Result<Arc<Member>, Problem> {
         let key = caller.key();
-        self.open_key(key, received_at).await.map_err(|error| {
+        let member = self.open_key(key, received_at).await.map_err(|error| {
             tracing::error!(key, error, "cannot open a member key");
             Problem::new(SIGNER_UNAVAILABLE, "the gateway cannot open the caller's key").with_retry_after(1000)
-        })
+        })?;
+        if self.listener.access_log().is_some() {
+            Box::pin(member.note_in_access_log()).await;
+        }
+        Ok(member)
     }
 
     /// The member for a key of the configuration. If a next key lies beside that key, it takes over as soon as the nodes

@@ -24,7 +24,9 @@ use quipu_ledger::limits::{MAX_MEMO_BYTES, MAX_TRANSACTION_BYTES};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Policy;
 use quipu_node::api::http::Params;
-use quipu_node::server::{BodyFormat, MemoryReservation, Problem, RequestIds, TOO_LARGE, body_format, read_body};
+use quipu_node::server::{
+    BodyFormat, CurrentAccess, MemoryReservation, Problem, RequestIds, TOO_LARGE, body_format, read_body,
+};
 
 use self::request::Envelope;
 use crate::auth::Caller;
@@ -147,7 +149,9 @@ impl WriteRequest {
         // This includes requires: one reveals a value, and in an intent it locks its key.
         let namespaces = draft.namespaces();
         for namespace in &namespaces {
-            scope::require(&member, caller, Access::Write, namespace).await?;
+            // A refused request has no planned keys, so its line in the access log names the namespace.
+            let note = |_: &Problem| CurrentAccess::note(|line| line.set_target("namespace", namespace.as_str()));
+            scope::require(&member, caller, Access::Write, namespace).await.inspect_err(note)?;
         }
         let request = fingerprint(self.params.path(), format == BodyFormat::Json, &self.body);
         let default_id = |index| payment_id(caller.id(), headers, index);
@@ -207,6 +211,11 @@ impl WriteRequest {
 
     async fn respond(&self, member: &Member, mut reply: Reply, is_replay: bool) -> Result<Response, Problem> {
         RequestIds::current().set_transaction(|| reply.field("id").as_str().map(str::to_owned));
+        CurrentAccess::note(|line| {
+            if let Some(id) = reply.field("id").as_str() {
+                line.set_target("id", id);
+            }
+        });
         if self.must_certify {
             reply = Box::pin(certified::verify(&member.ledgers, reply)).await?;
         }
@@ -240,6 +249,11 @@ async fn plan(
         }
     }
     let Planned { operations, origins } = draft.plan(options).await?;
+    CurrentAccess::note(|line| {
+        for operation in &operations {
+            line.add_key(operation.namespace().as_str(), operation.key());
+        }
+    });
     if let Some(markers) = member.markers() {
         markers.protect(&operations)?;
     }

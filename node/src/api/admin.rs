@@ -111,6 +111,7 @@ impl AdminServer {
             credentials,
             proxy: Proxy::default(),
             limits: Arc::clone(&state.limits),
+            access_log: None,
             router: routes(state),
         };
         tokio::spawn(listener::serve(listener, context, stopped));

@@ -83,6 +83,7 @@ use crate::config::Proxy;
 use crate::config::http::HttpSettings;
 use crate::diagnostics::request_ids::{REQUEST_ID, TRACEPARENT};
 pub use crate::server::HttpError;
+use crate::server::access::note_routes;
 use crate::server::client_limits::{ClientAddr, ClientLimits, MemoryReservation};
 use crate::server::credentials::Credentials;
 use crate::server::listener::{self, bind_listener, connection_limit};
@@ -279,6 +280,7 @@ impl HttpServer {
             credentials,
             proxy,
             limits: Arc::clone(&api.limits),
+            access_log: api.service.status.access_log.clone(),
             router: router(settings, &api),
         };
         let serving = runtime.spawn(listener::serve(listener, listener_context, stopped));
@@ -359,7 +361,8 @@ fn router(settings: &HttpSettings, api: &Api) -> Router {
     let router = router.layer(from_fn_with_state(api.clone(), auth::check_request));
     // CORS is the outermost layer, so that an allowed origin can also read error responses.
     let router = if settings.origins.is_empty() { router } else { router.layer(cors(settings)) };
-    router.with_state(api.clone())
+    let router = router.with_state(api.clone());
+    if api.service.status.access_log.is_some() { note_routes(router) } else { router }
 }
 
 pub(crate) async fn wrong_method(method: Method, uri: Uri) -> Problem {

@@ -11,11 +11,11 @@ use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::invalid::{InvalidSetting, SyntaxError};
-use super::{ArchiveConfig, ConfigFile, IndexConfig, Timing};
+use super::{AccessLogConfig, ArchiveConfig, ConfigFile, IndexConfig, Timing};
 use crate::config::Proxy;
 
 /// The name of each field of [`ExtraSections`].
-const SECTIONS: &[&str] = &["engine", "deny", "timing", "proxy", "index", "archive"];
+const SECTIONS: &[&str] = &["engine", "deny", "timing", "proxy", "index", "archive", "access_log"];
 
 /// The top-level entries of `node.toml` that [`ConfigFile`] does not have. Each is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,8 @@ pub struct ExtraSections {
     pub index: IndexConfig,
     /// The archive of old blocks, if the node has one.
     pub archive: Option<ArchiveConfig>,
+    /// The access log, if the node keeps one.
+    pub access_log: Option<AccessLogConfig>,
 }
 
 impl ExtraSections {

@@ -47,7 +47,9 @@ pub(crate) async fn run(context: Arc<NetworkContext>) {
             else => return,
         };
         let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else {
-            incoming.refuse();
+            // The caller sends its hello again. A refusal would end the caller's attempt at the hello's first packet,
+            // and the second could then take a freed permit and hold it until the timeout.
+            incoming.ignore();
             continue;
         };
         if handshakes.available_permits() < max / 2 && !incoming.remote_address_validated() {

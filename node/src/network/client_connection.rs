@@ -6,6 +6,7 @@
 //! pending but needs no task, because the thread that learns its outcome sends the response. Responses are written in
 //! batches.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use tokio::time::timeout;
 
 use super::RequestHandler;
 use super::context::NetworkContext;
+use super::read_log::{self, LoggedRead, ReadLog};
 use super::session::{CloseWith, close_code_for};
 use crate::protocol::responder::Responder;
 
@@ -108,8 +110,14 @@ pub(crate) async fn run(context: &Arc<NetworkContext>, caller: PublicKey, connec
     let (outgoing, responses) = mpsc::unbounded_channel();
     let mut writer = tokio::spawn(write(send_stream, responses));
     let mut tasks = JoinSet::new();
-    let mut client =
-        ClientConnection { caller, handler: Arc::clone(&context.handler), budget: ConnectionBudget::new(), outgoing };
+    let mut client = ClientConnection {
+        caller,
+        address: connection.remote_address(),
+        handler: Arc::clone(&context.handler),
+        read_log: context.read_log.clone(),
+        budget: ConnectionBudget::new(),
+        outgoing,
+    };
     let reader = FrameReader::new(recv_stream, MAX_REQUEST_BYTES);
     let (close_with, drain) = tokio::select! {
         // Reading comes last, so that a key gets no further request through once it is revoked.
@@ -139,7 +147,9 @@ pub(crate) async fn run(context: &Arc<NetworkContext>, caller: PublicKey, connec
 /// The state that a connection's requests share.
 struct ClientConnection {
     caller: PublicKey,
+    address: SocketAddr,
     handler: Arc<dyn RequestHandler>,
+    read_log: Option<ReadLog>,
     budget: ConnectionBudget,
     outgoing: mpsc::UnboundedSender<QueuedResponse>,
 }
@@ -168,6 +178,11 @@ impl ClientConnection {
         }
     }
 
+    /// Starts the request's line in the access log, if there is a log and the request is a read.
+    fn begin_access(&self, body: &AnyRequestBody) -> Option<LoggedRead> {
+        self.read_log.as_ref()?.begin(self.caller, self.address, body)
+    }
+
     fn dispatch(&self, number: u64, body: AnyRequestBody, permit: RequestPermit, tasks: &mut JoinSet<()>) {
         let outgoing = self.outgoing.clone();
         let caller = self.caller;
@@ -183,13 +198,21 @@ impl ClientConnection {
         }
         let handler = Arc::clone(&self.handler);
         let response_budget = Arc::clone(&self.budget.response_bytes);
+        let access = self.begin_access(&body);
         tasks.spawn(async move {
             let Ok(mut reservation) = response_budget.acquire_many_owned(max_response_bytes(&body)).await else {
                 return;
             };
-            let response = match body {
-                AnyRequestBody::Base(body) => handler.call(caller, body).await,
-                AnyRequestBody::Extended(body) => handler.call_extended(caller, body).await,
+            let respond = async move {
+                match body {
+                    AnyRequestBody::Base(body) => handler.call(caller, body).await,
+                    AnyRequestBody::Extended(body) => handler.call_extended(caller, body).await,
+                }
+            };
+            let response = match access {
+                // Boxed, so that a node without a log does not pay for this future's size.
+                Some(read) => Box::pin(read_log::serve(read, respond)).await,
+                None => respond.await,
             };
             let frame = encode(number, response);
             // Release the unused part of the reservation now.
@@ -203,6 +226,9 @@ impl ClientConnection {
 
     /// Responds with *busy*. If the client is not reading its responses, this waits, which stops reading its requests.
     async fn respond_busy(&self, number: u64, body: &AnyRequestBody) -> Option<()> {
+        if let Some(read) = self.begin_access(body) {
+            read.access.finish("refused");
+        }
         let response = match body {
             AnyRequestBody::Base(RequestBody::Submit { .. }) => {
                 ResponseBody::Rejected(Rejection::Busy { retry_after_ms: RETRY_AFTER_MS })

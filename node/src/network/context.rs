@@ -15,7 +15,7 @@ use quipu_crypto::key::PublicKey;
 use tokio::sync::{mpsc, watch};
 
 use super::peers::Peers;
-use super::{ConnectionDirectory, InboundSender, NetworkSettings, PeerAddress, RequestHandler};
+use super::{ConnectionDirectory, InboundSender, NetworkSettings, PeerAddress, ReadLog, RequestHandler};
 
 /// Maximum number of concurrent connections per client key.
 const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
@@ -32,6 +32,7 @@ pub(crate) struct NetworkContext {
     pub(crate) events: InboundSender,
     pub(crate) peers: Peers,
     pub(crate) handler: Arc<dyn RequestHandler>,
+    pub(crate) read_log: Option<ReadLog>,
     pub(crate) clients: Arc<ClientConnections>,
     /// The close code, once the network is closing.
     pub(crate) closing: watch::Receiver<Option<CloseCode>>,

@@ -3,6 +3,7 @@
 mod accept;
 mod client;
 mod decoders;
+mod handshake;
 mod levels;
 mod link_reports;
 mod peers;

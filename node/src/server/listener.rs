@@ -7,7 +7,7 @@
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -32,6 +32,7 @@ use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
 use tower::{Service, ServiceExt as _};
 
+use super::access::{self, HttpAccess};
 use super::client_limits::{ClientAddr, ClientLimits, ConnectionPermit, MemoryReservation};
 use super::credentials::Credentials;
 use super::request_log::LoggedRequest;
@@ -39,6 +40,7 @@ use super::tls::Certificate;
 use super::{HttpError, RequestIds};
 use crate::config::Proxy;
 use crate::config::http::Tls;
+use crate::telemetry::access_log::AccessLog;
 use crate::threads::panics::guard_task;
 
 /// The TCP listen backlog.
@@ -66,6 +68,7 @@ pub(crate) struct ListenerContext<R = Router> {
     pub(crate) credentials: Credentials,
     pub(crate) proxy: Proxy,
     pub(crate) limits: Arc<ClientLimits>,
+    pub(crate) access_log: Option<AccessLog>,
     pub(crate) router: R,
 }
 
@@ -85,6 +88,7 @@ pub struct Listener {
     address: SocketAddr,
     credentials: Credentials,
     limits: Arc<ClientLimits>,
+    access_log: OnceLock<AccessLog>,
 }
 
 impl Listener {
@@ -95,6 +99,7 @@ impl Listener {
             address,
             credentials: Credentials::default(),
             limits: Arc::new(ClientLimits::new(connection_limit(max_connections), 0)),
+            access_log: OnceLock::new(),
         };
         Ok((listener, socket))
     }
@@ -113,6 +118,19 @@ impl Listener {
     /// Whether the TLS files have become unusable, so that an earlier certificate is served.
     pub fn has_stale_certificate(&self) -> bool {
         self.credentials.tls().is_some_and(|certificate| certificate.is_stale())
+    }
+
+    /// Logs every request to `path`. Call it once, before serving, and pass the router through `note_routes`.
+    #[doc(hidden)]
+    pub fn open_access_log(&self, path: &Path) -> std::io::Result<()> {
+        let log = AccessLog::open(path)?;
+        self.access_log.set(log).map_err(|_| std::io::Error::other("an access log is already open"))
+    }
+
+    /// The access log, if there is one.
+    #[doc(hidden)]
+    pub fn access_log(&self) -> Option<&AccessLog> {
+        self.access_log.get()
     }
 
     /// The address that a request with these extensions came from. Of an IPv6 address, it has the first 64 bits.
@@ -140,8 +158,13 @@ impl Listener {
         stop: watch::Receiver<bool>,
         drain: Duration,
     ) {
-        let context =
-            ListenerContext { credentials: self.credentials.clone(), proxy, limits: Arc::clone(&self.limits), router };
+        let context = ListenerContext {
+            credentials: self.credentials.clone(),
+            proxy,
+            limits: Arc::clone(&self.limits),
+            access_log: self.access_log.get().cloned(),
+            router,
+        };
         serve_and_drain(socket, context, stop, drain).await;
     }
 }
@@ -277,9 +300,9 @@ async fn on_connection(
     let stream = Box::pin(stream);
     let certificate = context.credentials.tls();
     let result = match certificate.map(|it| it.acceptor(context.proxy.allows_tls12())) {
-        None => serve_requests(stream, from.ip(), permit, context, watcher).await,
+        None => serve_requests(stream, from, permit, context, watcher).await,
         Some(tls) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => serve_requests(stream, from.ip(), permit, context, watcher).await,
+            Ok(Ok(stream)) => serve_requests(stream, from, permit, context, watcher).await,
             Ok(Err(error)) => Err(ConnectionError::Tls(error)),
             Err(_) => Err(ConnectionError::HandshakeTimeout),
         },
@@ -291,15 +314,17 @@ async fn on_connection(
 
 async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    peer: IpAddr,
+    peer: SocketAddr,
     permit: ConnectionPermit,
     context: Arc<ListenerContext<impl Routes>>,
     watcher: Watcher,
 ) -> Result<(), ConnectionError> {
     let permit = Mutex::new(permit);
     let idle_time = context.proxy.idle_time();
+    let access_log = context.access_log.clone();
     let service = service_fn(move |request: Request<Incoming>| {
-        let client = ClientAddr::from(context.proxy.client_address(peer, request.headers()));
+        let address = context.proxy.client_address(peer.ip(), request.headers());
+        let client = ClientAddr::from(address);
         // A trusted proxy's connection counts against the client that is using it.
         let admitted = permit.lock().transfer(client);
         let router = context.router.clone();
@@ -307,10 +332,18 @@ async fn serve_requests(
         request.extensions_mut().insert(client);
         let ids = RequestIds::of(request.headers());
         let logged = LoggedRequest::begin(&ids, &request);
+        let access = context.access_log.as_ref().map(|log| HttpAccess::begin(log, peer, address, &ids, &request));
         ids.scope(async move {
-            let mut response = match admitted {
-                Ok(()) => router.oneshot(request).await?,
-                Err(problem) => problem.into_response(),
+            let respond = async move {
+                match admitted {
+                    Ok(()) => router.oneshot(request).await.unwrap_or_else(|never| match never {}),
+                    Err(problem) => problem.into_response(),
+                }
+            };
+            let mut response = match access {
+                // Boxed, so that a listener without a log does not pay for this future's size.
+                Some(access) => Box::pin(access.serve(respond)).await,
+                None => respond.await,
             };
             if let Some(logged) = logged {
                 logged.finish(&mut response);
@@ -325,7 +358,11 @@ async fn serve_requests(
         .max_buf_size(MAX_HEAD_BYTES)
         .max_headers(MAX_HEADERS)
         .serve_connection(TokioIo::new(stream), service);
-    watcher.watch(connection).await.map_err(ConnectionError::Http)
+    let result = watcher.watch(connection).await;
+    if let Some(log) = access_log.filter(|_| result.as_ref().is_err_and(hyper::Error::is_parse)) {
+        access::log_unparsed(&log, peer);
+    }
+    result.map_err(ConnectionError::Http)
 }
 
 #[cfg(test)]
@@ -356,6 +393,7 @@ mod tests {
             credentials: Credentials::default(),
             proxy: Proxy::default(),
             limits: Arc::new(ClientLimits::new(64, 100)),
+            access_log: None,
             router: Router::new().fallback(handler),
         };
         let runtime = Runtime::new().unwrap();

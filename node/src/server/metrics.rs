@@ -199,6 +199,7 @@ impl MetricsServer {
             credentials: Credentials::default(),
             proxy: Proxy::default(),
             limits: Arc::new(ClientLimits::new(MAX_CONNECTIONS, 0)),
+            access_log: None,
             router: Router::new()
                 .route("/livez", get(alive))
                 .route("/metrics", get(move || std::future::ready(metrics()))),

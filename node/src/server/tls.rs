@@ -139,7 +139,7 @@ impl Contents {
             tracing::warn!(path = %key.display(), "other users have access to the TLS key; run chmod 640 on it");
         }
         let acceptor = |versions: &[&'static SupportedProtocolVersion]| {
-            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            ServerConfig::builder_with_provider(Arc::new(quipu_tls::provider()))
                 .with_protocol_versions(versions)
                 .and_then(|config| config.with_no_client_auth().with_single_cert(chain.clone(), secret.clone_key()))
                 .map(|config| TlsAcceptor::from(Arc::new(config)))

@@ -41,7 +41,7 @@ use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE};
 use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, MembershipPublisher};
 use crate::mempool::admission::{AdmittedBatch, Admitter};
 use crate::mempool::ingress::{IngressGauge, IngressSender};
-use crate::network::{ConnectionDirectory, InboundSender, Network, NetworkError, NetworkSettings, Peers};
+use crate::network::{ConnectionDirectory, InboundSender, Network, NetworkError, NetworkSettings, Peers, ReadLog};
 use crate::replica::Replica;
 use crate::storage::corruption::CorruptionReporter;
 use crate::storage::log_writer::{LogJob, LogWriter};
@@ -97,6 +97,7 @@ impl Components {
         let mut status = initial_status::starting(prepared, node, &store, &evidence, &startup, &watermark);
         let slow_writes = SlowWriteLog::new(prepared.slow_write.clone(), publisher.members().into_receiver());
         status.slow_writes = Some(Arc::new(slow_writes));
+        status.access_log = prepared.access_log.get().cloned();
         status.in_force.get_or_init(|| publisher.in_force().clone());
         let (port, inputs) = LoopPort::new();
         let shared = SharedHandles {
@@ -257,7 +258,9 @@ impl ListenerIdentity<'_> {
             max_clients: prepared.config.max_clients,
             ..NetworkSettings::new(prepared.config.listen, self.slot, network).with_timing(&prepared.extra.timing)
         };
-        Network::start_with(self.peers, settings, self.key, self.directory, peer_events, service)
+        let members = service.members.clone().into_receiver();
+        let read_log = service.status.access_log.clone().map(|log| ReadLog { log, members });
+        Network::start_with(self.peers, settings, self.key, self.directory, peer_events, service, read_log)
     }
 }
 

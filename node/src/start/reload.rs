@@ -1,11 +1,11 @@
 //! Reloads the log filter, the threshold for slow writes, the deny list, and the TLS certificates and tokens of both HTTP
-//! listeners.
+//! listeners. It also reopens the access log.
 //!
 //! A reload applies completely or not at all. The new certificates and tokens are checked against the addresses that
 //! the node listens on, not against those in the new file, so a reload cannot expose a listener.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quipu_consensus::engine::EngineKind;
 use quipu_crypto::key::PublicKey;
@@ -18,6 +18,7 @@ use crate::membership::deny::DenyList;
 use crate::server::credentials::Credentials;
 use crate::server::tls::Certificate;
 use crate::start::{PreparedNode, check_deny, select_engine};
+use crate::telemetry::access_log::AccessLog;
 use crate::telemetry::logging::{LogError, LogFilter};
 
 /// Why a reload changed nothing.
@@ -51,6 +52,7 @@ struct ReloaderInner {
     /// The configuration that the node started with.
     started: (ConfigFile, ExtraSections),
     credentials: SharedCredentials,
+    access_log: Arc<OnceLock<AccessLog>>,
     deny: DenyList,
     slow_write: SlowWriteThreshold,
     own_keys: Vec<PublicKey>,
@@ -78,6 +80,7 @@ impl Reloader {
         Ok(Self(Arc::new(ReloaderInner {
             dir: prepared.dir.clone(),
             started: (prepared.config.clone(), prepared.extra.clone()),
+            access_log: Arc::clone(&prepared.access_log),
             deny: prepared.deny.clone(),
             slow_write: prepared.slow_write.clone(),
             own_keys: prepared.own_keys(),
@@ -87,12 +90,17 @@ impl Reloader {
         })))
     }
 
-    /// Reads `node.toml` and the certificates and keys that it names, and applies them.
+    /// Reads `node.toml` and the certificates and keys that it names, and applies them. It reopens the access log in
+    /// any case, so that a mistake in the file does not hold up a rotation.
     ///
     /// # Errors
     /// [`ReloadError`]; nothing has changed then.
     pub fn reload(&self) -> Result<(), ReloadError> {
-        let ReloaderInner { dir, started, deny, slow_write, own_keys, credentials, logs, filter_override } = &*self.0;
+        let ReloaderInner { dir, started, access_log, deny, slow_write, own_keys, credentials, logs, filter_override } =
+            &*self.0;
+        if let Some(log) = access_log.get() {
+            log.reopen();
+        }
         let (file, mut extra) = config::read_all(dir)?;
         check_deny(dir, &extra.deny, own_keys)?;
         extra.engine = select_engine(dir, extra.engine, started.1.engine == EngineKind::Bft)?;

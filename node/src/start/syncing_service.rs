@@ -87,5 +87,5 @@ pub(super) fn serve_status(
         status,
         peers: peers.clone(),
     });
-    Network::start_with(peers, settings, keys.in_use(), publisher.directory(), events, handler)
+    Network::start_with(peers, settings, keys.in_use(), publisher.directory(), events, handler, None)
 }

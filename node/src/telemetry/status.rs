@@ -16,6 +16,7 @@ use quipu_ledger::members::{MemberRecords, Members};
 use quipu_ledger::result::{Outcome, TransactionResult};
 use tokio::sync::watch;
 
+use super::access_log::AccessLog;
 use super::archive::ArchiveStats;
 use crate::clock;
 use crate::diagnostics::slow_writes::SlowWriteLog;
@@ -64,6 +65,8 @@ pub struct SharedStatus {
     pub(crate) in_force: OnceLock<Arc<dyn RecordsPublisher>>,
     /// Set if the node accepts writes.
     pub(crate) slow_writes: Option<Arc<SlowWriteLog>>,
+    /// Set if the node has an access log.
+    pub(crate) access_log: Option<AccessLog>,
 }
 
 /// The released type has this trait, which the lock in `slow_writes` would remove. A panic there loses only log lines.
@@ -94,6 +97,7 @@ impl SharedStatus {
             archive: OnceLock::new(),
             in_force: OnceLock::new(),
             slow_writes: None,
+            access_log: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! `quipu gateway` against real nodes. This file has the harness for its process.
 
+mod access_log;
 mod auth;
 mod examples;
 pub(crate) mod once;

@@ -48,6 +48,7 @@ mod export;
 mod gateway;
 mod governance;
 mod import;
+mod key_exchange;
 mod key_files;
 mod kubernetes;
 mod linked;

@@ -1,8 +1,13 @@
 //! `cargo xtask dist`: makes the files of a release. It uploads nothing.
 //!
+//! It signs nothing either, because the build scripts and tools that it runs could use the key. `release.yml` signs the
+//! checksums in a job of its own.
+//!
 //! The files are made in a temporary folder, which is renamed at the end, so a failed run leaves no partial release.
 
 mod sbom;
+#[cfg(test)]
+mod signing_test;
 mod test_install;
 
 use std::fs;
@@ -23,10 +28,11 @@ const PYTHON: &str = "tools/clients/python";
 const TYPESCRIPT: &str = "tools/clients/typescript";
 const CHECKSUMS: &str = "SHA256SUMS";
 /// What the tarball takes from the checkout. The paths stay the same, so that the manual's commands work in both.
-const SHIPPED: [&str; 8] = [
+const SHIPPED: [&str; 9] = [
     "CHANGELOG.md",
     "LICENSE",
     "README.md",
+    "SECURITY.md",
     "docs",
     "ledger/FORMAT.md",
     "node/packaging",

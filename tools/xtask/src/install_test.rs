@@ -1,5 +1,5 @@
-//! Tests the README's install command: it installs the checkout's last commit from a git URL, compiles no package
-//! twice, and the installed programs run the tutorial outside the checkout.
+//! Tests the manual's `cargo install` command: it installs the checkout's last commit from a git URL, compiles no
+//! package twice, and the installed programs run the tutorial outside the checkout.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,9 +12,9 @@ use crate::{command, manual_test, setup};
 
 /// Runs the check. The build folder is kept inside the target folder, so later runs compile only our crates.
 pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Result<Outcome> {
-    let readme = std::fs::read_to_string(root.join("README.md"))?;
-    let line = readme.lines().find(|line| line.contains("cargo install --locked --git"));
-    let line = line.context("README.md has no line with `cargo install --locked --git`")?;
+    let page = std::fs::read_to_string(root.join("docs/install.md"))?;
+    let line = page.lines().find(|line| line.contains("cargo install --locked --git"));
+    let line = line.context("docs/install.md has no line with `cargo install --locked --git`")?;
     let build = setup::target_directory(root)?.join("install");
     std::fs::create_dir_all(&build)?;
     forget_own_crates(&build.join("quipu-build/release/.fingerprint"))?;

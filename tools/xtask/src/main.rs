@@ -15,12 +15,13 @@
 //! | [`manual_test`] | runs the manual's commands and compares their output |
 //! | [`book`] | builds the manual as a site |
 //! | [`install`] | installs both programs |
-//! | [`install_test`] | tests the README's `cargo install` command |
+//! | [`install_test`] | tests the manual's `cargo install` command |
 //! | [`released`] | builds the released commits for the compatibility tests |
 //! | [`api`] | checks the public Rust API against its listing and the latest release |
 //! | [`mod@package`] | builds the Debian package, and tests installing it |
 //! | [`dist`] | makes the files of a release, and tests installing them |
-//! | [`third_party`] | the crates in the programs, and their licence notices |
+//! | [`third_party`] | the crates and npm packages in the programs, and their licence notices |
+//! | [`advisories`] | looks up the shipped dependencies in the databases of vulnerabilities |
 //! | [`monitoring_test`] | tests metrics, alerts and dashboard with Prometheus |
 //! | [`spark`] | the example on a Spark cluster: an audit and a query |
 //! | [`simulate`] | runs seeds of the simulator, or traces one |
@@ -31,6 +32,7 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "printing to the terminal is this program's job")]
 
+mod advisories;
 mod api;
 mod bench;
 mod book;
@@ -97,6 +99,8 @@ enum Task {
     },
     /// Run the repository checks that clippy and cargo-deny cannot do. They are also part of `test`.
     Tidy,
+    /// Check the shipped dependencies for known vulnerabilities. Needs the internet, cargo-deny, npm and pip-audit.
+    Advisories,
     /// Check the public Rust API against its listing and the latest release. This is also part of `test --full`.
     Api {
         /// Rewrite the listing instead.
@@ -200,6 +204,7 @@ fn run(task: &Task) -> anyhow::Result<()> {
         Task::Mutants { name, seeds, record } => mutants::run(&root, name, *seeds, *record),
         Task::Api { write } => api::run(&root, *write),
         Task::Tidy => tidy::run(&root),
+        Task::Advisories => advisories::run(&root),
     }
 }
 

@@ -61,6 +61,7 @@ pub(crate) const ALL: [Release; 4] = [
             "released::level_8::",
             "released::bft::the_released_services_",
             "released::bft_upgrade::",
+            "released::private::a_released_client_",
         ],
     },
     Release {
@@ -73,6 +74,7 @@ pub(crate) const ALL: [Release; 4] = [
             "released::linked::the_released_cli_",
             "released::level_8::",
             "released::bft_upgrade::",
+            "released::private::a_released_client_",
         ],
     },
     LATEST,

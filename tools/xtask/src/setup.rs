@@ -127,8 +127,13 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         if purpose != Purpose::Tests {
             programs.extend(conda::installed(&target).map(Some).chain([downloads::etcd(&target)]));
             programs.push(downloads::pgbouncer(&target));
-            let generator = downloads::openapi_generator(&target).map(|folder| folder.display().to_string());
-            environment.extend(generator.map(|folder| ("QUIPU_TEST_OPENAPI_GENERATOR".to_owned(), folder)));
+            for (variable, found) in [
+                ("QUIPU_TEST_OPENAPI_GENERATOR", downloads::openapi_generator(&target)),
+                ("QUIPU_TEST_AGE", downloads::age(&target)),
+                ("QUIPU_TEST_OPENSSL", downloads::openssl(&target)),
+            ] {
+                environment.extend(found.map(|path| (variable.to_owned(), path.display().to_string())));
+            }
         }
         let programs = programs.iter().flatten().filter(|program| program.is_absolute());
         path.extend(programs.filter_map(|program| program.parent().map(Path::to_owned)));

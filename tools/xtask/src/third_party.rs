@@ -1,7 +1,9 @@
-//! The crates that are linked into the two programs, and the licence notices that must be distributed with them.
+//! The crates and npm packages in the two programs, and the licence notices that must be distributed with them.
 //!
-//! The list comes from `cargo tree`, because `cargo metadata` also reports optional dependencies that are not built.
+//! The crates come from `cargo tree`, because `cargo metadata` also reports optional dependencies that are not built.
 //! Build scripts, procedural macros and the dependencies of tests are not linked, and are left out.
+
+mod receipt_page;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -12,6 +14,7 @@ use std::process::Command;
 use anyhow::{Context as _, bail, ensure};
 use cargo_metadata::{MetadataCommand, Package};
 
+use self::receipt_page::NpmPackage;
 use crate::command;
 
 /// The crates of the two programs.
@@ -20,6 +23,8 @@ pub(crate) const ROOTS: [&str; 2] = ["quipu-node", "quipu-tools"];
 pub(crate) struct Inventory {
     /// The crates by `NAME@VERSION`.
     pub(crate) crates: BTreeMap<String, Crate>,
+    /// The JavaScript libraries in the receipt page.
+    pub(crate) npm_packages: Vec<NpmPackage>,
 }
 
 pub(crate) struct Crate {
@@ -77,10 +82,10 @@ impl Inventory {
             }
         }
         ensure!(graph.is_empty(), "`cargo metadata` does not list {:?}", graph.keys());
-        Ok(Self { crates })
+        Ok(Self { crates, npm_packages: receipt_page::packages(root)? })
     }
 
-    /// Creates `folder` with the notices of the crates, and those of Rust's standard library.
+    /// Creates `folder` with the notices of the crates and npm packages, and those of Rust's standard library.
     pub(crate) fn write_notices(&self, folder: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(folder)?;
         fs::write(folder.join("THIRD-PARTY.txt"), self.notices()?)?;
@@ -91,11 +96,11 @@ impl Inventory {
         Ok(())
     }
 
-    /// The list of third-party crates, followed by each distinct licence text with the files that it came from.
+    /// The list of third-party crates and npm packages, followed by each distinct licence text and its sources.
     fn notices(&self) -> anyhow::Result<String> {
         let mut notices = "quipu and quipu-node contain these crates, and the C and C++ libraries that they bundle.\n\
              RocksDB is used under Apache-2.0, and Zstandard under BSD-3-Clause. SQLite is in the public domain.\n\
-             The page that `quipu receipt page` writes contains JavaScript libraries, and their licences.\n\n"
+             The npm packages are in quipu, and in the page that `quipu receipt page` writes.\n\n"
             .to_owned();
         let mut texts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (id, linked) in self.crates.iter().filter(|(_, linked)| linked.package.source.is_some()) {
@@ -110,6 +115,11 @@ impl Inventory {
                 let source = format!("{id}/{}", file.strip_prefix(&folder)?.display());
                 texts.entry(text).or_default().insert(source);
             }
+        }
+        for package in &self.npm_packages {
+            let id = format!("{}@{} (npm)", package.name, package.version);
+            writeln!(notices, "{id}: {}", package.license)?;
+            texts.entry(package.license_text.clone()).or_default().insert(id);
         }
         for (text, sources) in texts {
             let sources = Vec::from_iter(sources).join("\n");
@@ -181,6 +191,9 @@ mod tests {
             "The LevelDB Authors",
             "Yann Collet",
             "Apache Arrow",
+            "Paul Miller",
+            "Squirrel Chat",
+            "(npm): BSD-3-Clause",
             "Used under MIT, whose text is below. Copyright: Geoffroy Couprie",
             "Permission is hereby granted",
             "Version 2.0, January 2004",

@@ -8,6 +8,8 @@ mod full_tier;
 mod layers;
 mod machine_paths;
 mod packed_tuples;
+mod pinned_actions;
+mod tls_provider;
 mod views;
 
 use std::path::Path;
@@ -25,6 +27,8 @@ const CHECKS: &[Check] = &[
     views::check,
     full_tier::check,
     packed_tuples::check,
+    tls_provider::check,
+    pinned_actions::check,
 ];
 
 /// Runs every check and prints the problems. Fails if there are any.

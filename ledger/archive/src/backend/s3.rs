@@ -212,6 +212,10 @@ impl Backend for S3 {
         self.erase_versions(name)
     }
 
+    fn erase_old_versions(&self, name: &str) -> io::Result<()> {
+        self.keep_only_current_version(name)
+    }
+
     fn list_versioned(&self, prefix: &str) -> io::Result<Vec<String>> {
         Ok(self.versions(prefix)?.into_iter().map(|version| version.name).collect())
     }

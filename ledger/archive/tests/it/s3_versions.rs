@@ -152,6 +152,21 @@ fn a_version_that_outlives_its_deletion_or_an_endless_listing_fails_the_erasure(
 }
 
 #[test]
+fn old_versions_are_erased_only_behind_a_current_one() {
+    let entry = |kind, id, is_latest| {
+        format!("<{kind}><Key>v/a</Key><VersionId>{id}</VersionId><IsLatest>{is_latest}</IsLatest></{kind}>")
+    };
+    let erase_old = |entries: &[String]| {
+        let page = format!("<ListVersionsResult>{}</ListVersionsResult>", entries.concat());
+        scripted((200, &page), SUSPENDED).erase_old_versions("a")
+    };
+    erase_old(&[entry("Version", 2, true)]).unwrap();
+    assert_refused(erase_old(&[entry("Version", 2, true), entry("Version", 1, false)]), "still lists");
+    assert_refused(erase_old(&[entry("Version", 2, false), entry("Version", 1, false)]), "no current version");
+    assert_refused(erase_old(&[entry("Version", 1, false), entry("DeleteMarker", 2, true)]), "no current version");
+}
+
+#[test]
 fn a_file_that_is_not_found_can_still_have_versions() {
     let page = ScriptedServer::answer(200, "", &format!("<ListVersionsResult>{VERSION}</ListVersionsResult>"));
     let gone = ScriptedServer::answer(404, "", "<Error><Code>NoSuchKey</Code></Error>");

@@ -17,8 +17,9 @@ use quipu_ledger::shard::ShardRecord;
 use quipu_ledger::state::StateKey;
 
 use super::error::{PrivateError, Result};
-use super::identity::{Identity, Recipient};
+use super::identity::Identity;
 use super::opening::QualifiedKey;
+use super::recipient::Recipient;
 use super::records::{ACCESS_PREFIX, Access, READER_PREFIX, rules};
 use crate::client::invalid_proof;
 use crate::protocol::{Consistency, Entry, MAX_PAGE_ENTRIES, RequestBody, ResponseBody};

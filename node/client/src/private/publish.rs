@@ -4,7 +4,7 @@ use quipu_ledger::governance::system_namespace;
 use quipu_ledger::rule_list::{RULES_PREFIX, RuleList};
 
 use super::error::{PrivateError, Result};
-use super::identity::Recipient;
+use super::recipient::Recipient;
 use super::records::{READER_PREFIX, rules};
 use super::{Identity, PrivateNamespace};
 use crate::protocol::Unavailable;

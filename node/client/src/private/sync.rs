@@ -1,14 +1,18 @@
 //! Bringing a vault into line with the chain, with one scan of the namespace and one listing of each vault.
 
+mod post_quantum;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use quipu_archive::TEMPORARY_PREFIX;
 use serde::Serialize;
 
 use super::error::{PrivateError, Result};
-use super::opening::{HEX_DIGITS, QualifiedKey, is_hash};
-use super::records::{ACCESS_PREFIX, decode_hash};
+use super::opening::{HEX_DIGITS, Opening, QualifiedKey, is_hash};
+use super::recipient::Recipient;
+use super::records::{ACCESS_PREFIX, READER_PREFIX, decode_hash};
 use super::vault::Denials;
 use super::{Access, Identity, PrivateNamespace, Vault};
 use crate::Writer;
@@ -32,6 +36,33 @@ pub struct SyncReport {
     pub damaged: Vec<String>,
     /// Likewise, the keys with such a file of another version.
     pub damaged_earlier: Vec<String>,
+    /// Whether this organisation has published a post-quantum recipient.
+    pub post_quantum: bool,
+    /// The number of this organisation's X25519 files that were replaced with post-quantum ones.
+    pub reencrypted: usize,
+    /// The keys that a quantum computer could read, in order: a reader has an X25519 recipient, the vault may still
+    /// hold an X25519 file of some version, or the other vault has one of this organisation. Without
+    /// [`Self::post_quantum`], these are all keys.
+    pub exposed: Vec<String>,
+    /// The readers that have those recipients or files.
+    pub exposed_by: BTreeSet<String>,
+}
+
+/// What a scan of the namespace has found.
+#[derive(Default)]
+struct Scan {
+    erased: Vec<QualifiedKey>,
+    readable: Vec<Readable>,
+    /// The organisations of the network that have an X25519 recipient.
+    classic_readers: BTreeSet<String>,
+}
+
+/// A value that this organisation may read.
+struct Readable {
+    key: QualifiedKey,
+    /// The hash of the current version.
+    current: String,
+    readers: Vec<String>,
 }
 
 /// The names in a vault, including temporary ones, grouped by key.
@@ -66,12 +97,21 @@ struct SyncRun<'a> {
     vault: &'a Vault,
     identity: &'a Identity,
     from: Option<&'a Vault>,
+    denials: &'a Denials,
+    /// This organisation and its recipient, if that is post-quantum.
+    hybrid_reader: Option<Arc<[(String, Recipient)]>>,
+    /// The files of which `vault` keeps old versions. It is empty without a `hybrid_reader`.
+    with_old_versions: BTreeSet<String>,
+    classic_readers: BTreeSet<String>,
 }
 
 impl PrivateNamespace {
     /// Deletes the files of erased keys, copies this organisation's valid files of other keys from the vault `from`, and
     /// checks its files. It deletes no other file, because a put may still be on its way. `progress` gets the
     /// number of keys that are done, and their total. Keys and file names are held in memory.
+    ///
+    /// If the organisation's recipient is post-quantum, this also encrypts its X25519 files for that recipient, and deletes
+    /// its temporary X25519 files and the old versions that the storage keeps of its files.
     ///
     /// # Errors
     /// If a read or a vault fails. Deletions come first, so a wrong identity or a failure of `from` does not stop them.
@@ -105,7 +145,7 @@ impl PrivateNamespace {
         if from.is_none() {
             vault.require_directory().await?;
         }
-        let (erased, mut readable) = self.scan_keys().await?;
+        let Scan { erased, mut readable, classic_readers } = self.scan_keys().await?;
         readable.retain(|_| identity.is_some());
         let total = erased.len().saturating_add(readable.len());
         let mut done = 0..;
@@ -127,14 +167,26 @@ impl PrivateNamespace {
         let Some(identity) = identity else {
             return denials.finish(report);
         };
-        match self.check_identity(identity).await {
-            Err(PrivateError::NoRecipient(_)) => {}
-            checked => checked?,
+        let hybrid_reader = self.hybrid_reader(identity).await?;
+        report.post_quantum = hybrid_reader.is_some();
+        let mut with_old_versions = BTreeSet::new();
+        if report.post_quantum {
+            with_old_versions = vault.list_with_old_versions(&denials).await?;
+            // This adds the files that a plain deletion has hidden.
+            own.add(with_old_versions.clone());
         }
         let mut offered = Files::list(from).await?;
-        let run = SyncRun { namespace: self, vault, identity, from };
-        let checks =
-            stream::iter(readable).map(|(key, hash)| run.sync_key(own.take(&key), offered.take(&key), key, hash));
+        let run = SyncRun {
+            namespace: self,
+            vault,
+            identity,
+            from,
+            denials: &denials,
+            hybrid_reader,
+            with_old_versions,
+            classic_readers,
+        };
+        let checks = stream::iter(readable).map(|it| run.sync_key(own.take(&it.key), offered.take(&it.key), it));
         let mut checks = checks.buffered(CONCURRENCY);
         while let Some(part) = checks.next().await {
             let part = denials.defer(part)?;
@@ -144,15 +196,28 @@ impl PrivateNamespace {
             report.missing.extend(part.missing);
             report.damaged.extend(part.damaged);
             report.damaged_earlier.extend(part.damaged_earlier);
+            report.reencrypted = report.reencrypted.saturating_add(part.reencrypted);
+            report.exposed.extend(part.exposed);
+            report.exposed_by.extend(part.exposed_by);
             advance();
         }
+        drop(checks);
         denials.finish(report)
     }
 
-    /// The erased keys, and the keys that this organisation may read with their current hashes. It skips malformed
-    /// records, which can only date from a time without the rules.
-    async fn scan_keys(&self) -> Result<(Vec<QualifiedKey>, Vec<(QualifiedKey, String)>)> {
-        let mut erased = Vec::new();
+    /// Checks the identity if this organisation has a recipient, and returns that if it is post-quantum.
+    async fn hybrid_reader(&self, identity: &Identity) -> Result<Option<Arc<[(String, Recipient)]>>> {
+        let reader = match self.reader(self.organisation()).await {
+            Err(PrivateError::NoRecipient(_)) => return Ok(None),
+            reader => reader?,
+        };
+        self.check_reader(&reader, identity)?;
+        Ok(reader.1.is_post_quantum().then(|| Arc::from([reader])))
+    }
+
+    /// It skips malformed records, which can only date from a time without the rules.
+    async fn scan_keys(&self) -> Result<Scan> {
+        let mut scan = Scan::default();
         let mut readable = Vec::new();
         let mut hashes = BTreeMap::new();
         let mut after = None;
@@ -162,11 +227,16 @@ impl PrivateNamespace {
                 let key = str::from_utf8(&entry.key).unwrap_or_default();
                 if let Some(key) = key.strip_prefix(ACCESS_PREFIX) {
                     match (self.qualify(key), Access::decode(key, &entry.value)) {
-                        (Ok(key), Ok(access)) if access.erased => erased.push(key),
+                        (Ok(key), Ok(access)) if access.erased => scan.erased.push(key),
                         (Ok(key), Ok(access)) if access.readers.contains(&self.member.organisation) => {
-                            readable.push(key);
+                            readable.push((key, access.readers));
                         }
                         _ => {}
+                    }
+                } else if let Some(name) = key.strip_prefix(READER_PREFIX) {
+                    let is_classic = Recipient::parse(&entry.value).is_some_and(|it| !it.is_post_quantum());
+                    if is_classic && self.is_in_network(name) {
+                        scan.classic_readers.insert(name.to_owned());
                     }
                 } else if let Ok(hash) = decode_hash(key, &entry.value) {
                     hashes.insert(key.to_owned(), hash.to_owned());
@@ -174,61 +244,74 @@ impl PrivateNamespace {
             }
             after = next;
             if after.is_none() {
-                let with_hash = |key: QualifiedKey| hashes.remove(&key.key).map(|hash| (key, hash));
-                return Ok((erased, readable.into_iter().filter_map(with_hash).collect()));
+                break;
             }
         }
+        for (key, readers) in readable {
+            if let Some(current) = hashes.remove(&key.key) {
+                scan.readable.push(Readable { key, current, readers });
+            }
+        }
+        Ok(scan)
     }
 }
 
 impl SyncRun<'_> {
     /// Checks this organisation's files of one key, and copies what `offered` can add to or repair in `own`.
-    async fn sync_key(
-        &self,
-        own: BTreeSet<String>,
-        offered: BTreeSet<String>,
-        key: QualifiedKey,
-        current: String,
-    ) -> Result<SyncReport> {
+    async fn sync_key(&self, own: BTreeSet<String>, offered: BTreeSet<String>, value: Readable) -> Result<SyncReport> {
+        let Readable { key, current, .. } = &value;
         let reader = self.namespace.organisation();
         let mut report = SyncReport::default();
         let mut names = &own | &offered;
-        names.insert(key.file_name(&current, reader));
+        names.insert(key.file_name(current, reader));
+        let mut valid = BTreeSet::new();
         for name in names {
             let hash = name.split('.').nth(1).unwrap_or_default();
             if !is_hash(hash) || name != key.file_name(hash, reader) {
                 continue;
             }
-            let fault = match self.load(own.contains(&name).then_some(self.vault), &key, hash).await {
-                Ok(_) => continue,
-                Err(PrivateError::NotInVault(_)) => (hash == current).then_some(&mut report.missing),
-                Err(PrivateError::Mismatch(_)) if hash == current => Some(&mut report.damaged),
+            let is_current = hash == current.as_str();
+            let fault = match self.load(own.contains(&name).then_some(self.vault), key, hash).await {
+                Ok(loaded) => {
+                    if self.upgrade(key, &name, loaded).await? {
+                        report.reencrypted = report.reencrypted.saturating_add(1);
+                    }
+                    valid.insert(name.clone());
+                    continue;
+                }
+                Err(PrivateError::NotInVault(_)) => is_current.then_some(&mut report.missing),
+                Err(PrivateError::Mismatch(_)) if is_current => Some(&mut report.damaged),
                 Err(PrivateError::Mismatch(_)) => Some(&mut report.damaged_earlier),
                 Err(error) => return Err(error),
             };
             let from = self.from.filter(|_| offered.contains(&name));
-            match (self.load(from, &key, hash).await, fault) {
+            match (self.load(from, key, hash).await, fault) {
                 (Err(PrivateError::NotInVault(_) | PrivateError::Mismatch(_)), Some(keys)) => {
                     *keys = vec![key.key.clone()];
                 }
                 (Err(PrivateError::NotInVault(_) | PrivateError::Mismatch(_)), None) => {}
                 (loaded, _) => {
-                    self.vault.write(name.clone(), loaded?).await?;
+                    self.save(key, &name, loaded?).await?;
                     report.copied = report.copied.saturating_add(1);
+                    valid.insert(name.clone());
                 }
             }
         }
         if report != SyncReport::default() && self.seems_erased(&key.key).await? {
             (report.missing, report.damaged, report.damaged_earlier) = Default::default();
             report.deleted = self.namespace.finish_erase(self.vault, &key.key).await?;
+        } else {
+            let exposure = self.find_exposure(&value, own.difference(&valid).cloned().collect(), offered).await?;
+            report.exposed = exposure.exposed;
+            report.exposed_by = exposure.exposed_by;
         }
         Ok(SyncReport { checked: 1, ..report })
     }
 
-    /// This organisation's valid file of one version. `vault` is `None` if its listing lacks the file.
-    async fn load(&self, vault: Option<&Vault>, key: &QualifiedKey, hash: &str) -> Result<Vec<u8>> {
+    /// This organisation's valid file of one version, with its opening. `vault` is `None` if its listing lacks the file.
+    async fn load(&self, vault: Option<&Vault>, key: &QualifiedKey, hash: &str) -> Result<(Opening, Vec<u8>)> {
         let vault = vault.ok_or_else(|| PrivateError::NotInVault(key.key.clone()))?;
-        Ok(vault.load(key, hash, self.namespace.organisation(), self.identity).await?.1)
+        vault.load(key, hash, self.namespace.organisation(), self.identity).await
     }
 
     /// Whether a node says that the key was erased after the scan. A proof for every key would be too slow.

@@ -11,8 +11,9 @@ use quipu_archive::{Backend, Location, S3Credentials, S3Settings, TEMPORARY_PREF
 
 use super::MAX_VALUE_BYTES;
 use super::error::{PrivateError, REPAIR, Result};
-use super::identity::{Identity, Recipient, SECRET_PREFIX};
+use super::identity::{Identity, SECRET_PREFIX};
 use super::opening::{Opening, QualifiedKey, sha256};
+use super::recipient::{MAX_HEADER_BYTES, Recipient, is_classic_file};
 
 /// More than a file adds to its value: the first line, the `age` header, and 16 bytes for each 64 KiB.
 const OVERHEAD_BYTES: usize = 32 * 1024;
@@ -162,6 +163,20 @@ impl Vault {
         .await?
     }
 
+    /// Whether a file has an X25519 recipient, or the caller may not read it to find out.
+    pub(super) async fn may_be_classic(&self, name: String) -> Result<bool> {
+        // No writer makes such a name, and S3 cannot read it.
+        if name.contains(char::is_control) {
+            return Ok(false);
+        }
+        self.run(move |backend| match read_up_to(backend, &name, MAX_HEADER_BYTES) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotSeekable) => Ok(false),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(true),
+            start => Ok(is_classic_file(&start?)),
+        })
+        .await
+    }
+
     pub(super) async fn list(&self, prefix: String) -> Result<BTreeSet<String>> {
         let files = self.run(move |backend| backend.list(&prefix)).await?;
         Ok(files.into_iter().map(|file| file.name).collect())
@@ -170,6 +185,22 @@ impl Vault {
     /// The names of which the storage keeps versions, even if [`Self::list`] does not show them.
     pub(super) async fn list_versioned(&self, prefix: String, denials: &Denials) -> Result<Vec<String>> {
         denials.defer(self.run(move |backend| backend.list_versioned(&prefix)).await)
+    }
+
+    /// The names of which the storage keeps more than the current file.
+    pub(super) async fn list_with_old_versions(&self, denials: &Denials) -> Result<BTreeSet<String>> {
+        let names = self.list_versioned(String::new(), denials).await?;
+        let mut seen = BTreeSet::new();
+        Ok(names.into_iter().filter(|name| !seen.insert(name.clone())).collect())
+    }
+
+    /// Deletes all versions of a file but the current one.
+    pub(super) async fn delete_old_versions(&self, name: String, denials: &Denials) -> Result<()> {
+        let deletion = self.run(move |backend| {
+            let remains = |error: io::Error| format!("an old version of {name} may remain: {error}");
+            backend.erase_old_versions(&name).map_err(|error| io::Error::new(error.kind(), remains(error)))
+        });
+        denials.defer(deletion.await)
     }
 
     /// Deletes files with all their versions. Returns the number of files that were still there.

@@ -13,6 +13,7 @@ use quipu_ledger::result::Reason;
 
 use super::error::{PrivateError, Result};
 use super::opening::{HASH_PREFIX, Opening, sha256};
+use super::recipient::Recipient;
 use super::records::{ACCESS_PREFIX, READER_PREFIX, decode_hash};
 use super::{Access, Identity, MAX_VALUE_BYTES, PrivateNamespace, Vault};
 use crate::protocol::Rejection;
@@ -28,6 +29,8 @@ pub struct PreparedPut {
     pub hash: String,
     /// The owner and readers after the put.
     pub access: Access,
+    /// The readers whose files are not post-quantum, because they have an X25519 recipient.
+    pub exposed_by: Vec<String>,
 }
 
 /// The result of [`PrivateNamespace::put`].
@@ -40,6 +43,8 @@ pub struct Stored {
     pub hash: String,
     /// The owner and readers after the put.
     pub access: Access,
+    /// As [`PreparedPut::exposed_by`].
+    pub exposed_by: Vec<String>,
 }
 
 /// The result of [`PrivateNamespace::share`].
@@ -50,6 +55,8 @@ pub struct Shared {
     pub applied: Option<Applied>,
     /// The owner and readers afterwards.
     pub access: Access,
+    /// The organisation, if its files are not post-quantum, because it has an X25519 recipient.
+    pub exposed_by: Vec<String>,
 }
 
 /// The result of [`PrivateNamespace::erase`].
@@ -98,9 +105,8 @@ impl PrivateNamespace {
         }
         let applied = applied.map_err(|error| write_error(key, error));
         let applied = self.clean_up(vault, key, applied).await?;
-        let hash = put.hash;
-        let access = put.access;
-        Ok(Stored { applied, hash, access })
+        let PreparedPut { hash, access, exposed_by, .. } = put;
+        Ok(Stored { applied, hash, access, exposed_by })
     }
 
     /// The first half of [`Self::put`], for a caller that signs and sends the transaction itself. If that fails, call
@@ -141,6 +147,7 @@ impl PrivateNamespace {
             let reader = recipients.iter().find(|(name, _)| name == required);
             self.check_reader(reader.ok_or_else(|| PrivateError::NoRecipient(required.clone()))?, identity)?;
         }
+        let exposed_by = classic_readers(&recipients);
         let salt = random::bytes().map_err(|error| WriteError::Unsigned(error.to_string()))?;
         let qualified = self.qualify(key)?;
         let opening = Opening::new(&qualified, salt, value);
@@ -153,7 +160,7 @@ impl PrivateNamespace {
         let record = self.put_operation(ACCESS_PREFIX, key, access.encode());
         let mut operations = vec![unchanged, record, self.put_operation("", key, hash.as_str())];
         operations.extend(conditions);
-        Ok(PreparedPut { operations, hash, access })
+        Ok(PreparedPut { operations, hash, access, exposed_by })
     }
 
     /// Deletes the files of the prepared put with this hash. They may be for a replaced recipient, or of a key that
@@ -222,7 +229,7 @@ impl PrivateNamespace {
                 let opening = self.get(vault, identity, key, at).await?.opening;
                 vault.store(&self.qualify(key)?, opening, Arc::clone(&readers)).await?;
             }
-            Ok(Shared { applied, access })
+            Ok(Shared { applied, access, exposed_by: classic_readers(&readers) })
         };
         let stored = Box::pin(store).await;
         self.finish_put(vault, key).await?;
@@ -355,6 +362,10 @@ impl PrivateNamespace {
             condition: record.map_or(Condition::Absent, Condition::Value),
         }
     }
+}
+
+fn classic_readers(readers: &[(String, Recipient)]) -> Vec<String> {
+    readers.iter().filter(|(_, recipient)| !recipient.is_post_quantum()).map(|(name, _)| name.clone()).collect()
 }
 
 fn write_error(key: &str, error: WriteError) -> PrivateError {

@@ -11,7 +11,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 /// Settings that accept no server, for a library that needs some even if it connects without TLS.
 #[must_use]
 pub fn trusting_none() -> ClientConfig {
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(quipu_tls::provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_root_certificates(RootCertStore::empty())

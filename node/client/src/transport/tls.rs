@@ -3,6 +3,11 @@
 //! Only TLS 1.3 is allowed, without session tickets, resumption or early data. Each side signs the handshake with the
 //! key that it presents. The dialling side accepts only the pinned key. The accepting side authenticates any key and
 //! leaves authorisation to the acceptor, so that an unknown key gets a close code instead of a TLS alert.
+//!
+//! The key exchange is that of [`quipu_tls::provider`]. With its post-quantum share, a hello takes two packets.
+
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -47,7 +52,7 @@ impl fmt::Debug for TlsIdentity {
 impl TlsIdentity {
     /// Converts a secret key for use with rustls.
     pub fn new(secret: &SecretKey) -> Result<Self, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(quipu_tls::provider());
         let der = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(secret.to_pkcs8_der().to_vec()));
         let signer = provider.key_provider.load_private_key(der)?;
         let public = CertificateDer::from(secret.public().spki_der().to_vec());
@@ -63,7 +68,7 @@ impl TlsIdentity {
         let public = CertificateDer::from(signer.public().spki_der().to_vec());
         let key = Arc::new(ExternalKey(Arc::clone(&signer)));
         Ok(Self {
-            provider: Arc::new(rustls::crypto::ring::default_provider()),
+            provider: Arc::new(quipu_tls::provider()),
             key: Arc::new(CertifiedKey::new(vec![public], key)),
             external: Some(signer),
         })

@@ -261,7 +261,7 @@ async fn get<T: DeserializeOwned>(url: &Url) -> Result<T, String> {
 }
 
 async fn download(url: &Url) -> Result<Vec<u8>, FetchError> {
-    let _already_installed = rustls::crypto::ring::default_provider().install_default();
+    let _already_installed = quipu_tls::provider().install_default();
     let mut client =
         Client::builder().user_agent("quipu-gateway").redirect(redirect::Policy::none()).timeout(FETCH_TIMEOUT);
     if is_loopback(url) {

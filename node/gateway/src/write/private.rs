@@ -9,7 +9,7 @@ use std::io;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
-use quipu_client::private::PrivateError;
+use quipu_client::private::{Identity, PrivateError};
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_node::server::{Problem, RequestIds, body_format};
@@ -54,7 +54,8 @@ impl WriteRequest {
             let put = values.prepare_put(vault, identity, key, &value, &readers);
             let put = request.call(put).await?;
             *last_hash.lock() = Some(put.hash.clone());
-            Ok(Write { hash: Some(put.hash), ..write(put.operations) })
+            let warnings = Vec::from_iter(exposure_warning(identity, &put.exposed_by));
+            Ok(Write { hash: Some(put.hash), warnings, ..write(put.operations) })
         };
         let public = fingerprint(self.params.path(), true, &codec::encode(&readers));
         let (reply, is_replay) = self.deliver(&request.member, &[].into(), public, with_hash, plan).await?;
@@ -134,6 +135,13 @@ impl WriteRequest {
 /// No operation has an origin in the request, so a failed condition leads to a new plan.
 fn write(operations: Vec<Operation>) -> Write {
     Write { operations, ..Write::default() }
+}
+
+/// An organisation with a post-quantum key expects its values to be safe, but each reader's key decides that too.
+fn exposure_warning(identity: &Identity, readers: &[String]) -> Option<String> {
+    (identity.is_post_quantum() && !readers.is_empty()).then(|| {
+        format!("the files for {} use X25519, so a quantum computer could read this value", readers.join(", "))
+    })
 }
 
 /// Adds the hash that `operations` have put to the reply.

@@ -88,7 +88,9 @@ async fn accept_connections(shared: Arc<Shared>, endpoint: quinn::Endpoint) {
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     while let Some(incoming) = endpoint.accept().await {
         let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else {
-            incoming.refuse();
+            // The caller sends its hello again. After a refusal, the hello's second packet could take a freed permit
+            // for a caller that has left.
+            incoming.ignore();
             continue;
         };
         if handshakes.available_permits() < MAX_HANDSHAKES / 2 && !incoming.remote_address_validated() {

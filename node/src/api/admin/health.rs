@@ -27,6 +27,7 @@ use crate::membership::CurrentMembership;
 use crate::mempool::ingress::IngressGauge;
 use crate::network::{ClientCount, Peers};
 use crate::sync::lag_monitor::CATCH_UP_TASK;
+use crate::telemetry::access_log::AccessLog;
 use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
 use crate::validation::signature_cache::SignatureCache;
@@ -76,8 +77,8 @@ impl NodeHandles {
 /// A failed health check, or a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedCheck {
-    /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader`, `quorum` or `lag`; in a warning,
-    /// `clock`, `chain_time`, `fork`, `archive` or `task`.
+    /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader`, `access_log`, `quorum` or `lag`; in a
+    /// warning, `clock`, `chain_time`, `fork`, `archive` or `task`.
     pub part: &'static str,
     /// A human-readable explanation.
     pub reason: String,
@@ -204,7 +205,7 @@ impl Health {
     /// The readiness check: whether clients should be sent to this node.
     ///
     /// # Errors
-    /// The first check that fails, in the order startup, event loop, membership, disk, leader, quorum and lag.
+    /// The first check that fails, in the order startup, event loop, membership, disk, leader, access log, quorum and lag.
     pub async fn ready(&self) -> Result<(), FailedCheck> {
         let Some(running) = self.running() else {
             let text = "the node is starting: it is opening its store, waiting to be added to the network, or syncing \
@@ -257,6 +258,10 @@ impl Health {
             return Err(FailedCheck::new("membership", text));
         }
         check_status(&status)?;
+        if running.status.access_log.as_ref().is_some_and(AccessLog::is_failing) {
+            let text = "the access log cannot be written, so this node refuses reads; see its log";
+            return Err(FailedCheck::new("access_log", text));
+        }
         let mut cached = self.0.last_lag_check.lock().await;
         if let Some((checked_at, result)) = &*cached
             && checked_at.elapsed() < READINESS_CACHE_TTL

@@ -24,6 +24,7 @@ use crate::config::http::HttpSettings;
 use crate::server::client_limits::ClientAddr;
 use crate::server::credentials::{AccessGrant, Credentials};
 use crate::server::problem::{FOREIGN_ORIGIN, INTERNAL, Problem, UNAUTHORISED, WRONG_HOST};
+use crate::telemetry::access_log::CurrentAccess;
 
 /// The name of the session cookie.
 pub(super) const SESSION_COOKIE: &str = "quipu_session";
@@ -64,6 +65,7 @@ pub(crate) struct AccessControl {
 struct LoginSession {
     cookie: Fingerprint,
     expires: Instant,
+    token_name: String,
     grant: AccessGrant,
 }
 
@@ -144,7 +146,7 @@ impl AccessControl {
     }
 
     fn authenticate_token(&self, token: &[u8]) -> Result<(String, AccessGrant), Problem> {
-        self.credentials.find(&fingerprint(token)).ok_or_else(unknown_token)
+        self.credentials.find(&fingerprint(token)).inspect(|(name, _)| note_caller(name)).ok_or_else(unknown_token)
     }
 
     /// Authorises a write on a listener where reads are public, and returns the caller's name for the log.
@@ -166,8 +168,9 @@ impl AccessControl {
         let now = Instant::now();
         let sessions = self.sessions.lock();
         let mut matching = sessions.iter().filter(|session| presented.contains(&session.cookie));
-        let valid = matching.find(|session| session.expires > now && session.grant.is_valid());
-        valid.map(|session| session.grant.clone())
+        let valid = matching.find(|session| session.expires > now && session.grant.is_valid())?;
+        note_caller(&valid.token_name);
+        Some(valid.grant.clone())
     }
 
     /// Starts a session for a token, and returns its `Set-Cookie` value; `None` if the listener requires no token.
@@ -175,7 +178,7 @@ impl AccessControl {
         if self.credentials.anonymous().is_some() {
             return Ok(None);
         }
-        let (_, grant) = self.authenticate_token(token)?;
+        let (token_name, grant) = self.authenticate_token(token)?;
         let random_bytes = random::bytes::<32>().map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
         let secret = hex::encode(random_bytes);
         let mut sessions = self.sessions.lock();
@@ -183,6 +186,7 @@ impl AccessControl {
         sessions.push_front(LoginSession {
             cookie: fingerprint(secret.as_bytes()),
             expires: Instant::now().checked_add(SESSION_LIFETIME).unwrap_or_else(Instant::now),
+            token_name,
             grant,
         });
         Ok(Some(self.set_cookie_value(&secret, SESSION_LIFETIME.as_secs(), headers)))
@@ -216,6 +220,10 @@ fn bearer_token(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => Ok(Some(token)),
         _ => Err(Problem::new(UNAUTHORISED, "the Authorization header must be `Bearer TOKEN`")),
     }
+}
+
+fn note_caller(token_name: &str) {
+    CurrentAccess::note(|line| line.set("caller", format_args!("token:{token_name}")));
 }
 
 fn unknown_token() -> Problem {

@@ -126,3 +126,24 @@ pub(super) async fn serve() -> Response {
     static WRITTEN: LazyLock<Bytes> = LazyLock::new(|| serde_json::to_vec(&document()).unwrap_or_default().into());
     ([(header::CONTENT_TYPE, "application/json")], WRITTEN.clone()).into_response()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::access::QUERY_PARAMETERS;
+
+    /// The parameters that do not select what is read.
+    const NOT_LOGGED: [&str; 6] = ["consistency", "max_age", "members", "newest", "timeout", "wait"];
+
+    #[test]
+    fn the_access_log_knows_every_query_parameter() {
+        let document = serde_json::to_value(document()).unwrap();
+        let operations =
+            document["paths"].as_object().unwrap().values().flat_map(|item| item.as_object().unwrap().values());
+        let parameters = operations.filter_map(|operation| operation["parameters"].as_array()).flatten();
+        let names = parameters.filter(|parameter| parameter["in"] == "query").map(|parameter| &parameter["name"]);
+        let known = [QUERY_PARAMETERS.as_slice(), &NOT_LOGGED, &[EXACT_KEY]].concat();
+        let unknown = Vec::from_iter(names.filter(|name| !known.contains(&name.as_str().unwrap())));
+        assert!(unknown.is_empty(), "add {unknown:?} to QUERY_PARAMETERS or to NOT_LOGGED");
+    }
+}

@@ -2,6 +2,7 @@
 
 mod abuse;
 pub(crate) mod access;
+mod access_log;
 mod application_rules;
 mod assets;
 mod audit;

@@ -24,6 +24,8 @@ pub(crate) enum PrivateCommand {
     /// Creates the identity file if it is missing, and publishes its public key, the recipient. Only a new namespace
     /// needs the administrators' approval. It also upgrades the chain to protocol level 5 if necessary, which cannot be
     /// rolled back. With --sign, only writes that request: run `init` again after `request send`. Needs no vault.
+    ///
+    /// The key is X25519 by default. --post-quantum is recommended, once all organisations run release 0.5 or later.
     Init(init::Init),
     /// Encrypt a value for its readers, and record its salted hash.
     ///
@@ -60,6 +62,9 @@ pub(crate) enum PrivateCommand {
     ///
     /// Each organisation should run this regularly. After its report, exits with code 3 if a current value that your
     /// organisation may read is damaged, or else with code 4 if one is missing. Without an identity, it only deletes.
+    ///
+    /// After `init --post-quantum`, it also encrypts your organisation's X25519 files for the new key, deletes their old
+    /// versions in S3, and lists the keys that are still exposed to a quantum computer. It can be interrupted and repeated.
     Sync(sync::SyncVault),
 }
 

@@ -62,6 +62,10 @@ pub(crate) struct Gateway {
     /// Also serve /metrics on this TCP address, without TLS or a token.
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
+    /// Append a JSON line for every request to this file, or to /dev/stdout. SIGHUP reopens the file. While it cannot
+    /// be written, requests are refused.
+    #[arg(long, value_name = "FILE")]
+    access_log: Option<PathBuf>,
     /// How long an idempotency key is kept.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = read_retention)]
     retention: Duration,
@@ -163,6 +167,10 @@ impl Gateway {
         });
         let result = runtime.block_on(async {
             let server = Server::start_with(settings, config, private).await?;
+            if let Some(path) = &self.access_log {
+                let opened = server.open_access_log(path);
+                opened.map_err(|error| CliError::usage(format!("--access-log {}: {error}", path.display())))?;
+            }
             if let Some(namespace) = self.idempotency_namespace {
                 server.keep_markers_in(namespace).await.map_err(CliError::usage)?;
             }

@@ -240,6 +240,24 @@ mod full_tier {
     use crate::run::said;
 
     #[test]
+    #[ignore = "full tier: it starts a network and a gateway for a few requests"]
+    fn a_running_gateway_follows_the_move_to_a_post_quantum_key() {
+        let (network, gateway) = start();
+        let first = put(&gateway, "first", SECRET).expect(200);
+        assert!(first["warnings"].is_null());
+        // The new key is not published yet, so the organisation itself is a reader with an X25519 recipient.
+        quipu_client::private::Identity::rotate_post_quantum(&network.path("our.age")).unwrap();
+        let exposed = put(&gateway, "exposed", "other").expect(200);
+        assert!(text(&exposed["warnings"][0]).contains("use X25519"), "{exposed}");
+        network.ok(&format!("private init --post-quantum {OURS}"));
+        assert!(put(&gateway, "second", "new").expect(200)["warnings"].is_null());
+        assert_eq!(network.ok(&format!("private sync {OURS}"))["reencrypted"], "2");
+        assert_eq!(gateway.get(PRICE).expect(200)["value"], "new");
+        assert_eq!(gateway.get(&format!("{PRICE}?at={}", text(&first["height"]))).expect(200)["value"], SECRET);
+        assert_eq!(put(&gateway, "first", SECRET).expect(200), first);
+    }
+
+    #[test]
     #[ignore = "full tier: it starts an S3 server"]
     fn a_new_vault_in_s3_is_logged_and_keeps_nothing_of_an_unsigned_put_or_an_erased_key() {
         let Some((agent, server)) = SshAgent::start().zip(S3Server::start()) else {

@@ -166,5 +166,5 @@ impl Consortium {
 }
 
 pub(super) fn has_secret(text: &str) -> bool {
-    text.contains(MARKER) || text.contains("AGE-SECRET-KEY-1")
+    text.contains(MARKER) || text.contains("AGE-SECRET-KEY-1") || text.contains("AGE-SECRET-KEY-PQ-1")
 }

@@ -4,6 +4,7 @@ mod erasure;
 mod guards;
 mod library;
 mod lying_node;
+mod post_quantum;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;

@@ -12,6 +12,9 @@ use super::VERSION;
 use crate::command;
 use crate::third_party::{Crate, Inventory, ROOTS};
 
+/// The crate that contains the receipt page.
+const PAGE_CRATE: &str = "quipu-tools";
+
 /// A C or C++ library whose source is part of a crate. Its vulnerabilities are published under its own name.
 struct Bundled {
     host_crate: &'static str,
@@ -86,6 +89,12 @@ pub(super) fn document(inventory: &Inventory, timestamp: &str) -> anyhow::Result
             components.push(library("generic", bundled.name, &version, bundled.license, None));
             depends_on.insert(format!("{}@{version}", bundled.name));
         }
+        if package.name == PAGE_CRATE {
+            for npm in &inventory.npm_packages {
+                components.push(library("npm", &npm.name, &npm.version, &npm.license, None));
+                depends_on.insert(format!("{}@{}", npm.name, npm.version));
+            }
+        }
         dependencies.push(json!({"ref": id, "dependsOn": depends_on}));
     }
     Ok(json!({
@@ -115,7 +124,7 @@ fn library(kind: &str, name: &str, version: &str, license: &str, sha256: Option<
         "bom-ref": format!("{name}@{version}"),
         "name": name,
         "version": version,
-        "purl": format!("pkg:{kind}/{name}@{}", version.replace('+', "%2B")),
+        "purl": format!("pkg:{kind}/{}@{}", name.replace('@', "%40"), version.replace('+', "%2B")),
         "licenses": [{"expression": license}],
         "hashes": Vec::from_iter(sha256.map(|hash| json!({"alg": "SHA-256", "content": hash}))),
     })
@@ -151,7 +160,7 @@ mod tests {
             sbom[list].as_array().unwrap().iter().find(|item| item[field] == value)
         };
         let component = |name: &str| find("components", "name", name.into());
-        for name in ["proptest", "bindgen", "serde_derive", "windows-sys", "quipu-testkit"] {
+        for name in ["proptest", "bindgen", "serde_derive", "windows-sys", "quipu-testkit", "esbuild"] {
             assert_eq!(component(name), None);
         }
         let sqlite = component("sqlite").unwrap();
@@ -160,6 +169,12 @@ mod tests {
         assert_eq!(host["hashes"][0]["content"].as_str().unwrap().len(), 64);
         let edges = find("dependencies", "ref", host["bom-ref"].clone()).unwrap();
         assert_eq!(edges["dependsOn"], json!([sqlite["bom-ref"]]));
+        let host = component(PAGE_CRATE).unwrap();
+        let edges = find("dependencies", "ref", host["bom-ref"].clone()).unwrap();
+        for name in ["@noble/curves", "@noble/hashes", "smol-toml"] {
+            assert!(edges["dependsOn"].as_array().unwrap().contains(&component(name).unwrap()["bom-ref"]), "{name}");
+        }
+        assert!(component("@noble/curves").unwrap()["purl"].as_str().unwrap().starts_with("pkg:npm/%40noble/curves@"));
         for bundled in BUNDLED {
             assert!(sbom.to_string().contains(&format!("pkg:generic/{}@", bundled.name)), "{}", bundled.name);
         }

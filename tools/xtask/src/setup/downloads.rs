@@ -16,6 +16,10 @@ const CARGO_SEMVER_CHECKS: &str = "cargo-semver-checks@0.51.0";
 const MDBOOK: &str = "mdbook@0.5.2";
 /// Version 4.18 works too, but stalls writes until 15 seconds after its start.
 const SEAWEEDFS: &str = "seaweedfs=4.09";
+/// The first version with post-quantum keys is 1.3.
+const AGE: &str = "age=1.3.1";
+/// The first version with ML-KEM is 3.5.
+const OPENSSL: &str = "openssl=3.6.5";
 const OPENSSH: &str = "openssh=10.5p1";
 const CYCLONEDX: &str = "cyclonedx-python-lib[json-validation]==11.12.0";
 /// The generator, and what the Python clients that it generates import.
@@ -77,6 +81,16 @@ pub(super) fn seaweedfs(target: &Path) -> Option<PathBuf> {
     first_that_runs([target.join("seaweedfs/bin/weed"), "weed".into()], "version")
 }
 
+/// The folder with a recent `age` and `age-keygen`. It stays off the `PATH`, where the tests expect the system's version.
+pub(super) fn age(target: &Path) -> Option<PathBuf> {
+    Some(target.join("age/bin")).filter(|folder| folder.join("age-keygen").is_file())
+}
+
+/// A recent `openssl`, which also stays off the `PATH`.
+pub(super) fn openssl(target: &Path) -> Option<PathBuf> {
+    first_that_runs([target.join("openssl/bin/openssl")], "version")
+}
+
 fn find(name: &str, folder: &Path) -> Option<PathBuf> {
     first_that_runs([name.into(), folder.join(name)], "--version")
 }
@@ -115,6 +129,14 @@ pub(super) fn install_cargo_semver_checks(target: &Path) {
 
 pub(super) fn install_seaweedfs(target: &Path) {
     from_conda_forge(SEAWEEDFS, &target.join("seaweedfs"));
+}
+
+pub(super) fn install_age(target: &Path) {
+    from_conda_forge(AGE, &target.join("age"));
+}
+
+pub(super) fn install_openssl(target: &Path) {
+    from_conda_forge(OPENSSL, &target.join("openssl"));
 }
 
 pub(super) fn install_openssh(target: &Path) {

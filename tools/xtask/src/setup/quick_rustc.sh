@@ -28,7 +28,7 @@ case " $* " in
 esac
 case ${CARGO_PKG_NAME-}:$kind in
     :*) exec "$@" ;; # Cargo asks for the compiler's version or settings.
-    quipu-crypto:library) options= ;; # Small, and hot in nearly every test.
+    quipu-crypto:library | quipu-tls:library) options= ;; # Small, and hot in nearly every test.
     quipu-ledger:library | quipu-consensus:library | quipu-consensus:tests | quipu-chord:tests) options=$medium ;;
     quipu-tools:* | *:other) options=$none ;;
     *) options=$light ;;

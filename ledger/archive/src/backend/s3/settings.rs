@@ -197,7 +197,7 @@ impl S3Settings {
             // This counts from the first attempt, so it must outlast one that stalls.
             retry_timeout: self.timeout.saturating_add(pauses).min(MAX_RETRY_TIME),
         };
-        let _already_installed = rustls::crypto::ring::default_provider().install_default();
+        let _already_installed = quipu_tls::provider().install_default();
         let builder = self
             .credentials
             .into_builder()?

@@ -14,6 +14,8 @@ use crate::backend::{Backend as _, MAX_LISTED};
 
 /// How often the versions of a file are deleted, while another writer adds new ones.
 const ROUNDS: usize = 3;
+/// The id of the version that was written while the bucket had no versioning.
+const NULL_VERSION: &str = "null";
 
 #[derive(Deserialize)]
 enum Document {
@@ -49,6 +51,8 @@ pub(super) struct Version {
     pub(super) name: String,
     #[serde(rename = "VersionId")]
     id: String,
+    #[serde(default, rename = "IsLatest")]
+    is_latest: bool,
     #[serde(skip)]
     is_marker: bool,
 }
@@ -100,20 +104,55 @@ impl S3 {
             if versions.is_empty() {
                 break;
             }
-            for Version { id, .. } in &versions {
-                let action = format!("delete its version {:.64}", id.escape_debug().to_string());
-                let deletion = self.request(&action, Method::DELETE, Some(name), &[("versionId", id.as_str())]);
-                let advice = "this needs s3:DeleteObjectVersion, and no retention or legal hold of Object Lock";
-                unless_gone(deletion).map_err(|error| with_advice(&error, advice))?;
-            }
+            self.delete_versions(name, &versions)?;
             versions = list()?;
         }
         // On a server that lists no versions, only the plain listing can confirm the deletion.
         if versions.is_empty() && self.list(name)?.iter().all(|file| file.name != name) {
             return Ok(());
         }
-        let text = "the server still lists what it has reported as deleted";
-        Err(io::Error::new(ErrorKind::PermissionDenied, text))
+        Err(still_listed())
+    }
+
+    /// Succeeds only after a listing that shows no other version of the file.
+    pub(super) fn keep_only_current_version(&self, name: &str) -> io::Result<()> {
+        let mut old = self.old_versions(name)?;
+        for _ in 0..ROUNDS {
+            if old.is_empty() {
+                break;
+            }
+            self.delete_versions(name, &old)?;
+            old = self.old_versions(name)?;
+        }
+        if old.is_empty() { Ok(()) } else { Err(still_listed()) }
+    }
+
+    /// The versions and delete markers of a file, except the current version. It fails if there is no such version,
+    /// because an old one may then be the only copy.
+    fn old_versions(&self, name: &str) -> io::Result<Vec<Version>> {
+        let mut versions = self.versions(name)?;
+        versions.retain(|version| version.name == name);
+        if versions.len() <= 1 {
+            return Ok(Vec::new());
+        }
+        // SeaweedFS goes on calling the version from before versioning the latest, together with its successor.
+        let latest = versions.iter().filter(|version| version.is_latest);
+        let current = latest.min_by_key(|version| version.id == NULL_VERSION).filter(|version| !version.is_marker);
+        let Some(current) = current.map(|version| version.id.clone()) else {
+            return Err(io::Error::new(ErrorKind::PermissionDenied, "the server lists no current version"));
+        };
+        versions.retain(|version| version.id != current);
+        Ok(versions)
+    }
+
+    fn delete_versions(&self, name: &str, versions: &[Version]) -> io::Result<()> {
+        for Version { id, .. } in versions {
+            let action = format!("delete its version {:.64}", id.escape_debug().to_string());
+            let deletion = self.request(&action, Method::DELETE, Some(name), &[("versionId", id.as_str())]);
+            let advice = "this needs s3:DeleteObjectVersion, and no retention or legal hold of Object Lock";
+            unless_gone(deletion).map_err(|error| with_advice(&error, advice))?;
+        }
+        Ok(())
     }
 
     fn list_versions(&self, prefix: &str) -> io::Result<Vec<Version>> {
@@ -166,6 +205,10 @@ impl S3 {
         let document = listing::parse_xml::<Document>(&body).filter(|_| failure::error_code(&body).is_none());
         document.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, format!("cannot {action}: unexpected answer")))
     }
+}
+
+fn still_listed() -> io::Error {
+    io::Error::new(ErrorKind::PermissionDenied, "the server still lists what it has reported as deleted")
 }
 
 fn unsupported(action: &str) -> io::Error {

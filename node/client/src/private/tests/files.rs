@@ -1,4 +1,5 @@
-//! Identity files, openings and vault files. The fixture was made with `age-keygen`, `age` and `sha256sum`.
+//! Identity files, openings and vault files. The fixture was made with `age-keygen`, `age` and `sha256sum`, and its
+//! folder `post-quantum` with those of age 1.3.1.
 
 use std::fmt;
 use std::fs::{self, Permissions};
@@ -16,9 +17,10 @@ use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Namespace;
 use tempfile::tempdir;
 
-use crate::private::identity::{Recipient, SECRET_PREFIX};
+use crate::private::identity::SECRET_PREFIX;
 use crate::private::opening::{Opening, QualifiedKey, sha256};
-use crate::private::{Identity, MAX_KEY_BYTES, MAX_VALUE_BYTES, PrivateError, PrivateNamespace, Vault};
+use crate::private::recipient::{Recipient, is_classic_file};
+use crate::private::{Identity, MAX_KEY_BYTES, MAX_READERS, MAX_VALUE_BYTES, PrivateError, PrivateNamespace, Vault};
 
 const READER: &str = "Mühle & Co/1";
 const NETWORK: NetworkId = NetworkId(Hash::from_bytes([7; 32]));
@@ -78,6 +80,36 @@ async fn format_1_is_read_and_written_unchanged() {
     let stored = fs::read(fixture("opening")).unwrap();
     assert_eq!(**Opening::new(&key, [1; 32], value).bytes, stored);
     assert_eq!(load(&vault(&fixture("vault")), &key, &sha256(stored)).await, Ok(value.to_vec()));
+}
+
+#[tokio::test]
+async fn a_post_quantum_identity_and_file_of_age_are_read() {
+    let text = fs::read_to_string(fixture("post-quantum/identity")).unwrap();
+    let hybrid = load_identity(&text).unwrap();
+    assert!(hybrid.is_post_quantum() && text.contains(&format!("# public key: {}\n", hybrid.recipient())));
+    let key = key("order/17");
+    let hash = sha256(fs::read(fixture("opening")).unwrap());
+    let hybrid_vault = vault(&fixture("post-quantum/vault"));
+    let (opening, file) = hybrid_vault.load(&key, &hash, READER, &hybrid).await.unwrap();
+    assert_eq!(opening.value(), b"412.50\n");
+    assert!(identity().decrypt(&file).is_none());
+
+    let name = key.file_name(&hash, READER);
+    assert!(!hybrid_vault.may_be_classic(name.clone()).await.unwrap());
+    assert!(vault(&fixture("vault")).may_be_classic(name).await.unwrap());
+    let ours = recipient(&hybrid).encrypt(b"1").unwrap();
+    assert!(!is_classic_file(&ours) && hybrid.decrypt(&ours).is_some());
+}
+
+#[test]
+fn a_post_quantum_recipient_has_one_form_and_fits_a_put_with_all_readers() {
+    let text = load_identity(fs::read(fixture("post-quantum/identity")).unwrap()).unwrap().recipient();
+    assert!(Recipient::parse(text.as_bytes()).unwrap().is_post_quantum());
+    for other in [text.to_uppercase(), format!("{text}\n"), text[..1958].to_owned(), text.replacen("pq1", "", 1)] {
+        assert!(Recipient::parse(other.as_bytes()).is_none());
+    }
+    // A put repeats each reader's recipient in a condition.
+    assert!(MAX_READERS * text.len() < quipu_ledger::limits::MAX_TRANSACTION_BYTES / 2);
 }
 
 #[tokio::test]
@@ -197,20 +229,24 @@ fn rotation_keeps_the_old_keys_of_an_edited_file() {
 #[test]
 fn secrets_are_not_shown() {
     let dir = tempdir().unwrap();
-    let text = fs::read_to_string(fixture("identity")).unwrap();
-    let secret = text.lines().last().unwrap();
-    let errors = [
-        Identity::load(secret.as_ref()).unwrap_err(),
-        Identity::create(&dir.path().join(secret)).unwrap_err(),
-        load_identity(format!("{secret}x")).unwrap_err(),
-        Vault::open(secret).unwrap_err(),
-    ];
-    assert!(!format!("{errors:?} {:?}", identity()).contains(SECRET_PREFIX));
+    for file in ["identity", "post-quantum/identity"] {
+        let text = fs::read_to_string(fixture(file)).unwrap();
+        let secret = text.lines().last().unwrap();
+        let errors = [
+            Identity::load(secret.as_ref()).unwrap_err(),
+            Identity::load(secret.to_lowercase().as_ref()).unwrap_err(),
+            Identity::create(&dir.path().join(secret)).unwrap_err(),
+            load_identity(format!("{secret}x")).unwrap_err(),
+            Vault::open(secret).unwrap_err(),
+        ];
+        let shown = format!("{errors:?} {:?}", load_identity(&text).unwrap());
+        assert!(!shown.to_uppercase().contains(SECRET_PREFIX));
+    }
     assert_eq!(format!("{:?}", Opening::new(&key("k"), [1; 32], b"1")), "<private>");
 }
 
 #[test]
-#[expect(deprecated, reason = "format 1 uses X25519")]
+#[expect(deprecated, reason = "this tests X25519 recipients")]
 fn a_recipient_of_low_order_is_refused() {
     // The points 0, 1 and p - 1.
     for text in [
@@ -224,7 +260,7 @@ fn a_recipient_of_low_order_is_refused() {
 }
 
 #[test]
-#[expect(deprecated, reason = "format 1 uses X25519")]
+#[expect(deprecated, reason = "the fixture has an X25519 key")]
 fn a_file_with_a_long_header_is_refused() {
     let recipient: age::x25519::Recipient = identity().recipient().parse().unwrap();
     for (stanzas, is_read) in [(2, true), (50, false)] {

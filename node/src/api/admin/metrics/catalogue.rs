@@ -16,6 +16,7 @@ use super::sample::{ArchiveScrape, NodeScrape, PeerLink, Scrape};
 use super::{Metric, MetricKind, MetricSample, MetricValue, histogram_value, seconds};
 use crate::api::admin::signers::Signers;
 use crate::network::SessionStats;
+use crate::telemetry::access_log::AccessLog;
 use crate::telemetry::archive::ArchiveStats;
 use crate::telemetry::logging::dropped_lines;
 use crate::telemetry::version::VERSION;
@@ -384,6 +385,16 @@ pub const CATALOGUE: &[Metric] = &[
         "quipu_log_lines_dropped_total",
         "Log lines that were dropped because standard error was closed, full or too slow.",
         |_| one(dropped_lines()),
+    ),
+    gauge(
+        "quipu_access_log_failing",
+        "1 if the access log cannot be written, so that the node refuses reads and HTTP requests.",
+        |scrape| node(scrape, |node| node.access_log.as_ref().is_some_and(AccessLog::is_failing)),
+    ),
+    counter(
+        "quipu_access_log_lost_requests_total",
+        "Requests whose lines could not be written to the access log.",
+        |scrape| node(scrape, |node| node.access_log.as_ref().map_or(0, AccessLog::lost_requests)),
     ),
     gauge(
         "quipu_intents_in_doubt",

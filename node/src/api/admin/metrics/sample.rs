@@ -18,6 +18,7 @@ use crate::api::admin::health::{FailedCheck, Health, NodeHandles};
 use crate::api::admin::signers::Signers;
 use crate::collections::fair::Capacity;
 use crate::network::SessionStats;
+use crate::telemetry::access_log::AccessLog;
 use crate::telemetry::archive::ArchiveStats;
 
 /// The values for one scrape. While the node is starting, only the process-level values are present.
@@ -61,6 +62,7 @@ pub(super) struct NodeScrape {
     pub(super) pruned: u64,
     pub(super) tasks: BTreeMap<&'static str, TaskStatus>,
     pub(super) archive: Option<ArchiveScrape>,
+    pub(super) access_log: Option<AccessLog>,
     /// Intents and shards, or `None` if the state could not be read.
     pub(super) linked: Option<LinkedScrape>,
 }
@@ -132,6 +134,7 @@ impl Scrape {
                     pruned: running.store.pruned().get(),
                     tasks: running.store.tasks().statuses(),
                     archive: ArchiveScrape::now(running, &status),
+                    access_log: running.status.access_log.clone(),
                     linked: LinkedScrape::now(running).ok(),
                     status,
                     members,

@@ -30,6 +30,7 @@ use crate::server::body::{self, BodyFormat};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Number, Text};
 use crate::server::problem::{Problem, READ_ON_OTHER_SHARD, TOO_LARGE, WRONG_MEDIA_TYPE};
+use crate::telemetry::access_log::CurrentAccess;
 
 pub(in crate::api::http) const MAX_CONCURRENT_TRIALS: usize = 2;
 /// How long a request waits for its turn before the node answers *busy*.
@@ -217,6 +218,7 @@ fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg], memo: &[u8]) -> Resu
     for (sender, operations) in legs {
         senders.push((members.get(sender).ok_or(Rejection::UnknownMember)?, operations.as_slice()));
         for operation in operations {
+            CurrentAccess::note(|line| line.add_key(operation.namespace().as_str(), operation.key()));
             let refusal = records.read(|view| check_served(view, operation.namespace(), operation.key(), None))?;
             refusal.map_or(Ok(()), Err)?;
             written.extend(operation.writes().then(|| operation.namespace()));
@@ -249,6 +251,7 @@ fn run_on_store(records: &Records<'_>, input: &DryRunInput<'_>, level: Level, me
     let mut failure = None;
     let run = dry_run_with(input, level, memo, &mut |key| {
         if failure.is_none() {
+            CurrentAccess::note(|line| line.add_key(key.namespace(), key.key()));
             match records.read(|view| value_before(view, key, None)) {
                 Ok(value) if let Some(left) = room.checked_sub(value.as_ref().map_or(0, Vec::len)) => {
                     room = left;

@@ -31,6 +31,7 @@ use crate::server::body::{self, BodyFormat};
 use crate::server::client_limits::{ClientAddr, MemoryReservation};
 use crate::server::json::{Binary, Digest};
 use crate::server::problem::{NODES_NOT_READY, NOT_CERTIFIED, NOT_FOUND, Problem};
+use crate::telemetry::access_log::CurrentAccess;
 
 /// The largest and the default value of the `timeout` parameter.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -132,6 +133,7 @@ pub(in crate::api::http) async fn submit(
     let (sender, receiver) = oneshot::channel();
     let ids = RequestIds::current();
     ids.set_transaction(|| Some(id.to_string()));
+    CurrentAccess::note(|line| line.set_target("id", id.to_string()));
     let reply = Responder::new(|result| drop(sender.send(result))).with_ids(ids);
     api.service.submit_from(client.address(), transaction, reply);
     // Even with `wait=none`, wait briefly: a rejection is known almost at once, and the client should get it.

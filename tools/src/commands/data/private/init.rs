@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
-use quipu_client::private::{Identity, PrivateError, PrivateNamespace, rules};
+use quipu_client::private::{Identity, PrivateError, rules};
 use quipu_ledger::display::quote_word;
 use quipu_ledger::membership::NamespaceRights;
 use serde::Serialize;
@@ -25,12 +25,26 @@ const LOST_KEY_WARNING: &str = "this file lacks the previous key, which opens th
                                 still have that identity file, put its lines at the top of this one";
 const RETIRED_KEY_WARNING: &str = "the last key of the identity file has been replaced before, so it was not \
                                    published again; move the current key to the end, or add a new one with --rotate";
+const POST_QUANTUM_WARNING: &str = "programs before release 0.5 cannot encrypt for this recipient, and leave your \
+                                    organisation out of new versions; existing files stay X25519 until you run \
+                                    `quipu private sync` on each vault";
+const DOWNGRADE_WARNING: &str = "the last key of the identity file is X25519, and has replaced a post-quantum \
+                                 recipient; to undo that, run `quipu private init --post-quantum`";
+const CLASSIC_NOTE: &str = "note: a future quantum computer could break this X25519 key; --post-quantum is \
+                            recommended, once all organisations run release 0.5 or later";
+/// No X25519 recipient starts like this, because Bech32 has no digit `1` after its separator.
+const POST_QUANTUM_PREFIX: &str = "age1pq1";
 
 #[derive(Args, Debug)]
 pub(crate) struct Init {
     /// Add a new key to the identity file, and publish it. The old keys stay in the file, to open existing values.
+    /// A post-quantum key is replaced with another.
     #[arg(long, conflicts_with_all = ["sign", "writers"])]
     rotate: bool,
+    /// Use a post-quantum key (ML-KEM-768 with X25519), and add one if the current key is not. Then `sync` moves the
+    /// existing files to it. Programs before release 0.5 cannot encrypt for it.
+    #[arg(long, conflicts_with = "sign")]
+    post_quantum: bool,
     /// Who may write to a new namespace, as for `namespace add` (default: everyone). Each reader needs this permission
     /// to publish its recipient.
     #[arg(long, value_name = "GRANT,...")]
@@ -80,12 +94,28 @@ impl Init {
         let mut warnings = Vec::new();
         let (applied, organisation, recipient) = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
             private.check().await?;
+            let organisation = private.organisation().to_owned();
+            let published = private.recipient(&organisation).await?;
+            let was_post_quantum = published.as_ref().is_some_and(|it| it.starts_with(POST_QUANTUM_PREFIX));
+            // A rotation with a lost or outdated file must not go back to X25519.
+            let post_quantum = self.post_quantum || was_post_quantum;
+            let upgrades = self.post_quantum && existing.as_ref().is_some_and(|it| !it.is_post_quantum());
             let identity = match existing {
-                None if self.rotate && file.exists() => Identity::rotate(file)?,
+                Some(identity) if upgrades => {
+                    // Only --rotate may give up the published key.
+                    if published.is_some() {
+                        private.check_identity(&identity).await?;
+                    }
+                    Identity::rotate_post_quantum(file)?
+                }
                 Some(identity) => identity,
-                None => self.create_identity(&private, file, output).await?,
+                None if self.rotate && file.exists() && post_quantum => Identity::rotate_post_quantum(file)?,
+                None if self.rotate && file.exists() => Identity::rotate(file)?,
+                None if published.is_some() && !self.rotate => return Err(missing_identity(file)),
+                None => create_identity(file, post_quantum, output)?,
             };
-            if self.rotate {
+            let replaces = self.rotate || upgrades;
+            if replaces {
                 if let Err(PrivateError::WrongIdentity(_)) = private.check_identity(&identity).await {
                     output.warn(LOST_KEY_WARNING);
                     warnings.push(LOST_KEY_WARNING);
@@ -93,16 +123,26 @@ impl Init {
                     output.warn("update every copy of the identity file; run `init` in other namespaces that use it");
                 }
             }
-            let applied = private.publish(&identity, self.rotate).await?;
-            let organisation = private.organisation().to_owned();
+            let applied = private.publish(&identity, replaces).await?;
             let mut recipient = identity.recipient();
             if applied.is_none()
                 && let Some(kept) = private.recipient(&organisation).await?
                 && kept != recipient
             {
+                if self.post_quantum && !kept.starts_with(POST_QUANTUM_PREFIX) {
+                    let text = "the recipient is still X25519, because the identity file's post-quantum key has been \
+                                replaced before; add a new one with --rotate --post-quantum";
+                    return Err(PrivateError::Identity(text.into()));
+                }
                 output.warn(RETIRED_KEY_WARNING);
                 warnings.push(RETIRED_KEY_WARNING);
                 recipient = kept;
+            }
+            match (was_post_quantum, recipient.starts_with(POST_QUANTUM_PREFIX)) {
+                (false, false) => output.note(CLASSIC_NOTE),
+                (false, true) => output.warn(POST_QUANTUM_WARNING),
+                (true, false) => output.warn(DOWNGRADE_WARNING),
+                (true, true) => {}
             }
             Ok((applied, organisation, recipient))
         })?;
@@ -111,23 +151,6 @@ impl Init {
         let file = file.to_string_lossy();
         let json = to_json(InitView { namespace: name, organisation, identity: &file, recipient, warnings });
         print_write(output, applied, json, &text)
-    }
-
-    /// Creates the missing identity file, unless the organisation has one elsewhere.
-    async fn create_identity(
-        &self,
-        private: &PrivateNamespace,
-        file: &Path,
-        output: Output,
-    ) -> Result<Identity, PrivateError> {
-        if !self.rotate && private.recipient(private.organisation()).await?.is_some() {
-            let text = "does not exist, but your organisation has an identity; use that, or --rotate if it is lost";
-            return Err(PrivateError::Identity(format!("{} {text}", file.display())));
-        }
-        let identity = Identity::create(file)?;
-        let name = input::name(file);
-        output.note(format_args!("created the identity {name}; keep it secret, and back it up"));
-        Ok(identity)
     }
 
     /// Requests the rules and then the namespace, so that no record in it is older than the rules.
@@ -156,4 +179,16 @@ impl Init {
             Ok(Vec::new())
         })
     }
+}
+
+fn create_identity(file: &Path, post_quantum: bool, output: Output) -> Result<Identity, PrivateError> {
+    let identity = if post_quantum { Identity::create_post_quantum(file)? } else { Identity::create(file)? };
+    let name = input::name(file);
+    output.note(format_args!("created the identity {name}; keep it secret, and back it up"));
+    Ok(identity)
+}
+
+fn missing_identity(file: &Path) -> PrivateError {
+    let text = "does not exist, but your organisation has an identity; use that, or --rotate if it is lost";
+    PrivateError::Identity(format!("{} {text}", file.display()))
 }

@@ -8,6 +8,7 @@ use quipu_ledger::display::{escape_inline, quote_word};
 use serde::Serialize;
 
 use super::args::{PrivateArgs, warn_if_new};
+use super::view::names_text;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -20,6 +21,8 @@ use crate::session::{READ_TIMEOUT, Session};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const REPAIR: &str = "copy intact files from another vault with --from, or, if a key is another organisation's, ask it \
                       to run `quipu private share` for you";
+const UNPUBLISHED_WARNING: &str = "the identity is post-quantum, but your recipient in this namespace is not, so no \
+                                   file was re-encrypted; run `quipu private init --post-quantum` here, and sync again";
 
 #[derive(Args, Debug)]
 pub(crate) struct SyncVault {
@@ -41,6 +44,10 @@ struct SyncView<'a> {
     missing: &'a [String],
     damaged: &'a [String],
     damaged_earlier: &'a [String],
+    post_quantum: bool,
+    reencrypted: String,
+    exposed: &'a [String],
+    exposed_by: &'a [String],
 }
 
 impl SyncVault {
@@ -66,6 +73,15 @@ impl SyncVault {
             let keys = counted(report.damaged_earlier.len(), "key");
             output.warn(format_args!("an earlier version of {keys} is damaged; {REPAIR}, with --at"));
         }
+        if !report.post_quantum && matches!(&identity, Ok(Ok(identity)) if identity.is_post_quantum()) {
+            output.warn(UNPUBLISHED_WARNING);
+        }
+        let exposed_by = Vec::from_iter(report.exposed_by.iter().cloned());
+        // With an X25519 recipient every key is exposed, so a list would say nothing.
+        let exposed: &[String] = if report.post_quantum { &report.exposed } else { &[] };
+        if !exposed.is_empty() {
+            output.warn(exposure_warning(exposed.len(), &exposed_by));
+        }
         let json = to_json(SyncView {
             namespace: self.args.namespace.as_str(),
             checked: report.checked.to_string(),
@@ -74,13 +90,24 @@ impl SyncVault {
             missing: &report.missing,
             damaged: &report.damaged,
             damaged_earlier: &report.damaged_earlier,
+            post_quantum: report.post_quantum,
+            reencrypted: report.reencrypted.to_string(),
+            exposed: &report.exposed,
+            exposed_by: &exposed_by,
         });
         let checked = counted(report.checked, "value");
         let copied = counted(report.copied, "file");
         let mut lines = vec![format!("{checked} checked, {copied} copied, {} deleted", report.deleted)];
-        for (label, keys) in
-            [("missing", &report.missing), ("damaged", &report.damaged), ("damaged earlier", &report.damaged_earlier)]
-        {
+        if report.post_quantum {
+            let reencrypted = counted(report.reencrypted, "file");
+            lines.push(format!("{reencrypted} re-encrypted, {} exposed", counted(exposed.len(), "value")));
+        }
+        for (label, keys) in [
+            ("missing", report.missing.as_slice()),
+            ("damaged", report.damaged.as_slice()),
+            ("damaged earlier", report.damaged_earlier.as_slice()),
+            ("exposed", exposed),
+        ] {
             lines.extend(keys.iter().map(|key| format!("{label}  {}", escape_inline(key.as_bytes()))));
         }
         output.data(&json, lines.join("\n"))?;
@@ -100,6 +127,15 @@ impl SyncVault {
         let text = format!("the vault {vault} has {}", counted(count, problem));
         Err(CliError::new(exit, code, text).hint(REPAIR))
     }
+}
+
+fn exposure_warning(keys: usize, readers: &[String]) -> String {
+    let owners = if readers.is_empty() { "interrupted puts".to_owned() } else { names_text(readers) };
+    format!(
+        "a quantum computer could read {} through the X25519 files of {owners}; see \"Post-quantum identities\" in \
+         docs/private.md",
+        counted(keys, "value")
+    )
 }
 
 /// Draws a bar on a terminal, and otherwise prints a line now and then.

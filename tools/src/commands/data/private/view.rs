@@ -24,8 +24,11 @@ pub(super) fn access_json(namespace: &Namespace, key: &str, access: &Access) -> 
 }
 
 pub(super) fn access_text(access: &Access) -> String {
-    let readers = Vec::from_iter(access.readers.iter().map(|name| quote_word(name)));
-    format!("owner {}; readers {}", quote_word(&access.owner), readers.join(", "))
+    format!("owner {}; readers {}", quote_word(&access.owner), names_text(&access.readers))
+}
+
+pub(super) fn names_text(names: &[String]) -> String {
+    Vec::from_iter(names.iter().map(|name| quote_word(name))).join(", ")
 }
 
 /// Prints the result of a write, with its transaction if it needed one.

@@ -8,7 +8,7 @@ use std::{fmt, mem};
 
 use futures_util::{StreamExt as _, stream};
 use quipu_archive::directory_backend;
-use quipu_client::private::{Backend, StoredObject, Vault};
+use quipu_client::private::{Backend, Identity, StoredObject, Vault};
 
 use crate::private::kills::is_killed;
 use crate::private::{Consortium, MARKER};
@@ -87,6 +87,13 @@ async fn an_overtaken_write_loses_no_reader_and_leaves_no_file_of_an_erased_key(
     let taken = overtaken("shared", "put d --value-file value --vault bank --key bank.key --identity bank.identity");
     deals.put(&taken, &identity, "d", b"late", &[]).await.unwrap_err();
     assert_eq!(["shared", "copy"].map(|vault| test.files(vault).len()), [0, 0]);
+
+    // Re-encryption writes a file that it has read before the erasure.
+    test.put("e");
+    test.private("acme", "init --post-quantum").expect(0);
+    let hybrid = Identity::load(&test.path("acme.identity")).unwrap();
+    let report = deals.sync(&overtaken("shared", "erase e"), &hybrid, None, |_, _| ()).await.unwrap();
+    assert_eq!([report.reencrypted, report.deleted, test.files("shared").len()], [1, 1, 0]);
 }
 
 /// With `--no-capture`, this also prints the times of `quipu private sync`. `QUIPU_PRIVATE_VALUES` sets the larger
