@@ -56,6 +56,10 @@ archives! {
     level_6_f633b7d5 = ("f633b7d5-level-6", 2);
     bft_f633b7d5 = ("f633b7d5-bft", 3);
     level_8 = ("c2e69721-level-8", 2);
+    raft_b081cb27 = ("b081cb27-raft", 2);
+    store_5_6_b081cb27 = ("b081cb27-store-5-6", 2);
+    services_b081cb27 = ("b081cb27-services", 2);
+    bft_b081cb27 = ("b081cb27-bft", 3);
 }
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.
@@ -104,7 +108,11 @@ impl Fixture {
 
     /// Today's `quipu` in the fixture's folder, with JSON output and the member `client` as the default identity.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = run::command(self.dir(), &[&["--timeout", "60s"], arguments].concat());
+        self.command_with_timeout("60s", arguments)
+    }
+
+    fn command_with_timeout(&self, timeout: &str, arguments: &[&str]) -> Command {
+        let mut command = run::command(self.dir(), &[&["--timeout", timeout], arguments].concat());
         command
             .env("QUIPU_OUTPUT", "json")
             .env("QUIPU_NETWORK", "genesis.toml")
@@ -146,7 +154,7 @@ impl Fixture {
         std::thread::scope(|scope| {
             let mut outputs = Vec::new();
             for batch in records.chunks(CONCURRENT_COMMANDS) {
-                let spawn = |record| scope.spawn(move || self.replay_command(record));
+                let spawn = |record| scope.spawn(move || self.replay_command(group, record));
                 let threads: Vec<_> = batch.iter().map(spawn).collect();
                 outputs.extend(threads.into_iter().map(|thread| thread.join().unwrap()));
             }
@@ -154,11 +162,13 @@ impl Fixture {
         })
     }
 
-    fn replay_command(&self, record: &Value) -> Value {
+    fn replay_command(&self, group: &str, record: &Value) -> Value {
         let arguments = record["arguments"].as_array().unwrap().iter();
         let arguments: Vec<&str> = arguments.map(|argument| argument.as_str().unwrap()).collect();
         let context = format!("quipu {}", arguments.join(" "));
-        let result = self.quipu(&arguments);
+        // No node runs for the group `files`, and `request show` would wait for one until the timeout.
+        let timeout = if group == "files" && arguments.starts_with(&["request", "show"]) { "1s" } else { "60s" };
+        let result = run::said(&mut self.command_with_timeout(timeout, &arguments));
         assert_eq!(record["exit"], Value::from(result.code), "{context}: {}", result.err);
         let output = parse_lines(&result.out);
         assert_compatible(&record["output"], &output, &context);

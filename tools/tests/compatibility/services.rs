@@ -8,7 +8,11 @@ use crate::fixture::Fixture;
 use crate::json::assert_compatible;
 use crate::run::words;
 
-test_fixtures!(a_vault_a_gateway_and_a_mirror_continue, quick: [services_5be288a], full: [services_f633b7d5]);
+test_fixtures!(
+    a_vault_a_gateway_and_a_mirror_continue,
+    quick: [services_5be288a],
+    full: [services_f633b7d5, services_b081cb27]
+);
 
 fn a_vault_a_gateway_and_a_mirror_continue(fixture: &Fixture) {
     let _cluster = Cluster::start(fixture, "stopped");

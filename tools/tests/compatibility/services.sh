@@ -3,7 +3,8 @@
 # Contents of an archive:
 #   genesis.toml, *.key    as in level-1.sh
 #   stopped/node1          the node's directory. It has the private value `price`, which acme and bank may read.
-#   vault, *.identity      the vault with that value, and the identities of both organisations
+#   vault, *.identity      the vault with that value, and the identities of both organisations. From release 0.5 on,
+#                          acme has moved to a post-quantum key.
 #   disclosed              the receipt and the opening of that value
 #   gateway                a gateway's directory, with gateway.toml and the idempotency key "first"
 #   gateway.answer         the gateway's answer to the put of `parcel` under that key
@@ -34,6 +35,10 @@ create_services_fixture() {
     quipu private init "${acme[@]}" "${administrators[@]}"
     quipu private init "${bank[@]}"
     echo 412.50 | quipu private put price --value-file - --readers bank "${acme[@]}"
+    if [[ $(quipu private init --help) == *--post-quantum* ]]; then
+        quipu private init --post-quantum "${acme[@]}"
+        quipu private sync "${acme[@]}"
+    fi
     quipu private disclose price --out disclosed "${bank[@]}"
     record content 0 '{value, owner, readers}' private get price "${acme[@]}"
     record content 0 '{value, owner, readers}' private get price "${bank[@]}"

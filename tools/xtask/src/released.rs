@@ -40,6 +40,7 @@ pub(crate) const ALL: [Release; 4] = [
         commit: "cee339a",
         store_format: 3,
         skipped_tests: &[
+            "released::rollback::nodes_go_back_in_place",
             "released::bft::a_released_ledger_",
             "released::bft::the_released_services_",
             "released::bft_upgrade::",
@@ -53,8 +54,10 @@ pub(crate) const ALL: [Release; 4] = [
     Release {
         commit: "f71a5ca",
         store_format: 3,
-        // These need a release that does not know protocol levels, one of level 5 with its services, or level 7.
+        // These need a release that does not know protocol levels, one of level 5 with its services, level 7, or
+        // today's store formats.
         skipped_tests: &[
+            "released::rollback::nodes_go_back_in_place",
             "released::levels::",
             "released::system::",
             "released::level_6::",
@@ -67,8 +70,10 @@ pub(crate) const ALL: [Release; 4] = [
     Release {
         commit: "5be288a",
         store_format: 5,
-        // These need a release that lacks protocol level 4, or one that has BFT and level 7.
+        // These need a release that lacks protocol level 4, or one that has BFT and level 7. Only the latest
+        // release is promised to open today's stores.
         skipped_tests: &[
+            "released::rollback::nodes_go_back_in_place",
             "released::levels::",
             "released::system::",
             "released::linked::the_released_cli_",

@@ -27,7 +27,7 @@ fn the_released_verifiers_accept_a_disclosure_offline() {
 #[test]
 #[ignore = "full tier: needs the released programs"]
 fn a_released_client_reads_from_a_post_quantum_organisation_but_cannot_write_to_it() {
-    let network = start_released_network(2, &[]);
+    let network = start_released_network(2, &["default"]);
     let old = |line: &str| released(&network, line);
     for line in [
         "key generate bank-administrator.key",

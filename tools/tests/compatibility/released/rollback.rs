@@ -65,6 +65,24 @@ fn nodes_go_back_by_joining_again_and_from_an_old_backup() {
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
+fn nodes_go_back_in_place() {
+    let network = start_released_network(2, &["default"]);
+    for name in NODES {
+        restart_as(&network, name, Version::Current);
+    }
+    write(&network, "current");
+    for name in NODES {
+        restart_as(&network, name, Version::Released);
+        lead_and_read(&network, name, &["current"]);
+    }
+    network.ok("network down");
+    for name in NODES {
+        released(&network, &format!("verify {name} --genesis genesis.toml")).expect(0);
+    }
+}
+
+#[test]
+#[ignore = "full tier: needs the released programs"]
 fn a_sole_voter_goes_back_through_an_export() {
     let network = Network::up(1);
     write(&network, "exported");
