@@ -7,12 +7,12 @@ mod payments;
 use std::fs;
 use std::path::Path;
 use std::thread::ScopedJoinHandle;
+use std::time::Duration;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::codec;
 use quipu_ledger::shard::{Ring, stored_key};
-use quipu_testkit::wait_until;
 use serde_json::{Value, json};
 
 use crate::organisations::Network;
@@ -182,56 +182,6 @@ fn payments_output(asset: &str) -> String {
     )
 }
 
-/// The languages share the shards. Each asks for a change by creating the file `CHANGE.LANGUAGE`, and keeps reading and
-/// writing until `CHANGE.LANGUAGE.done` exists.
-#[test]
-fn clients_route_keys_while_shards_are_added_and_removed() {
-    let network = run::network::Network::sharded(2);
-    let project = Project::new(&network);
-    project.run("quipu --network net/shard1 namespace add land --policy owned --writers everyone");
-    fs::write(project.path("vectors.json"), shard_vectors().to_string()).unwrap();
-    let test = |folder: &str, command: &str| run_suite(&project, "SHARDS", folder, command);
-    std::thread::scope(|scope| {
-        let mut clients = Vec::new();
-        if python_is_there() {
-            let run = || test(PYTHON, "python3 -B -m unittest -v test_shards");
-            clients.push(("python", scope.spawn(run)));
-        }
-        if node_js_is_there(TYPESCRIPT) {
-            compile_client();
-            let run = || test(packages::TYPESCRIPT, "node test/shards.test.js");
-            clients.push(("typescript", scope.spawn(run)));
-        }
-        let await_request = |change: &str, (language, thread): &(&str, ScopedJoinHandle<'_, ()>)| {
-            wait_until("the client asks for the change", || {
-                project.path(&format!("{change}.{language}")).exists() || thread.is_finished()
-            });
-        };
-        let report = |change: &str, language: &str| {
-            fs::write(project.path(&format!("{change}.{language}.done")), "").unwrap();
-        };
-        let second = network.path("shard2");
-        let changes: [(&str, &[&str]); 3] = [
-            ("add", &["shard", "add"]),
-            ("remove", &["shard", "remove", "shard2"]),
-            ("stop", &["--network", second.to_str().unwrap(), "network", "down"]),
-        ];
-        for (change, command) in changes {
-            clients.iter().for_each(|client| await_request(change, client));
-            network.quipu(command).expect(0);
-            clients.iter().for_each(|(language, _)| report(change, language));
-        }
-        // One after the other, so that each has to advance the links itself.
-        clients.iter().for_each(|client| await_request("members", client));
-        let mut failed = Vec::new();
-        for (language, thread) in clients {
-            report("members", language);
-            failed.extend(thread.join().err().map(|_| language));
-        }
-        assert!(failed.is_empty(), "{failed:?}");
-    });
-}
-
 /// Gives the example rules to `trade` and to the sharded `default`, whose orders are in `default` too.
 const SET_RULES: &str = r#"
     export QUIPU_NETWORK=net/shard1
@@ -303,6 +253,58 @@ fn shard_vectors() -> Value {
 
 mod full_tier {
     use super::*;
+
+    /// The languages share the shards. Each asks for a change by creating the file `CHANGE.LANGUAGE`, and keeps reading and
+    /// writing until `CHANGE.LANGUAGE.done` exists.
+    #[test]
+    #[ignore = "full tier"]
+    fn clients_route_keys_while_shards_are_added_and_removed() {
+        let network = run::network::Network::sharded(2);
+        let project = Project::new(&network);
+        project.run("quipu --network net/shard1 namespace add land --policy owned --writers everyone");
+        fs::write(project.path("vectors.json"), shard_vectors().to_string()).unwrap();
+        let test = |folder: &str, command: &str| run_suite(&project, "SHARDS", folder, command);
+        std::thread::scope(|scope| {
+            let mut clients = Vec::new();
+            if python_is_there() {
+                let run = || test(PYTHON, "python3 -B -m unittest -v test_shards");
+                clients.push(("python", scope.spawn(run)));
+            }
+            if node_js_is_there(TYPESCRIPT) {
+                compile_client();
+                let run = || test(packages::TYPESCRIPT, "node test/shards.test.js");
+                clients.push(("typescript", scope.spawn(run)));
+            }
+            let await_request = |change: &str, (language, thread): &(&str, ScopedJoinHandle<'_, ()>)| {
+                // The client first runs many other tests, so `wait_until` would give up too early on a busy machine.
+                while !project.path(&format!("{change}.{language}")).exists() && !thread.is_finished() {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+            };
+            let report = |change: &str, language: &str| {
+                fs::write(project.path(&format!("{change}.{language}.done")), "").unwrap();
+            };
+            let second = network.path("shard2");
+            let changes: [(&str, &[&str]); 3] = [
+                ("add", &["shard", "add"]),
+                ("remove", &["shard", "remove", "shard2"]),
+                ("stop", &["--network", second.to_str().unwrap(), "network", "down"]),
+            ];
+            for (change, command) in changes {
+                clients.iter().for_each(|client| await_request(change, client));
+                network.quipu(command).expect(0);
+                clients.iter().for_each(|(language, _)| report(change, language));
+            }
+            // One after the other, so that each has to advance the links itself.
+            clients.iter().for_each(|client| await_request("members", client));
+            let mut failed = Vec::new();
+            for (language, thread) in clients {
+                report("members", language);
+                failed.extend(thread.join().err().map(|_| language));
+            }
+            assert!(failed.is_empty(), "{failed:?}");
+        });
+    }
 
     #[test]
     #[ignore = "full tier: moves buckets and restarts a shard"]

@@ -159,64 +159,6 @@ fn install_from_git(project: &Project) {
     project.run("PYTHONPATH= venv/bin/python installed.py $URL");
 }
 
-#[test]
-fn the_typescript_client_packs_and_installs_with_its_types() {
-    if !node_js_is_there("clients/typescript") {
-        return;
-    }
-    let network = Network::up(1);
-    let modules = source(TYPESCRIPT).join("node_modules");
-
-    // Packing compiles. It works on a copy without `dist`, which other tests use meanwhile.
-    let packed = Project::new(&network);
-    packed.run(&format!("tar -cC \"$CHECKOUT/{TYPESCRIPT}\" --exclude ./dist --exclude ./node_modules . | tar -x"));
-    symlink(&modules, packed.path("node_modules")).unwrap();
-    let tarball = packed.path(packed.run("npm pack --silent --offline").trim());
-
-    // An override replaces a dependency only if the package declares it.
-    let local = |name: &str| format!("file:{}", modules.join(name).display());
-    let manifest = json!({
-        "type": "module",
-        "dependencies": {"quipu-client": format!("file:{}", tarball.display())},
-        "overrides": {
-            "@noble/curves": local("@noble/curves"),
-            "@noble/hashes": local("@noble/hashes"),
-            "smol-toml": local("smol-toml"),
-        },
-    });
-    let project = Project::new(&network);
-    fs::write(project.path("package.json"), manifest.to_string()).unwrap();
-    project.run("npm install --offline --ignore-scripts --no-audit --no-fund --cache cache");
-
-    let installed = fs::read(project.path("node_modules/quipu-client/package.json")).unwrap();
-    let installed: Value = serde_json::from_slice(&installed).unwrap();
-    assert_eq!(installed["private"], Value::Null);
-    let files = project.run("cd node_modules/quipu-client; LC_ALL=C ls . dist | grep -v '\\.c\\?js$\\|\\.d\\.ts$'");
-    assert_eq!(files, ".:\nLICENSE\nREADME.md\ndist\npackage.json\n\ndist:\n");
-
-    project.copy(&format!("{TYPESCRIPT}/example/assets.ts"));
-    project.copy(&format!("{TYPESCRIPT}/example/listener.ts"));
-    project.copy("tools/tests/packages/installed.ts");
-    for example in POLICY_EXAMPLES {
-        project.copy(&format!("{TYPESCRIPT}/example/{example}.ts"));
-    }
-    project.run(&format!(
-        "modules=\"$CHECKOUT/{TYPESCRIPT}/node_modules\"; \"$modules/.bin/tsc\" --strict --module nodenext \
-         --target es2022 --types node --typeRoots \"$modules/@types\" *.ts"
-    ));
-    project.run_application("node assets.js", "packed");
-    project.run("node listener.js");
-
-    // Node.js has one copy of each class. A loader that cannot `require` an ES module gets the CommonJS bundle.
-    let compare = "import('quipu-client').then((it) => console.log(it.Client === require('quipu-client').Client))";
-    let node = "node --input-type=commonjs";
-    assert_eq!(project.run(&format!("{node} -e \"{compare}\"")), "true\n");
-    assert_eq!(project.run(&format!("{node} --no-experimental-require-module -e \"{compare}\"")), "false\n");
-    if quipu_testkit::by_tier(false, true) {
-        run_jest(&project);
-    }
-}
-
 /// Runs Jest without a configuration, in a CommonJS folder of a project that has the TypeScript client.
 fn run_jest(project: &Project) {
     let jest = source("tools/tests/jest/node_modules/jest/bin/jest.js");
@@ -252,5 +194,68 @@ fn the_manual_shows_the_examples_as_they_are_and_the_packages_have_the_licence()
     }
     for package in [PYTHON, TYPESCRIPT] {
         assert!(read(&format!("{package}/LICENSE")) == read("LICENSE"), "{package}");
+    }
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier"]
+    fn the_typescript_client_packs_and_installs_with_its_types() {
+        if !node_js_is_there("clients/typescript") {
+            return;
+        }
+        let network = Network::up(1);
+        let modules = source(TYPESCRIPT).join("node_modules");
+
+        // Packing compiles. It works on a copy without `dist`, which other tests use meanwhile.
+        let packed = Project::new(&network);
+        packed.run(&format!("tar -cC \"$CHECKOUT/{TYPESCRIPT}\" --exclude ./dist --exclude ./node_modules . | tar -x"));
+        symlink(&modules, packed.path("node_modules")).unwrap();
+        let tarball = packed.path(packed.run("npm pack --silent --offline").trim());
+
+        // An override replaces a dependency only if the package declares it.
+        let local = |name: &str| format!("file:{}", modules.join(name).display());
+        let manifest = json!({
+            "type": "module",
+            "dependencies": {"quipu-client": format!("file:{}", tarball.display())},
+            "overrides": {
+                "@noble/curves": local("@noble/curves"),
+                "@noble/hashes": local("@noble/hashes"),
+                "smol-toml": local("smol-toml"),
+            },
+        });
+        let project = Project::new(&network);
+        fs::write(project.path("package.json"), manifest.to_string()).unwrap();
+        project.run("npm install --offline --ignore-scripts --no-audit --no-fund --cache cache");
+
+        let installed = fs::read(project.path("node_modules/quipu-client/package.json")).unwrap();
+        let installed: Value = serde_json::from_slice(&installed).unwrap();
+        assert_eq!(installed["private"], Value::Null);
+        let files = project.run("cd node_modules/quipu-client; LC_ALL=C ls . dist | grep -v '\\.c\\?js$\\|\\.d\\.ts$'");
+        assert_eq!(files, ".:\nLICENSE\nREADME.md\ndist\npackage.json\n\ndist:\n");
+
+        project.copy(&format!("{TYPESCRIPT}/example/assets.ts"));
+        project.copy(&format!("{TYPESCRIPT}/example/listener.ts"));
+        project.copy("tools/tests/packages/installed.ts");
+        for example in POLICY_EXAMPLES {
+            project.copy(&format!("{TYPESCRIPT}/example/{example}.ts"));
+        }
+        project.run(&format!(
+            "modules=\"$CHECKOUT/{TYPESCRIPT}/node_modules\"; \"$modules/.bin/tsc\" --strict --module nodenext \
+         --target es2022 --types node --typeRoots \"$modules/@types\" *.ts"
+        ));
+        project.run_application("node assets.js", "packed");
+        project.run("node listener.js");
+
+        // Node.js has one copy of each class. A loader that cannot `require` an ES module gets the CommonJS bundle.
+        let compare = "import('quipu-client').then((it) => console.log(it.Client === require('quipu-client').Client))";
+        let node = "node --input-type=commonjs";
+        assert_eq!(project.run(&format!("{node} -e \"{compare}\"")), "true\n");
+        assert_eq!(project.run(&format!("{node} --no-experimental-require-module -e \"{compare}\"")), "false\n");
+        if quipu_testkit::by_tier(false, true) {
+            run_jest(&project);
+        }
     }
 }

@@ -136,18 +136,6 @@ fn no_seed_breaks_an_invariant_with_bft() {
     assert!(totals.seeds < PAXOS_SEEDS || absent.is_empty(), "never met: {absent:#?}");
 }
 
-#[test]
-fn each_engine_goes_through_an_upgrade_and_a_nodes_new_key() {
-    for engines in [RAFT, PAXOS, BFT] {
-        let has_both = (2..40).step_by(2).any(|seed| {
-            let outcome = simulate_for(plan(engines, seed), |options| RunOptions { changes: true, ..options });
-            assert_eq!(outcome.report.run.violation, None, "{engines:?}, seed {seed} with --changes 1");
-            outcome.is_upgraded && outcome.refused_upgrades > 0 && outcome.new_keys > 0
-        });
-        assert!(has_both, "{engines:?}");
-    }
-}
-
 /// Each mutant with its engine, a seed that catches it, and the invariant that it breaks there. If a change moves a
 /// seed, the test names the new one.
 const MUTANTS: [(Mutant, EngineChoice, u64, &str); 6] = [
@@ -233,5 +221,22 @@ fn one_seed_is_one_run() {
         let hash = run(seed, false);
         assert_eq!(hash, run(seed, true), "seed {seed}");
         assert!(hashes.insert(hash), "seed {seed} repeats another seed's run");
+    }
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier"]
+    fn each_engine_goes_through_an_upgrade_and_a_nodes_new_key() {
+        for engines in [RAFT, PAXOS, BFT] {
+            let has_both = (2..40).step_by(2).any(|seed| {
+                let outcome = simulate_for(plan(engines, seed), |options| RunOptions { changes: true, ..options });
+                assert_eq!(outcome.report.run.violation, None, "{engines:?}, seed {seed} with --changes 1");
+                outcome.is_upgraded && outcome.refused_upgrades > 0 && outcome.new_keys > 0
+            });
+            assert!(has_both, "{engines:?}");
+        }
     }
 }
