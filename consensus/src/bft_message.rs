@@ -1,4 +1,4 @@
-//! The messages between BFT engines. See `docs/bft.md` for the protocol.
+//! The messages between BFT engines. See `docs/bft-protocol.md` for the protocol.
 //!
 //! Add enum variants only at the end, because postcard's discriminants are part of the wire format. Signatures are
 //! opaque to the engine. The receiving host verifies them, under the membership in force at the signed block.
@@ -83,7 +83,7 @@ pub struct Status {
     pub executed: ExecutionReport,
 }
 
-/// Why a node wants to end a term. The numbers are those of `docs/bft.md`.
+/// Why a node wants to end a term. The numbers are those of `docs/bft-protocol.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Complaint {

@@ -115,7 +115,7 @@ pub struct UncheckedBlock<'a, B> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BftStatus {
-    /// How often the timeouts for stalls and rotation are doubled at present: `k` in `docs/bft.md`.
+    /// How often the timeouts for stalls and rotation are doubled at present: `k` in `docs/bft-protocol.md`.
     pub backoff: u32,
     /// The terms that have ended, by the reason and the node that asked first.
     pub ended_terms: BTreeMap<(Complaint, Slot), u64>,

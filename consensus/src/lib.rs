@@ -9,7 +9,7 @@
 //! compares the hash of the previous block. `docs/consensus.md` describes the other differences from the Raft paper,
 //! and defines the codes such as `I20` or `D-10` that appear in comments and simulator failures. Raft and Paxos differ
 //! only in how a leader is chosen: see [`paxos`] and `docs/paxos.md`. The rest of this page describes those two. The
-//! engine in [`bft`] also tolerates dishonest nodes: see `docs/bft.md`.
+//! engine in [`bft`] also tolerates dishonest nodes: see `docs/bft-protocol.md`.
 //!
 //! # Example
 //!

@@ -1,5 +1,5 @@
 //! The BFT engine, which tolerates `f` dishonest voters of `3f + 1`: PBFT's two phases under a stable leader, pipelined
-//! along the hash chain. `docs/bft.md` defines the terms and the rules S1 to S6 and T1 to T5.
+//! along the hash chain. `docs/bft-protocol.md` defines the terms and the rules S1 to S6 and T1 to T5.
 //!
 //! Handlers only record what has arrived. At the end of each step, the engine derives from its state what to sign,
 //! which term to want and what to download. So there is no mode for catching up, and nothing to replay at a restart.

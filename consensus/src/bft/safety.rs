@@ -1,5 +1,5 @@
 //! The decisions on which the BFT engine's safety and progress rest. Each is one method, so that a test can build a
-//! *mutant* that breaks exactly one. The numbers are those of `docs/bft.md`.
+//! *mutant* that breaks exactly one. The numbers are those of `docs/bft-protocol.md`.
 
 use std::collections::BTreeSet;
 

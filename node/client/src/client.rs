@@ -11,7 +11,8 @@
 //!
 //! On a BFT chain, a client from [`Client::for_network`] prefers the nodes of its own organisation, and never moves to
 //! the leader. After each two seconds without a result, it also gives a transaction to the next node. It takes an answer
-//! from another organisation's node only with a receipt or the agreement of `f + 1` voters; see `docs/rust.md`.
+//! from another organisation's node only with a receipt or the agreement of `f + 1` voters; see "On a BFT chain"
+//! in `docs/rust.md`.
 //!
 //! # Errors
 //!

@@ -19,8 +19,8 @@ use super::{DATA_DIR, InvalidSetting, SCRUB_DIR, STATE_SYNC_DIR};
 /// The maximum size of the credentials file, in bytes.
 const MAX_CREDENTIALS_BYTES: usize = 16 * 1024;
 
-/// The [archive](archiving-nodes.md) to which the node copies its blocks, and from which it serves those that it has
-/// pruned. The node has none if the section is omitted.
+/// The [archive](archive.md#archiving-on-nodes) to which the node copies its blocks, and from which it serves those
+/// that it has pruned. The node has none if the section is omitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -67,7 +67,7 @@ pub struct ArchiveConfig {
     /// Time limit of one request to S3, in seconds: 1 to 600. It must allow for uploading 8 MiB. If omitted, 30.
     #[serde(default)]
     pub s3_timeout_seconds: Option<u64>,
-    /// How often a request is [retried](object-stores.md#retries) after a transient failure: 0 to 255. If omitted, 10.
+    /// How often a request is [retried](archive.md#retries) after a transient failure: 0 to 255. If omitted, 10.
     #[serde(default)]
     pub s3_retries: Option<u8>,
     /// Where requests name the bucket: `path`, or `virtual` (in the host name). If omitted, `path`.

@@ -1,8 +1,10 @@
 //! The lines of QUIC clients' reads in the access log.
 //!
 //! Requests that hand out nothing of the ledger have no line. So writes, status checks and changes of the membership go
-//! on while the log cannot be written. So do the reads of other nodes, although their lines are lost: a node needs them
-//! to join, catch up and repair, and replication gives it the whole chain anyway.
+//! on while the log cannot be written, if the client can do the reads that prepare them on another node. Two kinds of
+//! reads go on too, although their lines are lost:
+//! - A node needs its reads to join, catch up and repair, and replication gives it the whole chain anyway.
+//! - An administrator must be able to revoke a stolen key, whose thief could otherwise prevent that by filling the logs.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -44,23 +46,26 @@ impl ReadLog {
         };
         line.set("operation", operation);
         drop(line);
-        Some(LoggedRead { access, is_of_node: find_node(members.membership(), key).is_some() })
+        let membership = members.membership();
+        let is_administrator = membership.organisations.iter().any(|listed| listed.key == key);
+        Some(LoggedRead { access, is_essential: is_administrator || find_node(membership, key).is_some() })
     }
 }
 
 /// A read in progress.
 pub(super) struct LoggedRead {
     pub(super) access: Access,
-    is_of_node: bool,
+    /// Whether the read is served even if its line is lost.
+    is_essential: bool,
 }
 
 /// Returns the response once its line is written, or else a refusal after which a client tries another node.
 pub(super) async fn serve(read: LoggedRead, respond: impl Future<Output = ResponseBody>) -> ResponseBody {
-    let LoggedRead { access, is_of_node } = read;
+    let LoggedRead { access, is_essential } = read;
     // Of the variants that released clients know, this is the one that is retried elsewhere and can give a reason.
     let refusal = || ResponseBody::Unavailable(Unavailable::Store("it cannot write its access log".to_owned()));
     let is_log_failing = access.is_log_failing();
-    if is_log_failing && !is_of_node {
+    if is_log_failing && !is_essential {
         access.finish("refused");
         return refusal();
     }
@@ -74,7 +79,7 @@ pub(super) async fn serve(read: LoggedRead, respond: impl Future<Output = Respon
     }
     let queued = access.finish(if matches!(response, ResponseBody::Unavailable(_)) { "refused" } else { "ok" });
     let is_logged = !is_log_failing && queued.wait().await;
-    if is_logged || is_of_node { response } else { refusal() }
+    if is_logged || is_essential { response } else { refusal() }
 }
 
 /// Only the exceptions are listed, so a new kind of request is logged unless it is added here.

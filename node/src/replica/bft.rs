@@ -1,5 +1,5 @@
 //! The replica's side of the BFT engine: signing for it, carrying out its outputs, and checking the blocks that no
-//! certificate covers. See `docs/bft.md`.
+//! certificate covers. See `docs/bft-protocol.md`.
 
 use bytes::Bytes;
 use quipu_consensus::bft::{BftBlock as _, Signer};

@@ -1,5 +1,5 @@
 //! The work that a node of a BFT chain expects the leader to commit. If any waits too long, the engine asks for another
-//! leader (T5 in `docs/bft.md`). That is the defence against censorship.
+//! leader (T5 in `docs/bft-protocol.md`). That is the defence against censorship.
 
 use quipu_consensus::input::{BftInput, Tick};
 use quipu_crypto::id::{Height, Term, TimeMs};

@@ -1,5 +1,5 @@
 //! Model check of the BFT safety rules S1 to S5, with membership changes and linearizable reads. It checks the rules
-//! of `docs/bft.md`, and shares no code with the engine.
+//! of `docs/bft-protocol.md`, and shares no code with the engine.
 //!
 //! Liars lead every term, sign anything and control the network, so a state holds sets of signatures, not messages.
 //! The model allows more than the engine does:

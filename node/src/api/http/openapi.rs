@@ -26,7 +26,10 @@ const COMMON_ERRORS: [(&str, &str); 6] = [
     ("421", "The Host header is not allowed"),
     ("429", "Too many requests; retry after the time in Retry-After"),
     ("500", "Internal error; see the node's log"),
-    ("503", "Temporarily unavailable; retry after the time in Retry-After"),
+    (
+        "503",
+        "Temporarily unavailable; retry after the time in Retry-After. With the code outcome_unknown, a write may have been accepted",
+    ),
 ];
 
 /// Error responses of the routes that take a body.

@@ -1,4 +1,4 @@
-//! Checks of what the voters of a BFT chain sign and claim. The rule numbers are those of `docs/bft.md`.
+//! Checks of what the voters of a BFT chain sign and claim. The rule numbers are those of `docs/bft-protocol.md`.
 //!
 //! These nodes are honest, so few broken rules would fork their chain. Each signature is therefore checked against the
 //! sender's disk and against what the sender has signed before, also in an earlier process.

@@ -202,6 +202,14 @@ mod full_tier {
             let supplied = peer.call_node(slot(0), blocks, WAIT).await.unwrap();
             assert!(matches!(supplied, ResponseBody::Supply(_)), "{supplied:?}");
             peer.close().await;
+
+            // A revocation reads before it writes.
+            let nodes = served.network.genesis.membership().nodes.iter().map(Endpoint::from).collect();
+            let key = SecretKey::from_seed([201; 32]);
+            let administrator = Client::new(nodes, &key, ClientSettings::default()).unwrap();
+            let read = administrator.call_node(slot(0), get("a"), WAIT).await.unwrap();
+            assert!(matches!(read, ResponseBody::Value { entry: Some(_), .. }), "{read:?}");
+            administrator.close().await;
         });
 
         fs::remove_file(volume.path().join("ballast")).unwrap();

@@ -4,7 +4,19 @@ use super::Suite;
 use crate::manual_test;
 
 /// The pages that run on networks of four nodes.
-const PAGES: &[&str] = &["tutorial", "archive", "archive-peers", "gateway", "mirror", "private", "rules", "shards"];
+const PAGES: &[&str] = &[
+    "tutorial",
+    "archive",
+    "archive-peers",
+    "assets",
+    "auditing",
+    "data-model",
+    "gateway",
+    "mirror",
+    "private",
+    "rules",
+    "shards",
+];
 
 /// The tests of `tools/tests/it` that cannot run on a BFT chain, by a part of their name, and why.
 const SKIPPED: &[(&str, &str)] = &[

@@ -3,6 +3,8 @@
 use super::PageCommand;
 
 /// Gives each new development network four nodes and the BFT engine. Returns whether there is one.
+///
+/// A command that ends with `--nodes 1` keeps its single Raft node, which the example of a fork needs.
 pub(super) fn adapt(steps: &mut [PageCommand]) -> bool {
     let mut has_network = false;
     for step in steps {

@@ -74,7 +74,7 @@ const LAYERS: &[Layers] = &[
             "client",
             "backoff",
             "transport process_usage ssh_agent",
-            "protocol change_request file_hash",
+            "protocol change_request file_hash at",
         ],
     },
     Layers {

@@ -20,7 +20,7 @@ use super::Diagnosis;
 use crate::error::CliError;
 
 const CHECK: &str = "archive";
-const ADVICE: &str = "see \"When the archive fails\" in docs/archiving-nodes.md";
+const ADVICE: &str = "see \"When the archive fails\" in docs/archive.md";
 /// The longest wait for one answer of the storage or the node.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of the node's answer to `/readyz`.
