@@ -195,12 +195,14 @@ class Shards:
         stored = stored_key(prefix)
         shard, height = shard_at(self._routes, self.namespace, bucket_of(prefix), at)
         path = f"/v1/state/{quipu.in_url(self.namespace)}"
-        order = {"end": None if end is None else stored[:2] + end, "reverse": "true" if reverse else None}
+        stored_end = None if end is None else stored[:2] + end
+        query: dict[str, Any] = {"prefix": stored, "end": stored_end, "reverse": "true" if reverse else None}
         after = None
         # `Client.scan` would warn that it covers only one shard.
         while True:
-            page = shard.client.ask(path, prefix=stored, at=height, after=after, limit=_PAGE_SIZE, **order)
-            for entry in page["entries"]:
+            page = shard.client.ask(path, at=height, after=after, limit=_PAGE_SIZE, **query)
+            entries: list[Entry] = page["entries"]
+            for entry in entries:
                 yield {**entry, "key": quipu._as_data(quipu.as_bytes(entry["key"])[2:]), "shard": shard.network}
             if page["next"] is None:
                 return
