@@ -140,7 +140,9 @@ mod tests {
 
     #[test]
     fn the_access_log_knows_every_query_parameter() {
-        let document = serde_json::to_value(document()).unwrap();
+        // In the quick tier's build of these tests, inlining gives the derived `openapi` a stack frame of 3 MiB.
+        let generator = std::thread::Builder::new().stack_size(16 * 1024 * 1024).spawn(document).unwrap();
+        let document = serde_json::to_value(generator.join().unwrap()).unwrap();
         let operations =
             document["paths"].as_object().unwrap().values().flat_map(|item| item.as_object().unwrap().values());
         let parameters = operations.filter_map(|operation| operation["parameters"].as_array()).flatten();
