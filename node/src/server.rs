@@ -14,6 +14,7 @@ pub(crate) mod problem;
 mod request_log;
 mod shutdown;
 pub(crate) mod tls;
+pub(crate) mod url;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

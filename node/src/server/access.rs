@@ -14,10 +14,9 @@ use axum::extract::{MatchedPath, Request};
 use axum::http::StatusCode;
 use axum::middleware::map_request;
 use axum::response::{IntoResponse as _, Response};
-use percent_encoding::percent_decode_str;
 
-use super::RequestIds;
 use super::problem::{Problem, ProblemType};
+use super::{RequestIds, url};
 use crate::telemetry::access_log::{Access, AccessLine, AccessLog, CurrentAccess};
 
 /// The query parameters that select what is read.
@@ -137,18 +136,16 @@ fn method(request: &Request) -> &'static str {
     METHODS.into_iter().find(|known| *known == request.method().as_str()).unwrap_or("OTHER")
 }
 
-/// Decodes the request as `Params` does. If a parameter is repeated or badly encoded, the route refuses the request.
+/// Adds the route and its parameters. If a parameter is repeated or badly encoded, the route refuses the request.
 fn describe(route: &str, request: &Request, line: &mut AccessLine) {
     line.set("operation", format_args!("{} {}", method(request), route.replace('*', "")));
     let mut exact_key = None;
-    for field in request.uri().query().unwrap_or_default().split('&') {
-        let (name, value) = field.split_once('=').unwrap_or((field, ""));
-        let name = percent_decode_str(name).decode_utf8_lossy();
-        let value = || decode(&value.replace('+', " "));
-        if name == "exact_key" {
-            exact_key = Some(value());
-        } else if QUERY_PARAMETERS.contains(&&*name) {
-            line.set_target(&name, value());
+    for (name, value) in url::query_fields(request.uri()) {
+        let name = url::decode_query(name);
+        if name == url::EXACT_KEY.as_bytes() {
+            exact_key = Some(url::decode_query(value));
+        } else if let Some(name) = QUERY_PARAMETERS.iter().find(|known| known.as_bytes() == name) {
+            line.set_target(name, url::decode_query(value));
         }
     }
     // The path comes second, so that the query cannot replace its namespace. Its last parameter takes all that is left.
@@ -156,21 +153,15 @@ fn describe(route: &str, request: &Request, line: &mut AccessLine) {
     for (pattern, segment) in route.split('/').zip(segments) {
         match pattern.strip_prefix('{').map(|name| name.trim_matches(['*', '}'])) {
             Some("key") if segment == "-" => line.set_target("key", exact_key.as_deref().unwrap_or(b"-")),
-            // Of the keys, only that of an owner has this spelling of dots.
-            Some(name) if matches!(segment, "=." | "=..") && (name != "key" || route.starts_with("/v1/owners/")) => {
-                line.set_target(name, segment.trim_start_matches('='));
-            }
-            Some(name) => line.set_target(name, decode(segment)),
+            // Of the keys, only that of an owner can be written as `=.` or `=..`.
+            Some("key") if !route.starts_with("/v1/owners/") => line.set_target("key", url::decode_path(segment)),
+            Some(name) => line.set_target(name, url::decode_dotted(segment)),
             None => {}
         }
     }
     if let Some(id) = request.headers().get("last-event-id").filter(|_| route == "/v1/events") {
         line.set_target("last_event_id", id);
     }
-}
-
-fn decode(text: &str) -> Vec<u8> {
-    percent_decode_str(text).collect()
 }
 
 #[cfg(test)]

@@ -12,12 +12,12 @@ use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder
 use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, Required, ResponseBuilder};
 use utoipa::{Modify, OpenApi, PartialSchema as _};
 
-use super::params::EXACT_KEY;
 use super::routes::{
     accounts, activity, allowances, assets, blocks, events, governance, governance_history, history, instructions,
     intents, links, login, network, owners, rule_trial, rules, search, shards, state, statement, transactions,
 };
 use crate::server::problem::Problem;
+use crate::server::url::EXACT_KEY;
 
 /// Error responses of every route.
 const COMMON_ERRORS: [(&str, &str); 6] = [

@@ -16,13 +16,12 @@ use quipu_ledger::range::KeyRange;
 
 use super::{accept, names};
 use crate::server::problem::Problem;
+use crate::server::url::{self, EXACT_KEY};
 
 /// The page size if the request has no `limit`.
 const DEFAULT_PAGE_SIZE: u32 = 100;
 /// The routes `/v1/NAME/{namespace}/{key}` of the node and the gateway.
 const KEY_ROUTES: [&[u8]; 5] = [b"state", b"history", b"proof", b"owners", b"private"];
-/// The query parameter that carries a key past proxies and URL libraries, which normalise a path but not a query.
-pub(super) const EXACT_KEY: &str = "exact_key";
 /// The schemes whose URLs always have two slashes after the colon.
 const URL_SCHEMES: [&str; 12] =
     ["http", "https", "ws", "wss", "ftp", "ftps", "sftp", "ssh", "s3", "gs", "ipfs", "spiffe"];
@@ -42,10 +41,9 @@ impl<S: Sync> FromRequestParts<S> for Params {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         // The fourth segment is a key. It may contain slashes, because a proxy that rewrites the path decodes `%2F`.
         let path = parts.uri.path().splitn(5, '/').skip(1);
-        let path = path.map(|name| percent_decode(name, false)).collect::<Result<_, _>>()?;
-        let query = parts.uri.query().unwrap_or_default();
-        let fields = query.split('&').filter(|field| !field.is_empty());
-        let query = fields.map(parse_field).collect::<Result<_, _>>()?;
+        let path = path.map(|name| check_escapes(name).map(url::decode_path)).collect::<Result<_, _>>()?;
+        let fields = url::query_fields(&parts.uri);
+        let query = fields.map(|(name, value)| parse_field(name, value)).collect::<Result<_, _>>()?;
         let raw = accept::prefers_raw(&parts.headers);
         let mut params = Self { encoded_path: parts.uri.path().to_owned(), path, query, raw };
         if matches!(params.path.as_slice(), [_, route, _, _] if KEY_ROUTES.contains(&route.as_slice())) {
@@ -78,43 +76,24 @@ fn percent_encode(bytes: &[u8]) -> String {
     encoded
 }
 
-fn parse_field(field: &str) -> Result<(String, Vec<u8>), Problem> {
-    let (name, value) = field.split_once('=').unwrap_or((field, ""));
-    let name = String::from_utf8(percent_decode(name, true)?)
+fn parse_field(name: &str, value: &str) -> Result<(String, Vec<u8>), Problem> {
+    let name = String::from_utf8(url::decode_query(check_escapes(name)?))
         .map_err(|_| Problem::invalid("the name of a query parameter is not UTF-8"))?;
-    Ok((name, percent_decode(value, true)?))
+    Ok((name, url::decode_query(check_escapes(value)?)))
 }
 
-/// Percent-decodes `text`. In a query, a plus is a space.
-fn percent_decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
-    let mut bytes = text.bytes();
-    let mut decoded = Vec::with_capacity(text.len());
-    while let Some(byte) = bytes.next() {
-        decoded.push(match byte {
-            b'%' => {
-                let digits = [bytes.next().unwrap_or(0), bytes.next().unwrap_or(0)];
-                let mut value = [0];
-                hex::decode_to_slice(digits, &mut value)
-                    .map_err(|_| Problem::invalid(format!("'{text}': each % must be followed by two hex digits")))?;
-                let [value] = value;
-                value
-            }
-            b'+' if in_query => b' ',
-            byte => byte,
-        });
+/// Returns `text` if each `%` in it begins an escape.
+fn check_escapes(text: &str) -> Result<&str, Problem> {
+    let has_digits = |rest: &str| rest.as_bytes().get(..2).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
+    if text.split('%').skip(1).all(has_digits) {
+        return Ok(text);
     }
-    Ok(decoded)
+    Err(Problem::invalid(format!("'{text}': each % must be followed by two hex digits")))
 }
 
-/// Percent-decodes a path segment in which `=.` stands for `.`, and `=..` for `..`. Browsers and proxies remove those
-/// two segments even if they are percent-encoded. A name that begins with `=` has `%3D` there, so none is lost.
+/// Decodes a required path segment; see [`url::decode_dotted`]. The extractor has already checked its escapes.
 fn decode_dotted(segment: Option<&str>, label: &str) -> Result<Vec<u8>, Problem> {
-    match segment {
-        None | Some("") => Err(missing(label)),
-        Some("=.") => Ok(b".".to_vec()),
-        Some("=..") => Ok(b"..".to_vec()),
-        Some(segment) => percent_decode(segment, false),
-    }
+    segment.filter(|segment| !segment.is_empty()).map(url::decode_dotted).ok_or_else(|| missing(label))
 }
 
 fn missing(label: &str) -> Problem {
@@ -332,8 +311,9 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_repeated_and_unknown_parameters_are_errors() {
-        assert!(asked("/a%2").await.is_err());
-        assert!(asked("/a?b=%zz").await.is_err());
+        for uri in ["/a%2", "/a%", "/a%%41", "/a%4%41", "/a/b/c/d/%4/1", "/a?b=%zz", "/a?%+1=b"] {
+            assert!(asked(uri).await.is_err(), "{uri}");
+        }
         let mut twice = asked("/a?limit=1&limit=2").await.unwrap();
         assert!(twice.take_limit().is_err());
         let mut unknown = asked("/a?limt=1").await.unwrap();
