@@ -99,6 +99,21 @@ impl S3 {
             // Some servers answer "not found" if only old versions are left.
             unless_gone(self.delete(name))?;
         }
+        self.delete_until_unlisted(name, list)?;
+        // On a server that lists no versions, only the plain listing can confirm the deletion.
+        if self.list(name)?.iter().all(|file| file.name != name) {
+            return Ok(());
+        }
+        Err(still_listed())
+    }
+
+    /// Succeeds only after a listing that shows no other version of the file.
+    pub(super) fn keep_only_current_version(&self, name: &str) -> io::Result<()> {
+        self.delete_until_unlisted(name, || self.old_versions(name))
+    }
+
+    /// Deletes the versions that `list` returns, until it returns none. It fails if some outlast [`ROUNDS`] rounds.
+    fn delete_until_unlisted(&self, name: &str, list: impl Fn() -> io::Result<Vec<Version>>) -> io::Result<()> {
         let mut versions = list()?;
         for _ in 0..ROUNDS {
             if versions.is_empty() {
@@ -107,24 +122,7 @@ impl S3 {
             self.delete_versions(name, &versions)?;
             versions = list()?;
         }
-        // On a server that lists no versions, only the plain listing can confirm the deletion.
-        if versions.is_empty() && self.list(name)?.iter().all(|file| file.name != name) {
-            return Ok(());
-        }
-        Err(still_listed())
-    }
-
-    /// Succeeds only after a listing that shows no other version of the file.
-    pub(super) fn keep_only_current_version(&self, name: &str) -> io::Result<()> {
-        let mut old = self.old_versions(name)?;
-        for _ in 0..ROUNDS {
-            if old.is_empty() {
-                break;
-            }
-            self.delete_versions(name, &old)?;
-            old = self.old_versions(name)?;
-        }
-        if old.is_empty() { Ok(()) } else { Err(still_listed()) }
+        if versions.is_empty() { Ok(()) } else { Err(still_listed()) }
     }
 
     /// The versions and delete markers of a file, except the current version. It fails if there is no such version,
