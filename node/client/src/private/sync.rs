@@ -301,9 +301,7 @@ impl SyncRun<'_> {
             (report.missing, report.damaged, report.damaged_earlier) = Default::default();
             report.deleted = self.namespace.finish_erase(self.vault, &key.key).await?;
         } else {
-            let exposure = self.find_exposure(&value, own.difference(&valid).cloned().collect(), offered).await?;
-            report.exposed = exposure.exposed;
-            report.exposed_by = exposure.exposed_by;
+            self.report_exposure(&value, own.difference(&valid).cloned().collect(), offered, &mut report).await?;
         }
         Ok(SyncReport { checked: 1, ..report })
     }

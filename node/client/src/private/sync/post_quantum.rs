@@ -45,15 +45,17 @@ impl SyncRun<'_> {
     }
 
     /// Reports a key as exposed if X25519 still protects a copy of it. `others` are its files other than this
-    /// organisation's valid ones, and `offered` are its files in the vault that is copied from.
-    pub(super) async fn find_exposure(
+    /// organisation's valid ones, and `offered` are its files in the vault that is copied from. `report` is that of
+    /// this key alone.
+    pub(super) async fn report_exposure(
         &self,
         value: &Readable,
         others: BTreeSet<String>,
         offered: BTreeSet<String>,
-    ) -> Result<SyncReport> {
-        let mut report = SyncReport::default();
+        report: &mut SyncReport,
+    ) -> Result<()> {
         let own_name = self.namespace.organisation();
+        let own_hash = sha256(own_name);
         // Such a reader's files may be in another vault, and it gets one of every later version.
         report.exposed_by.extend(value.readers.iter().filter(|name| self.classic_readers.contains(*name)).cloned());
         let mut has_classic_file = false;
@@ -65,7 +67,7 @@ impl SyncRun<'_> {
                 if !self.with_old_versions.contains(&name) && !self.vault.may_be_classic(name.clone()).await? {
                     continue;
                 }
-                if name.starts_with(TEMPORARY_PREFIX) && name.contains(&sha256(own_name)) {
+                if name.starts_with(TEMPORARY_PREFIX) && name.contains(&own_hash) {
                     self.vault.delete(BTreeSet::from([name]), self.denials).await?;
                     continue;
                 }
@@ -77,7 +79,7 @@ impl SyncRun<'_> {
             // Re-encrypting a copy does not protect its original.
             for name in offered {
                 if let Some(from) = self.from
-                    && name.contains(&sha256(own_name))
+                    && name.contains(&own_hash)
                     && from.may_be_classic(name).await?
                 {
                     report.exposed_by.insert(own_name.to_owned());
@@ -88,6 +90,6 @@ impl SyncRun<'_> {
         if has_classic_file || !report.exposed_by.is_empty() {
             report.exposed.push(value.key.key.clone());
         }
-        Ok(report)
+        Ok(())
     }
 }
