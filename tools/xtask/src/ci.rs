@@ -7,6 +7,7 @@ mod background;
 mod bft;
 pub(crate) mod changed;
 mod count;
+mod part;
 mod soak;
 
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
 use count::Count;
+pub(crate) use part::Part;
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
@@ -36,8 +38,9 @@ struct Suite<'a> {
     count: Count,
 }
 
-/// Runs the quick tier, or the full one.
-pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
+/// Runs the quick tier, or the full one. If `named` has parts, it runs only those.
+pub(crate) fn run(root: &Path, full: bool, named: &[Part]) -> anyhow::Result<()> {
+    let parts = part::select(full, named);
     let mut suite = Suite::new(root, full)?;
     // The other checks leave a core idle, because they use one thread or wait for nodes. So cargo runs beside them.
     println!(
@@ -47,35 +50,26 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     // The quick tier needs the examples later, and they occupy the other cores while the programs wait for one crate.
     programs.args((!full).then_some("--examples"));
     let mut programs = programs.spawn().context("cannot start cargo")?;
-    suite.static_checks();
+    if parts.contains(&Part::Checks) {
+        suite.static_checks();
+    }
     timed("rest of the programs' build", || {
         ensure!(programs.wait()?.success(), "see cargo's errors above");
         Ok(())
     })?;
-    let background = suite.start_background_jobs();
-    suite.end_to_end()?;
-    suite.report(background)?;
-    suite.run_tests("tests", suite.test_runner(None))?;
-    if full {
-        suite.check("listing of the public API", |suite| api::check_listing(root, &suite.environment));
-        suite.check("Rust API of the latest release", |suite| api::check_semver(root, &suite.environment));
-        if setup::prepare(root, Purpose::Pkcs11, false).is_ok() {
-            let name = quipu_testkit::SshAgent::PKCS11_TOOLS.to_owned();
-            suite.environment.push((name, suite.target.display().to_string()));
+    let mut failed = Vec::new();
+    for &part in &parts {
+        // The static checks above belong to the part `checks`, which is the first.
+        let failed_before = if part == Part::Checks { 0 } else { suite.count.failed };
+        suite.run_part(part)?;
+        if suite.count.failed > failed_before {
+            failed.push(part);
         }
-        suite.run_tests("tests of the full tier only", suite.test_runner(Some("full_tier::")))?;
-        suite.bft()?;
-        suite.spark()?;
-        suite.check("benchmark against etcd", |suite| {
-            bench::ratios::check(root, &suite.output_folder().join("release"))
-        });
-        suite.check("benchmark on long links", |suite| {
-            bench::links::check(root, &suite.output_folder().join("release"))
-        });
-        suite.installation_and_upgrade()?;
-        suite.soak(soak::FULL_TIER_MINUTES)?;
     }
-    suite.finish(if full { "full tier" } else { "quick tier" })
+    if full && !failed.is_empty() {
+        println!("\nTo repeat what failed: cargo xtask test --full --parts {}", part::list(&failed));
+    }
+    suite.finish(&part::title(full, &parts))
 }
 
 /// `cargo xtask soak`.
@@ -117,6 +111,49 @@ impl<'a> Suite<'a> {
             started,
             count: Count::default(),
         })
+    }
+
+    /// Runs one part with the built programs. No part depends on another.
+    fn run_part(&mut self, part: Part) -> anyhow::Result<()> {
+        let root = self.root;
+        let programs = self.output_folder().join("release");
+        match part {
+            Part::Checks => {
+                let background = self.start_background_jobs();
+                self.end_to_end()?;
+                self.report(background)?;
+            }
+            Part::Tests => self.run_tests("tests", self.test_runner(None))?,
+            Part::Api => {
+                self.check("listing of the public API", |suite| api::check_listing(root, &suite.environment));
+                self.check("Rust API of the latest release", |suite| api::check_semver(root, &suite.environment));
+            }
+            Part::LongTests => {
+                self.prepare_pkcs11();
+                self.run_tests("tests of the full tier only", self.test_runner(Some("full_tier::")))?;
+            }
+            Part::Bft => {
+                self.prepare_pkcs11();
+                self.bft()?;
+            }
+            Part::Spark => self.spark()?,
+            Part::Benchmarks => {
+                self.check("benchmark against etcd", |_| bench::ratios::check(root, &programs));
+                self.check("benchmark on long links", |_| bench::links::check(root, &programs));
+            }
+            Part::Installation => self.installation(),
+            Part::Upgrades => self.upgrades()?,
+            Part::Soak => self.soak(soak::FULL_TIER_MINUTES)?,
+        }
+        Ok(())
+    }
+
+    /// Installs the PKCS#11 tools. If that fails, the test that needs them reports it.
+    fn prepare_pkcs11(&mut self) {
+        if setup::prepare(self.root, Purpose::Pkcs11, false).is_ok() {
+            let name = quipu_testkit::SshAgent::PKCS11_TOOLS.to_owned();
+            self.environment.push((name, self.target.display().to_string()));
+        }
     }
 
     /// Prints the last line, and fails if a test or check has failed.
@@ -263,8 +300,8 @@ impl<'a> Suite<'a> {
         self.run_tests("tests on a Spark cluster", runner)
     }
 
-    /// The slow end-to-end checks, which only the full tier runs.
-    fn installation_and_upgrade(&mut self) -> anyhow::Result<()> {
+    /// Tests each way to get the programs.
+    fn installation(&mut self) {
         let root = self.root;
         let programs = self.output_folder().join("release");
         self.check("unoptimised programs of the demo", |_| demo::unoptimised_test::check(root));
@@ -274,6 +311,11 @@ impl<'a> Suite<'a> {
         });
         self.check("files of a release", |_| dist::check(root, &programs));
         self.check("install from a git URL", |suite| install_test::check(root, &suite.environment));
+    }
+
+    /// Builds each release, and runs the tests that need its programs.
+    fn upgrades(&mut self) -> anyhow::Result<()> {
+        let root = self.root;
         for release in released::ALL {
             let mut variables = None;
             self.check(&format!("build of release {}", release.commit), |suite| {

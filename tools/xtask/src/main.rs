@@ -88,6 +88,9 @@ enum Task {
         /// release.
         #[arg(long)]
         full: bool,
+        /// Run only these parts of the full tier, separated by commas [default: all].
+        #[arg(long, value_name = "PART", value_delimiter = ',', requires = "full", conflicts_with = "changed")]
+        parts: Vec<ci::Part>,
         /// Check only the files that differ from this commit, and their crates [default: HEAD]. Says what it left out.
         #[arg(long, value_name = "COMMIT", num_args = 0..=1, default_missing_value = "HEAD", conflicts_with = "full")]
         changed: Option<String>,
@@ -186,9 +189,9 @@ fn run(task: &Task) -> anyhow::Result<()> {
     let root = workspace_root()?;
     match task {
         Task::Setup { check, full } => setup::run(&root, *check, *full),
-        Task::Test { full, changed } => match changed {
+        Task::Test { full, parts, changed } => match changed {
             Some(commit) => ci::changed::run(&root, commit),
-            None => ci::run(&root, *full),
+            None => ci::run(&root, *full, parts),
         },
         Task::Soak { minutes } => ci::soak(&root, *minutes),
         Task::Demo(options) => demo::run(&root, options),
