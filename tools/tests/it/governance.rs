@@ -96,7 +96,8 @@ fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
     if python_is_there() {
         network.ok("export dune --out chain");
         let verified = network.verify_py(&["export", "chain"]).expect(0);
-        assert!(verified.out.contains("as a majority has signed"), "{}", verified.out);
+        let quorum = if quipu_testkit::is_bft() { "quorum" } else { "majority" };
+        assert!(verified.out.contains(&format!("as a {quorum} has signed")), "{}", verified.out);
     }
 }
 

@@ -83,7 +83,8 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
 
     let proven = network.verify_py(&["export", "chain", "--expect", &known]).expect(0).out;
     assert!(proven.contains("\ntransactions  305\n"), "{proven}");
-    assert_has(&proven, "as a majority has signed: node1 of development");
+    let quorum = if quipu_testkit::is_bft() { "quorum" } else { "majority" };
+    assert_has(&proven, &format!("as a {quorum} has signed: node1 of development"));
     let proven = network.verify_py(&["receipt", "put", "--max-age", "1h"]).expect(0).out;
     assert!(proven.contains("position 0, and was applied"), "{proven}");
     assert!(proven.contains("in default, set colour to red"), "{proven}");

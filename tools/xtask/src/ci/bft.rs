@@ -22,6 +22,7 @@ const PAGES: &[&str] = &[
 const SKIPPED: &[(&str, &str)] = &[
     ("engines::", "they switch between Raft and Paxos"),
     ("bft::", "they choose their own engines"),
+    ("every_operation_works_in_any_order", "they choose their own engines"),
     ("killed_paxos_nodes", "it repeats another test on Paxos"),
 ];
 
