@@ -41,7 +41,7 @@ pub struct SyncReport {
     /// The number of this organisation's X25519 files that were replaced with post-quantum ones.
     pub reencrypted: usize,
     /// The keys that a quantum computer could read, in order: a reader has an X25519 recipient, the vault may still
-    /// hold an X25519 file of some version, or the other vault has one of this organisation. Without
+    /// hold an X25519 file of some version, or the other vault may hold one of this organisation. Without
     /// [`Self::post_quantum`], these are all keys.
     pub exposed: Vec<String>,
     /// The readers that have those recipients or files.
@@ -102,6 +102,8 @@ struct SyncRun<'a> {
     hybrid_reader: Option<Arc<[(String, Recipient)]>>,
     /// The files of which `vault` keeps old versions. It is empty without a `hybrid_reader`.
     with_old_versions: BTreeSet<String>,
+    /// The same for `from`.
+    offered_with_old_versions: BTreeSet<String>,
     classic_readers: BTreeSet<String>,
 }
 
@@ -176,6 +178,11 @@ impl PrivateNamespace {
             own.add(with_old_versions.clone());
         }
         let mut offered = Files::list(from).await?;
+        let mut offered_with_old_versions = BTreeSet::new();
+        if let Some(from) = from.filter(|_| report.post_quantum) {
+            offered_with_old_versions = from.list_with_old_versions(&denials).await?;
+            offered.add(offered_with_old_versions.clone());
+        }
         let run = SyncRun {
             namespace: self,
             vault,
@@ -184,6 +191,7 @@ impl PrivateNamespace {
             denials: &denials,
             hybrid_reader,
             with_old_versions,
+            offered_with_old_versions,
             classic_readers,
         };
         let checks = stream::iter(readable).map(|it| run.sync_key(own.take(&it.key), offered.take(&it.key), it));

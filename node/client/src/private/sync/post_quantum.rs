@@ -80,7 +80,7 @@ impl SyncRun<'_> {
             for name in offered {
                 if let Some(from) = self.from
                     && name.contains(&own_hash)
-                    && from.may_be_classic(name).await?
+                    && (self.offered_with_old_versions.contains(&name) || from.may_be_classic(name).await?)
                 {
                     report.exposed_by.insert(own_name.to_owned());
                     break;

@@ -184,12 +184,22 @@ fn check_move_in_a_bucket(server: Option<S3Server>) {
     test.private("acme", &format!("share {earlier} --with bank")).expect(0);
     assert_eq!([classic_files(&test, "shared"), server.count_versions("shared")], [0, 6]);
     assert_eq!(sync(&test, "acme", "sync"), json!(["0", ["price"], ["bank"]]));
+    let copy = "sync --vault copy --from @shared";
+    assert_eq!(sync(&test, "bank", copy), json!(["0", ["price"], ["bank"]]), "the source keeps X25519 versions");
     assert_eq!(sync(&test, "bank", "sync"), json!(["0", [], []]));
+    assert_eq!(sync(&test, "bank", copy), json!(["0", [], []]));
     assert_eq!(server.count_versions("shared"), 4);
     for key in ["price", earlier.as_str()] {
         test.assert_reads("acme", key);
         test.assert_reads("bank", key);
     }
+
+    // A plain deletion only hides a version, whose kind a sync then cannot tell.
+    for name in test.files("shared").keys() {
+        server.request("DELETE", &format!("/shared/{name}"), "");
+    }
+    assert!(test.files("shared").is_empty());
+    assert_eq!(sync(&test, "bank", copy), json!(["0", ["price"], ["bank"]]));
 }
 
 #[test]
