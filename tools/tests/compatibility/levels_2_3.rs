@@ -163,6 +163,12 @@ mod full_tier {
     }
 
     #[test]
+    #[ignore = "full tier: the quick tier runs this check on another fixture"]
+    fn nodes_and_peers_continue_with_the_journal_and_tables_of_62dbbd21() {
+        nodes_and_peers_continue("62dbbd21-journal-settings-tables");
+    }
+
+    #[test]
     #[ignore = "full tier: peers and commands first wait for a node to answer"]
     fn peers_serve_their_segments_with_the_stored_membership() {
         let fixture = crate::fixture::f71a5ca_levels_2_3();
