@@ -1,6 +1,6 @@
 //! `cargo xtask test`: the checks of both tiers, in order.
 //!
-//! A failure of the build ends the run. Otherwise every check runs, whatever fails.
+//! A failure of the programs' build ends the run. Otherwise every check runs, whatever fails.
 //! Everything is built with `--release`. The last line counts the tests and checks.
 
 mod background;
@@ -61,7 +61,10 @@ pub(crate) fn run(root: &Path, full: bool, named: &[Part]) -> anyhow::Result<()>
     for &part in &parts {
         // The static checks above belong to the part `checks`, which is the first.
         let failed_before = if part == Part::Checks { 0 } else { suite.count.failed };
-        suite.run_part(part)?;
+        if let Err(error) = suite.run_part(part) {
+            println!("   {}: FAILED: {error:#}", part::list(&[part]));
+            suite.count.add(&Err(error));
+        }
         if suite.count.failed > failed_before {
             failed.push(part);
         }
@@ -249,7 +252,7 @@ impl<'a> Suite<'a> {
         runner
     }
 
-    /// Runs a test runner and counts its tests. Only a runner that reports no failed test, yet fails, ends the run.
+    /// Runs a test runner and counts its tests. Only a runner that reports no failed test, yet fails, is an error.
     fn run_tests(&mut self, name: &str, mut runner: Command) -> anyhow::Result<()> {
         let skipped = tempfile::NamedTempFile::new()?;
         runner.env(quipu_testkit::SKIPPED_FILE, skipped.path());
