@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub struct AccessLogConfig {
     /// The file to append to, or `/dev/stdout`. A relative path is resolved against the node's directory. A reload
-    /// reopens the file. While it cannot be written, the node refuses the requests that it would log.
+    /// reopens the file. While it cannot be written, the node refuses the requests that it would log, except
+    /// the reads of nodes and administrators.
     path: PathBuf,
 }
 
