@@ -395,6 +395,8 @@ mod full_tier {
     #[ignore = "full tier"]
     async fn a_snapshot_of_an_unreachable_height_is_given_up_for_that_of_another_node() {
         let log = deceived(Lie::Height).await;
-        assert_named(&log, "snapshot is unusable", "the download has stalled");
+        assert_named(&log, "trying the next peer's snapshot", "cannot be verified without a later one");
+        // An honest peer's snapshot looks the same on a chain that stands still, so the node must not blame the peer.
+        assert!(!log.contains("snapshot is unusable") && !log.contains("sent invalid sync data"), "{log}");
     }
 }
