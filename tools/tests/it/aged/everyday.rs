@@ -64,7 +64,7 @@ const TYPESCRIPT_PROGRAMS: [(&str, &str); 2] = [
     ),
 ];
 
-const COLD_PUT: &str = "tx put, without the cached members";
+pub(super) const COLD_PUT: &str = "tx put, without the cached members";
 
 pub(super) fn new_key() -> String {
     SecretKey::generate().unwrap().public().to_string()

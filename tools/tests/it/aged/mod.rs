@@ -71,6 +71,11 @@ mod full_tier {
         let mut grown = Vec::<&str>::new();
         for ((what, young), (_, aged)) in young.iter().zip(&aged) {
             println!("{what:44} young {young:?}, aged {aged:?}");
+            if quipu_testkit::is_bft() && *what == everyday::COLD_PUT {
+                // All founders are gone, so the client needs the membership to check the new node's answers.
+                assert!(aged.received < 100_000 && aged.sent < 50_000, "more than one membership: {aged:?}");
+                continue;
+            }
             let has_grown = aged.received > young.received + SLACK_BYTES
                 || aged.sent > young.sent + SLACK_BYTES
                 || aged.http_requests > young.http_requests + 1;
