@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_client::protocol::{MEMBERSHIP_PROOF, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork, SeedNode};
 use quipu_crypto::id::{Height, Incarnation, Slot};
 use quipu_crypto::key::SecretKey;
@@ -41,7 +42,7 @@ pub(crate) enum Patience {
 
 impl MembershipQuery {
     /// Asks the contacts, and each node of the committed membership block `trusted`. Returns the newest membership that
-    /// one of them proves.
+    /// one of them proves; [`ask_release_0_1`] is the exception.
     pub(crate) async fn fetch(&self, trusted: &Block, patience: Patience) -> Option<MembershipAt> {
         let known = trusted.membership()?;
         let network = KnownNetwork::new(self.genesis.clone())
@@ -79,7 +80,10 @@ async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<
         let reader = client.reader(REQUEST_TIMEOUT);
         // This fails at once if the nodes refuse the key, whereas a proof is awaited for the whole timeout.
         reader.status().await.ok()?;
-        let proven = client.certification(Height::ZERO, REQUEST_TIMEOUT).await.ok()?.in_force;
+        let Ok(certification) = client.certification(Height::ZERO, REQUEST_TIMEOUT).await else {
+            return Box::pin(ask_release_0_1(&client, trusted)).await;
+        };
+        let proven = certification.in_force;
         let block = if proven == trusted.id() {
             trusted.clone()
         } else {
@@ -92,4 +96,22 @@ async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<
     let proven = fetch.await;
     client.close().await;
     proven
+}
+
+/// Reads the membership from a peer of release 0.1, which cannot prove it. A dishonest peer could pose as one, so a node
+/// accepts this only while it knows no membership but that of the genesis, and never on a BFT chain.
+async fn ask_release_0_1(client: &Client, trusted: &Block) -> Option<MembershipAt> {
+    if trusted.header().is_bft() || trusted.header().height != Height::ZERO {
+        return None;
+    }
+    let reader = client.reader(REQUEST_TIMEOUT);
+    // That release takes the reserved id for an unknown transaction.
+    let request = RequestBody::Prove { id: MEMBERSHIP_PROOF, newest: true, since: None };
+    if !matches!(reader.call(request).await, Ok(ResponseBody::NotFound { .. })) {
+        return None;
+    }
+    let height = reader.last_block().await.ok()?.block().header().membership;
+    let recorded = reader.block(height).await.ok()?;
+    let membership = Arc::new(recorded.block().membership()?.clone());
+    Some(MembershipAt { height, membership })
 }
