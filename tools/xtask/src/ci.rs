@@ -123,8 +123,9 @@ impl<'a> Suite<'a> {
         match part {
             Part::Checks => {
                 let background = self.start_background_jobs();
-                self.end_to_end()?;
-                self.report(background)?;
+                let checked = self.end_to_end();
+                // Even after an error, so that the jobs do not run beside the next part.
+                self.report(background).and(checked)?;
             }
             Part::Tests => self.run_tests("tests", self.test_runner(None))?,
             Part::Api => {
@@ -246,7 +247,7 @@ impl<'a> Suite<'a> {
             self.compile(if nextest { "nextest run" } else { "test" }, &format!("{targets} --no-fail-fast --"));
         // Cargo's own runner knows nothing of the limits in .config/nextest.toml.
         runner.args((!nextest).then_some("--test-threads=1"));
-        // These runs leave the two slots of the group `idle` free, which must not go to tests with real nodes.
+        // For most of these runs the group `idle` has no test, and its two slots must not go to tests with real nodes.
         runner.envs(ignored.map(|_| ("NEXTEST_TEST_THREADS", "8")));
         runner.args(ignored.into_iter().flat_map(|name| ["--ignored", name]));
         runner
