@@ -66,7 +66,7 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
         if !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(incarnation = %prepared.incarnation,
                 "no reachable peer knows this node; waiting for it to be added. Run `quipu node add` with \
-                 its public file");
+                 its public file. If you have, and all peers run release 0.1, upgrade one of them");
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }

@@ -6,13 +6,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::protocol::{MEMBERSHIP_PROOF, RequestBody, ResponseBody};
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork, SeedNode};
 use quipu_crypto::id::{Height, Incarnation, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Node;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::proof::{StateProof, StateQuery};
 use quipu_ledger::quorum::QuorumRule;
+use quipu_ledger::receipt::VerifiedCertification;
+use quipu_ledger::state::StateKey;
 
 use crate::membership::MembershipAt;
 use crate::membership::deny::DenyList;
@@ -42,7 +46,7 @@ pub(crate) enum Patience {
 
 impl MembershipQuery {
     /// Asks the contacts, and each node of the committed membership block `trusted`. Returns the newest membership that
-    /// one of them proves; [`ask_release_0_1`] is the exception.
+    /// one of them proves.
     pub(crate) async fn fetch(&self, trusted: &Block, patience: Patience) -> Option<MembershipAt> {
         let known = trusted.membership()?;
         let network = KnownNetwork::new(self.genesis.clone())
@@ -55,7 +59,7 @@ impl MembershipQuery {
         let mut requests = Vec::new();
         for (slot, source) in &sources {
             for key in &self.keys {
-                requests.push(async move { Some((*slot, ask(source.clone(), key, trusted).await?)) });
+                requests.push(async move { Some((*slot, ask(source.clone(), key, &self.genesis, trusted).await?)) });
             }
         }
         let is_enough = |answers: &[(Option<Slot>, MembershipAt)]| {
@@ -74,14 +78,15 @@ impl MembershipQuery {
 
 /// Asks the first node of `network` that responds for the membership at its newest certified block. Its block is
 /// downloaded only if it is not `trusted`.
-async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<MembershipAt> {
+async fn ask(network: KnownNetwork, key: &SecretKey, genesis: &Block, trusted: &Block) -> Option<MembershipAt> {
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let fetch = async {
         let reader = client.reader(REQUEST_TIMEOUT);
         // This fails at once if the nodes refuse the key, whereas a proof is awaited for the whole timeout.
         reader.status().await.ok()?;
-        let Ok(certification) = client.certification(Height::ZERO, REQUEST_TIMEOUT).await else {
-            return Box::pin(ask_release_0_1(&client, trusted)).await;
+        let certification = match client.certification(Height::ZERO, REQUEST_TIMEOUT).await {
+            Ok(certification) => certification,
+            Err(_) => Box::pin(certification_of_state(&client, genesis, trusted)).await?,
         };
         let proven = certification.in_force;
         let block = if proven == trusted.id() {
@@ -98,20 +103,20 @@ async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<
     proven
 }
 
-/// Reads the membership from a peer of release 0.1, which cannot prove it. A dishonest peer could pose as one, so a node
-/// accepts this only while it knows no membership but that of the genesis, and never on a BFT chain.
-async fn ask_release_0_1(client: &Client, trusted: &Block) -> Option<MembershipAt> {
-    if trusted.header().is_bft() || trusted.header().height != Height::ZERO {
+/// Verifies the certification in a state proof, because a peer of release 0.1 does not send one on its own.
+async fn certification_of_state(client: &Client, genesis: &Block, trusted: &Block) -> Option<VerifiedCertification> {
+    let trust = Some((trusted.id().height, trusted.id().hash)).filter(|(height, _)| *height > Height::ZERO);
+    // The key need not exist.
+    let question = StateQuery::Key(StateKey::new(&Namespace::new("default").ok()?, b"membership"));
+    let since = trust.map(|(height, _)| height);
+    let request = RequestBody::ProveState { question, at: None, since, limit: 1, consistency: Consistency::Local };
+    let ResponseBody::StateProof { proof } = client.call(request, REQUEST_TIMEOUT).await.ok()? else {
+        return None;
+    };
+    let certification = StateProof::decode(&proof).ok()?.certification;
+    // A proof from the genesis would rely on keys that have since been replaced.
+    if trust.is_some() && certification.since.is_none() {
         return None;
     }
-    let reader = client.reader(REQUEST_TIMEOUT);
-    // That release takes the reserved id for an unknown transaction.
-    let request = RequestBody::Prove { id: MEMBERSHIP_PROOF, newest: true, since: None };
-    if !matches!(reader.call(request).await, Ok(ResponseBody::NotFound { .. })) {
-        return None;
-    }
-    let height = reader.last_block().await.ok()?.block().header().membership;
-    let recorded = reader.block(height).await.ok()?;
-    let membership = Arc::new(recorded.block().membership()?.clone());
-    Some(MembershipAt { height, membership })
+    certification.verify(genesis, trust).ok()
 }

@@ -5,6 +5,7 @@ use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody, Syn
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::SecretKey;
+use quipu_ledger::proof::StateProof;
 use quipu_node::network::Network;
 
 use super::WAIT;
@@ -26,6 +27,8 @@ pub(crate) enum Lie {
     Promise,
     /// Says that it is far ahead of all others.
     Ahead,
+    /// Poses as release 0.1, which proves the membership only within a state proof, and may remove its signatures.
+    Release { is_signed: bool },
 }
 
 /// Takes the place of the first node, which is stopped.
@@ -88,6 +91,12 @@ impl Liar {
                 status.executed.height = Height(u64::MAX);
                 ResponseBody::Status(status)
             }
+            (Lie::Release { is_signed: false }, ResponseBody::StateProof { proof }) => {
+                let mut proof = StateProof::decode(&proof).unwrap();
+                proof.certification.certified.certificate.signatures.clear();
+                ResponseBody::StateProof { proof: proof.encode().into() }
+            }
+            (Lie::Release { .. }, ResponseBody::Proof { .. }) => ResponseBody::NotFound { height: Height::ZERO },
             (_, honest) => honest,
         }
     }
