@@ -11,7 +11,7 @@
 //! | `link/NETWORK`, `contact/NETWORK` | A [`Link`](crate::link::Link) and its contact | Puts that follow a request |
 //! | `linked` | Nothing. It shows that writes must check for locks. | A put that follows a request |
 //! | `controls/NAME` | Nothing. It allows freezes and ordered transfers in `NAME`. | A put that follows a request |
-//! | `rules/NAME` | The [`RuleList`](crate::rule_list::RuleList) of `NAME` | A put that follows a request |
+//! | `rules/NAME` | The [`RuleList`] of `NAME` | A put that follows a request |
 //! | `delegations` | The organisations that may edit their own [`members`](crate::members) | A put that follows a request |
 //!
 //! The rules and encodings of a level never change, because chains have been executed by them.

@@ -6,7 +6,7 @@
 //! move. It restarts the node only if certified headers prove that it lags, because otherwise one Byzantine peer could
 //! stop the whole network. The startup code then decides again whether to download a snapshot.
 //!
-//! It also restarts a node that is stuck because keys or addresses have changed; see [`Rejoin`].
+//! It also restarts a node that is stuck because keys or addresses have changed; see `Rejoin`.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -32,7 +32,7 @@ pub(crate) struct LinksOptions {
     /// The workloads, separated by commas.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "writes")]
     workloads: Vec<Workload>,
-    /// The links, as ROUND_TRIP_MS[:LOSS_PERCENT[:MBITS]]. `0` is loopback, which is the baseline.
+    /// The links, as `ROUND_TRIP_MS[:LOSS_PERCENT[:MBITS]]`. `0` is loopback, which is the baseline.
     #[arg(long, value_name = "LINKS", value_delimiter = ',', default_value = "0,50,50:1,150")]
     links: Vec<Link>,
     /// The systems of `writes`.
