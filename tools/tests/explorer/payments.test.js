@@ -302,7 +302,7 @@ test("allowances and draws are put into words, and listed page by page", async (
 
 test("a statement and its file name the spender of a draw", async () => {
   const usd = new Asset(client, "bank", "USD").operations;
-  const grant = await usd.allow("1", { account: MINT, spender: "development", deadline: DEADLINE });
+  const grant = await usd.allow("1", { account: MINT, spender: "development", deadline: DEADLINE, id: "for-draw" });
   await submitInstructions(client, [grant]);
   const options = ["--asset", "USD", "--namespace", "bank"];
   quipu("asset", "draw", "1", "--from", MINT, "--to", SHOP, "--spender", "development", ...options);
