@@ -958,6 +958,7 @@ mod unwind_safety {
 
     use crate::api::http::HttpServer;
     use crate::collections::drop_oldest::DropOldestQueue;
+    use crate::membership::CurrentMembership;
     use crate::mempool::ingress::{IngressGauge, IngressReceiver, IngressSender};
     use crate::network::{ClientCount, Peers};
     use crate::start::PreparedNode;
@@ -965,6 +966,8 @@ mod unwind_safety {
     use crate::telemetry::status::SharedStatus;
 
     impl RefUnwindSafe for Failures {}
+    impl UnwindSafe for CurrentMembership {}
+    impl RefUnwindSafe for CurrentMembership {}
     impl UnwindSafe for IngressSender {}
     impl RefUnwindSafe for IngressSender {}
     impl UnwindSafe for IngressGauge {}
