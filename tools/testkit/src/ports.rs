@@ -12,7 +12,8 @@ use std::sync::{Mutex, PoisonError};
 use std::{env, io};
 
 /// Below the ports of `quipu network up`, and below those that the system gives to outgoing connections.
-const PORTS: Range<u16> = 5_000..20_000;
+/// Browsers and Node.js refuse some ports, of which 10080 is the highest.
+const PORTS: Range<u16> = 10_081..20_000;
 
 /// Returns an address on 127.0.0.1 whose port is free for UDP and TCP. No other test gets it while this process runs.
 ///
