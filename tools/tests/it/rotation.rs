@@ -165,6 +165,10 @@ mod full_tier {
         let mut node = daemon::start(site.dir(), "a");
         for delay in [0, 5, 10, 20, 50, 100, 200] {
             site.put("key");
+            // A new BFT term drops the uncommitted change. The command would have sent it again, but has timed out.
+            if quipu_testkit::is_bft() && !has_adopted(&site, "a") {
+                site.run("node rotate a a/node.next.pub.toml --timeout 60s");
+            }
             wait_until("the last rotation is complete", || has_adopted(&site, "a"));
             daemon(site.dir(), &["rotate", "--dir", "a"]).expect(0);
             let count = || node.log().matches("restarting to use it").count();
