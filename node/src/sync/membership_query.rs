@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
-use quipu_client::{Client, ClientSettings, KnownNetwork, SeedNode};
+use quipu_client::{Client, ClientSettings, KnownNetwork, ProofError, SeedNode};
 use quipu_crypto::id::{Height, Incarnation, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
@@ -86,7 +87,11 @@ async fn ask(network: KnownNetwork, key: &SecretKey, genesis: &Block, trusted: &
         reader.status().await.ok()?;
         let certification = match client.certification(Height::ZERO, REQUEST_TIMEOUT).await {
             Ok(certification) => certification,
-            Err(_) => Box::pin(certification_of_state(&client, genesis, trusted)).await?,
+            Err(ProofError::TimedOut) => {
+                let fallback = Box::pin(certification_of_state(&client, genesis, trusted));
+                tokio::time::timeout(REQUEST_TIMEOUT, fallback).await.ok()??
+            }
+            Err(_) => return None,
         };
         let proven = certification.in_force;
         let block = if proven == trusted.id() {
@@ -109,9 +114,16 @@ async fn certification_of_state(client: &Client, genesis: &Block, trusted: &Bloc
     // The key need not exist.
     let question = StateQuery::Key(StateKey::new(&Namespace::new("default").ok()?, b"membership"));
     let since = trust.map(|(height, _)| height);
-    let request = RequestBody::ProveState { question, at: None, since, limit: 1, consistency: Consistency::Local };
-    let ResponseBody::StateProof { proof } = client.call(request, REQUEST_TIMEOUT).await.ok()? else {
-        return None;
+    // Under load the latest state is never certified yet. A proof of an earlier state has the newest certification too.
+    let at = Some(client.reader(REQUEST_TIMEOUT).last_block().await.ok()?.block().header().executed.height);
+    let request = RequestBody::ProveState { question, at, since, limit: 1, consistency: Consistency::Local };
+    let mut backoff = Backoff::new(REQUEST_TIMEOUT);
+    let proof = loop {
+        match client.call(request.clone(), REQUEST_TIMEOUT).await.ok()? {
+            ResponseBody::StateProof { proof } => break proof,
+            ResponseBody::NotCertified if backoff.wait().await => {}
+            _ => return None,
+        }
     };
     let certification = StateProof::decode(&proof).ok()?.certification;
     // A proof from the genesis would rely on keys that have since been replaced.

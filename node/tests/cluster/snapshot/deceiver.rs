@@ -27,7 +27,7 @@ pub(crate) enum Lie {
     Promise,
     /// Says that it is far ahead of all others.
     Ahead,
-    /// Poses as release 0.1, which proves the membership only within a state proof, and may remove its signatures.
+    /// Poses as a busy node of release 0.1, which proves only an earlier state. It may remove the proof's signatures.
     Release { is_signed: bool },
 }
 
@@ -59,6 +59,9 @@ impl Liar {
             Request::Extended(ExtendedRequestBody::Supply { request, .. }) => RequestBody::Supply(request),
             _ => return busy,
         };
+        if let (Lie::Release { .. }, RequestBody::ProveState { at: None, .. }) = (self.lie, &call) {
+            return ResponseBody::NotCertified;
+        }
         let honest = self.client.call(call, WAIT).await;
         honest.map_or(busy, |answer| self.change(answer))
     }
