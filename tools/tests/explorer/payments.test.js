@@ -306,7 +306,8 @@ test("a statement and its file name the spender of a draw", async () => {
   await submitInstructions(client, [grant]);
   const options = ["--asset", "USD", "--namespace", "bank"];
   quipu("asset", "draw", "1", "--from", MINT, "--to", SHOP, "--spender", "development", ...options);
-  for (const name of [MINT, SHOP]) {
+  // The browser still shows the account MINT, and a visit to the same address would load nothing.
+  for (const name of [SHOP, MINT]) {
     await visit(path("account", "bank", "USD", name));
     assert.equal((await main()).match(/\(drawn by development\)/g).length, 1);
     await page.getByLabel("With spenders").check();
