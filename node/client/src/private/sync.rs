@@ -86,6 +86,14 @@ impl Files {
         }
     }
 
+    /// Adds and returns the files of which `vault` keeps old versions. A plain deletion hides them from [`Self::list`].
+    async fn add_old_versions(&mut self, vault: Option<&Vault>, denials: &Denials) -> Result<BTreeSet<String>> {
+        let Some(vault) = vault else { return Ok(BTreeSet::new()) };
+        let names = vault.list_with_old_versions(denials).await?;
+        self.add(names.clone());
+        Ok(names)
+    }
+
     fn take(&mut self, key: &QualifiedKey) -> BTreeSet<String> {
         self.0.remove(&key.file_prefix()).unwrap_or_default()
     }
@@ -171,18 +179,10 @@ impl PrivateNamespace {
         };
         let hybrid_reader = self.hybrid_reader(identity).await?;
         report.post_quantum = hybrid_reader.is_some();
-        let mut with_old_versions = BTreeSet::new();
-        if report.post_quantum {
-            with_old_versions = vault.list_with_old_versions(&denials).await?;
-            // This adds the files that a plain deletion has hidden.
-            own.add(with_old_versions.clone());
-        }
+        let with_old_versions = own.add_old_versions(report.post_quantum.then_some(vault), &denials).await?;
         let mut offered = Files::list(from).await?;
-        let mut offered_with_old_versions = BTreeSet::new();
-        if let Some(from) = from.filter(|_| report.post_quantum) {
-            offered_with_old_versions = from.list_with_old_versions(&denials).await?;
-            offered.add(offered_with_old_versions.clone());
-        }
+        let offered_with_old_versions =
+            offered.add_old_versions(from.filter(|_| report.post_quantum), &denials).await?;
         let run = SyncRun {
             namespace: self,
             vault,
