@@ -286,6 +286,11 @@ pub(crate) fn known_network(genesis: Block, contacts: &[SeedNode]) -> KnownNetwo
     }
 }
 
+/// The file in which earlier commands have saved a membership of the network, if they have.
+pub(crate) fn saved_membership(genesis: &Genesis) -> Option<PathBuf> {
+    Some(cache_dir()?.join(format!("{}.membership", genesis.network_id()))).filter(|file| file.exists())
+}
+
 /// The directory in which commands remember the node keys that they have learned.
 fn cache_dir() -> Option<PathBuf> {
     let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::run::daemon::{self, daemon, free_address};
 use crate::run::network::Network;
-use crate::run::{Rows as _, quipu};
+use crate::run::{Rows as _, number, quipu};
 use crate::site::Site;
 
 /// Rotates a node's key, and waits until the node runs with the new one.
@@ -106,6 +106,13 @@ fn has_adopted(site: &Site, name: &str) -> bool {
 mod full_tier {
     use super::*;
 
+    /// Starts `quipu watch`, which writes to the file `watched` and saves the membership when its nodes change.
+    fn start_watch(site: &Site) -> quipu_testkit::Process {
+        let mut watch = crate::run::command(site.dir(), &["watch", "--network", ".", "--transactions"]);
+        watch.stdout(fs::File::create(site.path("watched")).unwrap());
+        quipu_testkit::Process::adopt(watch.spawn().unwrap())
+    }
+
     #[test]
     #[ignore = "full tier"]
     fn a_sole_voter_rotates_twice_and_after_an_abandoned_key() {
@@ -187,6 +194,38 @@ mod full_tier {
 
     #[test]
     #[ignore = "full tier"]
+    fn after_a_restore_the_errors_name_the_saved_membership() {
+        let mut site = Site::of(&["a"]);
+        site.start_all();
+        site.put("key");
+        site.kill("a");
+        site.copy("a", "restored");
+        site.start("a");
+        (0..15).for_each(|_| site.put("lost"));
+        let watch = start_watch(&site);
+        site.init("b", &free_address(), &[]);
+        site.ok("node add b/node.pub.toml --timeout 60s");
+        let saved = site.path(&format!(".cache/quipu/networks/{}.membership", site.genesis("").network_id()));
+        wait_until("the watch saves the membership", || saved.exists());
+        drop(watch);
+        let put_height = |site: &Site| number(&site.ok("tx put key value --timeout 60s")["height"]);
+        let lost_height = put_height(&site);
+        site.kill("a");
+        site.start("restored");
+        site.put("key");
+
+        // The chain first ends below the saved membership, and later has another block at its height.
+        let put = |seconds: u8| site.run(&format!("tx put key value --wait certified --timeout {seconds}s"));
+        let remedy = format!("restored from a backup, delete {}", saved.display());
+        put(10).complains(5, &remedy);
+        while put_height(&site) < lost_height {}
+        put(10).complains(3, &remedy);
+        fs::remove_file(saved).unwrap();
+        put(60).expect(0);
+    }
+
+    #[test]
+    #[ignore = "full tier"]
     fn one_of_two_voters_can_move_and_cannot_get_a_retired_key_back() {
         let mut site = Site::of(&["a", "b"]);
         site.start_all();
@@ -208,9 +247,7 @@ mod full_tier {
         let mut site = Site::of(&["a"]);
         site.start_all();
         site.put("before");
-        let mut watch = crate::run::command(site.dir(), &["watch", "--network", ".", "--transactions"]);
-        watch.stdout(fs::File::create(site.path("watched")).unwrap());
-        let _watch = quipu_testkit::Process::adopt(watch.spawn().unwrap());
+        let _watch = start_watch(&site);
         site.init("b", &free_address(), &[]);
         site.ok("node add b/node.pub.toml --timeout 60s");
         site.start("b");

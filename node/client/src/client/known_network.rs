@@ -69,8 +69,8 @@ pub(super) enum KeyProofError {
     Request(ClientError),
     #[error("the node sent no proof of that key")]
     NoProof,
-    #[error("the node's proof of that key is not valid: {fault}{}", restore_hint(cache.as_deref()))]
-    Invalid { fault: InvalidProofReason, cache: Option<PathBuf> },
+    #[error("the node's proof of that key is not valid: {0}")]
+    Invalid(InvalidProofReason),
     #[error("the node's chain contains no key change")]
     NoKeyChange,
     #[error("the node did not send the membership block that it proved")]
@@ -82,8 +82,8 @@ pub(super) enum KeyProofError {
 pub(crate) enum InvalidProofReason {
     #[error(transparent)]
     Decode(DecodeError),
-    #[error("it does not start from the membership that this client knows")]
-    WrongStart,
+    #[error("it does not start from the membership that this client knows{}", restore_hint(cache.as_deref()))]
+    WrongStart { cache: Option<PathBuf> },
     #[error(transparent)]
     Verify(ReceiptError),
 }
@@ -291,9 +291,11 @@ impl KnownNetwork {
     pub(crate) fn trust_for(&self, proof: &Certification) -> Result<(&Block, VerifyPolicy), InvalidProofReason> {
         let trust = self.trusted_checkpoint();
         let not_before = None;
+        let start = proof.since.as_ref().map(|since| since.footing.header.as_slice());
         // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
-        if trust.is_some() && proof.since.is_none() {
-            return Err(InvalidProofReason::WrongStart);
+        // One from another block belongs to another chain, such as a restored one.
+        if trust.is_some() && start != Some(self.membership.header_bytes()) {
+            return Err(InvalidProofReason::WrongStart { cache: self.cache.clone().filter(|file| file.exists()) });
         }
         Ok((&self.genesis, VerifyPolicy { trust, not_before }))
     }
@@ -313,10 +315,17 @@ impl KnownNetwork {
         let ResponseBody::Proof { receipt } = response else {
             return Err(KeyProofError::NoProof);
         };
-        let proof: Certification = codec::decode(receipt, MAX_RECEIPT_BYTES)
-            .map_err(|error| self.invalid_proof(InvalidProofReason::Decode(error)))?;
-        let (genesis, policy) = self.trust_for(&proof).map_err(|fault| self.invalid_proof(fault))?;
-        proof.verify(genesis, policy.trust).map_err(|error| self.invalid_proof(InvalidProofReason::Verify(error)))
+        let proof = codec::decode(receipt, MAX_RECEIPT_BYTES).map_err(InvalidProofReason::Decode);
+        proof.and_then(|proof| self.verify_certification(&proof)).map_err(KeyProofError::Invalid)
+    }
+
+    /// Verifies `proof`, which must start from the known membership.
+    pub(super) fn verify_certification(
+        &self,
+        proof: &Certification,
+    ) -> Result<VerifiedCertification, InvalidProofReason> {
+        let (genesis, policy) = self.trust_for(proof)?;
+        proof.verify(genesis, policy.trust).map_err(InvalidProofReason::Verify)
     }
 
     /// Whether the network produces commit certificates.
@@ -368,11 +377,6 @@ impl KnownNetwork {
         {
             tracing::warn!(file = %file.display(), %error, "could not save the network's new keys");
         }
-    }
-
-    fn invalid_proof(&self, error: InvalidProofReason) -> KeyProofError {
-        let cache = self.cache.clone().filter(|file| file.exists());
-        KeyProofError::Invalid { fault: error, cache }
     }
 }
 

@@ -263,7 +263,7 @@ impl Sender<'_> {
         let wait = self.args.wait;
         Ok(match status {
             Some(_) => wait.wait_for_all(session, self.global, status).await?,
-            None if wait.is_certified() => CertificationStatus::TimedOut(None),
+            None if wait.is_certified() => CertificationStatus::TimedOut { height: None, saved: None },
             None => CertificationStatus::NotRequested,
         })
     }

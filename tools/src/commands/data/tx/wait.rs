@@ -2,6 +2,7 @@
 //!
 //! A committed transaction is reported as committed even if its certificate does not arrive in time.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -22,7 +23,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::rpc::recoveries;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::{READ_TIMEOUT, Session, saved_membership};
 
 /// The confirmation level to wait for.
 #[derive(Args, Clone, Copy, Debug)]
@@ -57,7 +58,11 @@ pub(crate) enum CertificationStatus {
         recovered: Option<Height>,
     },
     /// A node reports a commit, at this height if that is known, but no proof arrived in time.
-    TimedOut(Option<Height>),
+    TimedOut {
+        height: Option<Height>,
+        /// The saved membership from which the proof had to start. A restored chain may end below it.
+        saved: Option<PathBuf>,
+    },
     /// A node has sent an invalid proof or a false answer, which the text describes.
     Invalid(String),
 }
@@ -100,7 +105,9 @@ impl WaitArgs {
                 status.version = receipt.version;
                 certified(session, &receipt.certified, timeout).await
             }
-            Err(error) => CertificationStatus::unproven(&error, Some(status.version.height)),
+            Err(error) => {
+                CertificationStatus::unproven(&error, Some(status.version.height), saved_membership(&session.genesis))
+            }
         }
     }
 
@@ -127,7 +134,7 @@ impl WaitArgs {
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         match session.client.certification(last, timeout).await {
             Ok(verified) => Ok(certified(session, &verified, timeout).await),
-            Err(error) => Ok(CertificationStatus::unproven(&error, Some(last))),
+            Err(error) => Ok(CertificationStatus::unproven(&error, Some(last), saved_membership(&session.genesis))),
         }
     }
 
@@ -180,10 +187,10 @@ async fn last_recovery(session: &Session, in_force: BlockId, timeout: Duration) 
 
 impl CertificationStatus {
     /// The status of the block at `height` if no proof covers it.
-    fn unproven(error: &ProofError, height: Option<Height>) -> Self {
+    fn unproven(error: &ProofError, height: Option<Height>, saved: Option<PathBuf>) -> Self {
         match error {
             ProofError::Invalid(_) => Self::Invalid(error.to_string()),
-            _ => Self::TimedOut(height),
+            _ => Self::TimedOut { height, saved },
         }
     }
 
@@ -197,7 +204,7 @@ impl CertificationStatus {
             match proof.await.map(confirms) {
                 Ok(true) => {}
                 Ok(false) => *self = Self::Invalid("a proof contradicts the node's answer".to_owned()),
-                Err(error) => *self = Self::unproven(&error, None),
+                Err(error) => *self = Self::unproven(&error, None, None),
             }
         }
     }
@@ -216,7 +223,7 @@ impl CertificationStatus {
         let (certified, recovered) = match self {
             Self::NotRequested => return object,
             Self::Certified { height, recovered } => (Some(height), *recovered),
-            Self::TimedOut(_) | Self::Invalid(_) => (None, None),
+            Self::TimedOut { .. } | Self::Invalid(_) => (None, None),
         };
         let object = with_fields(object, [("certified", json!(certified.map(ToString::to_string)))]);
         match recovered {
@@ -228,7 +235,7 @@ impl CertificationStatus {
     /// Appends the certified height to the text output, if there is one.
     pub(crate) fn text(&self, line: String) -> String {
         match self {
-            Self::NotRequested | Self::TimedOut(_) | Self::Invalid(_) => line,
+            Self::NotRequested | Self::TimedOut { .. } | Self::Invalid(_) => line,
             Self::Certified { height, recovered } => {
                 let since = recovered.map(|height| format!(" (since the recovery in block {height})"));
                 format!("{line}  certified up to {height}{}", since.unwrap_or_default())
@@ -238,20 +245,23 @@ impl CertificationStatus {
 
     /// Fails with exit code 5 if the receipt did not arrive in time, and with code 3 if it was invalid.
     pub(crate) fn check(&self) -> Result<(), CliError> {
-        let at = match self {
+        let (height, saved) = match self {
             Self::NotRequested | Self::Certified { .. } => return Ok(()),
             Self::Invalid(text) => {
                 let hint = "do not rely on this outcome, and do not sign again; ask the nodes of another organisation \
                             with `quipu receipt get`";
                 return Err(CliError::verification("false_receipt", text).hint(hint));
             }
-            Self::TimedOut(height) => height.map(|height| format!(" at height {height}")).unwrap_or_default(),
+            Self::TimedOut { height, saved } => (height, saved),
         };
+        let at = height.map(|height| format!(" at height {height}")).unwrap_or_default();
         let text = format!("committed{at}, but not certified yet: timed out waiting for the certificate");
-        Err(CliError::new(ExitKind::Unavailable, "not_certified", text).hint(
-            "a node reports the commit, so do not sign again; `quipu network status` shows each node's \
-                 certified height",
-        ))
+        let remedy = |file: &PathBuf| format!("; if the network was restored from a backup, delete {}", file.display());
+        let after_restore = saved.as_ref().map(remedy).unwrap_or_default();
+        Err(CliError::new(ExitKind::Unavailable, "not_certified", text).hint(format!(
+            "a node reports the commit, so do not sign again; `quipu network status` shows each node's certified \
+             height{after_restore}"
+        )))
     }
 }
 
@@ -293,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_commit_without_a_certificate_in_time_is_reported_as_committed_and_as_an_error() {
-        let waited = CertificationStatus::TimedOut(Some(Height(7)));
+        let waited = CertificationStatus::TimedOut { height: Some(Height(7)), saved: None };
         assert_eq!(waited.add_to(json!({"status": "applied"})), json!({"status": "applied", "certified": null}));
         let failure = waited.check().unwrap_err();
         assert_eq!((failure.exit, failure.code.as_ref()), (ExitKind::Unavailable, "not_certified"));
