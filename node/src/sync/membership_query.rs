@@ -6,18 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::linked::Backoff;
-use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork, ProofError, SeedNode};
 use quipu_crypto::id::{Height, Incarnation, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Node;
-use quipu_ledger::operation::Namespace;
-use quipu_ledger::proof::{StateProof, StateQuery};
 use quipu_ledger::quorum::QuorumRule;
-use quipu_ledger::receipt::VerifiedCertification;
-use quipu_ledger::state::StateKey;
 
 use crate::membership::MembershipAt;
 use crate::membership::deny::DenyList;
@@ -60,7 +54,7 @@ impl MembershipQuery {
         let mut requests = Vec::new();
         for (slot, source) in &sources {
             for key in &self.keys {
-                requests.push(async move { Some((*slot, ask(source.clone(), key, &self.genesis, trusted).await?)) });
+                requests.push(async move { Some((*slot, ask(source.clone(), key, trusted).await?)) });
             }
         }
         let is_enough = |answers: &[(Option<Slot>, MembershipAt)]| {
@@ -79,7 +73,7 @@ impl MembershipQuery {
 
 /// Asks the first node of `network` that responds for the membership at its newest certified block. Its block is
 /// downloaded only if it is not `trusted`.
-async fn ask(network: KnownNetwork, key: &SecretKey, genesis: &Block, trusted: &Block) -> Option<MembershipAt> {
+async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<MembershipAt> {
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let fetch = async {
         let reader = client.reader(REQUEST_TIMEOUT);
@@ -87,9 +81,11 @@ async fn ask(network: KnownNetwork, key: &SecretKey, genesis: &Block, trusted: &
         reader.status().await.ok()?;
         let certification = match client.certification(Height::ZERO, REQUEST_TIMEOUT).await {
             Ok(certification) => certification,
+            // The peer may be of release 0.1. Under load its latest state is never certified yet, but the proof of an
+            // earlier state has the newest certification too.
             Err(ProofError::TimedOut) => {
-                let fallback = Box::pin(certification_of_state(&client, genesis, trusted));
-                tokio::time::timeout(REQUEST_TIMEOUT, fallback).await.ok()??
+                let at = reader.last_block().await.ok()?.block().header().executed.height;
+                Box::pin(client.certification_of_state(at, REQUEST_TIMEOUT)).await.ok()?
             }
             Err(_) => return None,
         };
@@ -106,29 +102,4 @@ async fn ask(network: KnownNetwork, key: &SecretKey, genesis: &Block, trusted: &
     let proven = fetch.await;
     client.close().await;
     proven
-}
-
-/// Verifies the certification in a state proof, because a peer of release 0.1 does not send one on its own.
-async fn certification_of_state(client: &Client, genesis: &Block, trusted: &Block) -> Option<VerifiedCertification> {
-    let trust = Some((trusted.id().height, trusted.id().hash)).filter(|(height, _)| *height > Height::ZERO);
-    // The key need not exist.
-    let question = StateQuery::Key(StateKey::new(&Namespace::new("default").ok()?, b"membership"));
-    let since = trust.map(|(height, _)| height);
-    // Under load the latest state is never certified yet. A proof of an earlier state has the newest certification too.
-    let at = Some(client.reader(REQUEST_TIMEOUT).last_block().await.ok()?.block().header().executed.height);
-    let request = RequestBody::ProveState { question, at, since, limit: 1, consistency: Consistency::Local };
-    let mut backoff = Backoff::new(REQUEST_TIMEOUT);
-    let proof = loop {
-        match client.call(request.clone(), REQUEST_TIMEOUT).await.ok()? {
-            ResponseBody::StateProof { proof } => break proof,
-            ResponseBody::NotCertified if backoff.wait().await => {}
-            _ => return None,
-        }
-    };
-    let certification = StateProof::decode(&proof).ok()?.certification;
-    // A proof from the genesis would rely on keys that have since been replaced.
-    if trust.is_some() && certification.since.is_none() {
-        return None;
-    }
-    certification.verify(genesis, trust).ok()
 }

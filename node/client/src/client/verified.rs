@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quipu_crypto::id::{Height, Slot, TransactionId};
 use quipu_ledger::codec;
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
-use quipu_ledger::operation::Version;
+use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::proof::{StateProof, StateQuery};
 use quipu_ledger::receipt::{Certification, Receipt, VerifiedCertification, VerifiedReceipt};
 use quipu_ledger::result::Outcome;
@@ -58,6 +58,12 @@ pub(crate) fn invalid(error: impl std::fmt::Display) -> ProofError {
     ProofError::Invalid(error.to_string())
 }
 
+/// The request for a proof of `key` after the block `at`, or in the latest state.
+fn key_proof_request(network: &KnownNetwork, key: StateKey, at: Option<Height>) -> RequestBody {
+    let since = network.trusted_height();
+    RequestBody::ProveState { question: StateQuery::Key(key), at, since, limit: 1, consistency: Consistency::Local }
+}
+
 impl Client {
     /// Waits until the outcome of a transaction is certified, and returns its verified receipt. If one node sends an
     /// invalid receipt or none, the others are asked.
@@ -96,11 +102,33 @@ impl Client {
                 return Ok(None);
             };
             let proof: Certification = codec::decode(&receipt, MAX_RECEIPT_BYTES).map_err(invalid)?;
-            let (genesis, policy) = network.trust_for(&proof).map_err(invalid)?;
-            let verified = proof.verify(genesis, policy.trust).map_err(invalid)?;
+            let verified = network.verify_certification(&proof).map_err(invalid)?;
             Ok((verified.block.height >= height).then_some(verified))
         };
         self.first_verified(network.proof_request(), timeout, verify).await
+    }
+
+    /// Like [`Self::certification`], but takes the certification from a proof of the state after the block `at`.
+    ///
+    /// # Errors
+    /// [`ProofError`].
+    #[doc(hidden)] // For nodes, whose peers of release 0.1 do not answer the usual request.
+    pub async fn certification_of_state(
+        &self,
+        at: Height,
+        timeout: Duration,
+    ) -> Result<VerifiedCertification, ProofError> {
+        let network = self.verifier().await?;
+        // The key need not exist.
+        let key = StateKey::new(&Namespace::new("default").map_err(invalid)?, b"membership");
+        let verify = |response| {
+            let ResponseBody::StateProof { proof } = response else {
+                return Ok(None);
+            };
+            let proof = StateProof::decode(&proof).map_err(invalid)?;
+            network.verify_certification(&proof.certification).map(Some).map_err(invalid)
+        };
+        self.first_verified(key_proof_request(&network, key, Some(at)), timeout, verify).await
     }
 
     /// Checks a node's answer that a transaction has failed. Call it before you sign the same operations again.
@@ -132,14 +160,8 @@ impl Client {
         timeout: Duration,
     ) -> Result<Vec<u8>, ProofError> {
         let network = self.verifier().await?;
+        let request = key_proof_request(&network, key.clone(), at);
         let query = StateQuery::Key(key);
-        let request = RequestBody::ProveState {
-            question: query.clone(),
-            at,
-            since: network.trusted_height(),
-            limit: 1,
-            consistency: Consistency::Local,
-        };
         let verify = |response| {
             let ResponseBody::StateProof { proof } = response else {
                 return Ok(None);
