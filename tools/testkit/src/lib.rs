@@ -31,7 +31,7 @@ use std::path::PathBuf;
 
 pub use ports::{reserve_address, reserve_first};
 pub use postgres::PostgresServer;
-pub use process::{Process, deleted_below, print_logs_on_failure};
+pub use process::{Process, deleted_below, print_logs_on_failure, wait_until_paused};
 pub use relay::Relay;
 pub use s3::S3Server;
 pub use scripted::ScriptedServer;

@@ -14,6 +14,17 @@ use crate::{wait_for, wait_until};
 /// How many lines of each log a failed test prints.
 const PRINTED_LINES: usize = 40;
 
+/// Waits until SIGSTOP has stopped all threads of a process. Until then, one of them can still answer a request.
+#[track_caller]
+pub fn wait_until_paused(pid: u32) {
+    // The state is `t` under a tracer, and `Z` or `X` for a thread that has exited.
+    let is_stopped = |stat: String| [") T ", ") t ", ") Z ", ") X "].iter().any(|state| stat.contains(state));
+    wait_until("the process is paused", || {
+        let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        threads.all(|thread| fs::read_to_string(thread.path().join("stat")).map_or(true, is_stopped))
+    });
+}
+
 /// A server process whose standard error is appended to a log file.
 ///
 /// Dropping it kills the process, and prints the end of the log if the test is failing. The methods panic if the
@@ -112,12 +123,7 @@ impl Process {
     #[track_caller]
     pub fn pause(&self) {
         self.signal(Signal::STOP);
-        // The state is `t` under a tracer, and `Z` or `X` for a thread that has exited.
-        let is_stopped = |stat: String| [") T ", ") t ", ") Z ", ") X "].iter().any(|state| stat.contains(state));
-        self.wait_until("the process is paused", || {
-            let mut threads = fs::read_dir(format!("/proc/{}/task", self.id())).into_iter().flatten().flatten();
-            threads.all(|thread| fs::read_to_string(thread.path().join("stat")).map_or(true, is_stopped))
-        });
+        wait_until_paused(self.id());
     }
 
     /// Ends a [`Self::pause`].

@@ -222,4 +222,7 @@ pub(crate) fn wait_for_leader(status: impl Fn() -> Vec<Value>) -> Value {
 pub(crate) fn signal(node: &Value, signal: Signal) {
     let pid = node["pid"].as_i64().unwrap().try_into().unwrap();
     kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
+    if signal == Signal::STOP {
+        quipu_testkit::wait_until_paused(pid.unsigned_abs());
+    }
 }
