@@ -127,11 +127,7 @@ impl<'a> Suite<'a> {
                 // Even after an error, so that the jobs do not run beside the next part.
                 self.report(background).and(checked)?;
             }
-            Part::Tests => {
-                let mut runner = self.test_runner(None);
-                runner.envs((!self.full).then_some(("NEXTEST_PROFILE", "quick")));
-                self.run_tests("tests", runner)?;
-            }
+            Part::Tests => self.run_tests("tests", self.test_runner(None))?,
             Part::Api => {
                 self.check("listing of the public API", |suite| api::check_listing(root, &suite.environment));
                 self.check("Rust API of the latest release", |suite| api::check_semver(root, &suite.environment));

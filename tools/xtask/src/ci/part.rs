@@ -7,11 +7,11 @@ use clap::ValueEnum;
 pub(crate) enum Part {
     /// The formatter, the linters, the API documentation, the manual's commands, the demo and Prometheus.
     Checks,
-    /// The tests that are not ignored, at full depth.
+    /// The tests of the quick tier, at full depth.
     Tests,
     /// The public Rust API, against its listing and the latest release.
     Api,
-    /// The ignored tests in the modules named `full_tier`.
+    /// The tests that the quick tier omits.
     LongTests,
     /// The end-to-end tests and pages of the manual, on BFT chains.
     Bft,
