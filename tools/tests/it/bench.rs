@@ -62,6 +62,7 @@ impl Network {
         let key = hex::encode(codec::encode(&InstructionId { owner, id }));
         let value = hex::encode(codec::encode(&Instruction { asset, action }));
         kill_process(pid, Signal::STOP).unwrap();
+        quipu_testkit::wait_until_paused(bench.id());
         let put = self.quipu(&["tx", "put", &key, &value, "--hex", "--namespace", "bench-payments"]);
         kill_process(pid, Signal::CONT).unwrap();
         let err = notes.collect::<Vec<_>>().join("\n");

@@ -6,7 +6,6 @@ use std::time::Duration;
 use quipu_genesis::NodeFile;
 use quipu_testkit::http::Connection;
 use quipu_testkit::wait_until;
-use rustix::process::Signal;
 
 use crate::run::daemon::{self, daemon, free_address};
 use crate::run::network::Network;
@@ -136,11 +135,11 @@ mod full_tier {
         let mut site = Site::of(&["a", "b", "c", "d"]);
         site.start_all();
         site.put("key");
-        site.signal("d", Signal::STOP);
+        site.pause("d");
         daemon(site.dir(), &["rotate", "--dir", "d"]).expect(0);
         site.ok("node rotate d d/node.next.pub.toml --timeout 60s");
         ["a", "b", "c"].iter().for_each(|name| rotate(&site, name));
-        site.signal("d", Signal::CONT);
+        site.resume("d");
         wait_until("the node has adopted its key", || has_adopted(&site, "d"));
         site.kill("a");
         site.kill("b");
@@ -156,12 +155,12 @@ mod full_tier {
         site.start_all();
         site.ok("node add b/node.pub.toml --timeout 60s");
         wait_until("the learner follows", || site.log("b").contains("leader_name=\"a\""));
-        site.signal("b", Signal::STOP);
+        site.pause("b");
         // The first change waits in the learner's socket, and it would restart for its own.
         rotate(&site, "a");
         daemon(site.dir(), &["rotate", "--dir", "b"]).expect(0);
         site.ok("node rotate b b/node.next.pub.toml --timeout 60s");
-        site.signal("b", Signal::CONT);
+        site.resume("b");
         wait_until("the learner has adopted its key", || has_adopted(&site, "b"));
     }
 

@@ -86,8 +86,12 @@ impl Site {
         self.running.remove(name).unwrap().kill();
     }
 
-    pub(crate) fn signal(&self, name: &str, signal: rustix::process::Signal) {
-        self.running[name].signal(signal);
+    pub(crate) fn pause(&self, name: &str) {
+        self.running[name].pause();
+    }
+
+    pub(crate) fn resume(&self, name: &str) {
+        self.running[name].resume();
     }
 
     /// Makes a node read its configuration again, and waits until it has logged `text`.
