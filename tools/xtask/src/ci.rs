@@ -47,8 +47,10 @@ pub(crate) fn run(root: &Path, full: bool, named: &[Part]) -> anyhow::Result<()>
         "\nBuilding in the background. The first run in a target folder compiles RocksDB and the other dependencies."
     );
     let mut programs = suite.compile("build", "--timings --bin quipu --bin quipu-node");
-    // The quick tier needs the examples later, and they occupy the other cores while the programs wait for one crate.
-    programs.args((!full).then_some("--examples"));
+    // The quick tier needs these later, and they occupy the other cores while the programs wait for one crate.
+    if !full {
+        programs.args(["--lib", "--examples"]);
+    }
     let mut programs = programs.spawn().context("cannot start cargo")?;
     if parts.contains(&Part::Checks) {
         suite.static_checks();

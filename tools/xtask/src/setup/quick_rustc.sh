@@ -8,17 +8,21 @@
 # This needs bash, because dash would drop variables such as CARGO_BIN_EXE_quipu-node.
 set -eu
 
+llvm() { printf -- '-Cllvm-args=-%s ' "$@"; }
+
 passes='-Cpasses=function(sroa),cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce'
 # Inlining works within a codegen unit. An incremental build keeps its many units, so that it can reuse them.
 # With many units, LLVM's fast instruction selector miscompiles rayon's `collect`.
 case "$*" in
     *" incremental="*) selector= ;;
-    *) passes="$passes -Ccodegen-units=1" selector=-Cllvm-args=-fast-isel ;;
+    *) passes="$passes -Ccodegen-units=1" selector=$(llvm fast-isel) ;;
 esac
 none=-Copt-level=0
-light="-Copt-level=0 $passes"
-# Level 1 adds a proper register allocator, for twice the speed and twice the compile time.
-medium="-Copt-level=1 -Cno-prepopulate-passes $selector $passes"
+# LLVM's own thresholds also inline large functions, which takes long and gains little.
+light="-Copt-level=0 $passes $(llvm inline{,hint}-threshold=40)"
+# Level 1 adds a proper register allocator, for twice the speed. The tests gain little from its other passes.
+medium="-Copt-level=1 -Cno-prepopulate-passes $selector $passes $(llvm inline{,hint}-threshold=100 enable-misched=0 \
+    disable-{cgp,lsr,block-placement,branch-fold,copyprop,early-taildup,tail-duplicate} disable-machine-{cse,licm,sink})"
 
 case " $* " in
     *" --crate-type lib "*) kind=library ;;
