@@ -132,55 +132,6 @@ fn each_workload_counts_what_the_ledger_has() {
 }
 
 #[test]
-fn payments_add_their_namespace_once_and_every_balance_is_checked() {
-    let network = Network::up(1);
-    // The same network is not a development network to a user who has only its genesis and a member's key.
-    let outsider = "--network genesis.toml --key client.key";
-    for (options, expected) in [
-        (outsider, "quipu namespace add bench-payments --policy assets --writers member:client"),
-        ("--namespace cash", "quipu namespace add cash --policy assets"),
-        ("--namespace default", "does not have the assets policy"),
-        ("--keys fresh", "--keys fresh"),
-        ("--senders 3 --key-count 2", "raise --key-count"),
-        ("--key-space shared", "leave out --key-space"),
-        ("--value-bytes 9", "leave out --value-bytes"),
-        ("--reads 9", "leave out --reads"),
-        ("--local-reads", "leave out --local-reads"),
-        ("--through node9", "no node 'node9'"),
-    ] {
-        let refused = network.run(&format!("bench --workload payments {options}")).expect(2);
-        assert!(refused.err.contains(expected), "{options}: {}", refused.err);
-    }
-    network.run("bench --hot 5").expect(2);
-
-    // With this little memory, some payments are signed during the run.
-    let first = "--workload payments --key-count 150 --transactions 1100 --clients 64 --memory 1 --html report.html";
-    let first = network.bench(first);
-    assert_eq!((number(&first["committed"]), number(&first["failed"])), (1100, 0), "{first}");
-    assert_eq!(number(&first["signing"]["ahead"]), 1024);
-    // None of the refused commands has upgraded the chain.
-    for field in ["upgraded_chain", "added_namespace", "balances_match_payments"] {
-        assert_eq!(first["payments"][field], true, "{field}: {first}");
-    }
-    let page = network.read_text("report.html");
-    assert_has(&page, "150 zipf accounts, and one hot account in 50 %");
-
-    let use_last_id = |asset: &str| (format!("{asset}/00000039"), AssetAction::Open(account("other")));
-    let options = format!("{outsider} --rate 200 --hot 100");
-    let report = network.pay_with_interference(&options, use_last_id).expect(0).out;
-    for expected in ["committed  39 in", "failed     1 id_used", "match the acknowledged payments"] {
-        assert!(report.contains(expected), "{report}");
-    }
-
-    let move_money = |asset: &str| {
-        let [from, to] = ["0000000000000000", "9e3779b97f4a7c15"].map(|label| account(&format!("{asset}/{label}")));
-        let amount = Amount::new(1).unwrap();
-        ("other".to_owned(), AssetAction::Transfer(Payment { from, to, amount }))
-    };
-    network.pay_with_interference("--keys uniform", move_money).complains(3, "but the acknowledged payments leave");
-}
-
-#[test]
 fn each_sender_pays_from_its_own_accounts_with_random_ids() {
     let network = Network::up(1);
     let payments = "--workload payments --senders 3 --ids random --key-count 7 --keys uniform";
@@ -197,16 +148,6 @@ fn each_sender_pays_from_its_own_accounts_with_random_ids() {
     assert_eq!(ids.len(), 60, "{scan}");
     ids.dedup_by(|left, right| left.owner == right.owner);
     assert_eq!(ids.len(), 3, "{ids:?}");
-}
-
-#[test]
-fn timed_runs_report_their_figures_and_share_a_key_space() {
-    let network = Network::up(1);
-    a_closed_loop_reports_its_rate_and_latency(&network);
-    an_open_loop_shows_that_the_node_stood_still(&network);
-    let history = network.ok("history bench/shared/00000002");
-    assert_eq!(history["entries"].rows().len(), 2, "{history}");
-    network.run("bench --workload transfer --key-space shared").expect(2);
 }
 
 fn a_closed_loop_reports_its_rate_and_latency(network: &Network) {
@@ -348,5 +289,67 @@ mod full_tier {
         assert!(line("committed").contains(" 0 failed"), "{report}");
         assert!(line("rejected").ends_with(" busy"), "{report}");
         assert_eq!(network.leader(), leader);
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn payments_add_their_namespace_once_and_every_balance_is_checked() {
+        let network = Network::up(1);
+        // The same network is not a development network to a user who has only its genesis and a member's key.
+        let outsider = "--network genesis.toml --key client.key";
+        for (options, expected) in [
+            (outsider, "quipu namespace add bench-payments --policy assets --writers member:client"),
+            ("--namespace cash", "quipu namespace add cash --policy assets"),
+            ("--namespace default", "does not have the assets policy"),
+            ("--keys fresh", "--keys fresh"),
+            ("--senders 3 --key-count 2", "raise --key-count"),
+            ("--key-space shared", "leave out --key-space"),
+            ("--value-bytes 9", "leave out --value-bytes"),
+            ("--reads 9", "leave out --reads"),
+            ("--local-reads", "leave out --local-reads"),
+            ("--through node9", "no node 'node9'"),
+        ] {
+            let refused = network.run(&format!("bench --workload payments {options}")).expect(2);
+            assert!(refused.err.contains(expected), "{options}: {}", refused.err);
+        }
+        network.run("bench --hot 5").expect(2);
+
+        // With this little memory, some payments are signed during the run.
+        let first =
+            "--workload payments --key-count 150 --transactions 1100 --clients 64 --memory 1 --html report.html";
+        let first = network.bench(first);
+        assert_eq!((number(&first["committed"]), number(&first["failed"])), (1100, 0), "{first}");
+        assert_eq!(number(&first["signing"]["ahead"]), 1024);
+        // None of the refused commands has upgraded the chain.
+        for field in ["upgraded_chain", "added_namespace", "balances_match_payments"] {
+            assert_eq!(first["payments"][field], true, "{field}: {first}");
+        }
+        let page = network.read_text("report.html");
+        assert_has(&page, "150 zipf accounts, and one hot account in 50 %");
+
+        let use_last_id = |asset: &str| (format!("{asset}/00000039"), AssetAction::Open(account("other")));
+        let options = format!("{outsider} --rate 200 --hot 100");
+        let report = network.pay_with_interference(&options, use_last_id).expect(0).out;
+        for expected in ["committed  39 in", "failed     1 id_used", "match the acknowledged payments"] {
+            assert!(report.contains(expected), "{report}");
+        }
+
+        let move_money = |asset: &str| {
+            let [from, to] = ["0000000000000000", "9e3779b97f4a7c15"].map(|label| account(&format!("{asset}/{label}")));
+            let amount = Amount::new(1).unwrap();
+            ("other".to_owned(), AssetAction::Transfer(Payment { from, to, amount }))
+        };
+        network.pay_with_interference("--keys uniform", move_money).complains(3, "but the acknowledged payments leave");
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn timed_runs_report_their_figures_and_share_a_key_space() {
+        let network = Network::up(1);
+        a_closed_loop_reports_its_rate_and_latency(&network);
+        an_open_loop_shows_that_the_node_stood_still(&network);
+        let history = network.ok("history bench/shared/00000002");
+        assert_eq!(history["entries"].rows().len(), 2, "{history}");
+        network.run("bench --workload transfer --key-space shared").expect(2);
     }
 }

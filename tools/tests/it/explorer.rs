@@ -12,8 +12,8 @@ use crate::run::web::{Web, compile_client, node_js_is_there};
 
 const TYPESCRIPT: &str = "clients/typescript";
 const TESTS: &str = "tests/explorer";
-/// The quick tier leaves out the pages of governance, filters, policies, payments, private values and linked ledgers.
-const QUICK_FILES: &str = "explorer.test.js provenance.test.js proxy.test.js values.test.js";
+/// The quick tier leaves out provenance, governance, filters, policies, payments, private values and linked ledgers.
+const QUICK_FILES: &str = "explorer.test.js proxy.test.js values.test.js";
 
 #[test]
 fn a_browser_finds_and_proves_what_is_in_the_ledger() {
@@ -35,6 +35,9 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
         vec![("QUIPU_CHROMIUM", chromium.as_path()), ("QUIPU_CLI", Path::new(env!("CARGO_BIN_EXE_quipu")))];
     variables.extend(shards.iter().map(|shards| ("QUIPU_SHARDS", shards.dir())));
     variables.extend(by_tier(None, Some(("QUIPU_SCREENSHOTS", screenshots.as_path()))));
-    let command = format!("node --test --test-concurrency=1 {}", by_tier(QUICK_FILES, ""));
+    // The full tier's run on BFT has the quick tier's depth, but a certificate's signers depend on the engine.
+    let for_bft = if quipu_testkit::is_bft() { "provenance.test.js" } else { "" };
+    let files = by_tier(format!("{QUICK_FILES} {for_bft}"), String::new());
+    let command = format!("node --test --test-concurrency=1 {files}");
     web.run(TESTS, &Vec::from_iter(command.split_whitespace()), &variables);
 }

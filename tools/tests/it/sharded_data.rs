@@ -264,53 +264,6 @@ fn writes_that_cannot_be_routed(net: &Sharded) {
     net.fails(4, "get short");
 }
 
-#[test]
-fn an_import_loses_nothing_while_buckets_move_and_history_follows_the_keys() {
-    let net = Sharded(Network::sharded(3));
-    let key = |index: usize| format!("k{index:03}");
-    let records = (0..3).flat_map(|round| (0..100).map(move |index| (key(index), round.to_string())));
-    net.write_records("rounds.ndjson", records);
-    let import = || assert_eq!(net.ok("tx import rounds.ndjson --key k --value v")["applied"], "300");
-    import();
-
-    let mut imports = 1;
-    std::thread::scope(|scope| {
-        let adding = scope.spawn(|| net.ok("shard add"));
-        while !adding.is_finished() {
-            import();
-            imports += 1;
-        }
-    });
-    import();
-    imports += 1;
-
-    let scan = net.ok("scan");
-    assert_eq!(column(&scan, "key"), Vec::from_iter((0..100).map(key)));
-    assert_eq!(column(&scan, "value"), ["2"; 100]);
-    let moved = column(&scan, "shard").iter().position(|shard| shard == "shard4");
-    let moved = key(moved.unwrap());
-    let history = net.ok(&format!("history {moved} --limit 10000"));
-    assert_eq!(column(&history, "value"), ["0", "1", "2"].repeat(imports));
-    let shards = column(&history, "shard");
-    assert!(BTreeSet::from_iter(&shards).len() == 2 && shards.is_sorted(), "{shards:?}");
-    let paged = net.pages(&format!("history {moved} --limit {}", imports + 1), "id");
-    assert_eq!(paged, column(&history, "id"));
-    assert_has(&net.fails(2, &format!("history {moved} --at 1")).1, "moved");
-    assert_has(&net.fails(4, &format!("get {moved} --at 1")).1, "shard4");
-
-    // A time finds the shard that had the key then.
-    let time = |index: usize| write_time(TimeMs(number(&history["entries"][index]["time"])));
-    let before_move = time(0);
-    for options in ["", " --proof"] {
-        let read = net.ok(&format!("get {moved} --at {before_move}{options}"));
-        assert_eq!(read["shard"], shards[0]);
-    }
-    let earlier = net.ok(&format!("history {moved} --at {before_move}"));
-    assert_eq!(column(&earlier, "shard").last(), shards.first());
-    let later = net.ok(&format!("history {moved} --since {}", time(shards.len() - 1)));
-    assert_eq!(column(&later, "shard").first(), shards.last());
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     let net = Sharded(Network::sharded(3));
@@ -426,5 +379,53 @@ mod full_tier {
         assert_eq!(column(&then, "key"), keys);
         assert_eq!(column(&then, "value"), ["old"; 100]);
         assert_eq!(column(&then, "shard"), shards);
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn an_import_loses_nothing_while_buckets_move_and_history_follows_the_keys() {
+        let net = Sharded(Network::sharded(3));
+        let key = |index: usize| format!("k{index:03}");
+        let records = (0..3).flat_map(|round| (0..100).map(move |index| (key(index), round.to_string())));
+        net.write_records("rounds.ndjson", records);
+        let import = || assert_eq!(net.ok("tx import rounds.ndjson --key k --value v")["applied"], "300");
+        import();
+
+        let mut imports = 1;
+        std::thread::scope(|scope| {
+            let adding = scope.spawn(|| net.ok("shard add"));
+            while !adding.is_finished() {
+                import();
+                imports += 1;
+            }
+        });
+        import();
+        imports += 1;
+
+        let scan = net.ok("scan");
+        assert_eq!(column(&scan, "key"), Vec::from_iter((0..100).map(key)));
+        assert_eq!(column(&scan, "value"), ["2"; 100]);
+        let moved = column(&scan, "shard").iter().position(|shard| shard == "shard4");
+        let moved = key(moved.unwrap());
+        let history = net.ok(&format!("history {moved} --limit 10000"));
+        assert_eq!(column(&history, "value"), ["0", "1", "2"].repeat(imports));
+        let shards = column(&history, "shard");
+        assert!(BTreeSet::from_iter(&shards).len() == 2 && shards.is_sorted(), "{shards:?}");
+        let paged = net.pages(&format!("history {moved} --limit {}", imports + 1), "id");
+        assert_eq!(paged, column(&history, "id"));
+        assert_has(&net.fails(2, &format!("history {moved} --at 1")).1, "moved");
+        assert_has(&net.fails(4, &format!("get {moved} --at 1")).1, "shard4");
+
+        // A time finds the shard that had the key then.
+        let time = |index: usize| write_time(TimeMs(number(&history["entries"][index]["time"])));
+        let before_move = time(0);
+        for options in ["", " --proof"] {
+            let read = net.ok(&format!("get {moved} --at {before_move}{options}"));
+            assert_eq!(read["shard"], shards[0]);
+        }
+        let earlier = net.ok(&format!("history {moved} --at {before_move}"));
+        assert_eq!(column(&earlier, "shard").last(), shards.first());
+        let later = net.ok(&format!("history {moved} --since {}", time(shards.len() - 1)));
+        assert_eq!(column(&later, "shard").first(), shards.last());
     }
 }

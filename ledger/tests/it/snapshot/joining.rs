@@ -59,13 +59,14 @@ fn a_new_node_tells_the_past_as_it_was_or_says_that_it_does_not_know() {
     let question = prefix_query("default", b"");
     let read = |store: &Store, height| store.scan_at(&question, Height(height), 1000, usize::MAX);
     let mut unknown = 0;
-    for height in 1..=LAST.get() {
+    let heights = Vec::from_iter(quipu_testkit::sample(1..LAST.get(), 7).chain([LAST.get()]));
+    for &height in &heights {
         match read(&store, height) {
             Err(StoreError::NotHere { .. }) => unknown += 1,
             told => assert_eq!(told, read(&source().store, height), "at {height}"),
         }
     }
-    assert!(0 < unknown && unknown < LAST.get(), "{unknown}");
+    assert!(0 < unknown && unknown < heights.len(), "{unknown}");
 }
 
 #[test]

@@ -230,7 +230,7 @@ fn a_value_that_the_journal_does_not_vouch_for_gets_no_proof() {
 
 #[test]
 fn proofs_are_right_while_blocks_are_executed() {
-    let (genesis, rounds) = history("value", 20, 80);
+    let (genesis, rounds) = history("value", quipu_testkit::by_tier(7, 20), 80);
     let dir = closed_after(&genesis, &rounds[..1]);
     let store = open(dir.path());
     let mut executor = Executor::open(&store).unwrap();
