@@ -8,6 +8,7 @@
 # This needs bash, because dash would drop variables such as CARGO_BIN_EXE_quipu-node.
 set -eu
 
+# LLVM's options are not stable. If a new Rust rejects one, remove it: they only save time.
 llvm() { printf -- '-Cllvm-args=-%s ' "$@"; }
 
 passes='-Cpasses=function(sroa),cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce'
@@ -21,8 +22,9 @@ none=-Copt-level=0
 # LLVM's own thresholds also inline large functions, which takes long and gains little.
 light="-Copt-level=0 $passes $(llvm inline{,hint}-threshold=40)"
 # Level 1 adds a proper register allocator, for twice the speed. The tests gain little from its other passes.
-medium="-Copt-level=1 -Cno-prepopulate-passes $selector $passes $(llvm inline{,hint}-threshold=100 enable-misched=0 \
-    disable-{cgp,lsr,block-placement,branch-fold,copyprop,early-taildup,tail-duplicate} disable-machine-{cse,licm,sink})"
+skipped=$(llvm enable-misched=0 disable-machine-{cse,licm,sink} \
+    disable-{cgp,lsr,block-placement,branch-fold,copyprop,early-taildup,tail-duplicate})
+medium="-Copt-level=1 -Cno-prepopulate-passes $selector $passes $skipped $(llvm inline{,hint}-threshold=100)"
 
 case " $* " in
     *" --crate-type lib "*) kind=library ;;
