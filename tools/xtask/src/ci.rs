@@ -249,7 +249,7 @@ impl<'a> Suite<'a> {
             self.compile(if nextest { "nextest run" } else { "test" }, &format!("{targets} --no-fail-fast --"));
         // Cargo's own runner knows nothing of the limits in .config/nextest.toml.
         runner.args((!nextest).then_some("--test-threads=1"));
-        // For most of these runs the group `idle` has no test, and its two slots must not go to tests with real nodes.
+        // For most of these runs the group `idle` has no test, and its slots must not go to tests with real nodes.
         runner.envs(ignored.map(|_| ("NEXTEST_TEST_THREADS", "8")));
         runner.args(ignored.into_iter().flat_map(|name| ["--ignored", name]));
         runner

@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn the_access_log_knows_every_query_parameter() {
-        // In the quick tier's build of these tests, inlining gives the derived `openapi` a stack frame of 3 MiB.
+        // In the quick tier's build of these tests, inlining can give the derived `openapi` a very large stack frame.
         let generator = std::thread::Builder::new().stack_size(16 * 1024 * 1024).spawn(document).unwrap();
         let document = serde_json::to_value(generator.join().unwrap()).unwrap();
         let operations =
