@@ -24,7 +24,7 @@ light="-Copt-level=0 $passes $(llvm inline{,hint}-threshold=40)"
 # Level 1 adds a proper register allocator, for twice the speed. The tests gain little from its other passes.
 skipped=$(llvm enable-misched=0 disable-machine-{cse,licm,sink} \
     disable-{cgp,lsr,block-placement,branch-fold,copyprop,early-taildup,tail-duplicate})
-medium="-Copt-level=1 -Cno-prepopulate-passes $selector $passes $skipped $(llvm inline{,hint}-threshold=100)"
+medium="-Copt-level=1 -Cno-prepopulate-passes $selector $passes $skipped"
 
 case " $* " in
     *" --crate-type lib "*) kind=library ;;
