@@ -139,16 +139,6 @@ fn a_node_catches_up_if_its_link_to_the_leader_is_one_way() {
     assert_eq!(totals.checked_l7, totals.seeds);
 }
 
-/// The seeds are fixed, because few seeds have a candidate with a divergent log.
-#[test]
-fn candidates_with_divergent_logs_adopt_safely() {
-    let options = RunOptions { parted: true, watch_ms: 3_000, ..lasting(20_000) };
-    let run = |seed| simulate_engines(PaxosRules, PAXOS, Some(TOPOLOGIES), seed, options);
-    let totals = run_seeds(1, 40, &run, |totals| totals.paxos.truncating_adoptions == 0);
-    assert_eq!(totals.violations, []);
-    assert!(totals.paxos.truncating_adoptions > 0, "{totals}");
-}
-
 /// A node has lost acknowledged blocks. Its `Hello` to the leader is lost too, and a peer relays the handshake.
 #[test]
 fn a_node_recovers_after_a_relayed_handshake_with_the_leader() {
@@ -227,5 +217,20 @@ fn a_raft_seed_is_the_same_run_on_either_host() {
     for seed in [2, 4] {
         let on_any = simulate_engines(PaxosRules, RAFT, None, seed, options).run;
         assert_eq!(on_any.hash, simulate_for(RaftRules, seed, options).hash, "seed {seed}");
+    }
+}
+
+mod full_tier {
+    use super::*;
+
+    /// The seeds are fixed, because few seeds have a candidate with a divergent log.
+    #[test]
+    #[ignore = "full tier"]
+    fn candidates_with_divergent_logs_adopt_safely() {
+        let options = RunOptions { parted: true, watch_ms: 3_000, ..lasting(20_000) };
+        let run = |seed| simulate_engines(PaxosRules, PAXOS, Some(TOPOLOGIES), seed, options);
+        let totals = run_seeds(1, 40, &run, |totals| totals.paxos.truncating_adoptions == 0);
+        assert_eq!(totals.violations, []);
+        assert!(totals.paxos.truncating_adoptions > 0, "{totals}");
     }
 }

@@ -213,27 +213,6 @@ END
     quipu namespace add plots --policy owned --writers everyone --this-shard
     quipu rules set deed.toml --namespace plots --this-shard"#;
 
-/// The languages share two shards, and each has its own keys.
-#[test]
-fn clients_declare_reads_and_name_the_rule_that_refuses() {
-    let network = run::network::Network::sharded(2);
-    let project = Project::new(&network);
-    let test = |folder: &str, command: &str| run_suite(&project, "RULES", folder, command);
-    // The first suite needs level 5.
-    for (rules, suite) in [(SET_RULES, "rules"), (SET_LEVEL_6_RULES, "allowances")] {
-        project.run(rules);
-        std::thread::scope(|scope| {
-            if python_is_there() {
-                scope.spawn(|| test(PYTHON, &format!("python3 -B -m unittest -v test_{suite}")));
-            }
-            if node_js_is_there(TYPESCRIPT) {
-                compile_client();
-                test(packages::TYPESCRIPT, &format!("node test/{suite}.test.js"));
-            }
-        });
-    }
-}
-
 /// Stored keys and planned rings, as the ledger computes them.
 fn shard_vectors() -> Value {
     let hash = |seed: u8| Hash::of(Context::Bucket, &[&[seed]]);
@@ -322,6 +301,28 @@ mod full_tier {
             let script = format!("import('quipu-client').then((q) => {read}).then((it) => console.log(it.value))");
             let folder = packages::TYPESCRIPT;
             assert_eq!(project.run(&format!("cd \"$CHECKOUT/{folder}\"; node -e \"{script}\"")), "first\n");
+        }
+    }
+
+    /// The languages share two shards, and each has its own keys.
+    #[test]
+    #[ignore = "full tier"]
+    fn clients_declare_reads_and_name_the_rule_that_refuses() {
+        let network = run::network::Network::sharded(2);
+        let project = Project::new(&network);
+        let test = |folder: &str, command: &str| run_suite(&project, "RULES", folder, command);
+        // The first suite needs level 5.
+        for (rules, suite) in [(SET_RULES, "rules"), (SET_LEVEL_6_RULES, "allowances")] {
+            project.run(rules);
+            std::thread::scope(|scope| {
+                if python_is_there() {
+                    scope.spawn(|| test(PYTHON, &format!("python3 -B -m unittest -v test_{suite}")));
+                }
+                if node_js_is_there(TYPESCRIPT) {
+                    compile_client();
+                    test(packages::TYPESCRIPT, &format!("node test/{suite}.test.js"));
+                }
+            });
         }
     }
 }

@@ -69,48 +69,53 @@ impl Changing {
     }
 }
 
-#[test]
-fn a_network_replaces_all_its_nodes_and_keys_while_it_works_and_loses_nothing() {
-    let changing = Changing::up();
-    let dir = changing.network.dir();
-    let joining = ["node4", "node5", "node6"].map(|name| {
-        daemon::init(dir, name);
-        // It waits until it is added.
-        daemon::start(dir, name)
-    });
-    let replace_everything = || {
-        changing.change("node add node4/node.pub.toml node5/node.pub.toml");
-        changing.change("node promote node4 node5");
-        assert_eq!(changing.nodes().len(), 5);
-        changing.change(&format!("node remove {}", changing.network.leader()));
-        changing.change("node add node6/node.pub.toml");
-        changing.change("node promote node6");
-        let names: Vec<String> = changing.nodes().iter().map(|node| text(&node["name"])).collect();
-        let founders = names.iter().map(String::as_str);
-        let founders = founders.filter(|name| ["node1", "node2", "node3"].contains(name));
-        changing.change(&format!("node remove {}", Vec::from_iter(founders).join(" ")));
-        for name in ["node4", "node5", "node6"].into_iter().take(by_tier(1, 3)) {
-            daemon::daemon(dir, &["rotate", "--dir", name]).expect(0);
-            changing.change(&format!("node rotate {name} {name}/node.next.pub.toml"));
-        }
-    };
-    std::thread::scope(|scope| {
-        let changes = scope.spawn(replace_everything);
-        changing.write_while(|| !changes.is_finished());
-    });
-    let written = changing.written.load(Ordering::Relaxed);
-    assert!(written > 20, "the load made progress");
-    let scan = changing.run("scan --limit 100000").expect(0).json();
-    let entries = scan["entries"].as_array().unwrap().iter();
-    let found = Vec::from_iter(entries.map(|entry| (text(&entry["key"]), text(&entry["value"]))));
-    let expected = (0..written).map(|count| (format!("key{count:05}"), format!("value{count}")));
-    assert_eq!(found, Vec::from_iter(expected));
+mod full_tier {
+    use super::*;
 
-    // Every copy, from the genesis alone, also of those who left.
-    joining.iter().for_each(Process::stop);
-    changing.network.down();
-    for copy in (1..=6).map(|number| format!("node{number}/data")) {
-        let verified = changing.run(&format!("verify {copy} --genesis genesis.toml"));
-        assert_eq!(verified.expect(0).json()["ok"], true);
+    #[test]
+    #[ignore = "full tier"]
+    fn a_network_replaces_all_its_nodes_and_keys_while_it_works_and_loses_nothing() {
+        let changing = Changing::up();
+        let dir = changing.network.dir();
+        let joining = ["node4", "node5", "node6"].map(|name| {
+            daemon::init(dir, name);
+            // It waits until it is added.
+            daemon::start(dir, name)
+        });
+        let replace_everything = || {
+            changing.change("node add node4/node.pub.toml node5/node.pub.toml");
+            changing.change("node promote node4 node5");
+            assert_eq!(changing.nodes().len(), 5);
+            changing.change(&format!("node remove {}", changing.network.leader()));
+            changing.change("node add node6/node.pub.toml");
+            changing.change("node promote node6");
+            let names: Vec<String> = changing.nodes().iter().map(|node| text(&node["name"])).collect();
+            let founders = names.iter().map(String::as_str);
+            let founders = founders.filter(|name| ["node1", "node2", "node3"].contains(name));
+            changing.change(&format!("node remove {}", Vec::from_iter(founders).join(" ")));
+            for name in ["node4", "node5", "node6"].into_iter().take(by_tier(1, 3)) {
+                daemon::daemon(dir, &["rotate", "--dir", name]).expect(0);
+                changing.change(&format!("node rotate {name} {name}/node.next.pub.toml"));
+            }
+        };
+        std::thread::scope(|scope| {
+            let changes = scope.spawn(replace_everything);
+            changing.write_while(|| !changes.is_finished());
+        });
+        let written = changing.written.load(Ordering::Relaxed);
+        assert!(written > 20, "the load made progress");
+        let scan = changing.run("scan --limit 100000").expect(0).json();
+        let entries = scan["entries"].as_array().unwrap().iter();
+        let found = Vec::from_iter(entries.map(|entry| (text(&entry["key"]), text(&entry["value"]))));
+        let expected = (0..written).map(|count| (format!("key{count:05}"), format!("value{count}")));
+        assert_eq!(found, Vec::from_iter(expected));
+
+        // Every copy, from the genesis alone, also of those who left.
+        joining.iter().for_each(Process::stop);
+        changing.network.down();
+        for copy in (1..=6).map(|number| format!("node{number}/data")) {
+            let verified = changing.run(&format!("verify {copy} --genesis genesis.toml"));
+            assert_eq!(verified.expect(0).json()["ok"], true);
+        }
     }
 }

@@ -99,43 +99,6 @@ fn expect_story(output: &str, asset: &str) {
     assert_eq!(output.lines().map(without_time).collect::<Vec<_>>(), expected);
 }
 
-#[test]
-fn the_python_client_installs_with_its_types_and_works_as_two_copied_files() {
-    if !python_build_tools_are_there() {
-        return;
-    }
-    let network = Network::up(1);
-    let install = "python3 -m pip install --no-index --no-deps --no-build-isolation --no-compile --target site";
-    let project = python_project(&network);
-    project.run(&format!("{install} \"$CHECKOUT/{PYTHON}\""));
-    project.run_application("python3 assets.py", "folder");
-    project.run("python3 installed.py $URL");
-
-    let copied = python_project(&network);
-    copied.copy(&format!("{PYTHON}/quipu.py"));
-    copied.copy(&format!("{PYTHON}/verify.py"));
-    copied.run_application("python3 assets.py", "copied");
-    copied.run("python3 -c 'import quipu, verify; assert quipu.Wrong is verify.Wrong'");
-
-    if quipu_testkit::by_tier(false, true) {
-        for example in POLICY_EXAMPLES {
-            project.copy(&format!("{PYTHON}/{example}.py"));
-        }
-        project.run("python3 -m mypy --strict assets.py installed.py payments.py registry.py notary.py");
-        project.copy("tools/tests/packages/stubtest-allowlist.txt");
-        // stubtest formats every constant, and the verifier has numbers with thousands of digits.
-        project.run("python3 -X int_max_str_digits=0 -m mypy.stubtest quipu --allowlist stubtest-allowlist.txt");
-
-        let sdist = python_project(&network);
-        let build = "python3 -B -m hatchling build --target sdist --directory";
-        sdist.run(&format!("out=$PWD; cd \"$CHECKOUT/{PYTHON}\"; {build} \"$out\""));
-        sdist.run(&format!("{install} quipu_client-*.tar.gz"));
-        sdist.run_application("python3 assets.py", "sdist");
-        sdist.run("python3 installed.py $URL");
-        install_from_git(&python_project(&network));
-    }
-}
-
 /// A project with the test's programs, and a module `verify` of its own that the client must not import.
 fn python_project(network: &Network) -> Project {
     let project = Project::new(network);
@@ -256,6 +219,44 @@ mod full_tier {
         assert_eq!(project.run(&format!("{node} --no-experimental-require-module -e \"{compare}\"")), "false\n");
         if quipu_testkit::by_tier(false, true) {
             run_jest(&project);
+        }
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn the_python_client_installs_with_its_types_and_works_as_two_copied_files() {
+        if !python_build_tools_are_there() {
+            return;
+        }
+        let network = Network::up(1);
+        let install = "python3 -m pip install --no-index --no-deps --no-build-isolation --no-compile --target site";
+        let project = python_project(&network);
+        project.run(&format!("{install} \"$CHECKOUT/{PYTHON}\""));
+        project.run_application("python3 assets.py", "folder");
+        project.run("python3 installed.py $URL");
+
+        let copied = python_project(&network);
+        copied.copy(&format!("{PYTHON}/quipu.py"));
+        copied.copy(&format!("{PYTHON}/verify.py"));
+        copied.run_application("python3 assets.py", "copied");
+        copied.run("python3 -c 'import quipu, verify; assert quipu.Wrong is verify.Wrong'");
+
+        if quipu_testkit::by_tier(false, true) {
+            for example in POLICY_EXAMPLES {
+                project.copy(&format!("{PYTHON}/{example}.py"));
+            }
+            project.run("python3 -m mypy --strict assets.py installed.py payments.py registry.py notary.py");
+            project.copy("tools/tests/packages/stubtest-allowlist.txt");
+            // stubtest formats every constant, and the verifier has numbers with thousands of digits.
+            project.run("python3 -X int_max_str_digits=0 -m mypy.stubtest quipu --allowlist stubtest-allowlist.txt");
+
+            let sdist = python_project(&network);
+            let build = "python3 -B -m hatchling build --target sdist --directory";
+            sdist.run(&format!("out=$PWD; cd \"$CHECKOUT/{PYTHON}\"; {build} \"$out\""));
+            sdist.run(&format!("{install} quipu_client-*.tar.gz"));
+            sdist.run_application("python3 assets.py", "sdist");
+            sdist.run("python3 installed.py $URL");
+            install_from_git(&python_project(&network));
         }
     }
 }

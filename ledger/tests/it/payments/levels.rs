@@ -90,16 +90,21 @@ fn refunds_in_the_block_of_their_payment_never_exceed_it() {
     assert_eq!(ledger.run(block), [Err("unknown_payment"), Ok(()), exceeds, Ok(()), exceeds, Ok(()), exceeds]);
 }
 
-#[test]
-fn the_verifiers_replay_random_chains_across_the_upgrade() {
-    let mut ledgers = Vec::from_iter((0..by_tier(2, 20)).map(|seed| Ledger::with_random_payments(seed, 16)));
-    assert_verifiers_agree(&mut ledgers);
+mod full_tier {
+    use super::*;
 
-    let details = BTreeSet::from_iter(ledgers.iter().flat_map(|ledger| ledger.chain.details.values().copied()));
-    for detail in NEW_DETAILS.into_iter().chain(["not_assets", "locked", "no_consent"]) {
-        assert!(details.contains(detail), "no transaction fails with {detail}");
+    #[test]
+    #[ignore = "full tier"]
+    fn the_verifiers_replay_random_chains_across_the_upgrade() {
+        let mut ledgers = Vec::from_iter((0..by_tier(2, 20)).map(|seed| Ledger::with_random_payments(seed, 16)));
+        assert_verifiers_agree(&mut ledgers);
+
+        let details = BTreeSet::from_iter(ledgers.iter().flat_map(|ledger| ledger.chain.details.values().copied()));
+        for detail in NEW_DETAILS.into_iter().chain(["not_assets", "locked", "no_consent"]) {
+            assert!(details.contains(detail), "no transaction fails with {detail}");
+        }
+        let applied = ledgers.iter().flat_map(|ledger| ledger.scan("cash", b""));
+        let variants = applied.map(|(_, value)| codec::encode(&asset::decode::<Instruction>(value).unwrap().action)[0]);
+        assert_eq!(BTreeSet::from_iter(variants), BTreeSet::from_iter(0..12), "every action is applied");
     }
-    let applied = ledgers.iter().flat_map(|ledger| ledger.scan("cash", b""));
-    let variants = applied.map(|(_, value)| codec::encode(&asset::decode::<Instruction>(value).unwrap().action)[0]);
-    assert_eq!(BTreeSet::from_iter(variants), BTreeSet::from_iter(0..12), "every action is applied");
 }

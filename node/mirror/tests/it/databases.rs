@@ -22,16 +22,6 @@ fn sqlite_mirrors_a_chain() {
     check_all(&|name| Tables::Sqlite(dir.path().join(name)));
 }
 
-#[test]
-fn postgres_mirrors_a_chain() {
-    let Some(mut server) = PostgresServer::start() else {
-        return;
-    };
-    check_all(&|name| Tables::Postgres(&server, name.to_owned()));
-    restores::check_all(&server);
-    server::check_all(&mut server);
-}
-
 fn check_all(new: NewTables<'_>) {
     contents::check_all(new);
     guards::check_all(new);
@@ -123,4 +113,19 @@ fn mirror(database: &mut Database, chain: &[RecordedBlock]) -> Result<(), Mirror
 fn assert_fails<T>(result: Result<T, MirrorError>, variant: &str, detail: &str) {
     let error = result.map(drop).unwrap_err();
     assert!(format!("{error:?}").starts_with(variant) && error.to_string().contains(detail), "{error:?}");
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier"]
+    fn postgres_mirrors_a_chain() {
+        let Some(mut server) = PostgresServer::start() else {
+            return;
+        };
+        check_all(&|name| Tables::Postgres(&server, name.to_owned()));
+        restores::check_all(&server);
+        server::check_all(&mut server);
+    }
 }

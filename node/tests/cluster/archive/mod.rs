@@ -126,56 +126,6 @@ fn assert_old_reads_fail(network: &Network, node: usize, first: &TransactionStat
 }
 
 #[test]
-fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
-    let root = tempfile::tempdir().unwrap();
-    let place = root.path().join("archive");
-    let away = root.path().join("away");
-    let sections = archive_in(&place) + PRUNING;
-    let mut network = Network::start(3, &sections);
-    let written = write_old_key(&network);
-    let beyond = written[1].version.height.plus(8);
-    network.write_beyond(beyond.plus(4));
-    network.processes.stop_and_skip_replay_window();
-    (0..3).for_each(|node| network.restart(node, &sections));
-    network.write_and_wait("all have pruned", || (0..3).all(|node| network.processes.deleted_below(node) > beyond));
-    // These blocks become prunable only when the archive is gone.
-    network.write_beyond(beyond.plus(24));
-    (0..3).for_each(|node| assert_serves_old_reads(&network, node, &written));
-
-    // A leader may still have the first blocks in memory.
-    (0..3).for_each(|node| network.restart(node, &sections));
-    let without_archive = network.join("");
-    network.wait_for_backfill(without_archive);
-    let response = network.call(without_archive, &receipt_request(&written[0]));
-    assert!(matches!(response, ResponseBody::Proof { .. }), "{response:?}");
-
-    let sound = fs::read(place.join(FIRST_SEGMENT)).unwrap();
-    damage(&place.join(FIRST_SEGMENT));
-    network.restart(0, &sections);
-    assert_old_reads_fail(&network, 0, &written[0], "the archive is damaged");
-    fs::write(place.join(FIRST_SEGMENT), &sound).unwrap();
-    forge_signature(&place, written[0].version.height);
-    assert_old_reads_fail(&network, 0, &written[0], "does not match this node's header and signature");
-    fs::write(place.join(FIRST_SEGMENT), sound).unwrap();
-
-    // All are stopped, so that no upload is under way when the place vanishes.
-    network.processes.stop_and_skip_replay_window();
-    fs::rename(&place, &away).unwrap();
-    (0..3).for_each(|node| network.restart(node, &sections));
-    let pruned = network.pruned(0);
-    assert_old_reads_fail(&network, 0, &written[0], "there is no archive");
-    network.write_and_wait("archiving has failed repeatedly", || network.metric(0, WRITE_ERRORS) >= 3);
-    assert_eq!((network.pruned(0), place.exists()), (pruned, false));
-    assert_eq!(network.metric(0, "quipu_archive_failing"), 1);
-    assert!(network.metric(0, "quipu_archive_lag_seconds") > 0);
-    assert!(network.processes.logged(0).contains("mount or restore the archive"));
-
-    fs::rename(&away, &place).unwrap();
-    network.write_and_wait("pruning has resumed", || network.processes.deleted_below(0) > pruned);
-    assert_serves_old_reads(&network, 0, &written);
-}
-
-#[test]
 fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archive() {
     let mut network = Network::start(1, &archive_in("old"));
     let place = network.processes.dir(0).join("old");
@@ -312,4 +262,59 @@ fn config_check_reads_the_credentials_without_contacting_the_archive() {
     assert!(!refused.status.success() && !message.contains("hunter2"), "{message}");
     assert!(message.contains("s3.key") && message.contains("AWS_ACCESS_KEY_ID"), "{message}");
     assert!(check("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=hunter2").status.success());
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier"]
+    fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
+        let root = tempfile::tempdir().unwrap();
+        let place = root.path().join("archive");
+        let away = root.path().join("away");
+        let sections = archive_in(&place) + PRUNING;
+        let mut network = Network::start(3, &sections);
+        let written = write_old_key(&network);
+        let beyond = written[1].version.height.plus(8);
+        network.write_beyond(beyond.plus(4));
+        network.processes.stop_and_skip_replay_window();
+        (0..3).for_each(|node| network.restart(node, &sections));
+        network.write_and_wait("all have pruned", || (0..3).all(|node| network.processes.deleted_below(node) > beyond));
+        // These blocks become prunable only when the archive is gone.
+        network.write_beyond(beyond.plus(24));
+        (0..3).for_each(|node| assert_serves_old_reads(&network, node, &written));
+
+        // A leader may still have the first blocks in memory.
+        (0..3).for_each(|node| network.restart(node, &sections));
+        let without_archive = network.join("");
+        network.wait_for_backfill(without_archive);
+        let response = network.call(without_archive, &receipt_request(&written[0]));
+        assert!(matches!(response, ResponseBody::Proof { .. }), "{response:?}");
+
+        let sound = fs::read(place.join(FIRST_SEGMENT)).unwrap();
+        damage(&place.join(FIRST_SEGMENT));
+        network.restart(0, &sections);
+        assert_old_reads_fail(&network, 0, &written[0], "the archive is damaged");
+        fs::write(place.join(FIRST_SEGMENT), &sound).unwrap();
+        forge_signature(&place, written[0].version.height);
+        assert_old_reads_fail(&network, 0, &written[0], "does not match this node's header and signature");
+        fs::write(place.join(FIRST_SEGMENT), sound).unwrap();
+
+        // All are stopped, so that no upload is under way when the place vanishes.
+        network.processes.stop_and_skip_replay_window();
+        fs::rename(&place, &away).unwrap();
+        (0..3).for_each(|node| network.restart(node, &sections));
+        let pruned = network.pruned(0);
+        assert_old_reads_fail(&network, 0, &written[0], "there is no archive");
+        network.write_and_wait("archiving has failed repeatedly", || network.metric(0, WRITE_ERRORS) >= 3);
+        assert_eq!((network.pruned(0), place.exists()), (pruned, false));
+        assert_eq!(network.metric(0, "quipu_archive_failing"), 1);
+        assert!(network.metric(0, "quipu_archive_lag_seconds") > 0);
+        assert!(network.processes.logged(0).contains("mount or restore the archive"));
+
+        fs::rename(&away, &place).unwrap();
+        network.write_and_wait("pruning has resumed", || network.processes.deleted_below(0) > pruned);
+        assert_serves_old_reads(&network, 0, &written);
+    }
 }
