@@ -4,7 +4,8 @@
 //! smaller files (`files`). `make-fixtures.sh` describes the fixtures and how to add more. `level_1` does the same for
 //! an upgraded chain, and `levels_2_3` for linked ledgers, shards and archive peers. `services` continues with a
 //! vault, a gateway's directory and a mirror. `forged` changes a chain as dishonest voters would.
-//! `bft` has chain format 3 and protocol level 7, and `level_8` has delegations and edits.
+//! `bft` has chain format 3 and protocol level 7, and `level_8` has delegations and edits. `openapi` compares the
+//! descriptions of both HTTP APIs with the latest release's.
 //!
 //! The full tier (`released`) also runs the released programs themselves against today's nodes.
 //!
@@ -56,6 +57,7 @@ mod level_5;
 mod level_6;
 mod level_8;
 mod levels_2_3;
+mod openapi;
 mod payments;
 mod released;
 #[path = "../run/mod.rs"]
