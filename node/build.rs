@@ -20,10 +20,10 @@ fn target_is(what: &str, value: &str) -> bool {
     env::var(format!("CARGO_CFG_TARGET_{what}")).is_ok_and(|is| is == value)
 }
 
-/// Sets `cfg(unoptimised)` for `src/telemetry/version.rs`. `cfg(debug_assertions)` cannot tell, because the demo's profile has none.
+/// Sets `cfg(unoptimised)` for `src/telemetry/version.rs`. Every profile that inherits from `dev` counts.
 fn mark_unoptimised_build() {
     println!("cargo::rustc-check-cfg=cfg(unoptimised)");
-    if env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
+    if env::var("OPT_LEVEL").is_ok_and(|level| level == "0") || env::var("PROFILE").is_ok_and(|name| name == "debug") {
         println!("cargo::rustc-cfg=unoptimised");
     }
 }
@@ -55,9 +55,13 @@ fn link_cpu_check() {
 /// which passes pointers from `new` to the system allocator; `librocksdb-sys` does not set it. If memory runs out,
 /// `new` aborts, as Rust does, instead of throwing.
 fn share_allocator() {
-    println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
-    let built_elsewhere = env::var_os("ROCKSDB_LIB_DIR").is_some();
-    if built_elsewhere || !(target_is("ENV", "gnu") && target_is("POINTER_WIDTH", "64")) {
+    let [linked, ours] = ["ROCKSDB_LIB_DIR", "QUIPU_ROCKSDB_LIB_DIR"].map(|name| {
+        println!("cargo::rerun-if-env-changed={name}");
+        env::var_os(name)
+    });
+    // `cargo xtask setup` builds its library with `librocksdb-sys`. The options of any other library are unknown.
+    let is_foreign = linked.is_some() && linked != ours;
+    if is_foreign || !(target_is("ENV", "gnu") && target_is("POINTER_WIDTH", "64")) {
         return;
     }
     // `operator new(size_t)` and `operator delete(void*)`; exported, so that the C++ library calls them too.

@@ -13,9 +13,6 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-env:
-  CARGO_INCREMENTAL: 0
-
 jobs:
   test:
     runs-on: ubuntu-24.04
@@ -43,6 +40,6 @@ jobs:
         with:
           path: |
             /usr/local/cargo/registry
-            quipu/target
+            ~/.cache/quipu
           key: test-${{ hashFiles('quipu/Cargo.*', 'quipu/.cargo/*', 'quipu/.github/**', 'quipu/tools/xtask/src/setup/*') }}
-      - run: cargo xtask test
+      - run: .ci/run

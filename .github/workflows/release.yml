@@ -1,4 +1,4 @@
-# Makes the files of a version tag, runs the full test tier, and attaches the files to a draft release.
+# Makes the files of a version tag, runs each part of the full test tier, and attaches the files to a draft release.
 name: Release
 
 on:
@@ -16,7 +16,38 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
-      # The image decides which glibc the programs need. The tests need root for mounts and network namespaces.
+      # The image decides which glibc the programs need. The tests of the files need root for a chroot.
+      image: rust:1.95-bookworm
+      options: --init --privileged --shm-size=2g
+    defaults:
+      run:
+        working-directory: quipu
+    steps:
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
+        with:
+          path: quipu # Git refuses the workspace itself, which belongs to another user than the container's.
+          fetch-depth: 0 # The compatibility tests use earlier commits.
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
+        with:
+          init-shell: none
+      - run: cargo xtask dist --play --tag "$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        with:
+          name: dist
+          path: quipu/target/dist
+          if-no-files-found: error
+
+  # Each part is a job of its own, so a part that failed can be repeated alone on the same commit.
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [checks, tests, api, long-tests, bft, spark, benchmarks, installation, upgrades, soak]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      # The tests use Debian's packages, and need root for mounts and network namespaces.
       image: rust:1.95-bookworm
       options: --init --privileged --shm-size=2g
     defaults:
@@ -34,18 +65,12 @@ jobs:
       - uses: taiki-e/install-action@ba47c86ac325773530516bb756137ac718732518 # v2.86.5
         with:
           tool: cargo-nextest
-      - run: cargo xtask dist --play --tag "$GITHUB_REF_NAME"
-      - run: cargo xtask test --full
-      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
-        with:
-          name: dist
-          path: quipu/target/dist
-          if-no-files-found: error
+      - run: cargo xtask test --full --parts ${{ matrix.part }}
 
   # A job of its own, so that no build script, test or third party's action runs with permission to write, or
   # near the signing key.
   draft:
-    needs: build
+    needs: [build, test]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:

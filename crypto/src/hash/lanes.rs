@@ -42,10 +42,10 @@ const ROTATIONS: [[u8; 16]; 2] =
 /// The same word of eight independent compressions.
 type Words = u32x8<Avx2>;
 
-/// Returns the proof that the processor has AVX2. A debug build ignores AVX2, because unoptimised lanes are far slower
+/// Returns the proof that the processor has AVX2. An unoptimised build ignores AVX2, because its lanes are far slower
 /// than the assembly code of `blake3`.
 fn detect() -> Option<Avx2> {
-    Level::new().as_avx2().filter(|_| !cfg!(debug_assertions))
+    Level::new().as_avx2().filter(|_| !cfg!(unoptimised))
 }
 
 /// Hashes each of `inputs`. Returns `None` if [`detect`] finds no AVX2.
@@ -288,6 +288,12 @@ fn transpose(mut rows: [Words; 8]) -> [Words; 8] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Otherwise `tests/it/lanes.rs` would compare `blake3` with itself.
+    #[test]
+    fn the_build_of_the_tests_uses_avx2_if_the_processor_has_it() {
+        assert_eq!(detect().is_some(), Level::new().as_avx2().is_some());
+    }
 
     /// [`sum_outputs`] bypasses this code with AVX-512, so no other test reaches it there.
     #[test]

@@ -150,7 +150,7 @@ async fn a_second_start_on_a_directory_is_refused_and_a_stop_is_graceful() {
     client.submit(&transaction, DEADLINE).await.unwrap();
     client.close().await;
 
-    let second = Command::new(env!("CARGO_BIN_EXE_quipu-node")).args(["run", "--dir"]).arg(network.dir(0)).output();
+    let second = Command::new(quipu_testkit::node_program()).args(["run", "--dir"]).arg(network.dir(0)).output();
     let second = second.unwrap();
     let text = String::from_utf8_lossy(&second.stderr).into_owned();
     assert_eq!(second.status.code(), Some(1));
@@ -181,14 +181,16 @@ fn an_emptied_data_directory_is_not_taken_for_the_old_one() {
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 fn the_cpp_library_allocates_where_the_daemon_does() {
-    let program = env!("CARGO_BIN_EXE_quipu-node");
+    let program = quipu_testkit::node_program();
     let telling = [("LD_BIND_NOW", "1"), ("LD_DEBUG", "bindings")];
     let output = Command::new(program).arg("--version").envs(telling).output().unwrap();
     let bindings = String::from_utf8_lossy(&output.stderr);
     for symbol in ["`_Znwm'", "`_ZdlPv'"] {
         let mut bound = bindings.lines().filter(|line| line.contains(symbol));
         let is_ours = bound.any(|line| line.contains("libstdc++") && line.contains(&format!(" to {program} ")));
-        assert_eq!(is_ours, option_env!("ROCKSDB_LIB_DIR").is_none(), "{symbol}");
+        // Only a RocksDB of the user's own keeps the system's allocator.
+        let linked = option_env!("ROCKSDB_LIB_DIR");
+        assert_eq!(is_ours, linked.is_none() || linked == option_env!("QUIPU_ROCKSDB_LIB_DIR"), "{symbol}");
     }
 }
 

@@ -192,7 +192,7 @@ class ReleasedProofs(unittest.TestCase):
         records = [json.loads(line) for line in files["expected/proofs.ndjson"].splitlines()]
         proofs = [(files[record["arguments"][2]], record["output"][0]) for record in records]
         true_entries = [item for data, _ in proofs for item in quipu.verify.decode(quipu.verify.StateProof, data).shown]
-        for seed in range(200 if os.environ.get("QUIPU_TEST_QUICK") else 4000):
+        for seed in range(4000 if os.environ.get("QUIPU_TEST_DEPTH") == "full" else 200):
             data, expected = proofs[seed % len(proofs)]
             data = mutated(random.Random(seed), data, true_entries)
             asked, entries = expected["asked"], expected["entries"]

@@ -27,7 +27,7 @@ from quipu.testing import CommandFailed, Ledger
 from test_gateway import Gateway, claim, refuse
 
 PROGRAMS = os.environ.get("QUIPU_PROGRAMS")
-full_tier = unittest.skipIf("QUIPU_TEST_QUICK" in os.environ, "full tier")
+full_tier = unittest.skipUnless(os.environ.get("QUIPU_TEST_DEPTH") == "full", "full tier")
 RULE = """rule.bank = { check = "sender.organisation == 'bank'", message = "Only the bank." }
 rule.reveal = { prefix = "bid/", check = "time >= new.closes", message = "Too early." }
 rule.known = { prefix = "bid/", check = "raw('default', 'lot') != b'sold'", message = "Sold." }

@@ -1,9 +1,11 @@
-//! What the tests of all crates share with `cargo xtask test`: the tier, the first seed, and the list of skipped tests.
+//! What the tests of all crates share with `cargo xtask test`: the depth, the engine, the first seed, and the
+//! list of skipped tests.
 //!
 //! Both tiers run the same tests. A test whose cost grows with a number (seeds, seconds, rounds) picks that number with
-//! [`by_tier`], and one that sweeps over many cases thins them with [`sample`]. Tests that are started without
-//! `cargo xtask test` run at full depth, from seed 1.
+//! [`by_tier`], and one that sweeps over many cases thins them with [`sample`]. Unless [`DEPTH`] and
+//! [`FIRST_SEED`] say otherwise, tests run at the quick tier's depth, from seed 1.
 //!
+//! [`cli_program`] and [`node_program`] find the programs under test, and [`find_program`] any other.
 //! [`S3Server`] is the S3 server that the tests of several crates start, and a [`Relay`] cuts an upload to it.
 //! [`PostgresServer`] is their SQL database. [`reserve_address`] gives a test a port that stays its own.
 //! [`http`] is the HTTP client of tests and benchmarks, and [`files`] lists, copies and edits their files.
@@ -17,6 +19,7 @@ pub mod http;
 mod ports;
 mod postgres;
 mod process;
+mod programs;
 mod relay;
 mod s3;
 mod scripted;
@@ -32,6 +35,7 @@ use std::path::PathBuf;
 pub use ports::{reserve_address, reserve_first};
 pub use postgres::PostgresServer;
 pub use process::{Process, deleted_below, print_logs_on_failure, wait_until_paused};
+pub use programs::{PROGRAMS, cargo, cli_program, node_program};
 pub use relay::Relay;
 pub use s3::S3Server;
 pub use scripted::ScriptedServer;
@@ -41,8 +45,10 @@ pub use ssh_agent::SshAgent;
 pub use wait::wait_for_async;
 pub use wait::{wait_for, wait_until};
 
-/// Environment variable that selects the quick tier if it is set.
-pub const QUICK: &str = "QUIPU_TEST_QUICK";
+/// Environment variable with the depth of the tests: `quick`, which is the default, or `full`.
+pub const DEPTH: &str = "QUIPU_TEST_DEPTH";
+/// Environment variable with the folders of the tools that `cargo xtask setup` has installed, written as in `PATH`.
+pub const TOOLS: &str = "QUIPU_TEST_TOOLS";
 /// Environment variable with the first seed of seeded tests.
 pub const FIRST_SEED: &str = "QUIPU_FIRST_SEED";
 /// Environment variable that names the file in which [`skip`] records a line `TEST<tab>REASON`.
@@ -64,9 +70,16 @@ pub fn engine(usual: &str) -> &str {
     if is_bft() { "bft" } else { usual }
 }
 
-/// Returns `quick` in the quick tier, and `full` otherwise.
+/// Returns `quick` or `full`, as [`DEPTH`] says.
+///
+/// # Panics
+/// If the variable has another value, so that a misspelt one does not pass as a run at full depth.
 pub fn by_tier<T>(quick: T, full: T) -> T {
-    if env::var_os(QUICK).is_some() { quick } else { full }
+    match env::var(DEPTH).as_deref() {
+        Ok("full") => full,
+        Ok("quick") | Err(env::VarError::NotPresent) => quick,
+        _ => panic!("{DEPTH} must be quick, full or unset"),
+    }
 }
 
 /// Thins out an exhaustive sweep. The quick tier takes every `stride`-th case, from an offset that depends on the first
@@ -91,10 +104,10 @@ pub fn first_seed() -> u64 {
     number(FIRST_SEED, 1)
 }
 
-/// Finds a program on the `PATH`.
+/// Finds a program among the [`TOOLS`], or else on the `PATH`.
 pub fn find_program(name: &str) -> Option<PathBuf> {
-    let path = env::var_os("PATH")?;
-    let mut files = env::split_paths(&path).map(|folder| folder.join(name));
+    let lists = Vec::from_iter([TOOLS, "PATH"].into_iter().filter_map(env::var_os));
+    let mut files = lists.iter().flat_map(env::split_paths).map(|folder| folder.join(name));
     files.find(|file| file.is_file())
 }
 

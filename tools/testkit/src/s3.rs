@@ -177,7 +177,7 @@ impl S3Server {
 
     fn seaweedfs(dir: &Path, ports: Ports) -> io::Result<Command> {
         fs::write(dir.join("identities.json"), Self::identities())?;
-        let mut command = Command::new("weed");
+        let mut command = Command::new(crate::find_program("weed").ok_or(io::ErrorKind::NotFound)?);
         command.env_clear().arg("server").args(FIXED_OPTIONS);
         let options = PORT_OPTIONS.iter().zip(ports);
         command.args(options.map(|(option, port)| format!("-{option}={port}")));

@@ -34,7 +34,7 @@ pub struct SparkCluster {
 }
 
 impl SparkCluster {
-    /// The environment variable with which the full tier names the folder into which pip installed Spark.
+    /// The environment variable with which `cargo xtask setup` names the folder into which pip installed Spark.
     pub const PACKAGES: &str = "QUIPU_TEST_SPARK";
 
     /// Starts a cluster from the pip installation in `packages`, with its files in `folder`. The folder `programs`
@@ -43,15 +43,7 @@ impl SparkCluster {
     /// # Errors
     /// If a daemon does not start. The error has its log.
     pub fn start(packages: &Path, folder: &Path, programs: &Path) -> io::Result<Self> {
-        let mut cluster = Self {
-            packages: packages.to_owned(),
-            folder: folder.to_owned(),
-            programs: programs.to_owned(),
-            url: String::new(),
-            daemons: Vec::new(),
-        };
-        fs::create_dir_all(folder.join("driver"))?;
-        fs::write(folder.join("spark-defaults.conf"), SETTINGS)?;
+        let mut cluster = Self::local(packages, folder, programs)?;
         cluster.spawn("master", "master.Master", &[])?;
         let url = cluster.wait_for("master", "Starting Spark master at ")?;
         for name in WORKERS {
@@ -63,6 +55,22 @@ impl SparkCluster {
         }
         cluster.url = url;
         Ok(cluster)
+    }
+
+    /// Like [`Self::start`], but for Spark's local mode, in which each driver runs its own tasks. It starts no process.
+    ///
+    /// # Errors
+    /// If `folder` cannot be written.
+    pub fn local(packages: &Path, folder: &Path, programs: &Path) -> io::Result<Self> {
+        fs::create_dir_all(folder.join("driver"))?;
+        fs::write(folder.join("spark-defaults.conf"), SETTINGS)?;
+        Ok(Self {
+            packages: packages.to_owned(),
+            folder: folder.to_owned(),
+            programs: programs.to_owned(),
+            url: "local[1]".to_owned(),
+            daemons: Vec::new(),
+        })
     }
 
     /// The master's URL.

@@ -241,7 +241,7 @@ test("every page fits wide and narrow screens, light and dark", async () => {
     search: "/search/acc",
     "not-found": "/search/nothing",
   };
-  for (const colorScheme of process.env.QUIPU_TEST_QUICK ? ["dark"] : ["light", "dark"]) {
+  for (const colorScheme of process.env.QUIPU_TEST_DEPTH === "full" ? ["light", "dark"] : ["dark"]) {
     const page = await open({ colorScheme });
     for (const [name, path] of Object.entries(pages)) {
       await visit(path, page);

@@ -180,7 +180,7 @@ fn describe(Section { name, help, .. }: &Section, shared: &[&Entry]) -> String {
 /// The path and the text of each page.
 fn reference() -> BTreeMap<PathBuf, String> {
     let mut sections = Vec::new();
-    collect(&mut sections, Path::new(env!("CARGO_BIN_EXE_quipu")), "quipu", "", &[]);
+    collect(&mut sections, Path::new(quipu_testkit::cli_program()), "quipu", "", &[]);
     collect(&mut sections, &node_program(), "quipu-node", "Node commands", &[]);
     let path = |title: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(file(title));
     let shared = shared_options(&sections);

@@ -43,7 +43,7 @@ fn the_typescript_client_signs_reads_watches_and_verifies() {
 fn run_client_tests(folder: &str, runner: &str, files: &str) {
     // Even idle nodes cost CPU time, so they start after the files that need none or start their own.
     let offline = format!("{runner} $(grep -L {NEEDS_A_NETWORK} {files})");
-    let programs = Path::new(env!("CARGO_BIN_EXE_quipu")).parent().unwrap();
+    let programs = Path::new(quipu_testkit::cli_program()).parent().unwrap();
     web::run(folder, &["sh", "-c", &offline], &[("QUIPU_PROGRAMS", programs)]);
 
     let short_lifetime = Network::found_with(&["acme"], &["--max-lifetime", "10s"]);

@@ -6,8 +6,6 @@ use std::process::Command;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, node_program, said};
 
-const QUIPU: &str = env!("CARGO_BIN_EXE_quipu");
-
 fn can_emulate() -> bool {
     quipu_testkit::can_run("qemu-x86_64", &["--version"], "qemu-user is not installed")
 }
@@ -21,7 +19,7 @@ fn a_processor_without_the_instructions_of_the_build_gets_a_message() {
     if !can_emulate() {
         return;
     }
-    for program in [Path::new(QUIPU), &node_program()] {
+    for program in [Path::new(quipu_testkit::cli_program()), &node_program()] {
         // QEMU's and libvirt's default: x86-64 without SSE4.2.
         let said = emulate("qemu64", program, &["--version"]);
         if cfg!(target_feature = "sse4.2") {
@@ -46,7 +44,7 @@ fn a_processor_without_pclmulqdq_verifies_a_store() {
     let node = network.path("node1");
     let genesis = network.path("genesis.toml");
     let arguments = ["verify", node.to_str().unwrap(), "--genesis", genesis.to_str().unwrap()];
-    let said = emulate("Nehalem", Path::new(QUIPU), &arguments);
+    let said = emulate("Nehalem", Path::new(quipu_testkit::cli_program()), &arguments);
     // Only a build with RUSTFLAGS of its own asks for more.
     said.expect(i32::from(cfg!(target_feature = "avx")));
 }

@@ -23,7 +23,7 @@ fn stopped() -> Network {
 /// Runs `quipu` through `wrapper`, a command that runs its arguments.
 fn wrapped(network: &Network, wrapper: &[&str], words: &[&str]) -> CommandOutput {
     let mut command = Command::new(wrapper[0]);
-    command.args(&wrapper[1..]).arg(env!("CARGO_BIN_EXE_quipu"));
+    command.args(&wrapper[1..]).arg(quipu_testkit::cli_program());
     command.args(["--output", "json"]).args(words);
     command.env("QUIPU_NETWORK", network.dir()).env("QUIPU_NODE_BIN", node_program());
     said(command.current_dir(network.dir()).stdin(Stdio::null()))

@@ -32,12 +32,10 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
     compile_client();
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("explorer");
     let mut variables =
-        vec![("QUIPU_CHROMIUM", chromium.as_path()), ("QUIPU_CLI", Path::new(env!("CARGO_BIN_EXE_quipu")))];
+        vec![("QUIPU_CHROMIUM", chromium.as_path()), ("QUIPU_CLI", Path::new(quipu_testkit::cli_program()))];
     variables.extend(shards.iter().map(|shards| ("QUIPU_SHARDS", shards.dir())));
     variables.extend(by_tier(None, Some(("QUIPU_SCREENSHOTS", screenshots.as_path()))));
-    // The full tier's run on BFT has the quick tier's depth, but a certificate's signers depend on the engine.
-    let for_bft = if quipu_testkit::is_bft() { "provenance.test.js" } else { "" };
-    let files = by_tier(format!("{QUICK_FILES} {for_bft}"), String::new());
+    let files = by_tier(QUICK_FILES, "");
     let command = format!("node --test --test-concurrency=1 {files}");
     web.run(TESTS, &Vec::from_iter(command.split_whitespace()), &variables);
 }

@@ -97,7 +97,7 @@ fn top_gives_the_terminal_back_when_a_key_ends_it() {
     let mut script = Command::new("script");
     script
         .args(["--quiet", "--return", "--command"])
-        .arg(format!("stty rows 40 cols 130; {} top", env!("CARGO_BIN_EXE_quipu")));
+        .arg(format!("stty rows 40 cols 130; {} top", quipu_testkit::cli_program()));
     let set = top.get_envs().filter_map(|(name, value)| Some((name, value?)));
     script.arg("/dev/null").envs(set).env("TERM", "xterm").current_dir(network.dir());
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -14,7 +14,7 @@ fn a_failed_or_killed_write_leaves_only_the_old_file() {
     for (trap, code) in [("trap '' XFSZ;", Some(1)), ("", None)] {
         let script = format!("ulimit -c 0; ulimit -f 1; {trap} exec \"$0\" man --dir .");
         let mut shell = Command::new("sh");
-        shell.args(["-c", &script, env!("CARGO_BIN_EXE_quipu")]);
+        shell.args(["-c", &script, quipu_testkit::cli_program()]);
         assert_eq!(said(shell.current_dir(&dir)).code, code);
         assert_eq!(fs::read_to_string(&page).unwrap(), "old");
         if code.is_some() || cfg!(target_os = "linux") {
@@ -29,7 +29,7 @@ fn a_killed_write_of_a_key_leaves_its_name_free() {
     for (limit, code) in [("ulimit -f 0;", None), ("", Some(0))] {
         let script = format!("ulimit -c 0; {limit} exec \"$0\" key generate new.key");
         let mut shell = Command::new("sh");
-        shell.args(["-c", &script, env!("CARGO_BIN_EXE_quipu")]);
+        shell.args(["-c", &script, quipu_testkit::cli_program()]);
         assert_eq!(said(shell.current_dir(&dir)).code, code);
         assert_eq!(dir.path().join("new.key").exists(), code.is_some());
     }

@@ -63,7 +63,7 @@ impl Project {
         shell.args(["-ec", line]).current_dir(&self.dir);
         shell.env("CHECKOUT", source("")).env("PYTHONPATH", python_path);
         shell.env("URL", &self.url).env("NETWORK", &self.network);
-        let programs = Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("");
+        let programs = Path::new(quipu_testkit::cli_program()).with_file_name("");
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = std::env::join_paths([programs].into_iter().chain(std::env::split_paths(&path))).unwrap();
         shell.env("PATH", path).env("XDG_CACHE_HOME", self.path("cache"));

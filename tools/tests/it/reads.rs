@@ -38,7 +38,7 @@ fn get(node: &Value, path: &str, status: u16) -> Value {
 /// Runs `quipu` with arguments that a shell splits.
 fn in_shell(network: &Network, arguments: &str) -> CommandOutput {
     let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("\"$0\" {arguments}"), env!("CARGO_BIN_EXE_quipu")]);
+    shell.args(["-c", &format!("\"$0\" {arguments}"), quipu_testkit::cli_program()]);
     shell.env("QUIPU_NETWORK", network.dir());
     said(shell.env_remove("QUIPU_KEY").env_remove("QUIPU_OUTPUT"))
 }

@@ -19,7 +19,7 @@ mod full_tier {
         network.ok("network up --detach --witnesses 1");
         let variables = [
             ("QUIPU_CHROMIUM", chromium.as_path()),
-            ("QUIPU_CLI", Path::new(env!("CARGO_BIN_EXE_quipu"))),
+            ("QUIPU_CLI", Path::new(quipu_testkit::cli_program())),
             ("QUIPU_DIR", network.dir()),
         ];
         web::run("tests/explorer", &["node", "--test", "receipt-page.js"], &variables);

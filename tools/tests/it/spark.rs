@@ -1,7 +1,8 @@
-//! The package `tools/spark`, installed and run on a standalone cluster. Only the full tier installs Spark and runs
-//! this. To run it alone, set `QUIPU_TEST_SPARK` to the folder that `cargo xtask spark` prints, and pass `--ignored`.
+//! The package `tools/spark`, installed and run on a standalone cluster. A cluster has six JVMs, so the quick tier
+//! runs only the test of Spark's local mode.
 
 mod harness;
+mod local;
 mod shards;
 mod sql;
 
@@ -19,7 +20,7 @@ use crate::run::{quipu, said};
 const PARTITIONS: usize = 3;
 
 #[test]
-#[ignore = "needs Spark, which the full tier installs"]
+#[ignore = "full tier: needs a Spark cluster"]
 fn a_cluster_gives_the_verdict_of_verify_also_if_a_worker_is_killed() {
     let cases = Cases::new();
     let mut spark = Spark::start();
@@ -47,7 +48,7 @@ fn audit(archive: &str, mut options: Value) -> Value {
 /// Writes a program that runs the shell lines `first`, and then `quipu`. They find the folder as `$DIR`.
 fn wrap_quipu(dir: &Path, name: &str, first: &str) {
     let path = dir.join(name);
-    let quipu = env!("CARGO_BIN_EXE_quipu");
+    let quipu = quipu_testkit::cli_program();
     let script = format!("#!/bin/sh\nDIR='{}'\n{first}\nexec '{quipu}' \"$@\"\n", dir.display());
     fs::write(&path, script).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -99,7 +100,7 @@ esac"#;
 }
 
 #[test]
-#[ignore = "needs Spark, which the full tier installs"]
+#[ignore = "full tier: needs a Spark cluster"]
 fn the_command_and_spark_submit_report_and_exit_as_quipu_does() {
     let cases = Cases::new();
     let spark = Spark::start();

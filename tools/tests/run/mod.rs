@@ -128,7 +128,7 @@ pub(crate) fn words(line: &str) -> Vec<&str> {
 
 /// Builds a `quipu` command that runs in `dir`, without the environment variables that select a network or key.
 pub(crate) fn command(dir: &Path, words: &[impl AsRef<OsStr>]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+    let mut command = Command::new(quipu_testkit::cli_program());
     for name in [
         "QUIPU_NETWORK",
         "QUIPU_KEY",
@@ -159,9 +159,7 @@ pub(crate) fn quipu_json(dir: &Path, words: &[&str]) -> CommandOutput {
     quipu(dir, &[&["--output", "json"], words].concat())
 }
 
-/// The daemon, which is built together with `quipu`.
+/// The daemon.
 pub(crate) fn node_program() -> PathBuf {
-    let path = Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipu-node");
-    assert!(path.is_file(), "build the daemon first: cargo build --release --bins");
-    path
+    quipu_testkit::node_program().into()
 }

@@ -1,7 +1,7 @@
 //! Checks of the public Rust API: it matches the committed listing, and it keeps the promises of the latest release.
 //!
-//! Both read rustdoc's JSON output, which is generated here with the dependencies that are already compiled. The tools
-//! would otherwise build them again, including RocksDB.
+//! Both read rustdoc's JSON output, which is generated here. The tools would otherwise generate it outside the
+//! checkout, and so compile RocksDB.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,7 +62,9 @@ pub(crate) fn check_semver(root: &Path, environment: &Environment) -> anyhow::Re
     };
     // Private fields decide whether outside code can build a struct.
     let document = |mut cargo: Command, folder: &Path| rustdoc_json(cargo.arg("--document-private-items"), folder);
-    let baselines = document(released::cargo(root, environment, "doc", &release)?, &release.join("api"))?;
+    let mut cargo = command::cargo(root, environment);
+    released::select(cargo.arg("doc"), root, &release)?;
+    let baselines = document(cargo, &release.join("api"))?;
     document(cargo_doc(root, environment)?, &target.join("api"))?;
     let mut broken = Vec::new();
     for baseline in baselines {
@@ -91,7 +93,7 @@ fn generate_listing(root: &Path, environment: &Environment) -> anyhow::Result<Pa
     let libraries = rustdoc_json(&mut cargo_doc(root, environment)?, &folder)?;
     let listing = folder.join("listing.txt");
     let mut list = command::cargo(root, environment);
-    list.args("run --quiet --profile unoptimised --package xtask --features public-api --example list_api".split(' '));
+    list.args("run --quiet --package xtask --features public-api --example list_api".split(' '));
     command::run(list.args(libraries).stdout(Stdio::from(fs::File::create(&listing)?)))?;
     Ok(listing)
 }
@@ -109,7 +111,7 @@ fn rustdoc_json(cargo: &mut Command, folder: &Path) -> anyhow::Result<Vec<PathBu
     }
     let rustdoc = folder.join("rustdoc");
     setup::write_script(&rustdoc, RUSTDOC)?;
-    cargo.args(["--release", "--workspace", "--lib", "--no-deps", "--target-dir"]);
+    cargo.args(["--workspace", "--lib", "--no-deps", "--target-dir"]);
     command::run(cargo.arg(folder).env("RUSTDOC", rustdoc).env("RUSTDOCFLAGS", RUSTDOC_FLAGS))?;
     let mut files = Vec::new();
     for entry in fs::read_dir(folder.join("doc"))? {

@@ -37,7 +37,7 @@ pub(crate) fn check(root: &Path, environment: &Environment) -> anyhow::Result<Ou
     build(root, site.path())?;
     let mut node = Command::new("node");
     node.arg(root.join("tools/tests/explorer/site.js")).arg(browser).arg(site.path());
-    command::run(node.envs(environment.iter().cloned()))?;
+    command::run(node.envs(environment))?;
     Ok(Outcome::Passed)
 }
 

@@ -1,38 +1,42 @@
 //! `cargo xtask test`: the checks of both tiers, in order.
 //!
-//! A failure of the programs' build ends the run. Otherwise every check runs, whatever fails.
-//! Everything is built with `--release`. The last line counts the tests and checks.
+//! A failure of the first build ends the run. Otherwise every check runs, whatever fails.
+//! The quick tier builds everything with cargo's `test` profile, and the full tier runs the programs as released. The
+//! last line counts the tests and checks.
 
-mod background;
 mod bft;
 pub(crate) mod changed;
 mod count;
 mod part;
+mod runner;
 mod soak;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use count::Count;
 pub(crate) use part::Part;
+use runner::Binaries;
 
 use crate::check::Outcome;
+use crate::programs::Profile;
 use crate::setup::Purpose;
-use crate::setup::quick_rustc::{self, Compiler};
 use crate::{
     api, bench, book, command, demo, dist, install_test, lint, manual_test, monitoring_test, package, released, setup,
     spark,
 };
+
+const CLIPPY: &str = "clippy --workspace --all-targets --keep-going -- -D warnings";
 
 /// A run of the checks.
 struct Suite<'a> {
     root: &'a Path,
     environment: setup::Environment,
     target: PathBuf,
-    /// The rustc wrapper that compiles and lints our crates in the quick tier.
-    quick_rustc: PathBuf,
+    /// The folder with the programs under test.
+    programs: PathBuf,
     full: bool,
     started: Instant,
     count: Count,
@@ -42,27 +46,12 @@ struct Suite<'a> {
 pub(crate) fn run(root: &Path, full: bool, named: &[Part]) -> anyhow::Result<()> {
     let parts = part::select(full, named);
     let mut suite = Suite::new(root, full)?;
-    // The other checks leave a core idle, because they use one thread or wait for nodes. So cargo runs beside them.
-    println!(
-        "\nBuilding in the background. The first run in a target folder compiles RocksDB and the other dependencies."
-    );
-    let mut programs = suite.compile("build", "--timings --bin quipu --bin quipu-node");
-    // The quick tier needs these later, and they occupy the other cores while the programs wait for one crate.
-    if !full {
-        programs.args(["--lib", "--examples"]);
+    if parts != [Part::Api] {
+        suite.build()?;
     }
-    let mut programs = programs.spawn().context("cannot start cargo")?;
-    if parts.contains(&Part::Checks) {
-        suite.static_checks();
-    }
-    timed("rest of the programs' build", || {
-        ensure!(programs.wait()?.success(), "see cargo's errors above");
-        Ok(())
-    })?;
     let mut failed = Vec::new();
     for &part in &parts {
-        // The static checks above belong to the part `checks`, which is the first.
-        let failed_before = if part == Part::Checks { 0 } else { suite.count.failed };
+        let failed_before = suite.count.failed;
         if let Err(error) = suite.run_part(part) {
             println!("   {}: FAILED: {error:#}", part::list(&[part]));
             suite.count.add(&Err(error));
@@ -80,7 +69,7 @@ pub(crate) fn run(root: &Path, full: bool, named: &[Part]) -> anyhow::Result<()>
 /// `cargo xtask soak`.
 pub(crate) fn soak(root: &Path, minutes: u64) -> anyhow::Result<()> {
     let mut suite = Suite::new(root, false)?;
-    timed("build", || command::run(&mut suite.compile("build", "--bins --tests")))?;
+    suite.build()?;
     suite.soak(minutes)?;
     suite.finish("soak")
 }
@@ -103,14 +92,14 @@ impl<'a> Suite<'a> {
         let started = Instant::now();
         println!("== set-up");
         let mut environment = setup::prepare(root, Purpose::tier(full), false)?;
-        environment.push(("INSTA_UPDATE".to_owned(), "no".to_owned()));
-        environment.extend((!full).then(|| (quipu_testkit::QUICK.to_owned(), "1".to_owned())));
+        environment.insert("INSTA_UPDATE".to_owned(), "no".to_owned());
+        environment.insert(quipu_testkit::DEPTH.to_owned(), if full { "full" } else { "quick" }.to_owned());
         environment.extend(soak::seed_variables(quipu_testkit::first_seed()));
         let target = setup::target_directory(root)?;
         Ok(Self {
             root,
             environment,
-            quick_rustc: quick_rustc::install(&target.join("quick"), Compiler::Clippy)?,
+            programs: Profile::of_tier(full).folder(&target),
             target,
             full,
             started,
@@ -121,22 +110,27 @@ impl<'a> Suite<'a> {
     /// Runs one part with the built programs. No part depends on another.
     fn run_part(&mut self, part: Part) -> anyhow::Result<()> {
         let root = self.root;
-        let programs = self.output_folder().join("release");
+        let programs = self.programs.clone();
         match part {
-            Part::Checks => {
-                let background = self.start_background_jobs();
-                let checked = self.end_to_end();
-                // Even after an error, so that the jobs do not run beside the next part.
-                self.report(background).and(checked)?;
+            Part::Checks => self.checks()?,
+            Part::Tests if self.full => {
+                for binaries in Binaries::FULL_TIER {
+                    self.run_tests("tests", self.test_runner(binaries, &[], None))?;
+                }
             }
-            Part::Tests => self.run_tests("tests", self.test_runner(None))?,
+            Part::Tests => self.run_tests("tests", self.test_runner(Binaries::All, &[], None))?,
             Part::Api => {
                 self.check("listing of the public API", |suite| api::check_listing(root, &suite.environment));
                 self.check("Rust API of the latest release", |suite| api::check_semver(root, &suite.environment));
             }
             Part::LongTests => {
                 self.prepare_pkcs11();
-                self.run_tests("tests of the full tier only", self.test_runner(Some("full_tier::")))?;
+                for binaries in Binaries::FULL_TIER {
+                    self.run_tests(
+                        "tests of the full tier only",
+                        self.test_runner(binaries, &[], Some("full_tier::")),
+                    )?;
+                }
             }
             Part::Bft => {
                 self.prepare_pkcs11();
@@ -158,7 +152,7 @@ impl<'a> Suite<'a> {
     fn prepare_pkcs11(&mut self) {
         if setup::prepare(self.root, Purpose::Pkcs11, false).is_ok() {
             let name = quipu_testkit::SshAgent::PKCS11_TOOLS.to_owned();
-            self.environment.push((name, self.target.display().to_string()));
+            self.environment.insert(name, self.target.display().to_string());
         }
     }
 
@@ -177,28 +171,14 @@ impl<'a> Suite<'a> {
         cargo
     }
 
-    /// Where the tier's programs go. The quick tier's are barely optimised, so they must not replace the real ones.
-    fn output_folder(&self) -> PathBuf {
-        if self.full { self.target.clone() } else { self.target.join("quick") }
-    }
-
-    /// A cargo command that compiles our crates with the tier's settings; `options` follow `command`.
-    fn compile(&self, command: &str, options: &str) -> Command {
-        let mut cargo = self.compile_only(command);
-        cargo.arg("--workspace").args(options.split(' '));
-        cargo
-    }
-
-    /// Like [`Self::compile`], for the packages that the caller selects.
-    fn compile_only(&self, command: &str) -> Command {
-        let mut cargo = self.cargo(&format!("{command} --release"));
+    /// Builds the programs. The quick tier's tests share their profile, and fill the cores while a program waits for
+    /// one crate.
+    fn build(&self) -> anyhow::Result<()> {
+        let mut cargo = Profile::of_tier(self.full).command(self.root, &self.environment);
         if !self.full {
-            cargo.env("RUSTC_WORKSPACE_WRAPPER", &self.quick_rustc);
-            cargo.arg("--target-dir").arg(self.output_folder());
-            // Compiled dependencies stay in the usual folder, which both tiers share.
-            cargo.env("CARGO_BUILD_BUILD_DIR", &self.target);
+            cargo.args(["--workspace", "--tests"]);
         }
-        cargo
+        timed("build", || command::run(&mut cargo))
     }
 
     /// Runs and counts a check that can be skipped. A failure does not end the run.
@@ -207,15 +187,37 @@ impl<'a> Suite<'a> {
         self.count.add(&result);
     }
 
-    fn check_format(&mut self) {
+    /// Runs and counts a cargo command, whose `arguments` are separated by spaces.
+    fn check_with_cargo(&mut self, name: &str, arguments: &str) {
+        self.check(name, |suite| command::run(&mut suite.cargo(arguments)).map(|()| Outcome::Passed));
+    }
+
+    /// The part [`Part::Checks`].
+    fn checks(&mut self) -> anyhow::Result<()> {
+        // The next checks use one thread or wait for nodes, so clippy runs beside them. Its second run then has little
+        // to do but show the findings.
+        let mut clippy = command::spawn_in_background(self.cargo(CLIPPY))?;
+        self.static_checks();
+        let checked = self.end_to_end();
+        timed("rest of clippy's run", || Ok(clippy.wait()?))?;
+        self.check_with_cargo("Rust lints", CLIPPY);
+        self.check_with_cargo("examples in the API documentation", "test --workspace --doc --no-fail-fast");
+        if self.full {
+            self.check("API documentation", |suite| {
+                let mut doc = suite.cargo("doc --no-deps --workspace --document-private-items");
+                command::run(doc.env("RUSTDOCFLAGS", "-D warnings")).map(|()| Outcome::Passed)
+            });
+            // A build of the workspace turns on features, such as the ledger's `store`, that applications do not have.
+            self.check_with_cargo("quipu-client on its own", "check --package quipu-client --examples");
+        }
+        checked
+    }
+
+    fn static_checks(&mut self) {
         self.check("format", |suite| {
             command::run(&mut suite.cargo("fmt --all --check")).context("run `cargo fmt --all`")?;
             Ok(Outcome::Passed)
         });
-    }
-
-    fn static_checks(&mut self) {
-        self.check_format();
         self.check("Python lints and types", |suite| lint::python(suite.root, &suite.environment));
         self.check("JavaScript lints and types", |suite| lint::javascript(suite.root, &suite.environment));
         self.check("licences, sources and direction of dependencies", Self::supply_chain);
@@ -237,79 +239,40 @@ impl<'a> Suite<'a> {
         Ok(Outcome::Passed)
     }
 
-    /// The command that runs all tests, or only the ignored ones whose name contains `ignored`.
-    fn test_runner(&self, ignored: Option<&str>) -> Command {
-        self.runner_for("--tests", ignored)
-    }
-
-    /// Like [`Self::test_runner`], for the test binaries that cargo's options `targets` select.
-    fn runner_for(&self, targets: &str, ignored: Option<&str>) -> Command {
-        let nextest = setup::nextest().is_some();
-        let mut runner =
-            self.compile(if nextest { "nextest run" } else { "test" }, &format!("{targets} --no-fail-fast --"));
-        // Cargo's own runner knows nothing of the limits in .config/nextest.toml.
-        runner.args((!nextest).then_some("--test-threads=1"));
-        // For most of these runs the group `idle` has no test, and its slots must not go to tests with real nodes.
-        runner.envs(ignored.map(|_| ("NEXTEST_TEST_THREADS", "8")));
-        runner.args(ignored.into_iter().flat_map(|name| ["--ignored", name]));
-        runner
-    }
-
-    /// Runs a test runner and counts its tests. Only a runner that reports no failed test, yet fails, is an error.
-    fn run_tests(&mut self, name: &str, mut runner: Command) -> anyhow::Result<()> {
-        let skipped = tempfile::NamedTempFile::new()?;
-        runner.env(quipu_testkit::SKIPPED_FILE, skipped.path());
-        timed(name, || {
-            println!("$ {}", command::display(&runner));
-            let (succeeded, lines) = command::run_captured(&mut runner)?;
-            let failed_before = self.count.failed;
-            self.count.add_summaries(&lines);
-            let records = std::fs::read_to_string(skipped.path())?;
-            records.lines().for_each(|line| println!("   skipped: {line}"));
-            self.count.add_skipped(&records);
-            if !succeeded && self.count.failed == failed_before {
-                bail!("{name}: the test runner failed; see above");
-            }
-            Ok(())
-        })
-    }
-
     /// Checks with the real programs, each counted as one test.
     fn end_to_end(&mut self) -> anyhow::Result<()> {
         let root = self.root;
-        let programs = self.output_folder().join("release");
+        let programs = self.programs.clone();
         for page in manual_test::pages(root)? {
             self.check(&page, |_| manual_test::check(root, &page, &programs));
+        }
+        if !self.full {
+            self.check("marks of unoptimised programs", |_| demo::unoptimised_test::check_marks(root, &programs));
         }
         self.check("demo", |_| demo::check(root, &programs));
         self.check("metrics, alerts and dashboard", |_| monitoring_test::check(root, &programs));
         Ok(())
     }
 
-    /// Installs Spark, and runs its example and its tests. Only the full tier does.
+    /// Runs the example and the tests that need a Spark cluster.
     fn spark(&mut self) -> anyhow::Result<()> {
-        let root = self.root;
-        let programs = self.output_folder().join("release");
-        let mut is_installed = false;
-        self.check("example on Spark", |_| {
-            is_installed = setup::prepare(root, Purpose::Spark, false).is_ok();
+        let is_installed = self.environment.contains_key(quipu_testkit::SparkCluster::PACKAGES);
+        self.check("example on Spark", |suite| {
             if !is_installed {
                 return Ok(Outcome::Skipped("Java or Spark is not installed"));
             }
-            spark::example(root, &programs).map(|()| Outcome::Passed)
+            spark::example(suite.root, &suite.programs).map(|()| Outcome::Passed)
         });
         if !is_installed {
             return Ok(());
         }
-        let mut runner = self.test_runner(Some("spark::"));
-        runner.env(quipu_testkit::SparkCluster::PACKAGES, setup::spark::packages(&self.target));
-        self.run_tests("tests on a Spark cluster", runner)
+        self.run_tests("tests on a Spark cluster", self.test_runner(Binaries::Named("cli"), &[], Some("spark::")))
     }
 
     /// Tests each way to get the programs.
     fn installation(&mut self) {
         let root = self.root;
-        let programs = self.output_folder().join("release");
+        let programs = self.programs.clone();
         self.check("unoptimised programs of the demo", |_| demo::unoptimised_test::check(root));
         self.check("Debian package", |_| {
             setup::prepare(root, Purpose::Package, false)?;
@@ -329,7 +292,7 @@ impl<'a> Suite<'a> {
                 Ok(variables.as_ref().map_or(released::NO_HISTORY, |_| Outcome::Passed))
             });
             let Some(variables) = variables else { continue };
-            let mut runner = self.test_runner(Some("released::"));
+            let mut runner = self.test_runner(Binaries::Named("compatibility"), &[], Some("released::"));
             runner.args(release.skipped_tests.iter().flat_map(|tests| ["--skip", tests]));
             runner.envs(variables);
             self.run_tests(&format!("compatibility with release {}", release.commit), runner)?;

@@ -1,40 +1,34 @@
 //! Helpers for running other programs: cargo, git, short queries, and long commands whose output is shown and captured.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
+/// Environment variables for a command.
+pub(crate) type Environment = BTreeMap<String, String>;
+
 /// Returns a cargo command that runs in `root` with `variables` added to the environment.
-///
-/// The variables that `cargo run` set for xtask itself are removed. Otherwise build scripts that watch them would rerun
-/// whenever the user switches between `cargo` and `cargo xtask`.
-pub(crate) fn cargo(root: &Path, variables: &[(String, String)]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root).stdin(Stdio::null());
-    let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
-    for (name, _) in std::env::vars_os() {
-        if ours.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
-            command.env_remove(name);
-        }
-    }
-    command.envs(variables.iter().map(|(name, value)| (name, value)));
+pub(crate) fn cargo(root: &Path, variables: &Environment) -> Command {
+    let mut command = quipu_testkit::cargo(root);
+    command.envs(variables);
     command
 }
 
 /// Returns a cargo command that builds and runs an example. The caller adds the example's arguments.
-pub(crate) fn example(root: &Path, variables: &[(String, String)], package: &str, name: &str) -> Command {
-    let mut command = cargo(root, variables);
+pub(crate) fn example(root: &Path, package: &str, name: &str) -> Command {
+    let mut command = quipu_testkit::cargo(root);
     command.args(["run", "--release", "--package", package, "--example", name, "--"]);
     command
 }
 
 /// Runs `cargo tree` with `arguments`, and returns its output with one unindented package on each line.
 pub(crate) fn cargo_tree(root: &Path, arguments: &[&str]) -> anyhow::Result<String> {
-    let mut tree = cargo(root, &[]);
+    let mut tree = quipu_testkit::cargo(root);
     stdout(tree.args(["tree", "--locked", "--prefix", "none"]).args(arguments))
 }
 
@@ -72,6 +66,17 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
     println!("$ {}", display(command));
     ensure!(succeeds(command)?, "`{}` failed; see above", display(command));
     Ok(())
+}
+
+/// Starts a command at the lowest CPU priority, and discards its output.
+pub(crate) fn spawn_in_background(mut command: Command) -> anyhow::Result<Child> {
+    println!("$ {} &", display(&command));
+    let starter = std::thread::spawn(move || {
+        // On Linux this affects only this thread and what it starts. If it fails, the command merely takes more CPU.
+        let _ = rustix::process::nice(19);
+        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+    });
+    Ok(starter.join().ok().context("the thread that starts the command panicked")??)
 }
 
 /// Formats a command as a user would type it.

@@ -23,8 +23,8 @@ use serde_json::Value;
 
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
+use crate::command;
 use crate::programs::{self, Profile};
-use crate::{command, setup};
 
 /// A package that appears once in [`PACKAGES`] and twice in [`UPDATES`].
 const KEY: &str = "libactivemq-java";
@@ -50,11 +50,8 @@ pub(crate) struct Options {
 
 /// `cargo xtask demo`.
 pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
-    let programs = if options.release || options.programs.is_some() {
-        programs::given_or_built(root, options.programs.as_deref())?
-    } else {
-        programs::build(root, Profile::for_demo(&setup::target_directory(root)?))?
-    };
+    let profile = if options.release { Profile::Release } else { Profile::Dev };
+    let programs = programs::given_or_built(root, options.programs.as_deref(), profile)?;
     let guard = CleanupGuard::new("demo", &programs.join("quipu"))?;
     let folder = guard.folder().to_owned();
     let runner = Runner::new(root, &programs, &folder);

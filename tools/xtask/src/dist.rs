@@ -60,7 +60,8 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     }
     println!("== What the release needs");
     let environment = setup::prepare(root, Purpose::Dist, false)?;
-    let programs = programs::optimised(root, options.programs.as_deref())?;
+    let programs = options.programs.clone().map_or_else(|| programs::build_from_source(root), Ok)?;
+    let programs = programs::optimised(root, Some(&programs))?;
     let target = setup::target_directory(root)?;
     let scratch = tempfile::Builder::new().prefix("dist-").tempdir_in(&target)?;
     let release = Release::make(root, &environment, &programs, scratch.path())?;
@@ -231,7 +232,7 @@ impl<'a> Release<'a> {
     fn tool(&self, line: &str, folder: &Path) -> Command {
         let mut words = line.split(' ');
         let mut tool = Command::new(words.next().unwrap_or_default());
-        tool.args(words).current_dir(folder).envs(self.environment.iter().cloned());
+        tool.args(words).current_dir(folder).envs(self.environment);
         tool
     }
 }

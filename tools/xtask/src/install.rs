@@ -42,7 +42,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
 }
 
 /// Copies both programs before it renames either. A failed copy thus changes nothing, and running nodes keep their file.
-fn replace(programs: &Path, folder: &Path) -> anyhow::Result<()> {
+pub(crate) fn replace(programs: &Path, folder: &Path) -> anyhow::Result<()> {
     let mut copies = Vec::new();
     for name in PROGRAMS {
         let source = programs.join(name);

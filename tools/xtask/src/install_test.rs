@@ -21,7 +21,7 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
     let prefix = tempfile::tempdir()?;
     println!("$ {line}");
     let mut shell = Command::new("sh");
-    shell.args(["-c", line]).current_dir(&build).envs(environment.iter().cloned());
+    shell.args(["-c", line]).current_dir(&build).envs(environment);
     shell.env("URL", format!("file://{}", root.display()));
     shell.env("CARGO_INSTALL_ROOT", prefix.path()).env("CARGO_TERM_COLOR", "never");
     // Optimisation takes most of the time, and changes neither what is compiled nor what the programs need.

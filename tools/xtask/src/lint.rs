@@ -133,7 +133,7 @@ fn summarise(files: &[String], mut failed: Vec<&str>) -> anyhow::Result<Outcome>
 
 fn tool(root: &Path, environment: &Environment, program: &str, arguments: &[&str]) -> Command {
     let mut tool = Command::new(program);
-    tool.args(arguments).current_dir(root).envs(environment.iter().cloned());
+    tool.args(arguments).current_dir(root).envs(environment);
     tool
 }
 

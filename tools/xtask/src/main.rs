@@ -6,7 +6,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | [`setup`] | finds or installs what the build and the tests need |
-//! | [`programs`] | builds both programs, as released or without optimisation |
+//! | [`programs`] | builds both programs, as released, for the tests or for the demo |
 //! | [`ci`] | `cargo xtask test`: the checks of both tiers, in order; `cargo xtask soak` |
 //! | [`check`] | the outcome of a check that may be skipped |
 //! | [`tidy`] | checks of the repository that no standard tool does |
@@ -73,7 +73,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Find or install what the build and the tests need, such as a C++ compiler and libclang.
+    /// Install what the build and the tests need, and compile RocksDB once for all cargo commands.
     Setup {
         /// Report what is missing without installing anything.
         #[arg(long)]
@@ -91,7 +91,8 @@ enum Task {
         /// Run only these parts of the full tier, separated by commas [default: all].
         #[arg(long, value_name = "PART", value_delimiter = ',', requires = "full", conflicts_with = "changed")]
         parts: Vec<ci::Part>,
-        /// Check only the files that differ from this commit, and their crates [default: HEAD]. Says what it left out.
+        /// Run only the tests of the packages that differ from this commit, and of those that depend on them [default:
+        /// HEAD].
         #[arg(long, value_name = "COMMIT", num_args = 0..=1, default_missing_value = "HEAD", conflicts_with = "full")]
         changed: Option<String>,
     },
@@ -113,7 +114,7 @@ enum Task {
     /// Run the demo: start three nodes, import data, kill the leader, verify each copy, and detect tampering.
     ///
     /// Installs only what the build needs, and says so first. To start sooner, it builds the programs without
-    /// optimisation, unless the target folder already has an optimised build to continue.
+    /// optimisation.
     Demo(demo::Options),
     /// Build quipu and quipu-node as released, and install them.
     Install(install::Options),
@@ -187,6 +188,7 @@ fn main() -> ExitCode {
 
 fn run(task: &Task) -> anyhow::Result<()> {
     let root = workspace_root()?;
+    setup::local_config::restart_without_variables(&root).context("cannot restart xtask")?;
     match task {
         Task::Setup { check, full } => setup::run(&root, *check, *full),
         Task::Test { full, parts, changed } => match changed {

@@ -55,7 +55,7 @@ pub(crate) fn run(root: &Path, chosen: &[String], built: Option<&Path>) -> anyho
     if built.is_none() {
         setup::prepare(root, Purpose::Tests, false)?;
     }
-    let programs = programs::given_or_built(root, built)?;
+    let programs = programs::given_or_built(root, built, programs::Profile::Test)?;
     let all = pages(root)?;
     for page in if chosen.is_empty() { &all } else { chosen } {
         check_on(root, page, &programs, quipu_testkit::is_bft())?.report(quipu_testkit::is_ci()).map(drop)?;
@@ -150,7 +150,8 @@ fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell) -> anyhow::Res
         let started = Instant::now();
         let (exit, output) = shell.run(&command).map_err(|error| anyhow::anyhow!("{page}: {error:#}"))?;
         print!("{output}");
-        let actual: Vec<&str> = output.lines().collect();
+        // The pages show the released programs, which do not warn of their build.
+        let actual: Vec<&str> = output.lines().filter(|line| !line.contains("is an unoptimised build")).collect();
         let line = step.line;
         let expected_code = step.exit;
         ensure!(exit == expected_code, "{page}:{line}: exits with {exit}, but the page says {expected_code}");

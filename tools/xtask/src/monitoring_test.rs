@@ -32,7 +32,9 @@ pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
     if built.is_none() {
         setup::prepare(root, setup::Purpose::Tests, false)?;
     }
-    check(root, &programs::given_or_built(root, built)?)?.report(quipu_testkit::is_ci()).map(drop)
+    check(root, &programs::given_or_built(root, built, programs::Profile::Test)?)?
+        .report(quipu_testkit::is_ci())
+        .map(drop)
 }
 
 /// Runs the test with the programs in `programs`. Skipped if Prometheus is not installed.

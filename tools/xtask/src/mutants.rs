@@ -10,7 +10,7 @@ use crate::command;
 
 /// Tries the first `seeds` seeds on the mutants that `name` selects. `record` stores the results in the source.
 pub(crate) fn run(root: &Path, name: &str, seeds: u64, record: bool) -> anyhow::Result<()> {
-    let mut cargo = command::example(root, &[], "quipu-consensus", "mutants");
+    let mut cargo = command::example(root, "quipu-consensus", "mutants");
     cargo.args(["--seeds", &seeds.to_string(), "--name", name]);
     cargo.args(record.then_some("--record"));
     println!("$ {}", command::display(&cargo));

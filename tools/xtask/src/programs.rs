@@ -1,79 +1,89 @@
-//! Builds `quipu` and `quipu-node`: as released, or without optimisation for a first demo.
+//! Builds `quipu` and `quipu-node`: as released, for the tests, or for the demo.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context as _, bail};
 
 use crate::command;
-use crate::setup::{self, Purpose};
+use crate::setup::{self, Environment, Purpose};
 
 pub(crate) const PROGRAMS: [&str; 2] = ["quipu", "quipu-node"];
 
-/// A profile of `Cargo.toml`.
+/// A profile of `Cargo.toml`. Only the programs of `Release` are fit for production and for measurements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Profile {
     Release,
-    /// Compiles much sooner, but the programs are too slow for production and for measurements.
-    Unoptimised,
+    /// Compiles soonest.
+    Dev,
+    /// `Dev`, with some more packages optimised.
+    Test,
 }
 
 impl Profile {
-    /// The profile's name, which is also that of its folder in the target folder.
+    /// The profile of the programs that a test tier runs.
+    pub(crate) const fn of_tier(full: bool) -> Self {
+        if full { Self::Release } else { Self::Test }
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::Release => "release",
-            Self::Unoptimised => "unoptimised",
+            Self::Dev => "dev",
+            Self::Test => "test",
         }
     }
 
-    /// Chooses the profile for the demo, so that it reuses what the target folder holds.
-    pub(crate) fn for_demo(target: &Path) -> Self {
-        let has_programs =
-            |profile: &Self| PROGRAMS.iter().all(|name| target.join(profile.name()).join(name).is_file());
-        // Finished programs come first: the quick tier compiles optimised dependencies but no optimised programs, and
-        // a second demo must not wait for those.
-        if let Some(profile) = [Self::Release, Self::Unoptimised].into_iter().find(has_programs) {
-            return profile;
-        }
-        // The crate `rocksdb` is compiled after RocksDB itself, which takes longest.
-        let mut dependencies = std::fs::read_dir(target.join("release/deps")).into_iter().flatten().flatten();
-        let has_rocksdb = dependencies.any(|file| {
-            let name = file.file_name();
-            let name = name.to_string_lossy();
-            name.starts_with("librocksdb-") && name.ends_with(".rlib")
-        });
-        if has_rocksdb { Self::Release } else { Self::Unoptimised }
+    /// The folder into which cargo writes the programs.
+    pub(crate) fn folder(self, target: &Path) -> PathBuf {
+        target.join(if self == Self::Release { "release" } else { "debug" })
+    }
+
+    /// The command that builds both programs.
+    pub(crate) fn command(self, root: &Path, environment: &Environment) -> Command {
+        let mut cargo = command::cargo(root, environment);
+        cargo.args(["build", "--profile", self.name(), "--timings"]);
+        cargo.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
+        cargo
     }
 }
 
 /// Builds both programs, and returns their folder.
 pub(crate) fn build(root: &Path, profile: Profile) -> anyhow::Result<PathBuf> {
     println!("== What the build needs");
-    let environment = setup::prepare(root, Purpose::Build, false)?;
-    let how = match profile {
-        Profile::Release => "as released",
-        Profile::Unoptimised => "without optimisation",
-    };
-    println!(
-        "\n== Building the programs {how}. The first build compiles RocksDB, and prints nothing for some minutes."
-    );
-    let mut cargo = command::cargo(root, &environment);
-    cargo.args(["build", "--profile", profile.name(), "--timings"]);
-    command::run(cargo.args(PROGRAMS.iter().flat_map(|name| ["--bin", name])))?;
-    Ok(setup::target_directory(root)?.join(profile.name()))
+    build_in(root, profile, &setup::prepare(root, Purpose::Build, false)?)
 }
 
-/// Returns the folder with both programs: `given` if there is one, or else that of a release build.
-pub(crate) fn given_or_built(root: &Path, given: Option<&Path>) -> anyhow::Result<PathBuf> {
+/// Like [`build`], but cargo compiles RocksDB itself, so that a release contains nothing from the user's cache.
+pub(crate) fn build_from_source(root: &Path) -> anyhow::Result<PathBuf> {
+    println!("== What the build needs");
+    let mut environment = setup::prepare(root, Purpose::Build, false)?;
+    // Without the file the variable has no effect, except that cargo would repeat an earlier build of RocksDB.
+    if setup::local_config::exists(root) {
+        let (name, value) = setup::rocksdb::COMPILE;
+        environment.insert(name.to_owned(), value.to_owned());
+    }
+    build_in(root, Profile::Release, &environment)
+}
+
+fn build_in(root: &Path, profile: Profile, environment: &Environment) -> anyhow::Result<PathBuf> {
+    let how = if profile == Profile::Release { "as released" } else { "without optimisation" };
+    println!("\n== Building the programs {how}. While cargo compiles RocksDB, it prints nothing for some minutes.");
+    command::run(&mut profile.command(root, environment))?;
+    Ok(profile.folder(&setup::target_directory(root)?))
+}
+
+/// Returns the folder with both programs: `given` if there is one, or else that of a build with `profile`.
+pub(crate) fn given_or_built(root: &Path, given: Option<&Path>, profile: Profile) -> anyhow::Result<PathBuf> {
     match given {
         Some(folder) => folder.canonicalize().with_context(|| format!("no folder {}", folder.display())),
-        None => build(root, Profile::Release),
+        None => build(root, profile),
     }
 }
 
 /// Returns [`given_or_built`] programs that are fit to be installed, packed or measured.
 pub(crate) fn optimised(root: &Path, given: Option<&Path>) -> anyhow::Result<PathBuf> {
-    let folder = given_or_built(root, given)?;
+    let folder = given_or_built(root, given, Profile::Release)?;
     ensure_optimised(&folder)?;
     Ok(folder)
 }
@@ -101,25 +111,6 @@ pub(crate) fn find_unoptimised(folder: &Path) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_demo_reuses_what_is_already_compiled() {
-        let choice = |files: &str| {
-            let target = tempfile::tempdir().unwrap();
-            for file in files.split_whitespace() {
-                setup::write_script(&target.path().join(file), "").unwrap();
-            }
-            Profile::for_demo(target.path())
-        };
-        let rocksdb = "release/deps/librocksdb-1f.rlib";
-        let unoptimised = "unoptimised/quipu unoptimised/quipu-node";
-        assert_eq!(choice(""), Profile::Unoptimised);
-        // An interrupted build, and one of `cargo check`.
-        assert_eq!(choice("release/deps/libserde-1f.rlib release/deps/librocksdb-1f.rmeta"), Profile::Unoptimised);
-        assert_eq!(choice(rocksdb), Profile::Release);
-        assert_eq!(choice(&format!("{rocksdb} {unoptimised}")), Profile::Unoptimised);
-        assert_eq!(choice(&format!("{rocksdb} {unoptimised} release/quipu release/quipu-node")), Profile::Release);
-    }
 
     #[test]
     fn one_unoptimised_program_is_enough_for_a_refusal() {

@@ -1,7 +1,7 @@
 //! Builds the released commits from git history, for the compatibility checks of the full tier.
 //!
-//! A release is compiled with today's flags and profiles in today's build folder, so cargo reuses every dependency that
-//! is the same in both. It compiles the others, such as the RocksDB of `cee339a`, which has an older zstd.
+//! A release is compiled with today's flags and test profile, and links today's RocksDB library. Its finished programs
+//! stay in the user's cache, so a machine builds each release once.
 
 use std::ffi::OsString;
 use std::fs;
@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::check::Outcome;
-use crate::setup::quick_rustc::{self, Compiler};
-use crate::{command, setup};
+use crate::programs::{PROGRAMS, Profile};
+use crate::{command, install, setup};
 
 /// A commit whose programs, clients and data must keep working.
 pub(crate) struct Release {
@@ -23,19 +23,21 @@ pub(crate) struct Release {
 
 /// The release whose Rust API is checked. It has kept that of the earlier ones.
 pub(crate) const LATEST: Release = Release {
-    commit: "f633b7d5",
+    commit: "0fa70c4c",
     store_format: 5,
-    // These need a release that lacks protocol level 4, level 6 or BFT.
+    // These need a release that lacks protocol level 4, 6 or 8, BFT, or post-quantum identities.
     skipped_tests: &[
         "released::levels::",
         "released::system::",
         "released::linked::the_released_cli_",
         "released::level_6::",
+        "released::level_8::",
         "released::bft::the_released_",
+        "released::private::a_released_client_",
     ],
 };
 
-pub(crate) const ALL: [Release; 4] = [
+pub(crate) const ALL: [Release; 5] = [
     Release {
         commit: "cee339a",
         store_format: 3,
@@ -70,8 +72,8 @@ pub(crate) const ALL: [Release; 4] = [
     Release {
         commit: "5be288a",
         store_format: 5,
-        // These need a release that lacks protocol level 4, or one that has BFT and level 7. Only the latest
-        // release is promised to open today's stores.
+        // These need a release that lacks protocol level 4, or one that has BFT and level 7. Only releases from
+        // 0.4 on are promised to open today's stores.
         skipped_tests: &[
             "released::rollback::nodes_go_back_in_place",
             "released::levels::",
@@ -80,6 +82,18 @@ pub(crate) const ALL: [Release; 4] = [
             "released::level_8::",
             "released::bft_upgrade::",
             "released::private::a_released_client_",
+        ],
+    },
+    Release {
+        commit: "f633b7d5",
+        store_format: 5,
+        // These need a release that lacks protocol level 4, level 6 or BFT.
+        skipped_tests: &[
+            "released::levels::",
+            "released::system::",
+            "released::linked::the_released_cli_",
+            "released::level_6::",
+            "released::bft::the_released_",
         ],
     },
     LATEST,
@@ -93,19 +107,25 @@ pub(crate) const NO_HISTORY: Outcome =
 type Variables = [(&'static str, OsString); 3];
 
 impl Release {
-    /// Builds the programs and the TypeScript client inside the target folder, where later runs find them built.
-    /// Returns `None` if the clone does not have the commit.
+    /// Builds the programs, unless the cache has them, and the TypeScript client. Returns `None` if the clone does not
+    /// have the commit.
     pub(crate) fn build(&self, root: &Path, environment: &setup::Environment) -> anyhow::Result<Option<Variables>> {
         let Some(folder) = self.unpack(root)? else {
             return Ok(None);
         };
-        let mut cargo = cargo(root, environment, "build", &folder)?;
-        cargo.args(["--release", "--bin", "quipu", "--bin", "quipu-node"]);
-        command::run(cargo.arg("--target-dir").arg(&folder))?;
+        let programs = setup::cache_directory()?.join(format!("released-{}", self.commit));
+        if !PROGRAMS.iter().all(|name| programs.join(name).is_file()) {
+            let target = folder.join("target");
+            let mut cargo = Profile::Test.command(root, environment);
+            select(&mut cargo, root, &folder)?;
+            command::run(cargo.arg("--target-dir").arg(&target))?;
+            install::replace(&Profile::Test.folder(&target), &programs)?;
+            fs::remove_dir_all(target)?;
+        }
         let source = folder.join("source");
         setup::javascript::install_package(&source.join("tools/clients/typescript"), environment);
         Ok(Some([
-            ("QUIPU_RELEASED_PROGRAMS", folder.join("release").into()),
+            ("QUIPU_RELEASED_PROGRAMS", programs.into()),
             ("QUIPU_RELEASED_SOURCE", source.into()),
             ("QUIPU_RELEASED_STORE_FORMAT", self.store_format.to_string().into()),
         ]))
@@ -130,33 +150,20 @@ impl Release {
         let mut manifest = read(&source)?;
         manifest.extend(read(root)?.remove_entry("profile"));
         fs::write(source.join("Cargo.toml"), manifest.to_string())?;
-        // Today a macro of `age` enables the default features of `memchr`, on which RocksDB's build script depends. Unless
-        // the release does so too, cargo compiles RocksDB again. The release's lock file still decides every version.
-        let ledger = source.join("ledger/Cargo.toml");
-        let text = fs::read_to_string(&ledger)? + "\n[build-dependencies]\nmemchr = \"2\"\n";
-        fs::write(ledger, text)?;
         Ok(Some(folder))
     }
 }
 
-/// A cargo command for the release in `folder`. The caller adds a `--target-dir`, for the final files only.
-pub(crate) fn cargo(
-    root: &Path,
-    environment: &setup::Environment,
-    subcommand: &str,
-    folder: &Path,
-) -> anyhow::Result<Command> {
-    // Cargo gives a workspace's crates the same file names in every checkout, and tells by their times whether they are
-    // up to date. It would take the release's crates for today's, and the reverse. So each release gets its own
-    // copy of the wrapper, which also saves optimising its crates.
-    let wrapper = quick_rustc::install(folder, Compiler::Rustc)?;
-    // Cargo takes the compiler's flags from the folder in which it runs.
-    let mut cargo = command::cargo(root, environment);
-    cargo.args([subcommand, "--manifest-path"]);
-    cargo
-        .arg(folder.join("source/Cargo.toml"))
-        .env("RUSTC_WORKSPACE_WRAPPER", wrapper)
-        .env("CARGO_BUILD_BUILD_DIR", setup::target_directory(root)?)
-        .env("CARGO_INCREMENTAL", "0");
-    Ok(cargo)
+/// Directs a command of cargo that runs in `root`, and so has today's flags, to the release in `folder`.
+pub(crate) fn select(cargo: &mut Command, root: &Path, folder: &Path) -> anyhow::Result<()> {
+    let source = folder.join("source");
+    cargo.arg("--manifest-path").arg(source.join("Cargo.toml"));
+    // Cargo gives a workspace's crates the same file names in every checkout. In a shared folder it would take the
+    // release's crates for today's, and the reverse.
+    cargo.env("CARGO_BUILD_BUILD_DIR", folder.join("target"));
+    // The release is built once, and must behave as it did for its users.
+    cargo.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1");
+    cargo.envs(["CARGO_PROFILE_DEV_DEBUG", "CARGO_PROFILE_DEV_DEBUG_ASSERTIONS"].map(|name| (name, "false")));
+    cargo.envs((!setup::rocksdb::is_same_version(root, &source)?).then_some(setup::rocksdb::COMPILE));
+    Ok(())
 }

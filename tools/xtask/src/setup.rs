@@ -1,15 +1,16 @@
 //! Finds, and installs if it can, what the build and the tests need besides Rust.
 //!
-//! Debian packages are installed only if we run as root. Everything else goes into cargo's target folder, or into the
-//! `node_modules` of our own npm packages. Nothing is installed before it has been announced.
+//! Debian packages are installed only if we run as root. RocksDB's library goes into the user's cache. Everything else
+//! goes into cargo's target folder, or into the `node_modules` of our own npm packages. Nothing is installed before it has been announced.
 
 mod conda;
 pub(crate) mod downloads;
 pub(crate) mod javascript;
 mod libclang;
+pub(crate) mod local_config;
 mod needs;
 mod python;
-pub(crate) mod quick_rustc;
+pub(crate) mod rocksdb;
 pub(crate) mod spark;
 mod unity;
 
@@ -17,17 +18,16 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use needs::Need;
 pub(crate) use needs::nextest;
 use parking_lot::Mutex;
 
 use crate::command;
-
-/// Environment variables for the commands that follow.
-pub(crate) type Environment = Vec<(String, String)>;
+pub(crate) use crate::command::Environment;
 
 /// What to set up for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) enum Purpose {
     Book,
     /// Validating a release's software bill of materials.
     Sbom,
-    /// Running Spark, which only the full tier and `cargo xtask spark` do.
+    /// Running a Spark cluster, which only the full tier and `cargo xtask spark` do.
     Spark,
     /// Signing with a PKCS#11 token, which only the full tier does.
     Pkcs11,
@@ -61,12 +61,22 @@ impl Purpose {
         if full { Self::FullTier } else { Self::Tests }
     }
 
-    fn needs(self) -> Vec<&'static Need> {
+    const fn is_for_tests(self) -> bool {
+        matches!(self, Self::Tests | Self::FullTier)
+    }
+
+    /// Whether it also has the needs of [`needs::BUILD`].
+    const fn compiles(self) -> bool {
+        matches!(self, Self::Build | Self::Package) || self.is_for_tests()
+    }
+
+    /// What it needs besides the compilers.
+    fn tools(self) -> Vec<&'static Need> {
         let lists: &[&[Need]] = match self {
-            Self::Build => &[needs::BUILD],
-            Self::Package => &[needs::BUILD, needs::PACKAGE],
-            Self::Tests => &[needs::BUILD, needs::TESTS],
-            Self::FullTier => &[needs::BUILD, needs::TESTS, needs::FULL_TIER],
+            Self::Build => &[],
+            Self::Package => &[needs::PACKAGE],
+            Self::Tests => &[needs::TESTS],
+            Self::FullTier => &[needs::TESTS, needs::FULL_TIER],
             Self::Dist => &[needs::BOOK, needs::DIST],
             Self::Book => &[needs::BOOK],
             Self::Sbom => &[needs::SBOM],
@@ -85,28 +95,81 @@ const PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(20)];
 /// `cargo xtask setup`.
 pub(crate) fn run(root: &Path, check: bool, full: bool) -> anyhow::Result<()> {
     let environment = prepare(root, Purpose::tier(full), check)?;
-    println!("\n`cargo xtask` sets these variables itself. To run cargo directly:");
-    for (name, value) in environment {
-        println!("    export {name}='{value}'");
+    if !check {
+        println!("\nPlain cargo commands now link that RocksDB and find these tools, through .cargo/local.toml.");
+    }
+    if full && let Some(path) = environment.get("PATH") {
+        println!("\nTo run a test of the full tier directly:\n    export PATH={}", command::shell_quote(path));
     }
     Ok(())
 }
 
 /// Installs what is missing, unless `check` is set, and returns the environment for cargo.
+///
+/// The set-up for tests also compiles RocksDB's library and writes `.cargo/local.toml`. A build only keeps an existing
+/// file up to date, because without optimisation cargo compiles RocksDB sooner for a first demo.
 pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Result<Environment> {
     ensure!(
         cfg!(target_os = "linux"),
         "Quipu needs Linux. On other systems, use a virtual machine; see docs/install.md"
     );
     let target = target_directory(root)?;
-    let looked: Vec<_> = purpose.needs().into_iter().map(|need| (need, (need.find)(&target))).collect();
+    let mut unmet = if purpose.compiles() { meet(needs::BUILD, &target, check) } else { Vec::new() };
+    let unity = unity::install(&target)?;
+    let mut variables = libclang::environment(&target);
+    let mut saved = local_config::read(root);
+    let is_configured = purpose.is_for_tests() || (purpose.compiles() && local_config::exists(root));
+    let library = if is_configured && unmet.is_empty() { rocksdb::Library::for_checkout(root)? } else { None };
+
+    // Downloads leave the cores idle, so RocksDB compiles beside them.
+    let built = std::thread::scope(|scope| {
+        let mut environment = variables.clone();
+        environment.extend([path_with(std::slice::from_ref(&unity))]);
+        let library = library.as_ref().filter(|_| !check);
+        let compiler = library.map(|library| scope.spawn(move || library.build(root, &environment)));
+        unmet.extend(meet(purpose.tools(), &target, check));
+        compiler.map_or(Ok(Ok(())), ScopedJoinHandle::join)
+    });
+    built.ok().context("the thread that compiles RocksDB panicked")??;
+    match &library {
+        Some(library) if library.is_built() => {
+            println!("    {:<15} {}", "RocksDB", library.folder().display());
+            library.link(root, &mut variables);
+        }
+        Some(_) => println!("    {:<15} missing, optional: cargo links it. To do: cargo xtask setup", "RocksDB"),
+        None => {}
+    }
+    ensure!(unmet.is_empty(), "missing: {}; the list above says what to do", unmet.join(", "));
+
+    let mut path = vec![unity];
+    if purpose.is_for_tests() || purpose == Purpose::Dist {
+        let folders = tool_folders(&target, purpose);
+        variables.extend(tool_variables(&target, &folders)?);
+        path.extend(interpreters(&target).into_iter().chain(folders));
+    }
+    if is_configured && !check {
+        // A build does not look for the tests' tools, so it keeps what the file says of them.
+        saved.retain(|name, _| !purpose.is_for_tests() && (name.starts_with("QUIPU_TEST_") || name == "PYTHONPATH"));
+        saved.extend(variables.clone());
+        local_config::write(root, &saved)?;
+    }
+    variables.extend([path_with(&path)].into_iter().chain(huge_pages()));
+    if purpose.is_for_tests() && !check {
+        javascript::compile_client(root, &variables);
+    }
+    Ok(variables)
+}
+
+/// Installs the missing `needs`, unless `check` is set, and lists all. Returns the required ones that are still missing.
+fn meet(needs: impl IntoIterator<Item = &'static Need>, target: &Path, check: bool) -> Vec<&'static str> {
+    let looked: Vec<_> = needs.into_iter().map(|need| (need, (need.find)(target))).collect();
     let missing: Vec<&Need> = looked.iter().filter(|(_, found)| found.is_none()).map(|(need, _)| *need).collect();
     if !check && !missing.is_empty() {
-        install(&missing, &target);
+        install(&missing, target);
     }
     let mut unmet = Vec::new();
     for (need, found) in looked {
-        if let Some(found) = found.or_else(|| (need.find)(&target)) {
+        if let Some(found) = found.or_else(|| (need.find)(target)) {
             println!("    {:<15} {found}", need.name);
         } else {
             let weight = if need.optional { "missing, optional" } else { "MISSING" };
@@ -114,38 +177,39 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
             unmet.extend((!need.optional).then_some(need.name));
         }
     }
-    if !unmet.is_empty() {
-        bail!("missing: {}; the list above says what to do", unmet.join(", "));
+    unmet
+}
+
+/// The folders of the servers and other programs that were installed into the target folder.
+fn tool_folders(target: &Path, purpose: Purpose) -> Vec<PathBuf> {
+    let mut programs = vec![downloads::nginx(target), downloads::seaweedfs(target)];
+    if purpose != Purpose::Tests {
+        programs.extend(conda::installed(target).map(Some));
+        programs.extend([downloads::etcd(target), downloads::pgbouncer(target)]);
     }
-    let mut environment = libclang::environment(&target);
-    let mut path = vec![unity::install(&target)?];
-    let is_for_tests = matches!(purpose, Purpose::Tests | Purpose::FullTier);
-    if is_for_tests || purpose == Purpose::Dist {
-        environment.extend(python::environment(&target));
-        path.extend(interpreters(&target));
-        let mut programs = vec![downloads::nginx(&target), downloads::seaweedfs(&target)];
-        if purpose != Purpose::Tests {
-            programs.extend(conda::installed(&target).map(Some).chain([downloads::etcd(&target)]));
-            programs.push(downloads::pgbouncer(&target));
-            for (variable, found) in [
-                ("QUIPU_TEST_OPENAPI_GENERATOR", downloads::openapi_generator(&target)),
-                ("QUIPU_TEST_AGE", downloads::age(&target)),
-                ("QUIPU_TEST_OPENSSL", downloads::openssl(&target)),
-            ] {
-                environment.extend(found.map(|path| (variable.to_owned(), path.display().to_string())));
-            }
-        }
-        let programs = programs.iter().flatten().filter(|program| program.is_absolute());
-        path.extend(programs.filter_map(|program| program.parent().map(Path::to_owned)));
-        // A folder that the test kit finds by itself may be /usr/bin, which must not move to the front.
-        path.extend(downloads::postgresql(&target).filter(|folder| folder.starts_with(&target)));
+    let programs = programs.iter().flatten().filter(|program| program.is_absolute());
+    let folders = programs.filter_map(|program| program.parent().map(Path::to_owned));
+    // A folder that the test kit finds by itself may be /usr/bin, which must not move to the front.
+    folders.chain(downloads::postgresql(target).filter(|folder| folder.starts_with(target))).collect()
+}
+
+/// The variables through which the tests find their tools.
+fn tool_variables(target: &Path, folders: &[PathBuf]) -> anyhow::Result<Environment> {
+    let mut variables = python::environment(target);
+    let folders = (!folders.is_empty()).then(|| std::env::join_paths(folders)).transpose()?;
+    for (name, found) in [
+        (quipu_testkit::TOOLS, folders.map(PathBuf::from)),
+        (
+            quipu_testkit::SparkCluster::PACKAGES,
+            spark::describe(target).and(spark::java()).map(|_| spark::packages(target)),
+        ),
+        ("QUIPU_TEST_OPENAPI_GENERATOR", downloads::openapi_generator(target)),
+        ("QUIPU_TEST_AGE", downloads::age(target)),
+        ("QUIPU_TEST_OPENSSL", downloads::openssl(target)),
+    ] {
+        variables.extend(found.map(|path| (name.to_owned(), path.display().to_string())));
     }
-    environment.push(path_with(&path));
-    environment.extend(huge_pages());
-    if is_for_tests && !check {
-        javascript::compile_client(root, &environment);
-    }
-    Ok(environment)
+    Ok(variables)
 }
 
 /// Asks rustc's allocator, jemalloc, for huge pages if the kernel offers them. That spares the compiler page faults.
@@ -179,6 +243,13 @@ fn path_with(folders: &[PathBuf]) -> (String, String) {
 pub(crate) fn target_directory(root: &Path) -> anyhow::Result<PathBuf> {
     let metadata = cargo_metadata::MetadataCommand::new().current_dir(root).no_deps().exec()?;
     Ok(metadata.target_directory.into_std_path_buf())
+}
+
+/// Our folder in the user's cache. All checkouts share it, and it outlasts `cargo clean`.
+pub(crate) fn cache_directory() -> anyhow::Result<PathBuf> {
+    let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|folder| folder.is_absolute());
+    let cache = named.or_else(|| Some(std::env::home_dir()?.join(".cache")));
+    Ok(cache.context("this user has no home folder; set XDG_CACHE_HOME to a folder for RocksDB")?.join("quipu"))
 }
 
 /// Writes an executable script and creates its folder. An up-to-date script is left alone, because it may be running.
@@ -289,7 +360,8 @@ mod tests {
             Purpose::Semver,
         ]
         .into_iter()
-        .flat_map(Purpose::needs)
+        .flat_map(Purpose::tools)
+        .chain(needs::BUILD)
         {
             assert!(!need.why.is_empty() && !need.advice.is_empty(), "{}", need.name);
         }
@@ -297,7 +369,8 @@ mod tests {
 
     #[test]
     fn a_build_needs_no_test_tool_and_uses_apt_only_as_root() {
-        let needs = Purpose::Build.needs();
+        assert!(Purpose::Build.tools().is_empty());
+        let needs = Vec::from_iter(needs::BUILD);
         let names: Vec<&str> = needs.iter().map(|need| need.name).collect();
         assert_eq!(names, ["C++ compiler", "libclang"]);
         assert!(announcement(needs[0], true).unwrap().contains("g++"));

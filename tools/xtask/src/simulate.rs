@@ -117,7 +117,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         println!("a summary is written to {} every minute", summary.display());
     }
     if options.participant == Participant::Engine {
-        return execute(command::example(root, &[], "quipu-consensus", "simulate").args(arguments));
+        return execute(command::example(root, "quipu-consensus", "simulate").args(arguments));
     }
     // Only the replica needs RocksDB. Its simulator is a test, because the event loop is private to its crate.
     let mut cargo = command::cargo(root, &setup::prepare(root, setup::Purpose::Build, false)?);
@@ -151,14 +151,14 @@ fn run_bft(root: &Path, options: &Options) -> anyhow::Result<()> {
         None => (options.first_seed, options.seeds.unwrap_or(2_000), 0),
     };
     let variables = [(quipu_testkit::FIRST_SEED, first), ("QUIPU_SEEDS", seeds), ("QUIPU_TRACE_LINES", lines)];
-    let mut cargo = command::cargo(root, &variables.map(|(name, value)| (name.to_owned(), value.to_string())));
+    let mut cargo = command::cargo(root, &variables.map(|(name, value)| (name.to_owned(), value.to_string())).into());
     cargo.args(["test", "--release", "--package", "quipu-consensus", "--test", "it"]);
     execute(cargo.args(["--", "--nocapture", "bft::twins::no_seed_violates_an_invariant"]))
 }
 
 fn run_chord(root: &Path, options: &Options) -> anyhow::Result<()> {
     refuse_fault_options("chord", options)?;
-    let mut cargo = command::example(root, &[], "quipu-chord", "simulate");
+    let mut cargo = command::example(root, "quipu-chord", "simulate");
     execute(cargo.args(options.scale.then_some("--scale")).args(number_arguments(options, &[])))
 }
 

@@ -21,7 +21,7 @@ const EXPECTED_ROW: &str = "|cash|EUR|bakery|2|8750|";
 pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
     println!("== What Spark needs");
     setup::prepare(root, Purpose::Spark, false)?;
-    let programs = programs::given_or_built(root, built)?;
+    let programs = programs::given_or_built(root, built, programs::Profile::Release)?;
     let started = Instant::now();
     example(root, &programs)?;
     println!(

@@ -66,7 +66,7 @@ impl Crate {
 impl Inventory {
     /// Lists the crates for this machine's platform.
     pub(crate) fn read(root: &Path) -> anyhow::Result<Self> {
-        let mut tree = command::cargo(root, &[]);
+        let mut tree = quipu_testkit::cargo(root);
         tree.args("tree --locked --color never --prefix depth --edges normal,no-proc-macro".split(' '));
         tree.args(ROOTS.map(|name| format!("--package={name}")));
         let mut graph = parse_tree(&command::stdout(tree.args(["--format", " {p}"]))?)?;

@@ -140,9 +140,7 @@ mod tests {
 
     #[test]
     fn the_access_log_knows_every_query_parameter() {
-        // In the quick tier's build of these tests, inlining can give the derived `openapi` a very large stack frame.
-        let generator = std::thread::Builder::new().stack_size(16 * 1024 * 1024).spawn(document).unwrap();
-        let document = serde_json::to_value(generator.join().unwrap()).unwrap();
+        let document = serde_json::to_value(document()).unwrap();
         let operations =
             document["paths"].as_object().unwrap().values().flat_map(|item| item.as_object().unwrap().values());
         let parameters = operations.filter_map(|operation| operation["parameters"].as_array()).flatten();

@@ -21,7 +21,7 @@ use quipu_testkit::http::{self, Connection};
 use quipu_testkit::{Relay, S3Server, reserve_address, wait_until};
 
 use self::network::Network;
-use crate::processes::{self, Processes};
+use crate::processes::Processes;
 
 const FIRST_SEGMENT: &str = "000000000000-000000000007.qseg";
 const WRITE_ERRORS: &str = r#"quipu_archive_errors_total{task="write"}"#;
@@ -254,7 +254,7 @@ fn config_check_reads_the_credentials_without_contacting_the_archive() {
     fs::write(dir.join("node.toml"), format!("listen = '{unused}'\n{section}")).unwrap();
     let check = |keys: &str| {
         fs::write(dir.join("s3.key"), keys).unwrap();
-        let mut command = Command::new(processes::program());
+        let mut command = Command::new(quipu_testkit::node_program());
         command.args(["config", "check", "--dir"]).arg(&dir).output().unwrap()
     };
     let refused = check("AWS_SECRET_ACCESS_KEY=hunter2");

@@ -31,7 +31,7 @@ use quipu_testkit::{first_seed, number, reserve_address, wait_for};
 use switch::{Ground, Switch};
 use tokio::runtime::Runtime;
 
-use crate::processes::{Processes, converged, faketime, program};
+use crate::processes::{Processes, converged, faketime};
 
 /// The number of client sites that can be partitioned.
 pub(crate) const CLIENT_SITES: usize = 2;
@@ -133,7 +133,7 @@ impl Lab {
                 let own_mounts = matches!(below, Ground::Spaces(_));
                 words.extend(wrong_clock(&files[node], own_mounts));
             }
-            words.push(program());
+            words.push(quipu_testkit::node_program().to_owned());
             let mut command = Command::new(&words[0]);
             command.args(&words[1..]);
             command

@@ -25,7 +25,7 @@ mod full_tier {
     use crate::http::Served;
     use crate::http::access::{cookie, edit, log_in, subscribe, token};
     use crate::mounts::{Disks, fill};
-    use crate::processes::{Processes, program, slot};
+    use crate::processes::{Processes, slot};
 
     const BINARY: (&str, &str) = ("Content-Type", "application/octet-stream");
 
@@ -267,7 +267,11 @@ mod full_tier {
     fn a_path_that_cannot_be_opened_fails_the_check_and_the_start() {
         let mut network = Processes::make(1, |_| {}, |_| {});
         configure(&network.dir(0), "missing/access.log".as_ref());
-        let check = Command::new(program()).args(["config", "check", "--dir"]).arg(network.dir(0)).output().unwrap();
+        let check = Command::new(quipu_testkit::node_program())
+            .args(["config", "check", "--dir"])
+            .arg(network.dir(0))
+            .output()
+            .unwrap();
         assert_eq!(check.status.code(), Some(1));
         for message in [String::from_utf8(check.stderr).unwrap(), network.refused(0)] {
             assert!(message.contains("missing/access.log: cannot be used as the access log"), "{message}");

@@ -77,7 +77,7 @@ fn every_answer_is_one_that_the_description_has() {
     let there = ["--phases", "fuzzing", "--mode", "positive", "--max-examples", by_tier("2", "10")];
     let seed = quipu_testkit::first_seed().to_string();
     let mut runs = vec![(patience.clone(), all.as_slice())];
-    runs.extend(by_tier(quipu_testkit::is_bft(), true).then(|| (patience + &names, there.as_slice())));
+    runs.extend(by_tier(false, true).then(|| (patience + &names, there.as_slice())));
     for (config, phases) in runs {
         std::fs::write(folder.path().join("config.toml"), config).unwrap();
         let url = format!("http://{}/openapi.json", served.address);

@@ -22,10 +22,10 @@ impl Nginx {
     /// Starts nginx with `site` in its `http` block, after replacing the port 443, the certificate files and the node's
     /// address that the manual uses. Returns `None`, and skips the test, if nginx is not installed.
     pub(super) fn start(site: &str, node: SocketAddr) -> Option<Self> {
-        if Command::new("nginx").arg("-v").output().is_err() {
-            quipu_testkit::skip("nginx is not on the PATH; see `cargo xtask setup`");
+        let Some(program) = quipu_testkit::find_program("nginx") else {
+            quipu_testkit::skip("nginx is not installed; see `cargo xtask setup`");
             return None;
-        }
+        };
         let dir = tempfile::tempdir().unwrap();
         let address = reserve_address();
         certify(dir.path());
@@ -42,7 +42,7 @@ impl Nginx {
              http {{ access_log off; ssl_protocols TLSv1.3; {temporary}\n{site}\n}}\n"
         );
         fs::write(dir.path().join("nginx.conf"), config).unwrap();
-        let mut command = Command::new("nginx");
+        let mut command = Command::new(program);
         command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(dir.path());
         let process = Process::spawn(command, &dir.path().join("nginx.log"));
         process.wait_until("nginx listens", || TcpStream::connect(address).is_ok());

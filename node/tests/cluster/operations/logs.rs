@@ -14,7 +14,7 @@ use rustix::process::Signal;
 
 use super::{get, value, wait_for, watched};
 use crate::http::access::edit;
-use crate::processes::{Processes, program};
+use crate::processes::Processes;
 
 const DROPPED: &str = "quipu_log_lines_dropped_total";
 
@@ -50,7 +50,7 @@ fn a_log_that_cannot_be_written_is_counted_and_the_node_runs() {
     over_the_limit.set_len(8 << 30).unwrap();
     for stderr in [Stdio::from(closed_pipe), full_disk.into(), over_the_limit.into()] {
         let mut shell = Command::new("sh");
-        shell.args(["-c", r#"ulimit -f 4000000; exec "$0" "$@""#, &program()]);
+        shell.args(["-c", r#"ulimit -f 4000000; exec "$0" "$@""#, quipu_testkit::node_program()]);
         let node = node_logging_to(&network, shell, stderr);
         wait_for(addresses[0], "/readyz", 200, "true");
         wait_until("lines are counted", || value(&get(addresses[0], "/metrics").text(), DROPPED) > 0.0);
@@ -64,7 +64,7 @@ fn a_log_that_cannot_be_written_is_counted_and_the_node_runs() {
 fn a_node_exits_without_running_the_destructors_of_statics() {
     let (network, addresses) = watched(1);
     let trace = network.dir(0).join("trace.log");
-    let mut command = Command::new(program());
+    let mut command = Command::new(quipu_testkit::node_program());
     command.env("LD_DEBUG", "files");
     let node = node_logging_to(&network, command, File::create(&trace).unwrap());
     wait_for(addresses[0], "/readyz", 200, "true");
@@ -78,14 +78,14 @@ fn a_node_exits_without_running_the_destructors_of_statics() {
 fn a_pipe_that_is_not_read_blocks_neither_the_node_nor_its_exit() {
     let (network, address) = verbose_node();
     let (_unread, pipe) = io::pipe().unwrap();
-    let node = node_logging_to(&network, Command::new(program()), pipe.try_clone().unwrap());
+    let node = node_logging_to(&network, Command::new(quipu_testkit::node_program()), pipe.try_clone().unwrap());
     wait_for(address, "/readyz", 200, "true");
     log_long_lines(address, 30);
     assert!(value(&get(address, "/metrics").text(), DROPPED) > 0.0);
     wait_for(address, "/readyz", 200, "true");
 
     fs::remove_file(network.dir(0).join(CONFIG_FILE)).unwrap();
-    let failing = node_logging_to(&network, Command::new(program()), pipe);
+    let failing = node_logging_to(&network, Command::new(quipu_testkit::node_program()), pipe);
     node.stop();
     assert_eq!(failing.wait_for_exit().code(), Some(1));
 }
@@ -94,7 +94,7 @@ fn a_pipe_that_is_not_read_blocks_neither_the_node_nor_its_exit() {
 fn a_reader_that_fell_behind_learns_of_the_gap_and_gets_the_last_lines() {
     let (network, address) = verbose_node();
     let (reader, pipe) = io::pipe().unwrap();
-    let node = node_logging_to(&network, Command::new(program()), pipe);
+    let node = node_logging_to(&network, Command::new(quipu_testkit::node_program()), pipe);
     wait_for(address, "/readyz", 200, "true");
     log_long_lines(address, 30);
     let mut lines = BufReader::new(reader).lines().map(Result::unwrap);

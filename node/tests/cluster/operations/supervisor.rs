@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quipu_testkit::{Process, reserve_address, wait_until};
 
-use crate::processes::{Processes, program};
+use crate::processes::Processes;
 
 /// The next word to the supervisor that holds `text`, within `wait`.
 fn hears(socket: &UnixDatagram, text: &str, wait: Duration) -> bool {
@@ -30,7 +30,7 @@ fn a_node_is_called_alive_only_while_its_loop_turns() {
     let command = move |_| {
         // As systemd does it: the variable names the very process.
         let mut shell = Command::new("sh");
-        shell.args(["-c", r#"export WATCHDOG_PID=$$; exec "$0" "$@""#, &program()]);
+        shell.args(["-c", r#"export WATCHDOG_PID=$$; exec "$0" "$@""#, quipu_testkit::node_program()]);
         shell.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "600000");
         shell
     };

@@ -32,11 +32,6 @@ pub(crate) const SHORT_LIFETIME_MS: u64 = *MAX_LIFETIME_RANGE_MS.start();
 const REPLAY_WINDOW_MS: u64 = 2 * SHORT_LIFETIME_MS + REPLAY_PURGE_STEP_MS + 2_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The binary under test. `QUIPU_NODE_PROGRAM` overrides the one that was built with the tests.
-pub(crate) fn program() -> String {
-    std::env::var("QUIPU_NODE_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_quipu-node").to_owned())
-}
-
 /// The processes and what is needed to speak with them.
 pub(crate) struct Processes {
     pub(crate) genesis: Genesis,
@@ -80,14 +75,14 @@ impl Processes {
     /// Makes a network of `count` nodes; `place` prepares each node's directory, `tune` its configuration.
     pub(crate) fn make(count: usize, place: impl Fn(&Path), tune: impl Fn(&mut config::ConfigFile)) -> Self {
         let homes = (0..count).map(|_| reserve_address()).map(|address| (address, address));
-        let command = Box::new(|_| Command::new(program()));
+        let command = Box::new(|_| Command::new(quipu_testkit::node_program()));
         Self::make_tuned(homes.collect(), command, place, tune, None)
     }
 
     /// Creates a network in which the maximum transaction lifetime is [`SHORT_LIFETIME_MS`].
     pub(crate) fn make_forgetful(count: usize, tune: impl Fn(&mut config::ConfigFile)) -> Self {
         let homes = (0..count).map(|_| reserve_address()).map(|address| (address, address));
-        let command = Box::new(|_| Command::new(program()));
+        let command = Box::new(|_| Command::new(quipu_testkit::node_program()));
         Self::make_tuned(homes.collect(), command, |_| {}, tune, Some(SHORT_LIFETIME_MS))
     }
 
@@ -183,7 +178,7 @@ impl Processes {
         let call = inject.split(':').next().unwrap();
         // With -D the tracer is a grandchild: the process that was started is the node.
         command.args(["-D", "-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={call}")]);
-        command.args(["-e", &format!("inject={inject}")]).arg(program());
+        command.args(["-e", &format!("inject={inject}")]).arg(quipu_testkit::node_program());
         self.spawn(node, command);
     }
 

@@ -6,7 +6,6 @@ use std::process::Command;
 use super::chain::Chain;
 use super::process::{FEEDERS, RUNTIME, Witness};
 use crate::disk::refusal::can_refuse;
-use crate::processes::program;
 
 /// The steps that store a membership block at height 3, in order: the system call, its file (empty for the directory),
 /// and which of the traced calls of that name it is. The directory is traced only for its own steps.
@@ -47,7 +46,7 @@ fn a_kill_or_an_error_at_any_write_step_leaves_one_history() {
             for name in ["membership-3.new", "head.new", file] {
                 traced.arg("-P").arg(witness.dir.join(name).components().as_path());
             }
-            traced.arg(program());
+            traced.arg(quipu_testkit::node_program());
             witness.restart_with(traced);
 
             let feeder = witness.connect(FEEDERS[0]);
@@ -78,14 +77,14 @@ fn an_interrupted_init_leaves_no_key_and_can_be_repeated() {
     for nth in 1.. {
         let mut witness = Witness::planned();
         let mut traced = strace("/^rename", "signal=KILL", nth);
-        traced.arg(program());
+        traced.arg(quipu_testkit::node_program());
         let init = |program| witness.command(program).arg("--init").output().unwrap().status.success();
         if init(traced) {
             assert!(nth > 5, "each file is renamed");
             break;
         }
         witness.assert_refused(&[], 1, "create a witness with --init");
-        assert!(init(Command::new(program())));
+        assert!(init(Command::new(quipu_testkit::node_program())));
         witness.restart();
     }
 }

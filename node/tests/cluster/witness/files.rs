@@ -16,7 +16,6 @@ use quipu_testkit::files::edit;
 
 use super::chain::{Chain, fixture};
 use super::process::{FEEDERS, NETWORK, RUNTIME, STRANGER, Witness, copy_fixture};
-use crate::processes::program;
 
 const STATE_FILES: &[&str] = &["head", "headers", "membership-0", "membership-3", "membership-5"];
 
@@ -62,7 +61,7 @@ fn a_witness_with_an_encrypted_key_runs_as_a_service() {
     let supervisor = UnixDatagram::bind(&notify).unwrap();
     supervisor.set_nonblocking(true).unwrap();
     let service = || {
-        let mut command = Command::new(program());
+        let mut command = Command::new(quipu_testkit::node_program());
         command.env("QUIPU_NODE_PASSPHRASE", "secret").env("NOTIFY_SOCKET", &notify);
         command
     };

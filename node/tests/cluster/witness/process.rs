@@ -19,7 +19,6 @@ use quipu_testkit::{Process, reserve_address};
 use tokio::runtime::Runtime;
 
 use super::chain::{Chain, fixture, key};
-use crate::processes::program;
 
 pub(super) const FEEDERS: [u8; 2] = [50, 51];
 pub(super) const STRANGER: u8 = 60;
@@ -76,7 +75,7 @@ impl Witness {
 
     /// Kills the process if it runs, and starts another.
     pub(super) fn restart(&mut self) {
-        self.restart_with(Command::new(program()));
+        self.restart_with(Command::new(quipu_testkit::node_program()));
     }
 
     pub(super) fn restart_with(&mut self, program: Command) {
@@ -89,7 +88,7 @@ impl Witness {
     /// Starts a further process, and asserts that it fails with `message`.
     #[track_caller]
     pub(super) fn assert_refused(&self, arguments: &[&str], code: i32, message: &str) {
-        let mut command = self.command(Command::new(program()));
+        let mut command = self.command(Command::new(quipu_testkit::node_program()));
         command.args(arguments);
         let process = Process::spawn(command, tempfile::NamedTempFile::new_in(&self.root).unwrap().path());
         process.wait_for_log(message);

@@ -14,7 +14,7 @@ import { Ledger } from "quipu-client/testing";
 
 const programs = process.env.QUIPU_PROGRAMS;
 const live = { skip: !programs };
-const fullTier = { skip: !programs || "QUIPU_TEST_QUICK" in process.env };
+const fullTier = { skip: !programs || process.env.QUIPU_TEST_DEPTH !== "full" };
 const signal = AbortSignal.timeout(240_000); // a watch that misses an event waits for ever
 
 for (const name of ["NETWORK", "KEY", "CONTACTS", "OUTPUT"]) process.env[`QUIPU_${name}`] = "missing";

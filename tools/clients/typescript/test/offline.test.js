@@ -34,7 +34,7 @@ const isWrong = (message) => ({ name: "Wrong", message });
 const unpacked = mkdtempSync(join(tmpdir(), "quipu-fixtures-"));
 after(() => rmSync(unpacked, { recursive: true }));
 const fixtures = inRepository("tools/tests/compatibility/fixtures");
-const isQuick = Boolean(process.env.QUIPU_TEST_QUICK);
+const isQuick = process.env.QUIPU_TEST_DEPTH !== "full";
 const wanted = isQuick ? /^(f633b7d5-(raft|bft)|c2e69721-level-8|level-1|levels-2-3)\/format-/ : /\/format-/;
 for (const archive of readdirSync(fixtures, { recursive: true }).filter((name) => wanted.test(name))) {
   const folder = join(unpacked, archive.replace(".tar.gz", ""));

@@ -122,7 +122,7 @@ test("well-formed forgeries from true entries are refused", () => {
 test("a proof that is cut off or has any bit changed is refused", () => {
   for (const { zero, proofs } of formats) {
     const [proof, { height }] = proofs[0];
-    for (let place = 0; place < proof.length; place += process.env.QUIPU_TEST_QUICK ? 67 : 1) {
+    for (let place = 0; place < proof.length; place += process.env.QUIPU_TEST_DEPTH === "full" ? 1 : 67) {
       const changed = Uint8Array.from(proof);
       changed[place] ^= 1 << (place % 8);
       for (const bytes of [changed, proof.subarray(0, place)]) {
@@ -160,7 +160,7 @@ function mutated(seed, bytes, trueEntries) {
 test("a mutated proof is refused or still true", () => {
   const { zero, proofs } = formats[1];
   const trueEntries = proofs.flatMap(([proof]) => decode(StateProof, proof).shown);
-  for (let seed = 0; seed < (process.env.QUIPU_TEST_QUICK ? 100 : 2000); seed += 1) {
+  for (let seed = 0; seed < (process.env.QUIPU_TEST_DEPTH === "full" ? 2000 : 100); seed += 1) {
     const [proof, { asked, entries, height: at }] = proofs[seed % proofs.length];
     const bytes = mutated(seed, proof, trueEntries);
     try {

@@ -79,7 +79,7 @@ test("receipts are verified, and every change of them is found", () => {
       [toHex(transaction.id), Number(height), position, Number(certified.header.height)],
       [vector.id, vector.height, vector.position, vector.certified],
     );
-    for (let place = 0; place < receipt.length; place += process.env.QUIPU_TEST_QUICK ? 163 : 41) {
+    for (let place = 0; place < receipt.length; place += process.env.QUIPU_TEST_DEPTH === "full" ? 41 : 163) {
       const changed = Uint8Array.from(receipt);
       changed[place] ^= 1 << (place % 8);
       assert.throws(() => verifyReceipt(changed, zero), Wrong, `byte ${place}`);

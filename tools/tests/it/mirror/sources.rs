@@ -257,7 +257,7 @@ mod full_tier {
         // The mirror would outlive its terminal, which is killed at the end.
         let line = r#"exec setpriv --pdeathsig KILL "$QUIPU" mirror shown.db --follow --network . --key client.key --output text"#;
         terminal.args(["--flush", "--command", line, "screen"]).current_dir(network.dir());
-        terminal.env("QUIPU", env!("CARGO_BIN_EXE_quipu")).env("TERM", "xterm");
+        terminal.env("QUIPU", quipu_testkit::cli_program()).env("TERM", "xterm");
         let terminal = Process::spawn(terminal, &network.path("script.log"));
         let shows = |text| fs::read_to_string(network.path("screen")).is_ok_and(|screen| screen.contains(text));
         terminal.wait_until("the bar has advanced", || shows("blocks [█"));

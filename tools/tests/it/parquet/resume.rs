@@ -159,7 +159,7 @@ fn a_kill_at_any_rename_or_fsync_shows_only_whole_files_and_the_next_export_comp
             }
             let mut strace = Command::new("strace");
             strace.args(words(&format!("-o /dev/null -e inject={calls}:signal=KILL:when={call}")));
-            strace.arg(env!("CARGO_BIN_EXE_quipu"));
+            strace.arg(quipu_testkit::cli_program());
             strace.args(words("export archive --format parquet --out tables"));
             let status = strace.current_dir(dir).output().unwrap().status;
             assert_eq!(status.code(), None, "{calls} {call} was not killed");

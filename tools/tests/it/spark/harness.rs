@@ -20,6 +20,14 @@ pub(super) struct Spark {
 
 impl Spark {
     pub(super) fn start() -> Self {
+        Self::on(SparkCluster::start)
+    }
+
+    pub(super) fn local() -> Self {
+        Self::on(SparkCluster::local)
+    }
+
+    fn on(start: fn(&Path, &Path, &Path) -> std::io::Result<SparkCluster>) -> Self {
         let packages = std::env::var_os(SparkCluster::PACKAGES);
         let packages = packages.unwrap_or_else(|| panic!("{} must name Spark's folder", SparkCluster::PACKAGES));
         let dir = tempfile::tempdir().unwrap();
@@ -27,8 +35,8 @@ impl Spark {
         let mut pip = Command::new("python3");
         pip.args("-m pip install --no-index --no-deps --no-build-isolation --target".split(' '));
         said(pip.arg(&site).arg(source("tools/spark"))).expect(0);
-        let programs = Path::new(env!("CARGO_BIN_EXE_quipu")).parent().unwrap();
-        let cluster = SparkCluster::start(packages.as_ref(), &dir.path().join("cluster"), programs).unwrap();
+        let programs = Path::new(quipu_testkit::cli_program()).parent().unwrap();
+        let cluster = start(packages.as_ref(), &dir.path().join("cluster"), programs).unwrap();
         Self { cluster, site, dir }
     }
 

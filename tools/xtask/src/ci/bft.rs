@@ -1,6 +1,6 @@
 //! The part of the full tier that repeats the end-to-end tests, and pages of the manual, on BFT chains.
 
-use super::Suite;
+use super::{Binaries, Suite};
 use crate::manual_test;
 
 /// The pages that run on networks of four nodes.
@@ -41,25 +41,30 @@ const SKIPPED_OF_NODE: &[(&str, &str)] = &[
 impl Suite<'_> {
     pub(super) fn bft(&mut self) -> anyhow::Result<()> {
         let root = self.root;
-        let programs = self.output_folder().join("release");
+        let programs = self.programs.clone();
         for page in PAGES.iter().map(|name| format!("docs/{name}.md")) {
             self.check(&format!("{page} on BFT"), |_| manual_test::check_on(root, &page, &programs, true));
         }
-        self.tests_on_bft("cli", SKIPPED)?;
-        self.tests_on_bft("cluster", SKIPPED_OF_NODE)
+        // The explorer shows a certificate's signers, and the fuzzer reads certificates, only at full depth.
+        self.tests_on_bft("cli", SKIPPED, "explorer::")?;
+        self.tests_on_bft("cluster", SKIPPED_OF_NODE, "http::fuzz::")
     }
 
-    fn tests_on_bft(&mut self, binary: &str, skipped: &[(&str, &str)]) -> anyhow::Result<()> {
+    /// The run on Raft has the full depth. This one varies only the engine, so only the module `deep` has that depth.
+    fn tests_on_bft(&mut self, binary: &'static str, skipped: &[(&str, &str)], deep: &str) -> anyhow::Result<()> {
         for (tests, reason) in skipped {
             println!("   not run on BFT: {tests}: {reason}");
         }
-        for (name, ignored) in [("tests on BFT", None), ("tests of the full tier on BFT", Some("full_tier::"))] {
-            let mut runner = self.runner_for(&format!("--test {binary}"), ignored);
-            runner.args(skipped.iter().flat_map(|(tests, _)| ["--skip", tests]));
-            // The run on Raft has had the full depth. This one varies only the engine.
-            runner.env(quipu_testkit::ENGINE, "bft").env(quipu_testkit::QUICK, "1");
-            runner.env("NEXTEST_TEST_THREADS", "8");
-            self.run_tests(&format!("{binary} {name}"), runner)?;
+        let runs: [(&str, Option<&str>, &[&str], &str); 3] = [
+            ("tests", None, &["--skip", deep], "quick"),
+            ("tests at full depth", None, &[deep], "full"),
+            ("tests of the full tier", Some("full_tier::"), &[], "quick"),
+        ];
+        for (name, ignored, filters, depth) in runs {
+            let mut runner = self.test_runner(Binaries::Named(binary), &[], ignored);
+            runner.args(filters).args(skipped.iter().flat_map(|(tests, _)| ["--skip", tests]));
+            runner.env(quipu_testkit::ENGINE, "bft").env(quipu_testkit::DEPTH, depth);
+            self.run_tests(&format!("{binary} {name} on BFT"), runner)?;
         }
         Ok(())
     }

@@ -61,4 +61,11 @@ mod tests {
         assert_eq!(title(true, Part::value_variants()), "full tier");
         assert_eq!(list(&select(false, &[])), "checks,tests");
     }
+
+    #[test]
+    fn the_release_workflow_has_a_job_for_each_part() {
+        let workflow = crate::workspace_root().unwrap().join(".github/workflows/release.yml");
+        let matrix = format!("part: [{}]", list(Part::value_variants()).replace(',', ", "));
+        assert!(std::fs::read_to_string(workflow).unwrap().contains(&matrix), "release.yml lacks `{matrix}`");
+    }
 }

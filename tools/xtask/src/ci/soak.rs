@@ -5,9 +5,9 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use quipu_testkit::{FIRST_SEED, QUICK};
+use quipu_testkit::{DEPTH, FIRST_SEED};
 
-use super::Suite;
+use super::{Binaries, Suite};
 
 /// How long the full tier tries new seeds.
 pub(super) const FULL_TIER_MINUTES: u64 = 3;
@@ -34,9 +34,9 @@ impl Suite<'_> {
         loop {
             let failed_before = self.count.failed;
             for ignored in [None, Some(RANDOM_OPERATIONS)] {
-                let mut runner = self.test_runner(ignored);
+                let mut runner = self.test_runner(Binaries::All, &[], ignored);
                 runner.envs(seed_variables(seed));
-                runner.envs([(QUICK, "1"), ("NEXTEST_PROFILE", "soak")]);
+                runner.envs([(DEPTH, "quick"), ("NEXTEST_PROFILE", "soak")]);
                 self.run_tests(&format!("soak, {FIRST_SEED}={seed}"), runner)?;
             }
             if self.count.failed > failed_before {

@@ -1,5 +1,5 @@
-//! The full tier's test of the demo's unoptimised programs: they are fast enough for the demo and the tutorial on a
-//! busy machine, and they say what they are.
+//! Tests of the unoptimised programs: they say what they are, and those of the demo are fast enough for the demo and
+//! the tutorial on a busy machine.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,8 +16,8 @@ use crate::programs::{self, PROGRAMS, Profile};
 use crate::{command, manual_test};
 
 pub(crate) fn check(root: &Path) -> anyhow::Result<Outcome> {
-    let programs = programs::build(root, Profile::Unoptimised)?;
-    check_marks(root, &programs)?;
+    let programs = programs::build(root, Profile::Dev)?;
+    check_marks(root, &programs).map(drop)?;
     let _busy = occupy_every_core()?;
     match super::check(root, &programs)? {
         Outcome::Passed => manual_test::check(root, "docs/tutorial.md", &programs),
@@ -36,7 +36,7 @@ fn occupy_every_core() -> anyhow::Result<Vec<mpsc::Sender<()>>> {
 }
 
 /// Checks that `--version`, a node's log, `doctor` and `bench` say that the build is unoptimised.
-fn check_marks(root: &Path, programs: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_marks(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let expect = |place: &str, text: &str, expected: &str| {
         ensure!(text.contains(expected), "{place} does not say '{expected}': {text}");
         Ok(())
@@ -59,6 +59,6 @@ fn check_marks(root: &Path, programs: &Path) -> anyhow::Result<()> {
             expect(place, &findings, "runs on node1")?;
         }
         ensure!(bench.get("unoptimised") == Some(&Value::Bool(true)), "the report of bench is not marked: {bench}");
-        Ok(())
+        Ok(Outcome::Passed)
     })
 }

@@ -40,8 +40,7 @@ impl Shell {
         // Some tests run outside a checkout, where no tools have been installed.
         let target = setup::target_directory(root);
         let installed = target.map(|target| setup::interpreter_environment(&target)).unwrap_or_default();
-        let own_path = installed.iter().find(|(name, _)| name == "PATH");
-        let path = own_path.map_or_else(|| std::env::var("PATH").unwrap_or_default(), |(_, path)| path.clone());
+        let path = installed.get("PATH").cloned().unwrap_or_else(|| std::env::var("PATH").unwrap_or_default());
         let mut bash = Command::new("bash");
         bash.args(["--noprofile", "--norc"]).current_dir(folder);
         bash.envs(installed)

@@ -171,7 +171,7 @@ pub(super) fn from_conda_forge(package: &str, folder: &Path) -> bool {
 
 /// Installs a Rust program into `folder`. It is not optimised, because it runs for less time than that would take.
 fn compile(package: &str, features: &str, folder: &Path) {
-    let mut cargo = command::cargo(&std::env::temp_dir(), &[]);
+    let mut cargo = quipu_testkit::cargo(&std::env::temp_dir());
     cargo.args(["install", "--quiet", "--locked", "--no-default-features", "--features", features, package, "--root"]);
     cargo.arg(folder).env_remove("CARGO_TARGET_DIR");
     super::run_with_retries(cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"));

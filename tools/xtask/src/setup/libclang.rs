@@ -1,13 +1,16 @@
 //! Finds libclang: through `LIBCLANG_PATH`, in bindgen's default folders, or in a wheel that is installed from PyPI
 //! into cargo's target folder.
 //!
-//! Variables are set only for what bindgen would not find by itself. A plain `cargo build` and `cargo xtask` then share
-//! an environment if possible, so that switching between them does not rebuild RocksDB.
+//! Variables are set only for what bindgen would not find by itself. Even without `.cargo/local.toml`, a plain
+//! `cargo build` and `cargo xtask` then share an environment if possible, and so share one build.
 
 use std::path::{Path, PathBuf};
 
 use super::Environment;
 use crate::command;
+
+/// The variable from which bindgen takes further arguments for libclang.
+pub(super) const EXTRA_ARGUMENTS: &str = "BINDGEN_EXTRA_CLANG_ARGS";
 
 const WHEEL: &str = "libclang==18.1.1";
 
@@ -52,14 +55,15 @@ pub(super) fn environment(target: &Path) -> Environment {
         return environment;
     };
     if let Location::Explicit(path) = &location {
-        environment.push(("LIBCLANG_PATH".to_owned(), path.display().to_string()));
+        environment.insert("LIBCLANG_PATH".to_owned(), path.display().to_string());
     }
-    let extra = "BINDGEN_EXTRA_CLANG_ARGS";
     let bare = HEADERS.iter().all(|pattern| expand(pattern).is_empty());
-    if std::env::var_os(extra).is_none() && (bare || matches!(location, Location::Explicit(_))) {
+    if let Ok(arguments) = std::env::var(EXTRA_ARGUMENTS) {
+        environment.insert(EXTRA_ARGUMENTS.to_owned(), arguments);
+    } else if bare || matches!(location, Location::Explicit(_)) {
         // The wheel has no stddef.h, so use gcc's.
         let headers = command::output_of("cc", ["-print-file-name=include"]).filter(|path| Path::new(path).is_dir());
-        environment.extend(headers.map(|headers| (extra.to_owned(), format!("-I{headers}"))));
+        environment.extend(headers.map(|headers| (EXTRA_ARGUMENTS.to_owned(), format!("-I{headers}"))));
     }
     environment
 }

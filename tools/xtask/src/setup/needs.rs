@@ -115,6 +115,26 @@ const NODE: Need = Need {
 
 const HELM: Need = conda_forge!(conda::HELM, "packages and renders the chart");
 
+const JAVA: Need = Need {
+    name: "Java",
+    why: "runs Spark",
+    advice: "install Java 17 or later, and put it on the PATH or set JAVA_HOME",
+    find: |_| spark::java(),
+    package: Some("default-jre-headless"),
+    install: None,
+    optional: false,
+};
+
+const PYSPARK: Need = Need {
+    name: "Spark",
+    why: "runs the audit and SQL on a cluster",
+    advice: "check that pip can reach PyPI, and that the target folder has 2 GB of free space",
+    find: spark::describe,
+    package: None,
+    install: Some((FROM_PYPI, spark::install)),
+    optional: false,
+};
+
 pub(super) const PACKAGE: &[Need] = &[DPKG_DEV, CARGO_DEB];
 
 pub(super) const TESTS: &[Need] = &[
@@ -134,8 +154,8 @@ pub(super) const TESTS: &[Need] = &[
     NODE,
     Need {
         name: "npm packages",
-        why: "the TypeScript client, the explorer's tests and the JavaScript linters need them",
-        advice: "run `npm ci` in tools/clients/typescript, tools/tests/explorer and tools/lint",
+        why: "the TypeScript client, the tests of the explorer and of OIDC, and the linters need them",
+        advice: "run `npm ci` in tools/clients/typescript, tools/tests/explorer, tools/tests/oidc and tools/lint",
         find: |_| javascript::packages(javascript::PACKAGES),
         package: None,
         install: Some((WITH_NPM, |target| {
@@ -215,6 +235,8 @@ pub(super) const TESTS: &[Need] = &[
         install: Some((FROM_CONDA_FORGE, downloads::install_seaweedfs)),
         optional: true,
     },
+    Need { optional: true, ..JAVA },
+    Need { optional: true, ..PYSPARK },
 ];
 
 pub(super) const FULL_TIER: &[Need] = &[
@@ -271,9 +293,9 @@ pub(super) const FULL_TIER: &[Need] = &[
         optional: true,
     },
     Need {
-        name: "oidc-provider, Jest",
-        why: "test the gateway and the TypeScript client",
-        advice: "run `npm ci` in tools/tests/oidc and tools/tests/jest",
+        name: "Jest",
+        why: "tests the TypeScript client",
+        advice: "run `npm ci` in tools/tests/jest",
         find: |_| javascript::packages(javascript::FULL_TIER_PACKAGES),
         package: None,
         install: Some((WITH_NPM, |target| {
@@ -320,15 +342,7 @@ pub(super) const SBOM: &[Need] = &[Need {
 }];
 
 pub(super) const SPARK: &[Need] = &[
-    Need {
-        name: "Java",
-        why: "runs Spark",
-        advice: "install Java 17 or later, and put it on the PATH or set JAVA_HOME",
-        find: |_| spark::java(),
-        package: Some("default-jre-headless"),
-        install: None,
-        optional: false,
-    },
+    JAVA,
     Need {
         name: "Python",
         why: "runs the Spark job, and its pip installs Spark",
@@ -338,15 +352,7 @@ pub(super) const SPARK: &[Need] = &[
         install: None,
         optional: false,
     },
-    Need {
-        name: "Spark",
-        why: "runs the audit and SQL on a cluster",
-        advice: "check that pip can reach PyPI, and that the target folder has 2 GB of free space",
-        find: spark::describe,
-        package: None,
-        install: Some((FROM_PYPI, spark::install)),
-        optional: false,
-    },
+    PYSPARK,
 ];
 
 pub(super) const PKCS11: &[Need] = &[

@@ -7,7 +7,7 @@ use crate::command;
 const VERSION: &str = "4.3.0";
 const OLDEST_JAVA: u32 = 17;
 
-/// The folder that Spark is installed into. It is apart from the other Python packages, which the quick tier uses.
+/// The folder that Spark is installed into. It is apart from the other Python packages, which all tests use.
 pub(crate) fn packages(target: &Path) -> PathBuf {
     target.join("spark")
 }

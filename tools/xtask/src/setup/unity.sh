@@ -11,7 +11,7 @@ group_size=20
 # The build script runs in the folder of librocksdb-sys, and compiles the files that are listed here.
 sources=rocksdb_lib_sources.txt
 # Features that Quipu does not call. The linker would discard them. If it reports an undefined symbol of one, take that
-# feature off this list, and run `cargo clean --release -p librocksdb-sys`.
+# feature off this list, and run `cargo xtask setup`.
 unused='agg_merge|backup|blob_db|cache_dump|cassandra|env_mirror|persistent_cache|secondary_index|simulator_cache'
 unused="^utilities/($unused|sorted_run_builder|transactions/(lock|optimistic|pessimistic|transaction|write))"
 unused="$unused|^tools/|^test_util/transaction"

@@ -1,7 +1,6 @@
 //! The test takes over the leader's key. It equivocates, sends invalid frames, and floods the other three nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -25,7 +24,7 @@ use tokio::sync::mpsc;
 
 use super::{WAIT, start};
 use crate::liar::impersonate;
-use crate::processes::{Processes, copies, fetch_block, program, slot};
+use crate::processes::{Processes, copies, fetch_block, slot};
 
 /// The promised `5f + 2` seconds, doubled for a busy test machine.
 const WRITE_BOUND: Duration = Duration::from_secs(14);
@@ -198,11 +197,9 @@ async fn a_leader_that_equivocates_and_floods_is_named_and_delays_no_write() {
 }
 
 fn assert_command_names_first_node(network: &Processes, file: &str) {
-    let mut quipu = Command::new(Path::new(&program()).with_file_name("quipu"));
+    let mut quipu = Command::new(quipu_testkit::cli_program());
     quipu.args(["evidence", "verify", file, "--genesis"]);
-    let Ok(output) = quipu.arg(network.dir(0).join(GENESIS_FILE)).output() else {
-        return quipu_testkit::skip("the program `quipu` is not built");
-    };
+    let output = quipu.arg(network.dir(0).join(GENESIS_FILE)).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.contains("node1 of development"), "{output:?}");
 }
