@@ -225,7 +225,7 @@ mod full_tier {
 
     /// The seeds are fixed, because few seeds have a candidate with a divergent log.
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches many seeds"]
     fn candidates_with_divergent_logs_adopt_safely() {
         let options = RunOptions { parted: true, watch_ms: 3_000, ..lasting(20_000) };
         let run = |seed| simulate_engines(PaxosRules, PAXOS, Some(TOPOLOGIES), seed, options);

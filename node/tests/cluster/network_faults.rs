@@ -56,7 +56,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches random faults"]
     fn client_histories_are_linearizable_with_paxos() {
         let time = duration(30);
         run_chaos(&[EngineKind::Paxos], seed(), time, |nemesis| {
@@ -66,7 +66,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches random faults"]
     fn client_histories_are_linearizable_with_bft() {
         let time = duration(60);
         run_chaos(&[EngineKind::Bft], seed(), time, |nemesis| {
@@ -76,7 +76,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches random faults"]
     fn client_histories_are_linearizable_while_the_engine_changes() {
         run_chaos(&[EngineKind::Raft], seed(), Duration::ZERO, |nemesis| {
             nemesis.change_engines(EngineKind::Paxos);
@@ -85,7 +85,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
         let seed = seed();
         let mut random = SimRng::new(seed);

@@ -173,7 +173,7 @@ mod full_tier {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn only_the_key_in_force_is_accepted_after_an_edit_a_kill_pruning_a_snapshot_and_a_restore() {
         check_edits(None).await;
         if !quipu_testkit::is_bft() {

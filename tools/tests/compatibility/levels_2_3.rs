@@ -151,25 +151,25 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: the quick tier runs this check on another fixture"]
+    #[ignore = "full tier: searches the fixtures of all releases"]
     fn nodes_and_peers_continue_with_the_journal_and_tables_of_d6c0343() {
         nodes_and_peers_continue("journal-settings-tables");
     }
 
     #[test]
-    #[ignore = "full tier: the quick tier runs this check on another fixture"]
+    #[ignore = "full tier: searches the fixtures of all releases"]
     fn nodes_and_peers_continue_with_the_journal_and_tables_of_f633b7d5() {
         nodes_and_peers_continue("f633b7d5-journal-settings-tables");
     }
 
     #[test]
-    #[ignore = "full tier: the quick tier runs this check on another fixture"]
+    #[ignore = "full tier: searches the fixtures of all releases"]
     fn nodes_and_peers_continue_with_the_journal_and_tables_of_62dbbd21() {
         nodes_and_peers_continue("62dbbd21-journal-settings-tables");
     }
 
     #[test]
-    #[ignore = "full tier: peers and commands first wait for a node to answer"]
+    #[ignore = "full tier: no room in CI"]
     fn peers_serve_their_segments_with_the_stored_membership() {
         let fixture = crate::fixture::f71a5ca_levels_2_3();
         let _addresses = fixture.lock_addresses();

@@ -33,7 +33,7 @@ macro_rules! test_fixtures {
             mod full_tier {
                 $(
                     #[test]
-                    #[ignore = "full tier: the quick tier runs this check on another fixture"]
+                    #[ignore = "full tier: searches the fixtures of all releases"]
                     fn $full() {
                         super::super::$check(&crate::fixture::$full());
                     }

@@ -46,7 +46,7 @@ mod full_tier {
     use crate::run::said;
 
     #[test]
-    #[ignore = "full tier: it waits for time limits"]
+    #[ignore = "full tier: waits for time limits"]
     fn a_share_needs_no_directory_fsync_and_is_reported_while_it_hangs() {
         let mut site = site_with_share();
         let operations = site.with_operations("a");
@@ -69,7 +69,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: it waits for time limits"]
+    #[ignore = "full tier: waits for time limits"]
     fn the_options_and_a_nodes_settings_for_s3_shape_the_requests() {
         // An empty bucket whose uploads stall.
         let server = ScriptedServer::start(|_, head| match head {
@@ -123,7 +123,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: it runs many commands"]
+    #[ignore = "full tier: no room in CI"]
     fn outputs_need_no_directory_fsync_but_a_nodes_store_does() {
         let mut site = site_with_share();
         std::os::unix::fs::symlink(site.path("share"), site.path("a/backups")).unwrap();
@@ -146,7 +146,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: it starts a node and a peer"]
+    #[ignore = "full tier: no room in CI"]
     fn an_archive_peer_needs_no_directory_fsync() {
         let network = Network::created(1);
         network.reserve_peer_ports(&[1]);
@@ -163,7 +163,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: it waits for time limits"]
+    #[ignore = "full tier: waits for time limits"]
     fn doctor_checks_the_archive_of_a_stopped_node() {
         let mut site = site_with_share();
         site.start("a");

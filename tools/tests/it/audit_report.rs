@@ -212,7 +212,7 @@ mod full_tier {
     use crate::shard_copies::stopped_ledgers;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn a_long_history_is_counted_but_not_listed() {
         let mut chain = ledger(0).chain;
         for round in 0..1_005 {
@@ -226,7 +226,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn the_page_of_a_shard_says_whether_the_others_were_compared() {
         let net = stopped_ledgers();
         let parts = [PASSED, "is one shard of several", "shards namespace default", "links ledger"];
@@ -240,7 +240,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_browser_shows_hostile_names_as_text() {
         let Some(chromium) = quipu_testkit::chromium() else {
             return quipu_testkit::skip("no chromium");

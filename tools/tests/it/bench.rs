@@ -268,7 +268,7 @@ mod full_tier {
 
     /// How much it bears is for a quiet machine to measure; here, that it bears it.
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_others() {
         let network = Network::up(3);
         let file = network.path("modest.key");
@@ -292,7 +292,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn payments_add_their_namespace_once_and_every_balance_is_checked() {
         let network = Network::up(1);
         // The same network is not a development network to a user who has only its genesis and a member's key.
@@ -343,7 +343,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn timed_runs_report_their_figures_and_share_a_key_space() {
         let network = Network::up(1);
         a_closed_loop_reports_its_rate_and_latency(&network);

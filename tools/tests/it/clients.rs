@@ -236,7 +236,7 @@ mod full_tier {
     /// The languages share the shards. Each asks for a change by creating the file `CHANGE.LANGUAGE`, and keeps reading and
     /// writing until `CHANGE.LANGUAGE.done` exists.
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn clients_route_keys_while_shards_are_added_and_removed() {
         let network = run::network::Network::sharded(2);
         let project = Project::new(&network);
@@ -286,7 +286,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: moves buckets and restarts a shard"]
+    #[ignore = "full tier: no room in CI"]
     fn clients_route_past_a_shard_that_was_restored() {
         let (network, key) = crate::linked::one_network::with_a_restored_shard();
         let project = Project::new(&network);
@@ -306,7 +306,7 @@ mod full_tier {
 
     /// The languages share two shards, and each has its own keys.
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn clients_declare_reads_and_name_the_rule_that_refuses() {
         let network = run::network::Network::sharded(2);
         let project = Project::new(&network);

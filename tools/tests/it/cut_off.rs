@@ -102,7 +102,7 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
     }
 
     #[test]
-    #[ignore = "restores a node"]
+    #[ignore = "full tier: no room in CI"]
     fn a_watch_fails_if_the_chain_is_restored() {
         let network = crate::run::network::Network::up(1);
         let shell = |line: &str| said(Command::new("sh").args(["-ec", line]).current_dir(network.dir())).expect(0);
@@ -123,7 +123,7 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
     }
 
     #[test]
-    #[ignore = "waits for several long polls"]
+    #[ignore = "full tier: waits for several long polls"]
     fn every_watch_leaves_a_node_that_is_cut_off_from_the_majority() {
         let names = ["a", "b", "c"];
         let mut site = Site::of(&names);

@@ -69,7 +69,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn disk_use_stays_within_a_bound_of_the_live_data_for_ten_rounds() {
         let mut site = Site::of(&["a"]);
         site.variables = surroundings(site.dir());

@@ -108,7 +108,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: needs Chromium"]
+    #[ignore = "full tier: no room in CI"]
     fn chromium_gets_the_hybrid_from_a_node_and_a_gateway() {
         let Some(chromium) = quipu_testkit::chromium() else {
             return skip("no chromium");

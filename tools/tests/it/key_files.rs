@@ -124,7 +124,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "derives several keys with scrypt"]
+    #[ignore = "full tier: no room in CI"]
     fn a_passphrase_comes_from_a_file_and_an_argument_draws_a_warning() {
         let mut site = Site::new();
         site.write("secret", "hemp\n");

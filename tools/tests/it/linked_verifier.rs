@@ -310,7 +310,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn the_verifier_replays_the_moves_of_added_and_removed_shards() {
         if !python_is_there() {
             return;
@@ -324,7 +324,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn the_verifier_replays_intents_and_reads_their_receipts() {
         if !python_is_there() {
             return;

@@ -73,7 +73,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_network_replaces_all_its_nodes_and_keys_while_it_works_and_loses_nothing() {
         let changing = Changing::up();
         let dir = changing.network.dir();

@@ -8,16 +8,19 @@ mod one_liar;
 mod shards;
 mod sources;
 
-use quipu_testkit::{http, wait_for};
+use quipu_testkit::{Process, http, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 
 use self::database::Database;
+use crate::generated::names::put_bytes;
+use crate::load::connect;
 use crate::parquet::duckdb::select;
 use crate::parquet::{apply, move_money, write_keys};
 use crate::run::daemon::free_address;
 use crate::run::network::Network;
 use crate::run::number;
+use crate::small_disk::SmallDisk;
 
 const INJECTION: &str = "Q\"; DROP TABLE state; --'$$\\{}?é";
 const LARGEST_AMOUNT: &str = "99999999999999999999999999999999999999";
@@ -165,36 +168,30 @@ fn following_reports_its_lag_and_ends_on_a_signal(network: &Network, databases: 
     }
 }
 
+#[test]
+fn a_full_disk_is_outlasted_with_growing_pauses() {
+    let network = Network::up(1);
+    let address = free_address();
+    let Some(_disk) = SmallDisk::mount(network.path("disk"), 8) else {
+        return;
+    };
+    let command = network.command(&["mirror", "disk/db", "--follow", "--metrics", &address]);
+    let mirror = Process::spawn(command, &network.path("mirror.log"));
+    mirror.wait_for_log("lag_seconds");
+    let started = std::time::Instant::now();
+    std::fs::write(network.path("disk/ballast"), vec![1; 8 << 20]).unwrap_err();
+    let height = put(&network, "later");
+    wait_for_metric(&address, "database_errors_total", |count| count >= 6.0);
+    assert!(started.elapsed().as_secs() >= 7, "the pauses have not doubled");
+    std::fs::remove_file(network.path("disk/ballast")).unwrap();
+    wait_for_metric(&address, "height", |mirrored| mirrored >= height as f64);
+}
+
 mod full_tier {
-    use quipu_testkit::Process;
-
     use super::*;
-    use crate::generated::names::put_bytes;
-    use crate::load::connect;
-    use crate::small_disk::SmallDisk;
 
     #[test]
-    #[ignore = "full tier"]
-    fn a_full_disk_is_outlasted_with_growing_pauses() {
-        let network = Network::up(1);
-        let address = free_address();
-        let Some(_disk) = SmallDisk::mount(network.path("disk"), 8) else {
-            return;
-        };
-        let command = network.command(&["mirror", "disk/db", "--follow", "--metrics", &address]);
-        let mirror = Process::spawn(command, &network.path("mirror.log"));
-        mirror.wait_for_log("lag_seconds");
-        let started = std::time::Instant::now();
-        std::fs::write(network.path("disk/ballast"), vec![1; 8 << 20]).unwrap_err();
-        let height = put(&network, "later");
-        wait_for_metric(&address, "database_errors_total", |count| count >= 6.0);
-        assert!(started.elapsed().as_secs() >= 7, "the pauses have not doubled");
-        std::fs::remove_file(network.path("disk/ballast")).unwrap();
-        wait_for_metric(&address, "height", |mirrored| mirrored >= height as f64);
-    }
-
-    #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn memory_does_not_grow_with_the_chain() {
         // Enough to fill the mirror's buffers.
         const ROUND_KIB: u64 = 200_000;

@@ -164,7 +164,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: needs Jest"]
     fn the_typescript_client_packs_and_installs_with_its_types() {
         if !node_js_is_there("clients/typescript") {
             return;
@@ -223,7 +223,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn the_python_client_installs_with_its_types_and_works_as_two_copied_files() {
         if !python_build_tools_are_there() {
             return;

@@ -1,8 +1,13 @@
 //! `quipu private`: who can read a value, what a disclosure proves, and what an erasure leaves.
 
 mod consortium;
-mod full_tier;
+mod erasure;
+mod guards;
 mod kills;
+mod library;
+mod lying_node;
+mod post_quantum;
+mod with_other_features;
 
 use std::fs;
 use std::process::Command;

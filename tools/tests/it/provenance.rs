@@ -319,7 +319,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: makes many changes, and restarts its node to prune"]
+    #[ignore = "full tier: no room in CI"]
     fn edits_are_described_and_the_keys_that_they_gave_are_named_after_their_revocation() {
         let node = Node::up();
         let network = &node.network;

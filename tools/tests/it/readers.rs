@@ -77,7 +77,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: moves all buckets of a shard"]
+    #[ignore = "full tier: no room in CI"]
     fn a_reader_moves_more_than_its_allowance_between_shards() {
         let network = Network::sharded(2);
         network.ok("key generate reader.key");

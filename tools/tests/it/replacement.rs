@@ -74,7 +74,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: restarts a network several times"]
+    #[ignore = "full tier: no room in CI"]
     fn network_up_finds_changes_that_were_made_elsewhere_and_leaves_nodes_that_are_run_by_hand() {
         let network = archiving_network(3);
         let address = free_address();

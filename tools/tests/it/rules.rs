@@ -56,7 +56,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: restarts a node three times"]
+    #[ignore = "full tier: no room in CI"]
     fn a_pruned_node_enforces_older_rules_and_says_what_it_cannot_explain() {
         let (network, id) = with_a_refusal();
         let height = text(&network.ok("tx put kept {}")["height"]);
@@ -68,7 +68,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: replaces a node"]
+    #[ignore = "full tier: no room in CI"]
     fn a_node_restored_from_a_backup_enforces_and_explains() {
         let (network, id) = with_a_refusal();
         let backup = text(&network.ok("backup create")["backup"]);

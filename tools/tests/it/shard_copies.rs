@@ -23,7 +23,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn no_command_takes_a_shard_for_the_whole_network() {
         let net = stopped_ledgers();
         for line in ["verify net", "audit net", "import net --dir copy", "export net --out file", "backup verify net"] {

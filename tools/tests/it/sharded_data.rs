@@ -359,7 +359,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_scan_at_a_time_reads_the_shards_that_had_the_keys_then() {
         let net = Sharded(Network::sharded(2));
         let keys = Vec::from_iter((0..100).map(|index| format!("k{index:03}")));
@@ -382,7 +382,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn an_import_loses_nothing_while_buckets_move_and_history_follows_the_keys() {
         let net = Sharded(Network::sharded(3));
         let key = |index: usize| format!("k{index:03}");

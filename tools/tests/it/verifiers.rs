@@ -135,7 +135,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: upgrades a network of its own"]
+    #[ignore = "full tier: no room in CI"]
     fn both_verifiers_name_a_later_member_and_a_key_from_an_edit_in_the_same_words() {
         if !python_is_there() {
             return;

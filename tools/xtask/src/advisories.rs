@@ -91,7 +91,7 @@ mod tests {
         ];
 
         #[test]
-        #[ignore = "full tier: needs cargo-deny"]
+        #[ignore = "full tier: no room in CI"]
         fn our_settings_refuse_a_crate_with_an_advisory() {
             let root = crate::workspace_root().unwrap();
             let target = setup::target_directory(&root).unwrap();
@@ -129,7 +129,7 @@ mod tests {
         }
 
         #[test]
-        #[ignore = "full tier: runs npm four times"]
+        #[ignore = "full tier: no room in CI"]
         fn npm_fails_for_a_shipped_library_and_without_an_answer() {
             if !quipu_testkit::can_run("npm", &["--version"], "npm is not installed") {
                 return;

@@ -389,13 +389,13 @@ mod full_tier {
     use super::{Protocol, Ring, lasting_break};
 
     #[test]
-    #[ignore = "takes several seconds"]
+    #[ignore = "full tier: searches many states"]
     fn without_recovery_rules_the_corrected_protocol_becomes_ideal() {
         assert_eq!(lasting_break(Protocol::Corrected), None);
     }
 
     #[test]
-    #[ignore = "takes several seconds"]
+    #[ignore = "full tier: searches many states"]
     fn a_join_with_a_timer_and_a_failure_keeps_zaves_invariants_to_the_last_state() {
         Ring::within_assumptions("mjmm", 1, 1).check();
     }

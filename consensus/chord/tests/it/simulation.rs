@@ -32,7 +32,7 @@ mod full_tier {
     use super::scale;
 
     #[test]
-    #[ignore = "takes many seconds"]
+    #[ignore = "full tier: searches many seeds"]
     fn rings_of_all_sizes_meet_the_limits_and_match_the_manual() {
         let rows = scale::SIZES.map(|size| scale::measure(size, scale::JOINS, 1).unwrap().to_string());
         let table = format!("{}\n{}\n", scale::HEADER, rows.join("\n"));

@@ -110,7 +110,7 @@ mod full_tier {
 
     /// Shows that the reductions of the exhaustive search hide none of these violations.
     #[test]
-    #[ignore = "searches millions of states"]
+    #[ignore = "full tier: searches millions of states"]
     fn the_exhaustive_search_finds_each_removed_rule() {
         for &(mutant, network, violation) in MUTANTS {
             let mutant = Some(mutant);
@@ -119,7 +119,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "searches millions of states"]
+    #[ignore = "full tier: searches millions of states"]
     fn two_and_three_terms_are_safe() {
         for network in [four_voters(&[2, 2]), four_voters(&[1, 1, 2]), five_voters(&[1, 2])] {
             exhaust(network, VIOLATIONS, &[LEADER_CHANGES, EQUIVOCATIONS]);
@@ -128,14 +128,14 @@ mod full_tier {
 
     /// The first term has room for an opening block, a whole change, and the joint block of the next change.
     #[test]
-    #[ignore = "searches millions of states"]
+    #[ignore = "full tier: searches millions of states"]
     fn a_new_term_during_a_membership_change_is_safe() {
         let milestones = [LEADER_CHANGES, CHANGES, &[SECOND_CHANGE], INTERRUPTED_CHANGES];
         exhaust(replacement(&[4, 1]), VIOLATIONS, &milestones);
     }
 
     #[test]
-    #[ignore = "searches millions of states"]
+    #[ignore = "full tier: searches millions of states"]
     fn a_membership_change_that_ends_in_the_next_term_is_safe() {
         exhaust(replacement(&[2, 2]), VIOLATIONS, &[LEADER_CHANGES, EQUIVOCATIONS, CHANGES]);
     }

@@ -161,7 +161,7 @@ mod full_tier {
 
     /// Two terms, two proposals, one crash with a restart: so many states, and not one that is left out.
     #[test]
-    #[ignore = "searches millions of states"]
+    #[ignore = "full tier: searches millions of states"]
     fn two_terms_with_a_crash_in_an_orderly_network_are_safe_to_the_last_state() {
         let unique = search_to_the_last_state(TWO_TERMS_IN_ORDER);
         assert!(unique >= 2_000_000, "too few states: {unique}");
@@ -169,7 +169,7 @@ mod full_tier {
 
     /// An orderly network hides what needs a late write or, as figure 8, one silence more: the other settings are for that.
     #[test]
-    #[ignore = "searches millions of states"]
+    #[ignore = "full tier: searches millions of states"]
     fn an_orderly_network_refutes_planted_bugs() {
         for (planted, _, _) in PLANTED {
             if matches!(planted, Planted::CountsItselfUnsynced | Planted::CommitsOlderTerms) {

@@ -190,7 +190,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: it starts MinIO"]
+    #[ignore = "full tier: needs MinIO"]
     fn an_erasure_on_minio_leaves_no_version_or_fails() {
         let Some(server) = S3Server::start_minio() else { return };
         versions_of_every_kind_are_erased(&server);
@@ -211,7 +211,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: it writes over a thousand versions"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn versions_are_erased_beyond_the_first_page() {
         let Some(server) = S3Server::start() else { return };
         server.set_versioning("Enabled");

@@ -101,7 +101,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: it waits until the manifest is due"]
+    #[ignore = "full tier: waits until the manifest is due"]
     fn an_idle_writer_counts_its_full_segments_without_a_flush() {
         let chain = Chain::small("x");
         let memory = Memory::default();

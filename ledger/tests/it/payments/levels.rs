@@ -94,7 +94,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches many seeds"]
     fn the_verifiers_replay_random_chains_across_the_upgrade() {
         let mut ledgers = Vec::from_iter((0..by_tier(2, 20)).map(|seed| Ledger::with_random_payments(seed, 16)));
         assert_verifiers_agree(&mut ledgers);

@@ -103,7 +103,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn the_past_is_proven_a_million_blocks_back() {
         check_costs(10_000, 1_000_000);
     }

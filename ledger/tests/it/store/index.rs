@@ -255,7 +255,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: a checkpoint is due only after 500,000 entries"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn a_start_after_a_crash_continues_from_the_periodic_checkpoint() {
         let (genesis, mut rounds) = history("v", 22, 30_000);
         let dir = tempfile::tempdir().unwrap();

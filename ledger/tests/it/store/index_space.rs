@@ -68,7 +68,7 @@ fn the_estimate_is_a_little_above_what_a_build_writes() {
 
 mod full_tier {
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn the_estimate_holds_if_it_reads_only_samples() {
         super::check(300_000, 8);
     }

@@ -119,7 +119,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn postgres_mirrors_a_chain() {
         let Some(mut server) = PostgresServer::start() else {
             return;

@@ -228,7 +228,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches many seeds"]
     fn each_engine_goes_through_an_upgrade_and_a_nodes_new_key() {
         for engines in [RAFT, PAXOS, BFT] {
             let has_both = (2..40).step_by(2).any(|seed| {

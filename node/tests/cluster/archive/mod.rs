@@ -268,7 +268,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
         let root = tempfile::tempdir().unwrap();
         let place = root.path().join("archive");

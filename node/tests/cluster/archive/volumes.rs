@@ -12,7 +12,7 @@ mod full_tier {
     const SMALL: &str = "memory.write_buffers_mib = 8\ndisk.min_free_mib = 16\n";
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_node_resumes_although_the_backlog_of_one_segment_exceeds_its_free_space() {
         if !Disks::permitted() {
             return;
@@ -42,7 +42,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_node_whose_data_is_a_mount_point_says_why_it_stays_behind_and_then_joins() {
         if !Disks::permitted() {
             return;

@@ -13,7 +13,7 @@ mod full_tier {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn a_sole_node_shows_a_failing_scrubber_and_exits_with_an_error_after_a_failed_checkpoint() {
         let (mut network, addresses) = watched(1);
         network.launch(0);

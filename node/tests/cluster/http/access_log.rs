@@ -57,7 +57,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn every_http_request_has_a_line_with_its_caller_and_without_secrets() {
         let tokens = vec![Token { name: "shop".to_owned(), ..token("secret-token") }];
         let served =
@@ -117,7 +117,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_quic_read_names_the_holder_of_its_key_also_after_an_edit() {
         let served = Served::start_in(1, |dir| configure(dir, "access.log".as_ref()), |_| {});
         let network = &served.network;
@@ -155,7 +155,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn with_a_full_disk_a_node_serves_no_data_takes_part_in_consensus_and_recovers() {
         let volume = tempfile::tempdir().unwrap();
         let disks = Disks::default();
@@ -220,7 +220,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn no_answered_request_is_lost_to_rotations_or_a_crash() {
         let mut served =
             Served::start_in(1, |dir| configure(dir, "access.log".as_ref()), |http| http.requests_per_second = 0);
@@ -263,7 +263,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_path_that_cannot_be_opened_fails_the_check_and_the_start() {
         let mut network = Processes::make(1, |_| {}, |_| {});
         configure(&network.dir(0), "missing/access.log".as_ref());

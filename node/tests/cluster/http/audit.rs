@@ -147,7 +147,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn nodes_without_old_blocks_have_the_whole_history_and_say_which_transactions_they_lack() {
         let address = reserve_address();
         let joiner = reserve_address();

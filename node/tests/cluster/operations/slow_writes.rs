@@ -130,14 +130,14 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn an_outage_is_explained_with_paxos_and_bft() {
         check_outage(EngineKind::Paxos);
         check_outage(EngineKind::Bft);
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_write_without_an_outcome_is_logged_at_its_timeout_or_at_a_stop() {
         let mut network = start(EngineKind::Raft);
         let node = (leader(&network) + 1) % 3;
@@ -154,7 +154,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_slow_disk_is_named_and_a_reload_changes_the_threshold() {
         if !quipu_testkit::can_run("strace", &["true"], "strace cannot trace here") {
             return;

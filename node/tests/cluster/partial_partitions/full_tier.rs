@@ -15,7 +15,7 @@ use crate::chaos::topology::Topology;
 const STABLE_TIME: Duration = Duration::from_millis(5 * ENGINE_SETTINGS.stall_ms / 2);
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn after_a_quorum_loss_the_hub_leads() {
     let network = Network::start(EngineKind::Paxos);
     let (_, hub) = network.settle();
@@ -28,7 +28,7 @@ fn after_a_quorum_loss_the_hub_leads() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn in_a_line_an_inner_node_leads_and_keeps_leading() {
     let network = Network::start(EngineKind::Paxos);
     let (old_leader, _) = network.settle();
@@ -45,7 +45,7 @@ fn in_a_line_an_inner_node_leads_and_keeps_leading() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn a_leader_with_a_cut_link_is_replaced_by_a_fully_connected_voter() {
     let network = Network::start(EngineKind::Paxos);
     let (old_leader, starved) = network.settle();
@@ -63,7 +63,7 @@ fn a_leader_with_a_cut_link_is_replaced_by_a_fully_connected_voter() {
 
 /// The leaves cannot reach a quorum, so after their restart they become active only through the hub.
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn a_raft_star_without_a_leader_recovers_when_its_nodes_change_to_paxos() {
     let mut network = Network::start(EngineKind::Raft);
     let (_, hub) = network.settle();

@@ -391,7 +391,7 @@ mod full_tier {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn a_new_node_believes_a_peer_of_release_0_1_only_with_a_valid_proof() {
         for (is_signed, expected) in [(false, "no reachable peer knows this node"), (true, "node started")] {
             let mut network = Processes::start(3);
@@ -416,7 +416,7 @@ mod full_tier {
 
     /// The node waits 20 seconds for progress. The unit tests of state sync check the same with a virtual clock.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn a_snapshot_of_an_unreachable_height_is_given_up_for_that_of_another_node() {
         let log = deceived(Lie::Height).await;
         assert_named(&log, "trying the next peer's snapshot", "cannot be verified without a later one");

@@ -60,7 +60,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "signs and verifies 300,000 headers"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn memory_does_not_grow_with_the_chain() {
         let mut witness = Witness::new();
         let chain = Chain::new().grow(300_000);

@@ -34,7 +34,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn everyday_commands_and_clients_cost_no_more_on_an_aged_network() {
         let mut network = Counted::start();
         add_staff(&network);
@@ -88,7 +88,7 @@ mod full_tier {
 
     /// The first ranges are chosen for tiny blocks, so the node must cut them short at the large ones.
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches a large amount of data"]
     fn a_reader_gets_each_block_once_when_tiny_blocks_alternate_with_large_ones() {
         let network = Counted::start();
         for _ in 0..2 {

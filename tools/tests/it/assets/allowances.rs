@@ -83,7 +83,7 @@ mod full_tier {
     const APPLY: &str = "tx apply steps.json --namespace cash --key alice.key";
 
     #[test]
-    #[ignore = "starts a network and a gateway"]
+    #[ignore = "full tier: no room in CI"]
     fn files_and_the_gateway_refuse_to_revoke_for_a_mistyped_spender() {
         let bank = granted();
         let revoke = |name| json!([{"op": "revoke", "namespace": "cash", "asset": "EUR", "spender": name, "id": "x"}]);
@@ -99,7 +99,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "starts a network and a gateway"]
+    #[ignore = "full tier: no room in CI"]
     fn files_and_the_gateway_have_the_checks_of_each_command() {
         let bank = granted();
         bank.ok("namespace allow-controls cash");
@@ -152,7 +152,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "starts a network and a gateway"]
+    #[ignore = "full tier: no room in CI"]
     fn files_and_the_gateway_guard_the_allowance_that_a_grant_replaces() {
         let bank = granted();
         let grants = json!(["first", "second"].map(|id| json!({
@@ -170,7 +170,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "starts a network"]
+    #[ignore = "full tier: no room in CI"]
     fn a_grant_is_undone_by_a_higher_one_with_the_same_deadline() {
         let bank = granted();
         let grant = |words| GRANT.replace("50", words).replace("30d", "2999-01-01T00:00:00Z");
@@ -182,7 +182,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "starts a network"]
+    #[ignore = "full tier: no room in CI"]
     fn a_changed_draw_keeps_the_spender_of_its_id() {
         let bank = granted();
         bank.ok(&GRANT.replace("bob", "development"));
@@ -196,7 +196,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "starts a network"]
+    #[ignore = "full tier: no room in CI"]
     fn a_revocation_warns_while_the_organisation_may_draw() {
         let bank = granted();
         bank.ok(&GRANT.replace("bob", "development"));
@@ -207,7 +207,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "runs some forty commands"]
+    #[ignore = "full tier: no room in CI"]
     fn refusals_are_explained_and_an_organisation_draws_once() {
         let bank = Bank::open();
         bank.ok(&format!("{GRANT} --account alice --offline --issuer mint --decimals 2 --save early"));

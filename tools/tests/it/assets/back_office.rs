@@ -176,7 +176,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "waits for a hold to expire"]
+    #[ignore = "full tier: no room in CI"]
     fn a_payee_whose_clock_is_ahead_voids_only_expired_holds() {
         let bank = Bank::open();
         let variables = surroundings(bank.0.dir());
@@ -191,7 +191,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "waits for a hold to expire"]
+    #[ignore = "full tier: no room in CI"]
     fn a_dry_run_voids_nothing_and_concurrent_runs_void_a_hold_once() {
         let bank = Bank::open();
         bank.ok("asset define USD --decimals 2 --namespace cash");

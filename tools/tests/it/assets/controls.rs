@@ -209,7 +209,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "runs over a hundred commands"]
+    #[ignore = "full tier: no room in CI"]
     fn accounts_are_frozen_refunded_and_closed_and_the_issuer_changes() {
         let bank = Bank::open();
         check_consent(&bank);

@@ -82,7 +82,7 @@ mod full_tier {
     use crate::run::daemon;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn with_only_a_foreign_node_a_read_carries_a_warning_and_a_write_needs_a_receipt() {
         let network = Network::none();
         let [a, _b, c, d] = voters(&network, |_, request| {
@@ -104,7 +104,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others() {
         let network = Network::none();
         found(&network);

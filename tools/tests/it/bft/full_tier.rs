@@ -57,7 +57,7 @@ fn write_to_each_honest_node(site: &Site) -> (String, usize) {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn a_key_that_runs_twice_delays_no_write_and_is_removed_while_it_leads() {
     let mut site = found(&["a", "b", "c", "d"]);
     site.copy("a", "twin");
@@ -122,7 +122,7 @@ fn assert_all_verifiers_accept(site: &Site, node: &str) {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn five_voters_rotate_a_key_and_need_a_forced_recovery_once_two_are_lost() {
     let mut site = found(&["a", "b", "c", "d", "e"]);
     let node = |site: &Site, line: &str| daemon(site.dir(), &words(line));

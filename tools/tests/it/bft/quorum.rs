@@ -9,7 +9,7 @@ mod full_tier {
 
     /// Regression: `doctor` exited with 0 and `/readyz` said ready, because the full voters still answered.
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn voters_with_full_disks_do_not_count_towards_the_quorum() {
         for (mut site, full, count) in [
             (found(&["a", "b", "c", "d"]), ["c", "d"], "2 of 4 voters can sign, and a quorum is 3"),
@@ -53,7 +53,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_removal_is_requested_from_a_proven_membership_while_no_read_is_confirmed() {
         let mut site = found(&["a", "b", "c", "d"]);
         site.start_all();

@@ -163,7 +163,7 @@ mod full_tier {
     use crate::run::daemon;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn a_copy_commits_a_transaction_while_the_real_node_of_its_sender_is_cut_off() {
         let network = Network::none();
         found(&network);

@@ -1,14 +1,17 @@
 //! Who may call a running gateway: the tokens of `quipu gateway token`, and those of a real OpenID provider.
 
 use std::fs;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
 
 use quipu_testkit::http::{self, Response};
-use quipu_testkit::wait_for;
+use quipu_testkit::{Process, find_program, reserve_address, wait_for};
 use serde_json::json;
 
 use super::Gateway;
 use crate::run::network::Network;
-use crate::run::text;
+use crate::run::{text, words};
 
 /// A put that always has the same idempotency key.
 fn put(gateway: &Gateway, token: &str, namespace: &str) -> Response {
@@ -104,72 +107,60 @@ fn a_replaced_key_file_no_longer_signs() {
     assert!(gateway.log().contains("no `urls` in [reads]"));
 }
 
-mod full_tier {
-    use std::net::TcpStream;
-    use std::path::Path;
-    use std::process::Command;
-
-    use quipu_testkit::{Process, find_program, reserve_address};
-
-    use super::*;
-    use crate::run::words;
-
-    #[test]
-    #[ignore = "full tier"]
-    fn a_real_provider_is_trusted_over_tls_and_may_change_its_key() {
-        let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oidc");
-        if !package.join("node_modules").is_dir() || ["node", "openssl", "curl"].map(find_program).contains(&None) {
-            return quipu_testkit::skip("no Node.js, openssl or curl, or no npm packages in tools/tests/oidc");
-        }
-        let network = Network::up(1);
-        let address = reserve_address();
-        let tool = |program, line: &str| network.tool(program, line).expect(0).out;
-        tool(
-            "openssl",
-            "req -x509 -newkey ed25519 -nodes -keyout tls.key -out tls.crt -subj /CN=issuer \
-             -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
-        );
-        let config = format!(
-            "[oidc]\nissuer = 'https://{address}'\naudience = 'urn:gateway'\n[[oidc.callers]]\n\
-             claims = {{ client_id = 'shop', scope = 'ledger' }}\n\
-             key = 'client.key'\nnamespaces = ['default']\naccess = 'write'"
-        );
-        network.write("sso.toml", config);
-        // The gateway starts before the provider does.
-        let mut command = network.plain(&words("gateway --config sso.toml"));
-        command.env("SSL_CERT_FILE", "tls.crt");
-        let gateway = Gateway::spawn(command, &network.path("gw"));
-
-        let mut node = Command::new("node");
-        node.arg(package.join("provider.mjs"))
-            .args([&address.port().to_string(), "tls.crt", "tls.key"])
-            .current_dir(network.dir());
-        let mut provider = Process::spawn(node, &network.path("provider.log"));
-        let login = |client, audience| {
-            wait_for("the provider", || TcpStream::connect(address));
-            let request = format!(
-                "-sS --noproxy * --cacert tls.crt -u {client}:secret https://{address}/token \
-                 -d grant_type=client_credentials&scope=ledger&resource={audience}"
-            );
-            text(&tool("curl", &request).parse::<serde_json::Value>().unwrap()["access_token"])
-        };
-        let old = login("shop", "urn:gateway");
-        let first = put(&gateway, &old, "default").expect(200);
-        put(&gateway, &old, "other").expect(403);
-        put(&gateway, &login("stranger", "urn:gateway"), "default").expect(403);
-        put(&gateway, &login("shop", "urn:other"), "default").expect(401);
-
-        let mut distrustful = Gateway::start(network.dir(), &network.path("gw2"), &["--config", "sso.toml"]);
-        distrustful.token.clone_from(&old);
-        distrustful.get("/v1/state/default/k").refused(503, "issuer_unavailable");
-        distrustful.process.wait_for_log("certificate");
-
-        provider.kill();
-        assert_eq!(put(&gateway, &old, "default").expect(200), first);
-        provider.restart();
-        assert_eq!(put(&gateway, &login("shop", "urn:gateway"), "default").expect(200), first);
-        put(&gateway, &old, "default").expect(401);
-        let log = gateway.log();
-        assert!(log.contains(&format!("oidc:https://{address}#shop")) && !log.contains("eyJ"), "{log}");
+#[test]
+fn a_real_provider_is_trusted_over_tls_and_may_change_its_key() {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oidc");
+    if !package.join("node_modules").is_dir() || ["node", "openssl", "curl"].map(find_program).contains(&None) {
+        return quipu_testkit::skip("no Node.js, openssl or curl, or no npm packages in tools/tests/oidc");
     }
+    let network = Network::up(1);
+    let address = reserve_address();
+    let tool = |program, line: &str| network.tool(program, line).expect(0).out;
+    tool(
+        "openssl",
+        "req -x509 -newkey ed25519 -nodes -keyout tls.key -out tls.crt -subj /CN=issuer \
+         -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
+    );
+    let config = format!(
+        "[oidc]\nissuer = 'https://{address}'\naudience = 'urn:gateway'\n[[oidc.callers]]\n\
+         claims = {{ client_id = 'shop', scope = 'ledger' }}\n\
+         key = 'client.key'\nnamespaces = ['default']\naccess = 'write'"
+    );
+    network.write("sso.toml", config);
+    // The gateway starts before the provider does.
+    let mut command = network.plain(&words("gateway --config sso.toml"));
+    command.env("SSL_CERT_FILE", "tls.crt");
+    let gateway = Gateway::spawn(command, &network.path("gw"));
+
+    let mut node = Command::new("node");
+    node.arg(package.join("provider.mjs"))
+        .args([&address.port().to_string(), "tls.crt", "tls.key"])
+        .current_dir(network.dir());
+    let mut provider = Process::spawn(node, &network.path("provider.log"));
+    let login = |client, audience| {
+        wait_for("the provider", || TcpStream::connect(address));
+        let request = format!(
+            "-sS --noproxy * --cacert tls.crt -u {client}:secret https://{address}/token \
+             -d grant_type=client_credentials&scope=ledger&resource={audience}"
+        );
+        text(&tool("curl", &request).parse::<serde_json::Value>().unwrap()["access_token"])
+    };
+    let old = login("shop", "urn:gateway");
+    let first = put(&gateway, &old, "default").expect(200);
+    put(&gateway, &old, "other").expect(403);
+    put(&gateway, &login("stranger", "urn:gateway"), "default").expect(403);
+    put(&gateway, &login("shop", "urn:other"), "default").expect(401);
+
+    let mut distrustful = Gateway::start(network.dir(), &network.path("gw2"), &["--config", "sso.toml"]);
+    distrustful.token.clone_from(&old);
+    distrustful.get("/v1/state/default/k").refused(503, "issuer_unavailable");
+    distrustful.process.wait_for_log("certificate");
+
+    provider.kill();
+    assert_eq!(put(&gateway, &old, "default").expect(200), first);
+    provider.restart();
+    assert_eq!(put(&gateway, &login("shop", "urn:gateway"), "default").expect(200), first);
+    put(&gateway, &old, "default").expect(401);
+    let log = gateway.log();
+    assert!(log.contains(&format!("oidc:https://{address}#shop")) && !log.contains("eyJ"), "{log}");
 }

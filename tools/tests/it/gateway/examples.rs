@@ -7,7 +7,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use quipu_testkit::Process;
+use quipu_testkit::{Process, find_program, skip};
 use serde_json::{Value, json};
 
 use super::Gateway;
@@ -207,13 +207,19 @@ fn check(program: &[&str]) {
     example.resumes_a_watch();
 }
 
-mod full_tier {
-    use quipu_testkit::{find_program, skip};
+#[test]
+fn curl_retries_and_resumes() {
+    if find_program("curl").is_none() {
+        return skip("curl is not installed");
+    }
+    check(&["bash", "example.sh"]);
+}
 
+mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "needs a JDK"]
+    #[ignore = "full tier: needs a JDK"]
     fn java_retries_and_resumes() {
         if find_program("javac").is_none() {
             return skip("no JDK is installed");
@@ -222,7 +228,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "needs Go"]
+    #[ignore = "full tier: needs Go"]
     fn go_retries_and_resumes() {
         if find_program("go").is_none() {
             return skip("Go is not installed");
@@ -234,14 +240,5 @@ mod full_tier {
         build.args(["build", "-o", &program, "example.go"]);
         said(build.current_dir(EXAMPLES).env("GOPROXY", "off")).expect(0);
         check(&[&program]);
-    }
-
-    #[test]
-    #[ignore = "waits between its retries"]
-    fn curl_retries_and_resumes() {
-        if find_program("curl").is_none() {
-            return skip("curl is not installed");
-        }
-        check(&["bash", "example.sh"]);
     }
 }

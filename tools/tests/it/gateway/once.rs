@@ -1,11 +1,12 @@
 //! A write with an `Idempotency-Key` takes effect once. `lying_node::repeats` has the cases with dishonest nodes.
 
+mod blocked;
 mod markers;
+mod restored;
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
+use std::{fs, io, thread};
 
 use quipu_crypto::random;
 use quipu_node::clock::wall;
@@ -15,9 +16,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::Gateway;
-use crate::run::Rows as _;
 use crate::run::network::{Network, signal, wait_for_leader};
-use crate::run::{daemon, text};
+use crate::run::{Rows as _, daemon, text};
 use crate::small_disk::SmallDisk;
 
 /// A route and a body.
@@ -260,86 +260,78 @@ fn write_during_kills(network: &Network, count: usize) {
     assert_eq!((versions(network, "a"), &history["next"]), (count, &Value::Null));
 }
 
+#[test]
+fn a_write_that_never_arrived_is_sent_again_and_signed_again_only_after_its_expiry() {
+    for (lifetime, wait_ms, signed_again) in [("1h", 0, false), ("10s", 5000, true)] {
+        let (network, mut node, mut gateway, caller) = prepared(lifetime, &["--timeout", "3s"]);
+        node.kill();
+        caller.try_once("k", &puts(&["a"])).unwrap().expect(503);
+        gateway.kill();
+        let log = gateway.log();
+        let expiry = wall().plus(wait_ms);
+        assert!(signatures(&gateway) >= 2, "{log}");
+        wait_until("the transaction has expired", || wall() >= expiry);
+        node.restart();
+        gateway.restart();
+        let id = text(&caller.send("k", &puts(&["a"])).expect(200)["id"]);
+        assert_eq!((log.contains(&id), versions(&network, "a")), (!signed_again, 1));
+    }
+}
+
+#[test]
+fn a_write_of_a_revoked_key_is_signed_again_with_the_callers_new_key() {
+    let (network, mut node, mut gateway, _) = prepared("10s", &["--timeout", "3s"]);
+    network.ok("key generate old.key");
+    network.ok("member add old old.key --role writer");
+    let caller = add_token(&network, &gateway, "old.key", "default");
+    caller.send("first", &puts(&["first"])).expect(200);
+    node.kill();
+    caller.try_once("k", &puts(&["a"])).unwrap().expect(503);
+    gateway.kill();
+    node.restart();
+    network.ok("member revoke old");
+    gateway.restart();
+    assert_eq!(caller.try_once("k", &puts(&["a"])).unwrap().expect(503)["code"], "outcome_unknown");
+    network.run_text("gateway token revoke other --dir gateway").expect(0);
+    add_token(&network, &gateway, "client.key", "default").send("k", &puts(&["a"])).expect(200);
+    assert_eq!(versions(&network, "a"), 1);
+}
+
+#[test]
+fn a_full_disk_stops_new_writes_until_space_is_freed() {
+    let network = Network::up(1);
+    let Some(disk) = SmallDisk::mount(network.path("gateway"), 100) else {
+        return;
+    };
+    let (mut gateway, caller) = start(&network, "gateway", &[]);
+    let put = ("/v1/apply", json!({"operations": [{"op": "put", "key": "a", "value": "v".repeat(200_000)}]}));
+    let first = caller.send("0", &put).expect(200);
+    fs::write(disk.0.join("ballast"), vec![1; 100 << 20]).unwrap_err();
+    let send = |key: usize| caller.try_once(&key.to_string(), &put).unwrap();
+    let refused = (1..500).find(|key| send(*key).status != 200).unwrap();
+    assert_eq!(send(refused).expect(503)["code"], "store_unavailable");
+    assert_eq!((send(0).expect(200), versions(&network, "a")), (first, refused));
+    assert_eq!(gateway.get("/readyz").status, 503);
+
+    fs::remove_file(disk.0.join("ballast")).unwrap();
+    wait_until("the gateway is ready", || gateway.get("/readyz").status == 200);
+    caller.send(&refused.to_string(), &put).expect(200);
+    gateway.kill();
+    gateway.restart();
+    assert!((0..=refused).all(|key| send(key).status == 200));
+    assert_eq!(versions(&network, "a"), refused + 1);
+}
+
 mod full_tier {
-    mod blocked;
-    mod restored;
-
-    use std::fs;
-
     use super::*;
 
     #[test]
-    #[ignore = "the quick tier does this on Raft"]
+    #[ignore = "full tier: no room in CI"]
     fn payments_and_puts_happen_once_on_paxos() {
         let network = bank(3);
         network.down();
         network.ok(&format!("network up --detach --engine {}", quipu_testkit::engine("paxos")));
         write_during_kills(&network, 240);
         assert_eq!(wait_for_leader(|| network.status())["engine"], quipu_testkit::engine("paxos"));
-    }
-
-    #[test]
-    #[ignore = "waits for a transaction to expire"]
-    fn a_write_that_never_arrived_is_sent_again_and_signed_again_only_after_its_expiry() {
-        for (lifetime, wait_ms, signed_again) in [("1h", 0, false), ("10s", 5000, true)] {
-            let (network, mut node, mut gateway, caller) = prepared(lifetime, &["--timeout", "3s"]);
-            node.kill();
-            caller.try_once("k", &puts(&["a"])).unwrap().expect(503);
-            gateway.kill();
-            let log = gateway.log();
-            let expiry = wall().plus(wait_ms);
-            assert!(signatures(&gateway) >= 2, "{log}");
-            wait_until("the transaction has expired", || wall() >= expiry);
-            node.restart();
-            gateway.restart();
-            let id = text(&caller.send("k", &puts(&["a"])).expect(200)["id"]);
-            assert_eq!((log.contains(&id), versions(&network, "a")), (!signed_again, 1));
-        }
-    }
-
-    #[test]
-    #[ignore = "waits for a transaction to expire"]
-    fn a_write_of_a_revoked_key_is_signed_again_with_the_callers_new_key() {
-        let (network, mut node, mut gateway, _) = prepared("10s", &["--timeout", "3s"]);
-        network.ok("key generate old.key");
-        network.ok("member add old old.key --role writer");
-        let caller = add_token(&network, &gateway, "old.key", "default");
-        caller.send("first", &puts(&["first"])).expect(200);
-        node.kill();
-        caller.try_once("k", &puts(&["a"])).unwrap().expect(503);
-        gateway.kill();
-        node.restart();
-        network.ok("member revoke old");
-        gateway.restart();
-        assert_eq!(caller.try_once("k", &puts(&["a"])).unwrap().expect(503)["code"], "outcome_unknown");
-        network.run_text("gateway token revoke other --dir gateway").expect(0);
-        add_token(&network, &gateway, "client.key", "default").send("k", &puts(&["a"])).expect(200);
-        assert_eq!(versions(&network, "a"), 1);
-    }
-
-    #[test]
-    #[ignore = "mounts a file system"]
-    fn a_full_disk_stops_new_writes_until_space_is_freed() {
-        let network = Network::up(1);
-        let Some(disk) = SmallDisk::mount(network.path("gateway"), 100) else {
-            return;
-        };
-        let (mut gateway, caller) = start(&network, "gateway", &[]);
-        let put = ("/v1/apply", json!({"operations": [{"op": "put", "key": "a", "value": "v".repeat(200_000)}]}));
-        let first = caller.send("0", &put).expect(200);
-        fs::write(disk.0.join("ballast"), vec![1; 100 << 20]).unwrap_err();
-        let send = |key: usize| caller.try_once(&key.to_string(), &put).unwrap();
-        let refused = (1..500).find(|key| send(*key).status != 200).unwrap();
-        assert_eq!(send(refused).expect(503)["code"], "store_unavailable");
-        assert_eq!((send(0).expect(200), versions(&network, "a")), (first, refused));
-        assert_eq!(gateway.get("/readyz").status, 503);
-
-        fs::remove_file(disk.0.join("ballast")).unwrap();
-        wait_until("the gateway is ready", || gateway.get("/readyz").status == 200);
-        caller.send(&refused.to_string(), &put).expect(200);
-        gateway.kill();
-        gateway.restart();
-        assert!((0..=refused).all(|key| send(key).status == 200));
-        assert_eq!(versions(&network, "a"), refused + 1);
     }
 }

@@ -141,7 +141,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "needs openapi-generator, a JDK and Go"]
+    #[ignore = "full tier: needs openapi-generator, a JDK and Go"]
     fn generated_clients_compile_and_work_in_python_go_and_java() {
         let compilers = find_program("javac").and(find_program("go"));
         let (Ok(packages), Some(_)) = (env::var("QUIPU_TEST_OPENAPI_GENERATOR"), compilers) else {

@@ -1,15 +1,15 @@
 //! Private values through the gateway: their routes, their scope, and what is left after an erasure.
 
-use std::fs;
-use std::thread;
+use std::{fs, thread};
 
 use quipu_testkit::files::paths;
 use quipu_testkit::http::Response;
+use quipu_testkit::{S3Server, SshAgent, wait_until};
 use serde_json::json;
 
 use super::Gateway;
 use crate::run::network::Network;
-use crate::run::{text, words};
+use crate::run::{said, text, words};
 
 const PRICE: &str = "/v1/private/deals/price";
 const SECRET: &str = "the-agreed-price";
@@ -233,62 +233,53 @@ fn values_are_exact_up_to_the_limit_and_each_failure_has_its_code() {
     assert!(!damaged.json().to_string().contains("vault/") && gateway.log().contains("vault/"));
 }
 
-mod full_tier {
-    use quipu_testkit::{S3Server, SshAgent, wait_until};
+#[test]
+fn a_running_gateway_follows_the_move_to_a_post_quantum_key() {
+    let (network, gateway) = start();
+    let first = put(&gateway, "first", SECRET).expect(200);
+    assert!(first["warnings"].is_null());
+    // The new key is not published yet, so the organisation itself is a reader with an X25519 recipient.
+    quipu_client::private::Identity::rotate_post_quantum(&network.path("our.age")).unwrap();
+    let exposed = put(&gateway, "exposed", "other").expect(200);
+    assert!(text(&exposed["warnings"][0]).contains("use X25519"), "{exposed}");
+    network.ok(&format!("private init --post-quantum {OURS}"));
+    assert!(put(&gateway, "second", "new").expect(200)["warnings"].is_null());
+    assert_eq!(network.ok(&format!("private sync {OURS}"))["reencrypted"], "2");
+    assert_eq!(gateway.get(PRICE).expect(200)["value"], "new");
+    assert_eq!(gateway.get(&format!("{PRICE}?at={}", text(&first["height"]))).expect(200)["value"], SECRET);
+    assert_eq!(put(&gateway, "first", SECRET).expect(200), first);
+}
 
-    use super::*;
-    use crate::run::said;
-
-    #[test]
-    #[ignore = "full tier: it starts a network and a gateway for a few requests"]
-    fn a_running_gateway_follows_the_move_to_a_post_quantum_key() {
-        let (network, gateway) = start();
-        let first = put(&gateway, "first", SECRET).expect(200);
-        assert!(first["warnings"].is_null());
-        // The new key is not published yet, so the organisation itself is a reader with an X25519 recipient.
-        quipu_client::private::Identity::rotate_post_quantum(&network.path("our.age")).unwrap();
-        let exposed = put(&gateway, "exposed", "other").expect(200);
-        assert!(text(&exposed["warnings"][0]).contains("use X25519"), "{exposed}");
-        network.ok(&format!("private init --post-quantum {OURS}"));
-        assert!(put(&gateway, "second", "new").expect(200)["warnings"].is_null());
-        assert_eq!(network.ok(&format!("private sync {OURS}"))["reencrypted"], "2");
-        assert_eq!(gateway.get(PRICE).expect(200)["value"], "new");
-        assert_eq!(gateway.get(&format!("{PRICE}?at={}", text(&first["height"]))).expect(200)["value"], SECRET);
-        assert_eq!(put(&gateway, "first", SECRET).expect(200), first);
+#[test]
+fn a_new_vault_in_s3_is_logged_and_keeps_nothing_of_an_unsigned_put_or_an_erased_key() {
+    let Some((agent, server)) = SshAgent::start().zip(S3Server::start()) else {
+        return;
+    };
+    server.set_versioning("Enabled");
+    let network = Network::up(1);
+    agent.add_key(&network.path("ann.pub"), "ed25519");
+    network.ok_all(&[&format!("private init {OURS}"), "member add ann ann.pub --role writer"]);
+    let command = |line: &str| {
+        let mut command = network.plain(&words(line));
+        command.env("SSH_AUTH_SOCK", agent.socket()).envs(server.environment());
+        command
+    };
+    let serve = command("gateway --vault s3://quipu/vault --identity our.age");
+    let mut gateway = Gateway::spawn(serve, &network.path("gw"));
+    let add = "gateway token add ann --dir gw --key agent:ann.pub --namespace * --access read --private write";
+    gateway.token = text(&said(command(add).env("QUIPU_OUTPUT", "json")).expect(0).json()["token"]);
+    wait_until("the gateway warns", || gateway.log().contains("the vault has no objects"));
+    fs::create_dir_all(network.path("vault")).unwrap();
+    network.write("value", SECRET);
+    network.ok(&format!("private put elsewhere --value-file value {OURS}"));
+    for _ in 0..2 {
+        let headers = [("Idempotency-Key", "mistyped"), ("Content-Type", "")];
+        gateway.send("DELETE", "/v1/private/deals/elsewhere", &headers, b"").expect(503);
     }
-
-    #[test]
-    #[ignore = "full tier: it starts an S3 server"]
-    fn a_new_vault_in_s3_is_logged_and_keeps_nothing_of_an_unsigned_put_or_an_erased_key() {
-        let Some((agent, server)) = SshAgent::start().zip(S3Server::start()) else {
-            return;
-        };
-        server.set_versioning("Enabled");
-        let network = Network::up(1);
-        agent.add_key(&network.path("ann.pub"), "ed25519");
-        network.ok_all(&[&format!("private init {OURS}"), "member add ann ann.pub --role writer"]);
-        let command = |line: &str| {
-            let mut command = network.plain(&words(line));
-            command.env("SSH_AUTH_SOCK", agent.socket()).envs(server.environment());
-            command
-        };
-        let serve = command("gateway --vault s3://quipu/vault --identity our.age");
-        let mut gateway = Gateway::spawn(serve, &network.path("gw"));
-        let add = "gateway token add ann --dir gw --key agent:ann.pub --namespace * --access read --private write";
-        gateway.token = text(&said(command(add).env("QUIPU_OUTPUT", "json")).expect(0).json()["token"]);
-        wait_until("the gateway warns", || gateway.log().contains("the vault has no objects"));
-        fs::create_dir_all(network.path("vault")).unwrap();
-        network.write("value", SECRET);
-        network.ok(&format!("private put elsewhere --value-file value {OURS}"));
-        for _ in 0..2 {
-            let headers = [("Idempotency-Key", "mistyped"), ("Content-Type", "")];
-            gateway.send("DELETE", "/v1/private/deals/elsewhere", &headers, b"").expect(503);
-        }
-        put(&gateway, "first", SECRET).expect(200);
-        assert_eq!(erase(&gateway, "erase").expect(200)["deleted"], "1");
-        agent.ssh_add(&["-D"]);
-        let unsigned = gateway.send("PUT", &format!("{PRICE}2"), &[], br#"{"value": "7"}"#);
-        assert_refused(&unsigned, 503, "signer_unavailable");
-        assert_eq!(server.count_versions("vault"), 0);
-    }
+    put(&gateway, "first", SECRET).expect(200);
+    assert_eq!(erase(&gateway, "erase").expect(200)["deleted"], "1");
+    agent.ssh_add(&["-D"]);
+    let unsigned = gateway.send("PUT", &format!("{PRICE}2"), &[], br#"{"value": "7"}"#);
+    assert_refused(&unsigned, 503, "signer_unavailable");
+    assert_eq!(server.count_versions("vault"), 0);
 }

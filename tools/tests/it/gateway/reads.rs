@@ -1,5 +1,6 @@
 //! Reads and events through the gateway: the fixture, and the comparison with a node's answers.
 
+mod credentials;
 mod failover;
 mod full_tier;
 mod isolation;

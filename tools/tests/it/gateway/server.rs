@@ -2,8 +2,9 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
-use quipu_testkit::http::{self, Response};
+use quipu_testkit::http::{self, Connection, Response};
 use quipu_testkit::{SshAgent, find_program, reserve_address, skip, wait_until};
 use rustix::process::Signal;
 
@@ -195,59 +196,48 @@ fn the_document_is_complete_and_each_of_its_ledger_routes_needs_a_token() {
     assert_eq!(Vec::from_iter(described.unwrap().keys()), parsed);
 }
 
-mod full_tier {
-    use std::time::{Duration, Instant};
-
-    use quipu_testkit::http::Connection;
-
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier"]
-    fn it_serves_tls_1_2_on_request_and_follows_its_certificate_files() {
-        if find_program("openssl").and(find_program("curl")).is_none() {
-            return skip("openssl or curl is not installed");
-        }
-        let network = Network::created(1);
-        let scraped = reserve_address();
-        for name in ["old", "new"] {
-            let issue = format!(
-                "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
-                 -addext subjectAltName=IP:127.0.0.1 -keyout {name}.key -out {name}.crt"
-            );
-            network.tool("openssl", &issue).expect(0);
-        }
-        let install = |from, to| std::fs::copy(network.path(from), network.path(to)).unwrap();
-        install("old.crt", "tls.crt");
-        install("old.key", "tls.key");
-        let options = format!("--tls-certificate tls.crt --tls-key tls.key --allow-tls12 --metrics {scraped}");
-        let gateway = Gateway::start(network.dir(), &network.path("gateway"), &words(&options));
-        let check = |certificate: &str, is_stale: u8| {
-            for version in ["--tls-max 1.2", "--tlsv1.3"] {
-                let request =
-                    format!("-sS --noproxy * {version} --cacert {certificate} https://{}/livez", gateway.address);
-                network.tool("curl", &request).expect(0);
-            }
-            assert_eq!(http::get(scraped, "/metrics").metric::<u8>("quipu_gateway_certificate_stale"), is_stale);
-        };
-        check("old.crt", 0);
-        install("new.crt", "tls.crt");
-        gateway.process.wait_for_log("keeping the previous certificate");
-        check("old.crt", 1);
-        install("new.key", "tls.key");
-        gateway.process.wait_for_log("loaded a changed TLS certificate");
-        check("new.crt", 0);
+#[test]
+fn it_serves_tls_1_2_on_request_and_follows_its_certificate_files() {
+    if find_program("openssl").and(find_program("curl")).is_none() {
+        return skip("openssl or curl is not installed");
     }
-
-    #[test]
-    #[ignore = "full tier"]
-    fn an_idle_connection_is_kept_for_the_given_time() {
-        let network = Network::created(1);
-        let gateway = Gateway::start(network.dir(), &network.path("gateway"), &["--idle-timeout", "17s"]);
-        let mut connection = Connection::open(gateway.address).unwrap();
-        let started = Instant::now();
-        assert_eq!(connection.request("GET /livez", &[], b"").unwrap().status, 200);
-        assert!(connection.is_ended());
-        assert!(started.elapsed() >= Duration::from_secs(17));
+    let network = Network::created(1);
+    let scraped = reserve_address();
+    for name in ["old", "new"] {
+        let issue = format!(
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
+             -addext subjectAltName=IP:127.0.0.1 -keyout {name}.key -out {name}.crt"
+        );
+        network.tool("openssl", &issue).expect(0);
     }
+    let install = |from, to| std::fs::copy(network.path(from), network.path(to)).unwrap();
+    install("old.crt", "tls.crt");
+    install("old.key", "tls.key");
+    let options = format!("--tls-certificate tls.crt --tls-key tls.key --allow-tls12 --metrics {scraped}");
+    let gateway = Gateway::start(network.dir(), &network.path("gateway"), &words(&options));
+    let check = |certificate: &str, is_stale: u8| {
+        for version in ["--tls-max 1.2", "--tlsv1.3"] {
+            let request = format!("-sS --noproxy * {version} --cacert {certificate} https://{}/livez", gateway.address);
+            network.tool("curl", &request).expect(0);
+        }
+        assert_eq!(http::get(scraped, "/metrics").metric::<u8>("quipu_gateway_certificate_stale"), is_stale);
+    };
+    check("old.crt", 0);
+    install("new.crt", "tls.crt");
+    gateway.process.wait_for_log("keeping the previous certificate");
+    check("old.crt", 1);
+    install("new.key", "tls.key");
+    gateway.process.wait_for_log("loaded a changed TLS certificate");
+    check("new.crt", 0);
+}
+
+#[test]
+fn an_idle_connection_is_kept_for_the_given_time() {
+    let network = Network::created(1);
+    let gateway = Gateway::start(network.dir(), &network.path("gateway"), &["--idle-timeout", "17s"]);
+    let mut connection = Connection::open(gateway.address).unwrap();
+    let started = Instant::now();
+    assert_eq!(connection.request("GET /livez", &[], b"").unwrap().status, 200);
+    assert!(connection.is_ended());
+    assert!(started.elapsed() >= Duration::from_secs(17));
 }

@@ -42,7 +42,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: moves buckets, and makes many changes on three ledgers"]
+    #[ignore = "full tier: no room in CI"]
     fn a_new_shard_takes_the_keys_in_force_and_later_edits_work_on_all_shards() {
         let net = delegated();
         net.ok_all(&[
@@ -88,7 +88,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: moves buckets"]
+    #[ignore = "full tier: no room in CI"]
     fn an_edit_that_missed_the_first_shard_neither_blocks_a_new_shard_nor_is_undone_there() {
         let net = delegated();
         net.ok(&format!("member revoke clerk {ALONE} --network shard2 --this-shard"));
@@ -125,7 +125,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: moves buckets under load"]
+    #[ignore = "full tier: no room in CI"]
     fn buckets_move_while_an_organisation_edits_in_every_block() {
         let net = delegated();
         let moving = key(&net, "shard1", "south");

@@ -91,7 +91,7 @@ fn locks_wait_for_a_home_ledger_that_is_cut_off_beyond_the_deadline() {
 
 mod full_tier {
     #[test]
-    #[ignore = "full tier: it waits for ten elections"]
+    #[ignore = "full tier: searches random faults"]
     fn swaps_survive_kills_in_every_phase() {
         let mut rounds = vec![(None, "bonds", 0), (None, "cash", 0)];
         for ledger in super::LEDGERS {

@@ -65,7 +65,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: moves buckets and restarts shards"]
+    #[ignore = "full tier: no room in CI"]
     fn a_restored_shard_gives_up_buckets_and_gets_them_back_without_their_stale_keys() {
         let (net, tag) = restored();
         assert_has(&net.ok("shard list")["warnings"].to_string(), "shard give-up shard1");
@@ -118,7 +118,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: moves buckets and restarts a shard"]
+    #[ignore = "full tier: no room in CI"]
     fn a_move_first_deletes_the_stale_keys_that_are_left() {
         let (net, _) = restored();
         for line in

@@ -131,7 +131,7 @@ mod full_tier {
     use crate::run::number;
 
     #[test]
-    #[ignore = "starts two ledgers, and waits at a lock"]
+    #[ignore = "full tier: no room in CI"]
     fn a_take_over_waits_for_an_intent_that_pays_the_issuer_and_reads_its_balance_again() {
         let market = Market::linked(1);
         let asset = |line: &str| format!("asset {line} --asset cash --namespace assets");

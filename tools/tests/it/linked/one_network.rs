@@ -156,7 +156,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: waits for a shard that is down"]
+    #[ignore = "full tier: no room in CI"]
     fn with_the_first_shard_down_the_other_serves_and_a_revocation_is_resumed() {
         let net = two_shards("");
         let near = key(&net, "shard1", "shard1");
@@ -183,7 +183,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: moves buckets twice"]
+    #[ignore = "full tier: no room in CI"]
     fn a_new_shard_inherits_what_is_current() {
         let net = two_shards(&format!("--engine {}", quipu_testkit::engine("paxos")));
         start(&net, "south");
@@ -212,7 +212,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: makes many changes on three ledgers"]
+    #[ignore = "full tier: no room in CI"]
     fn a_revocation_reaches_a_shard_that_was_being_added_and_one_that_was_removed() {
         let net = two_shards("");
         start(&net, "south");
@@ -236,7 +236,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: makes many changes on three ledgers"]
+    #[ignore = "full tier: no room in CI"]
     fn the_shards_of_another_namespace_are_changed_and_compared_too() {
         let net = two_shards("");
         start(&net, "south");
@@ -255,7 +255,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: waits for a shard that is down"]
+    #[ignore = "full tier: no room in CI"]
     fn an_addition_whose_shard_is_lost_is_cancelled_and_its_keys_stay_readable() {
         let net = two_shards("");
         let key = key(&net, "shard1", "south");
@@ -279,7 +279,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: moves buckets and restarts a shard"]
+    #[ignore = "full tier: no room in CI"]
     fn a_restored_shard_gets_no_request_for_the_buckets_that_it_has_handed_over() {
         let (net, key) = with_a_restored_shard();
         let put = format!("tx put {key} second --if-absent");

@@ -160,7 +160,7 @@ mod full_tier {
     const KEYS: usize = 4000;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_link_keeps_what_no_option_changes() {
         let net = three_ledgers();
         let north = |line: &str| net.ok(&format!("--network north {line}"));
@@ -183,7 +183,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: it adds a shard and removes one"]
+    #[ignore = "full tier: no room in CI"]
     fn killed_imports_write_each_record_once_across_moves_and_old_copies_fail_verification() {
         let net = three_ledgers();
         net.ok("--network north shard init east");

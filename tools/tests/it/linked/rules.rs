@@ -49,7 +49,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: starts two ledgers, and waits at a lock"]
+    #[ignore = "full tier: no room in CI"]
     fn rules_hold_for_legs_and_imports_follow_a_read_that_an_intent_changes() {
         let market = Market::linked(1);
         market.ok("cash", "tx put bob 10");

@@ -156,7 +156,7 @@ mod full_tier {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn a_marker_that_a_node_has_changed_decides_no_reply() {
         let test = Deceived::start(Network::created(1), &["node1"]);
         test.network.ok("namespace add markers --writers member:client");

@@ -16,6 +16,7 @@ use super::{compare, put, put_and_read_back, wait_for_metric};
 use crate::generated::chain::instruct;
 use crate::generated::names::{member, name, namespace, payment, put_bytes};
 use crate::load::connect;
+use crate::run::daemon::free_address;
 use crate::run::network::Network;
 
 fn network_with_accounts() -> Network {
@@ -125,12 +126,51 @@ fn a_few_kills_and_a_database_crash_leave_each_block_once() {
     kill_mirrors(6);
 }
 
+#[test]
+fn a_database_that_is_restored_or_down_gets_what_it_has_missed() {
+    let network = network_with_accounts();
+    let databases = Database::both(&network, "quipu");
+    let pay = || network.ok("asset issue 1 --to client/till --asset EUR --namespace cash");
+    for database in &databases {
+        let metrics = free_address();
+        let mut mirror = database.follow(&network, &format!("--metrics {metrics}"));
+        pay();
+        database.wait_for_height(put(&network, "saved"));
+        let backup = database.back_up();
+        pay();
+        let height = put(&network, "lost");
+        database.wait_for_height(height);
+        if database.postgres().is_none() {
+            mirror.stop();
+            database.restore(backup);
+            mirror.restart();
+            database.wait_for_height(height);
+            continue;
+        }
+        // The running mirror notices it, although the ledger is idle.
+        database.restore(backup);
+        database.wait_for_height(height);
+
+        database.postgres().unwrap().stop();
+        let height = put(&network, "missed");
+        database.run(&network, "--timeout 5s").fails(5, "database_unavailable");
+        for name in ["database_errors_total", "lag_seconds"] {
+            wait_for_metric(&metrics, name, |value| value > 1.0);
+        }
+        database.restart();
+        database.wait_for_height(height);
+    }
+    for database in &databases {
+        database.catch_up(&network, "");
+    }
+    compare::everything(&network, &databases);
+}
+
 mod full_tier {
     use super::*;
-    use crate::run::daemon::free_address;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches random faults"]
     fn a_hundred_kills_and_database_restarts_leave_each_block_once() {
         kill_mirrors(100);
     }
@@ -146,7 +186,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: waits for the timeout of a hung mirror"]
     fn a_standby_takes_over_from_a_mirror_that_hangs_in_a_transaction() {
         let network = network_with_accounts();
         let databases = Database::both(&network, "quipu");
@@ -175,47 +215,6 @@ mod full_tier {
                 hung.stop();
             }
         });
-        for database in &databases {
-            database.catch_up(&network, "");
-        }
-        compare::everything(&network, &databases);
-    }
-
-    #[test]
-    #[ignore = "full tier"]
-    fn a_database_that_is_restored_or_down_gets_what_it_has_missed() {
-        let network = network_with_accounts();
-        let databases = Database::both(&network, "quipu");
-        let pay = || network.ok("asset issue 1 --to client/till --asset EUR --namespace cash");
-        for database in &databases {
-            let metrics = free_address();
-            let mut mirror = database.follow(&network, &format!("--metrics {metrics}"));
-            pay();
-            database.wait_for_height(put(&network, "saved"));
-            let backup = database.back_up();
-            pay();
-            let height = put(&network, "lost");
-            database.wait_for_height(height);
-            if database.postgres().is_none() {
-                mirror.stop();
-                database.restore(backup);
-                mirror.restart();
-                database.wait_for_height(height);
-                continue;
-            }
-            // The running mirror notices it, although the ledger is idle.
-            database.restore(backup);
-            database.wait_for_height(height);
-
-            database.postgres().unwrap().stop();
-            let height = put(&network, "missed");
-            database.run(&network, "--timeout 5s").fails(5, "database_unavailable");
-            for name in ["database_errors_total", "lag_seconds"] {
-                wait_for_metric(&metrics, name, |value| value > 1.0);
-            }
-            database.restart();
-            database.wait_for_height(height);
-        }
         for database in &databases {
             database.catch_up(&network, "");
         }

@@ -33,24 +33,23 @@ fn the_keys_of_all_shards_arrive_without_their_buckets() {
     compare::state(&network, &databases);
 }
 
+#[test]
+fn stale_keys_leave_the_state_after_a_give_up() {
+    let (network, _) = crate::linked::give_up::restored();
+    let databases = Database::both(&network, "quipu");
+    network.ok("shard give-up shard1");
+    for database in &databases {
+        database.catch_up(&network, "");
+        assert_eq!(database.count("history WHERE namespace = 'default' AND ledger = 'shard1' AND deleted"), 0);
+    }
+    compare::state(&network, &databases);
+}
+
 mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
-    fn stale_keys_leave_the_state_after_a_give_up() {
-        let (network, _) = crate::linked::give_up::restored();
-        let databases = Database::both(&network, "quipu");
-        network.ok("shard give-up shard1");
-        for database in &databases {
-            database.catch_up(&network, "");
-            assert_eq!(database.count("history WHERE namespace = 'default' AND ledger = 'shard1' AND deleted"), 0);
-        }
-        compare::state(&network, &databases);
-    }
-
-    #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn each_key_is_in_the_state_once_after_a_shard_is_added_or_removed() {
         let (network, followed) = two_shards();
         let siblings = |name| Vec::from_iter(followed.iter().map(|database| database.sibling(name)));

@@ -171,19 +171,19 @@ fn run(engine: &str) {
 
 mod full_tier {
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches random operations"]
     fn every_operation_works_in_any_order_on_raft() {
         super::run("raft");
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches random operations"]
     fn every_operation_works_in_any_order_on_paxos() {
         super::run("paxos");
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: searches random operations"]
     fn every_operation_works_in_any_order_on_bft() {
         super::run("bft");
     }

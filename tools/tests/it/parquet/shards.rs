@@ -61,7 +61,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn the_tables_of_all_shards_answer_as_one_ledger_also_if_a_release_began_them() {
         let net = stopped_ledgers();
         for out in ["tables", "released/net"] {
@@ -93,7 +93,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn released_tables_of_an_ordinary_ledger_keep_their_columns_and_their_answers() {
         let net = stopped_ledgers();
         fs::remove_dir_all(net.path("released/east/writes")).unwrap();
@@ -121,7 +121,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_pruned_shard_continues_tables_of_format_1() {
         let net = Network::up(1);
         net.ok("shard init");

@@ -1,5 +1,7 @@
 //! `put`, `share` and `erase`, killed before each step that changes a vault, and between their packets to a node.
 
+use quipu_testkit::S3Server;
+
 use super::Consortium;
 use crate::run::{assert_has, said};
 use crate::site::compile_library;
@@ -75,26 +77,23 @@ fn the_files_of_a_killed_put_stay_until_the_key_is_erased() {
     assert_eq!(["shared", "copy"].map(|vault| test.files(vault).len()), [0, 0]);
 }
 
-mod full_tier {
-    use quipu_testkit::S3Server;
+#[test]
+fn a_kill_at_any_step_in_a_directory_is_repaired_by_repeating() {
+    check_every_kill(&Consortium::up(), ["fsync", "fsync", "unlink"], 1);
+}
 
+mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: it runs many commands"]
-    fn a_kill_at_any_step_in_a_directory_is_repaired_by_repeating() {
-        check_every_kill(&Consortium::up(), ["fsync", "fsync", "unlink"], 1);
-    }
-
-    #[test]
-    #[ignore = "full tier: it runs hundreds of commands"]
+    #[ignore = "full tier: searches every point for a kill"]
     fn a_kill_at_every_fifth_packet_to_a_node_is_repaired_by_repeating() {
         // Nearly all packets belong to reads, which change nothing.
         check_every_kill(&Consortium::up(), ["sendmsg"; 3], 5);
     }
 
     #[test]
-    #[ignore = "full tier: it runs many commands"]
+    #[ignore = "full tier: searches every point for a kill"]
     fn a_kill_at_any_request_to_s3_is_repaired_by_repeating() {
         let Some(server) = S3Server::start() else { return };
         let mut test = Consortium::up();

@@ -67,70 +67,65 @@ fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
     assert_eq!(column(&up["archive_peers"], "address").len(), 2);
 }
 
-mod full_tier {
-    use super::*;
+#[test]
+fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
+    let network = Network::up(1);
+    assert!(network.run("archive status").expect(2).error().1.contains("no ring"));
+    load::write_while(network.dir(), "client.key", 1, |count| count < 200);
+    let last = network.ok("tx put parcel sent");
+    let last: u64 = text(&last["height"]).parse().unwrap();
 
-    #[test]
-    #[ignore = "full tier"]
-    fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
-        let network = Network::up(1);
-        assert!(network.run("archive status").expect(2).error().1.contains("no ring"));
-        load::write_while(network.dir(), "client.key", 1, |count| count < 200);
-        let last = network.ok("tx put parcel sent");
-        let last: u64 = text(&last["height"]).parse().unwrap();
+    network.reserve_peer_ports(&[1, 2, 3]);
+    let up = network.ok("network up --archive-peers 3 --detach");
+    let address = |peer: usize| text(&up["archive_peers"][peer - 1]["address"]);
+    let segments: usize = text(&wait_for_copies(&network, 3, last)["segments"]).parse().unwrap();
+    assert!(segments >= 4, "{segments}");
+    wait_until("doctor reads the ring", || network.run("doctor node1").out.contains("has blocks 0 to"));
+    assert_has(&network.run("network up --archive-peers 2 --detach").expect(2).error().1, "has 3 archive peers");
 
-        network.reserve_peer_ports(&[1, 2, 3]);
-        let up = network.ok("network up --archive-peers 3 --detach");
-        let address = |peer: usize| text(&up["archive_peers"][peer - 1]["address"]);
-        let segments: usize = text(&wait_for_copies(&network, 3, last)["segments"]).parse().unwrap();
-        assert!(segments >= 4, "{segments}");
-        wait_until("doctor reads the ring", || network.run("doctor node1").out.contains("has blocks 0 to"));
-        assert_has(&network.run("network up --archive-peers 2 --detach").expect(2).error().1, "has 3 archive peers");
-
-        // Every reader gets past damaged copies on two of the three peers.
-        for peer in ["peer1", "peer2"] {
-            damage_frame(&network.path(&format!("{peer}/segments/000000000064-000000000127.qseg")));
-        }
-        let place = format!("ring://{}", address(3));
-        let verified = network.ok(&format!("verify {place} --genesis genesis.toml"));
-        let audited = network.ok(&format!("audit {place} --genesis genesis.toml"));
-        let listed = network.ok(&format!("archive list {place}"));
-        assert!(text(&verified["transactions"]).parse::<u64>().unwrap() > 200);
-        assert_eq!([&audited["transactions"], &listed["transactions"]], [&verified["transactions"]; 2]);
-        network.ok(&format!("export {place} --format ndjson --out chain.ndjson"));
-        assert!(network.read_text("chain.ndjson").lines().count() as u64 > last);
-        network.ok(&format!("import {place} --genesis genesis.toml --dir imported"));
-        let suspects = column(&wait_for_copies(&network, 3, last)["suspects"], "address");
-        assert_eq!(suspects, [address(1), address(2)].into());
-
-        // New peers take over their share, and a leaving one hands over all that it has.
-        network.reserve_peer_ports(&[4, 5]);
-        network.ok("network up --archive-peers 5 --detach");
-        wait_for_copies(&network, 5, last);
-        wait_until("no surplus copy is left", || copies(&network, &[1, 2, 3, 4, 5]) == vec![3; segments]);
-        network.ok("network stop peer1");
-        let leave = |peer: usize| {
-            let index = peer - 1;
-            let own = address(peer);
-            let line = format!(
-                "archive-peer --dir peer{peer} --genesis genesis.toml --key client.key --index {index} --address {own} \
-                 --listen {own} --max-size 1GiB --interval-ms 200 --leave"
-            );
-            daemon(network.dir(), &Vec::from_iter(line.split(' ')))
-        };
-        leave(1).expect(0);
-        assert!(copies(&network, &[1]).is_empty());
-        network.ok("network stop peer2 --kill");
-        wait_for_copies(&network, 3, last);
-        assert_eq!(copies(&network, &[3, 4, 5]), vec![3; segments]);
-
-        // With only two others, a peer keeps its segments.
-        network.ok("network stop peer3");
-        assert!(leave(3).expect(1).err.contains("could not be handed over"));
-        assert_eq!(copies(&network, &[3]), vec![1; segments]);
-
-        network.down();
-        network.ok("network up --detach");
-        wait_for_copies(&network, 5, last);
+    // Every reader gets past damaged copies on two of the three peers.
+    for peer in ["peer1", "peer2"] {
+        damage_frame(&network.path(&format!("{peer}/segments/000000000064-000000000127.qseg")));
     }
+    let place = format!("ring://{}", address(3));
+    let verified = network.ok(&format!("verify {place} --genesis genesis.toml"));
+    let audited = network.ok(&format!("audit {place} --genesis genesis.toml"));
+    let listed = network.ok(&format!("archive list {place}"));
+    assert!(text(&verified["transactions"]).parse::<u64>().unwrap() > 200);
+    assert_eq!([&audited["transactions"], &listed["transactions"]], [&verified["transactions"]; 2]);
+    network.ok(&format!("export {place} --format ndjson --out chain.ndjson"));
+    assert!(network.read_text("chain.ndjson").lines().count() as u64 > last);
+    network.ok(&format!("import {place} --genesis genesis.toml --dir imported"));
+    let suspects = column(&wait_for_copies(&network, 3, last)["suspects"], "address");
+    assert_eq!(suspects, [address(1), address(2)].into());
+
+    // New peers take over their share, and a leaving one hands over all that it has.
+    network.reserve_peer_ports(&[4, 5]);
+    network.ok("network up --archive-peers 5 --detach");
+    wait_for_copies(&network, 5, last);
+    wait_until("no surplus copy is left", || copies(&network, &[1, 2, 3, 4, 5]) == vec![3; segments]);
+    network.ok("network stop peer1");
+    let leave = |peer: usize| {
+        let index = peer - 1;
+        let own = address(peer);
+        let line = format!(
+            "archive-peer --dir peer{peer} --genesis genesis.toml --key client.key --index {index} --address {own} \
+             --listen {own} --max-size 1GiB --interval-ms 200 --leave"
+        );
+        daemon(network.dir(), &Vec::from_iter(line.split(' ')))
+    };
+    leave(1).expect(0);
+    assert!(copies(&network, &[1]).is_empty());
+    network.ok("network stop peer2 --kill");
+    wait_for_copies(&network, 3, last);
+    assert_eq!(copies(&network, &[3, 4, 5]), vec![3; segments]);
+
+    // With only two others, a peer keeps its segments.
+    network.ok("network stop peer3");
+    assert!(leave(3).expect(1).err.contains("could not be handed over"));
+    assert_eq!(copies(&network, &[3]), vec![1; segments]);
+
+    network.down();
+    network.ok("network up --detach");
+    wait_for_copies(&network, 5, last);
 }

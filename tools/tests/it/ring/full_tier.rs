@@ -37,7 +37,7 @@ fn is_spread(consortium: &Consortium) -> bool {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     let mut consortium = Consortium::found(&ORGANISATIONS);
     let old = Vec::from_iter((0..12).map(|index| consortium.put(&format!("old{index}"))));
@@ -109,7 +109,7 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn a_peer_shows_the_files_that_it_cannot_write_and_writes_them_later() {
     let mut consortium = Consortium::found(&ORGANISATIONS[..2]);
     consortium.start("acme-0", ROOMY);

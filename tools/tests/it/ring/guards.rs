@@ -274,7 +274,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_peer_follows_an_organisations_own_edit_and_remembers_it_without_a_node() {
         let mut consortium = with_archived_chain();
         consortium.change("organisation delegate bank --rotate");

@@ -30,7 +30,7 @@ mod full_tier {
     use crate::site::surroundings;
 
     #[test]
-    #[ignore = "full tier: runs some thirty commands"]
+    #[ignore = "full tier: no room in CI"]
     fn rules_conditions_and_policies_are_foreseen() {
         let network = Network::up(1);
         network.write("rules.toml", PARENT_RULE);
@@ -61,7 +61,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: waits for the time of a rule"]
+    #[ignore = "full tier: no room in CI"]
     fn the_time_of_the_chain_decides_also_if_it_is_idle_or_the_local_clock_is_fast() {
         let network = Network::up(1);
         let rules = r#"

@@ -95,7 +95,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: moves buckets"]
+    #[ignore = "full tier: no room in CI"]
     fn a_later_shard_gets_the_rules_and_no_bucket_moves_while_they_differ() {
         let network = sharded();
         import_families(&network, "--save journal");

@@ -214,7 +214,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier: waits for four receipts"]
+    #[ignore = "full tier: no room in CI"]
     fn a_read_that_is_always_wrong_is_declared_five_times() {
         let network = &Network::up(1);
         network.ok("namespace add trade --writers everyone");

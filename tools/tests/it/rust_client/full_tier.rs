@@ -50,7 +50,7 @@ async fn without_shortcuts(node: Client, request: Request) -> ResponseBody {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "full tier: it makes many changes"]
+#[ignore = "full tier: no room in CI"]
 async fn a_new_key_is_known_without_all_records_and_without_the_shortcut() {
     let network = edited();
     let [old, new] = ["client.key", "new.key"].map(|file| network.secret_key(file).public());
@@ -105,7 +105,7 @@ async fn a_new_key_is_known_without_all_records_and_without_the_shortcut() {
 }
 
 #[tokio::test]
-#[ignore = "full tier: it starts four nodes"]
+#[ignore = "full tier: no room in CI"]
 async fn on_bft_a_new_key_learns_its_organisation_and_caches_it() {
     let network = Network::none();
     network.ok_all(&[

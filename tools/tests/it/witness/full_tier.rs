@@ -8,7 +8,7 @@ use crate::organisations;
 use crate::run::daemon::{self, daemon};
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn each_shard_has_its_own_witnesses() {
     let net = &Network::none();
     crate::run::network::prepare_shards(net.dir(), 2, 1);
@@ -31,7 +31,7 @@ fn each_shard_has_its_own_witnesses() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
     let net = &Network::created(3);
     start_witnesses(net, 1);
@@ -72,7 +72,7 @@ fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn a_feeder_reports_that_its_node_was_removed() {
     let net = &Network::created(2);
     start_witnesses(net, 1);
@@ -87,7 +87,7 @@ fn a_feeder_reports_that_its_node_was_removed() {
 
 /// Follows "Forced recovery" in `docs/witnesses.md`.
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn the_heads_show_which_witnesses_will_follow_a_forced_recovery() {
     let net = &Network::created(2);
     start_witnesses(net, 4);
@@ -135,7 +135,7 @@ fn the_heads_show_which_witnesses_will_follow_a_forced_recovery() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
     let mut founded =
         organisations::Network::found_with(&["acme"], &["--max-lifetime", "10s", "--namespace", "default=role:writer"]);
@@ -201,7 +201,7 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 fn a_network_without_certificates_cannot_have_witnesses() {
     let net = organisations::Network::found_with(&["acme"], &["--without-certificates"]);
     for line in [&format!("witness feed {POLICY}"), "network up --dir . --detach --witnesses 1"] {

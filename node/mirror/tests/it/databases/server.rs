@@ -191,7 +191,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "a statement takes 65 seconds"]
+    #[ignore = "full tier: waits for a statement of 65 seconds"]
     fn a_slow_trigger_is_awaited_but_not_a_server_that_has_stopped_answering() {
         let Some(server) = PostgresServer::start() else { return };
         let tables = Tables::Postgres(&server, "quipu".to_owned());
@@ -210,7 +210,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "needs PgBouncer"]
+    #[ignore = "full tier: needs PgBouncer"]
     fn behind_pgbouncer_a_wrong_login_is_final_and_an_outage_is_not() {
         let has_pooler = can_run("pgbouncer", &["--version"], "pgbouncer is not on the PATH");
         let Some(server) = has_pooler.then(PostgresServer::start).flatten() else {
@@ -244,7 +244,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "waits for two lock timeouts"]
+    #[ignore = "full tier: waits for two lock timeouts"]
     fn a_locked_schema_times_out_and_does_not_block_another() {
         let Some(server) = PostgresServer::start() else { return };
         let mut database = open(&server.url(), "quipu");
@@ -264,7 +264,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "waits for the timeout of a hung mirror"]
+    #[ignore = "full tier: waits for the timeout of a hung mirror"]
     fn a_mirror_that_hangs_in_copy_is_disconnected() {
         let Some(server) = PostgresServer::start() else { return };
         let mut database = open(&server.url(), "quipu");

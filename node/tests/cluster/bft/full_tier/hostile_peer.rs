@@ -155,7 +155,7 @@ impl Script {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 async fn a_leader_that_equivocates_and_floods_is_named_and_delays_no_write() {
     let (mut network, client) = start().await;
     network.lies = true;

@@ -55,7 +55,7 @@ async fn lose_writes(network: &mut Processes, client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 async fn a_voter_that_has_lost_writes_signs_nothing_until_a_later_term_commits() {
     let (mut network, client) = start().await;
     lose_writes(&mut network, &client).await;
@@ -72,7 +72,7 @@ async fn a_voter_that_has_lost_writes_signs_nothing_until_a_later_term_commits()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 async fn an_operator_accepts_lost_writes_by_removing_the_watermark() {
     let (mut network, client) = start().await;
     lose_writes(&mut network, &client).await;
@@ -84,7 +84,7 @@ async fn an_operator_accepts_lost_writes_by_removing_the_watermark() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 async fn a_node_with_a_wrong_state_halts_while_it_catches_up() {
     let (mut network, client) = start().await;
     network.stop(3);
@@ -108,7 +108,7 @@ async fn a_node_with_a_wrong_state_halts_while_it_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier"]
+#[ignore = "full tier: no room in CI"]
 async fn a_new_node_joins_by_a_snapshot_although_its_first_peer_reports_a_false_membership() {
     let (mut network, client) = start().await;
     write(&network, &client, "more", 60).await;

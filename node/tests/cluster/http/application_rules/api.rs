@@ -150,7 +150,7 @@ mod full_tier {
     use super::*;
 
     #[test]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     fn a_trial_loads_a_limited_amount_and_the_client_reads_it_in_pages() {
         let bank = Bank::start(|_| {});
         bank.runtime.block_on(async {

@@ -35,7 +35,7 @@ mod full_tier {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn paxos_nodes_enforce_the_rules_after_all_were_killed() {
         let mut network = Processes::make(3, |_| {}, |_| {});
         for node in 0..3 {
@@ -56,7 +56,7 @@ mod full_tier {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "full tier"]
+    #[ignore = "full tier: no room in CI"]
     async fn a_pruning_node_explains_what_it_still_has_and_says_what_it_lacks() {
         let mut network = Processes::make_forgetful(1, |config| config.history.keep_blocks = 5);
         network.launch(0);

@@ -139,3 +139,16 @@ fn unusable_settings_are_refused_at_the_start() {
         assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
     }
 }
+
+#[test]
+fn reads_and_streams_leave_a_frozen_node() {
+    let network = Network::up(3);
+    let gateway = start(&network, "");
+    let api = Api::of(&gateway);
+    let mut events = api.watch("only=transactions&from=1", "");
+    let serving = text(&api.ok("/v1/status")["name"]);
+    signal(network.status().iter().find(|node| node["name"] == serving).unwrap(), Signal::STOP);
+    let written = apply(&gateway, &[put("default", "key", "value")]);
+    assert_eq!(api.ok("/v1/state/default/key")["value"], "value");
+    assert_eq!(events.next().unwrap().1["id"], written["id"]);
+}

@@ -49,7 +49,6 @@ fn restore(network: &Network, first: &Value) -> (Gateway, Caller) {
 }
 
 #[test]
-#[ignore = "waits for a node that is down"]
 fn only_a_put_that_the_copy_lacks_is_executed_again() {
     let network = bank(1);
     network.down();
@@ -66,7 +65,6 @@ fn only_a_put_that_the_copy_lacks_is_executed_again() {
 }
 
 #[test]
-#[ignore = "waits for a node that is down, and prunes it"]
 fn writes_in_pruned_blocks_are_not_executed_again() {
     let network = bank(1);
     network.down();
@@ -90,7 +88,6 @@ fn writes_in_pruned_blocks_are_not_executed_again() {
 }
 
 #[test]
-#[ignore = "waits for a node that is down"]
 fn expired_writes_are_settled_without_certificates() {
     let network = Network::none();
     daemon::init(network.dir(), "node1");

@@ -6,7 +6,6 @@ use crate::run::network::Network;
 use crate::run::{assert_has, text};
 
 #[test]
-#[ignore = "full tier: it runs many commands"]
 fn no_command_sends_a_plain_value_to_a_private_namespace() {
     let test = Consortium::up();
     let hash = text(&test.put("price")["hash"]);
@@ -30,7 +29,6 @@ fn no_command_sends_a_plain_value_to_a_private_namespace() {
 }
 
 #[test]
-#[ignore = "full tier: it changes the membership several times"]
 fn no_value_is_encrypted_for_a_retired_key() {
     let test = Consortium::up();
     test.shell("cp -p bank.identity leaked.identity");
@@ -58,7 +56,6 @@ fn no_value_is_encrypted_for_a_retired_key() {
 }
 
 #[test]
-#[ignore = "full tier: it prunes a node"]
 fn without_history_only_the_latest_key_replaces_a_recipient() {
     let test = Consortium::up();
     test.private("acme", "init --namespace staff").expect(0);
@@ -71,7 +68,6 @@ fn without_history_only_the_latest_key_replaces_a_recipient() {
 }
 
 #[test]
-#[ignore = "full tier: it runs many commands"]
 fn a_request_that_ends_erasure_says_so_even_offline() {
     let test = Consortium::up();
     test.write("none.toml", "[rule]");
@@ -97,7 +93,6 @@ fn a_request_that_ends_erasure_says_so_even_offline() {
 }
 
 #[test]
-#[ignore = "full tier: it starts two shards"]
 fn the_removal_of_a_shard_names_the_private_namespace_that_stays_behind() {
     let network = Network::sharded(2);
     network.ok("private init --namespace deals --identity identity");

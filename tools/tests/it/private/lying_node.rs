@@ -55,7 +55,6 @@ fn move_members_to_city(response: &mut ResponseBody) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "full tier: it restarts a node"]
 async fn a_false_hash_erasure_recipient_reader_or_membership_has_no_effect() {
     let test = Consortium::up();
     let script = Arc::default();
@@ -131,7 +130,6 @@ async fn pass_on(node: Client, script: Arc<Mutex<Script>>, request: Request) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "full tier: it restarts a node"]
 async fn a_node_cannot_move_a_new_key_to_another_organisation() {
     for (options, has_proofs) in [("--approvals 1", true), ("--approvals 1 --without-state-proofs", false)] {
         let test = with_a_new_key(options);
@@ -150,7 +148,6 @@ async fn a_node_cannot_move_a_new_key_to_another_organisation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "full tier: it restarts a node"]
 async fn an_outdated_proof_cannot_commit_a_put_for_a_replaced_recipient() {
     let test = Consortium::up();
     let script = Arc::<Mutex<Script>>::default();

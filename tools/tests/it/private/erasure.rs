@@ -15,7 +15,6 @@ use crate::private::Consortium;
 use crate::run::{assert_has, said};
 
 #[test]
-#[ignore = "full tier: it starts an S3 server"]
 fn erase_and_sync_leave_no_version_in_a_bucket() {
     let Some(server) = S3Server::start() else { return };
     let mut test = Consortium::up();
@@ -47,7 +46,6 @@ fn erase_and_sync_leave_no_version_in_a_bucket() {
 }
 
 #[test]
-#[ignore = "full tier: it starts a network for one command"]
 fn a_declined_put_leaves_no_file() {
     let Some(agent) = SshAgent::start() else { return };
     let test = Consortium::up();
@@ -77,7 +75,6 @@ impl Journal for Interruption {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "full tier: it waits for a node that is down"]
 async fn an_unsent_put_keeps_its_files_if_a_journal_has_its_transaction() {
     let test = Consortium::up();
     let ledger = crate::load::ledger(test.dir(), &test.path("acme.key"), Duration::from_secs(10));

@@ -1,11 +1,5 @@
 //! Private values together with the ledger's other features, and at their limits.
 
-mod erasure;
-mod guards;
-mod library;
-mod lying_node;
-mod post_quantum;
-
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
@@ -19,7 +13,6 @@ use crate::run::network::Network;
 use crate::run::{assert_has, text};
 
 #[test]
-#[ignore = "full tier: the quick tier runs this in a directory"]
 fn only_readers_get_a_value_until_it_is_erased_on_s3() {
     let Some(server) = S3Server::start() else { return };
     let mut test = Consortium::up();
@@ -28,30 +21,6 @@ fn only_readers_get_a_value_until_it_is_erased_on_s3() {
 }
 
 #[test]
-#[ignore = "full tier: it starts three nodes"]
-fn values_work_on_paxos_under_load_and_after_the_leader_stops() {
-    let test = Consortium::found(3, "--approvals 1", "paxos").initialised();
-    let writes = AtomicUsize::new(0);
-    thread::scope(|scope| {
-        let user = scope.spawn(|| {
-            wait_until("the load runs", || writes.load(Ordering::Relaxed) > 20);
-            test.put("busy");
-            test.assert_reads("bank", "busy");
-            test.private("bank", "sync").expect(0);
-            test.private("acme", "erase busy").expect(0);
-        });
-        write_while(test.dir(), "client.key", 4, |_| {
-            writes.fetch_add(1, Ordering::Relaxed);
-            !user.is_finished()
-        });
-    });
-    test.ok("node transfer-leader node2");
-    test.ok("network stop node2");
-    check_lifecycle(&test);
-}
-
-#[test]
-#[ignore = "full tier: the quick tier runs this with certificates"]
 fn without_certificates_everything_but_a_disclosure_works() {
     let test = Consortium::found(1, "--approvals 1 --without-certificates --namespace deals=everyone", "raft");
     test.assert_fails("acme", "init --namespace new", 6, "invalid_change");
@@ -65,13 +34,11 @@ fn without_certificates_everything_but_a_disclosure_works() {
 }
 
 #[test]
-#[ignore = "full tier: the quick tier runs this with state proofs"]
 fn values_work_without_state_proofs() {
     check_lifecycle(&Consortium::found(1, "--approvals 1 --without-state-proofs", "raft").initialised());
 }
 
 #[test]
-#[ignore = "full tier: it restarts a node twice"]
 fn a_pruned_node_serves_everything_but_old_versions_and_their_receipts() {
     let test = Consortium::up();
     let first = text(&test.put("price")["height"]);
@@ -90,7 +57,6 @@ fn a_pruned_node_serves_everything_but_old_versions_and_their_receipts() {
 }
 
 #[test]
-#[ignore = "full tier: it starts two ledgers"]
 fn a_sharded_network_has_private_values_only_in_an_unsharded_namespace() {
     let network = Network::sharded(2);
     network.write("value", MARKER);
@@ -113,7 +79,6 @@ fn a_sharded_network_has_private_values_only_in_an_unsharded_namespace() {
 }
 
 #[test]
-#[ignore = "full tier: it changes the membership several times"]
 fn a_key_belongs_to_the_organisation_and_not_to_a_revoked_member() {
     let test = Consortium::up();
     test.private("bank", "put loan --value-file value --readers city").expect(0);
@@ -136,7 +101,6 @@ fn a_key_belongs_to_the_organisation_and_not_to_a_revoked_member() {
 }
 
 #[test]
-#[ignore = "full tier: it changes the membership several times"]
 fn init_collects_approvals_and_changed_rules_stop_writes_and_deletions() {
     let test = Consortium::found(1, "--approvals 2", "raft");
     assert_ne!(test.private("acme", "init").code, Some(0));
@@ -160,7 +124,6 @@ fn init_collects_approvals_and_changed_rules_stop_writes_and_deletions() {
 }
 
 #[test]
-#[ignore = "full tier: it runs many commands"]
 fn a_restored_vault_loses_only_erased_keys_and_rotation_keeps_old_files_readable() {
     let test = Consortium::up();
     for name in ["acme", "bank"] {
@@ -191,28 +154,6 @@ fn a_restored_vault_loses_only_erased_keys_and_rotation_keeps_old_files_readable
 }
 
 #[test]
-#[ignore = "full tier: it writes values of 64 MiB"]
-fn the_longest_key_takes_an_empty_value_and_the_largest_one() {
-    let mut test = Consortium::up();
-    let key = "é".repeat(MAX_KEY_BYTES / 2);
-    for server in [None, S3Server::start()] {
-        test.s3 = server;
-        for size in [0, MAX_VALUE_BYTES] {
-            test.shell(&format!("head -c {size} /dev/urandom > value"));
-            test.put(&key);
-            test.private("bank", &format!("get {key} --out copy")).expect(0);
-            test.shell("cmp value copy; rm copy");
-        }
-    }
-    test.assert_fails("acme", &format!("put {key}x --value-file value"), 2, "usage");
-    test.shell("echo >> value");
-    test.assert_fails("acme", "put price --value-file value", 2, "usage");
-    test.private("acme", &format!("erase {key}")).expect(0);
-    assert!(test.files("shared").is_empty());
-}
-
-#[test]
-#[ignore = "full tier: it waits for time limits"]
 fn a_stalled_vault_fails_each_command_and_an_erasure_is_finished_later() {
     let Some(server) = S3Server::start() else { return };
     let mut test = Consortium::up();
@@ -226,4 +167,52 @@ fn a_stalled_vault_fails_each_command_and_an_erasure_is_finished_later() {
     test.s3.iter().for_each(S3Server::resume);
     test.assert_fails("acme", "get new", 4, "not_found");
     assert_eq!(test.private("bank", "sync").expect(0).json()["deleted"], "2");
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: no room in CI"]
+    fn values_work_on_paxos_under_load_and_after_the_leader_stops() {
+        let test = Consortium::found(3, "--approvals 1", "paxos").initialised();
+        let writes = AtomicUsize::new(0);
+        thread::scope(|scope| {
+            let user = scope.spawn(|| {
+                wait_until("the load runs", || writes.load(Ordering::Relaxed) > 20);
+                test.put("busy");
+                test.assert_reads("bank", "busy");
+                test.private("bank", "sync").expect(0);
+                test.private("acme", "erase busy").expect(0);
+            });
+            write_while(test.dir(), "client.key", 4, |_| {
+                writes.fetch_add(1, Ordering::Relaxed);
+                !user.is_finished()
+            });
+        });
+        test.ok("node transfer-leader node2");
+        test.ok("network stop node2");
+        check_lifecycle(&test);
+    }
+
+    #[test]
+    #[ignore = "full tier: searches a large amount of data"]
+    fn the_longest_key_takes_an_empty_value_and_the_largest_one() {
+        let mut test = Consortium::up();
+        let key = "é".repeat(MAX_KEY_BYTES / 2);
+        for server in [None, S3Server::start()] {
+            test.s3 = server;
+            for size in [0, MAX_VALUE_BYTES] {
+                test.shell(&format!("head -c {size} /dev/urandom > value"));
+                test.put(&key);
+                test.private("bank", &format!("get {key} --out copy")).expect(0);
+                test.shell("cmp value copy; rm copy");
+            }
+        }
+        test.assert_fails("acme", &format!("put {key}x --value-file value"), 2, "usage");
+        test.shell("echo >> value");
+        test.assert_fails("acme", "put price --value-file value", 2, "usage");
+        test.private("acme", &format!("erase {key}")).expect(0);
+        assert!(test.files("shared").is_empty());
+    }
 }

@@ -55,7 +55,6 @@ fn kill_and_repeat(network: &Network, [free, blocked]: &[String; 2], release: im
 }
 
 #[test]
-#[ignore = "starts two shards, and waits at a lock"]
 fn writes_that_wait_for_a_lock_happen_once() {
     let network = two_shards();
     let keys = keys(&network);
@@ -65,7 +64,6 @@ fn writes_that_wait_for_a_lock_happen_once() {
 }
 
 #[test]
-#[ignore = "moves half of the buckets"]
 fn writes_that_wait_for_a_moving_bucket_happen_once() {
     let network = two_shards();
     let keys = keys(&network);

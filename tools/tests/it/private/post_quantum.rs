@@ -30,33 +30,6 @@ fn init(test: &Consortium, organisation: &str, options: &str) -> String {
 }
 
 #[test]
-#[ignore = "full tier: it needs age 1.3"]
-fn age_and_quipu_use_each_others_post_quantum_keys_and_files() {
-    let Ok(age) = env::var("QUIPU_TEST_AGE") else {
-        return skip("QUIPU_TEST_AGE does not name the folder of age 1.3; `cargo xtask setup --full` installs it");
-    };
-    let test = Consortium::found(1, "--approvals 1", "raft");
-    let ours = init(&test, "acme", "--post-quantum");
-    test.shell(&format!("'{age}/age-keygen' -pq -o bank.identity"));
-    let theirs = text(&test.private("bank", "init").expect(0).json()["recipient"]);
-    let put = test.put("price");
-    test.private("bank", "disclose price --out shown").expect(0);
-    test.ok("receipt verify shown/receipt --genesis genesis.toml --file shown/opening");
-
-    for (name, recipient) in [("acme", ours), ("bank", theirs)] {
-        assert!(recipient.starts_with("age1pq1"));
-        assert_eq!(test.shell(&format!("'{age}/age-keygen' -y {name}.identity")), recipient);
-        let file = test.file_of(&put, name);
-        let opening = test.shell(&format!("'{age}/age' --decrypt --identity {name}.identity {file}"));
-        assert!(opening.ends_with(MARKER) && opening == test.read_text("shown/opening"));
-        test.shell(&format!("rm {file}; '{age}/age' --recipient {recipient} --output {file} shown/opening"));
-        test.assert_reads(name, "price");
-    }
-    assert_eq!(sync(&test, "bank", "sync"), json!(["0", [], []]));
-}
-
-#[test]
-#[ignore = "full tier: it runs many commands"]
 fn organisations_move_one_by_one_and_learn_what_is_still_exposed() {
     let test = Consortium::up();
     let first = test.put("price");
@@ -107,7 +80,6 @@ fn organisations_move_one_by_one_and_learn_what_is_still_exposed() {
 }
 
 #[test]
-#[ignore = "full tier: it runs many commands"]
 fn only_a_new_x25519_key_that_the_user_appends_replaces_a_post_quantum_recipient() {
     let test = Consortium::up();
     test.shell("cp -p acme.identity old.identity");
@@ -133,7 +105,6 @@ fn only_a_new_x25519_key_that_the_user_appends_replaces_a_post_quantum_recipient
 }
 
 #[test]
-#[ignore = "full tier: it runs many commands"]
 fn a_move_that_is_killed_at_any_step_loses_nothing_and_is_finished_by_repeating() {
     let test = Consortium::up();
     compile_library(test.dir(), "kill");
@@ -203,13 +174,42 @@ fn check_move_in_a_bucket(server: Option<S3Server>) {
 }
 
 #[test]
-#[ignore = "full tier: it starts an S3 server"]
 fn a_move_leaves_no_old_version_in_a_bucket() {
     check_move_in_a_bucket(S3Server::start());
 }
 
-#[test]
-#[ignore = "full tier: it starts MinIO"]
-fn a_move_leaves_no_old_version_on_minio() {
-    check_move_in_a_bucket(S3Server::start_minio());
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: needs age 1.3"]
+    fn age_and_quipu_use_each_others_post_quantum_keys_and_files() {
+        let Ok(age) = env::var("QUIPU_TEST_AGE") else {
+            return skip("QUIPU_TEST_AGE does not name the folder of age 1.3; `cargo xtask setup --full` installs it");
+        };
+        let test = Consortium::found(1, "--approvals 1", "raft");
+        let ours = init(&test, "acme", "--post-quantum");
+        test.shell(&format!("'{age}/age-keygen' -pq -o bank.identity"));
+        let theirs = text(&test.private("bank", "init").expect(0).json()["recipient"]);
+        let put = test.put("price");
+        test.private("bank", "disclose price --out shown").expect(0);
+        test.ok("receipt verify shown/receipt --genesis genesis.toml --file shown/opening");
+
+        for (name, recipient) in [("acme", ours), ("bank", theirs)] {
+            assert!(recipient.starts_with("age1pq1"));
+            assert_eq!(test.shell(&format!("'{age}/age-keygen' -y {name}.identity")), recipient);
+            let file = test.file_of(&put, name);
+            let opening = test.shell(&format!("'{age}/age' --decrypt --identity {name}.identity {file}"));
+            assert!(opening.ends_with(MARKER) && opening == test.read_text("shown/opening"));
+            test.shell(&format!("rm {file}; '{age}/age' --recipient {recipient} --output {file} shown/opening"));
+            test.assert_reads(name, "price");
+        }
+        assert_eq!(sync(&test, "bank", "sync"), json!(["0", [], []]));
+    }
+
+    #[test]
+    #[ignore = "full tier: needs MinIO"]
+    fn a_move_leaves_no_old_version_on_minio() {
+        check_move_in_a_bucket(S3Server::start_minio());
+    }
 }

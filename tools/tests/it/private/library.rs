@@ -55,7 +55,6 @@ impl<F: Fn(&'static str) + Send + Sync> Backend for Observed<F> {
 }
 
 #[tokio::test]
-#[ignore = "full tier: it runs many commands"]
 async fn an_overtaken_write_loses_no_reader_and_leaves_no_file_of_an_erased_key() {
     let test = Arc::new(Consortium::up());
     let (deals, identity) = test.library("acme").await;
@@ -96,51 +95,55 @@ async fn an_overtaken_write_loses_no_reader_and_leaves_no_file_of_an_erased_key(
     assert_eq!([report.reencrypted, report.deleted, test.files("shared").len()], [1, 1, 0]);
 }
 
-/// With `--no-capture`, this also prints the times of `quipu private sync`. `QUIPU_PRIVATE_VALUES` sets the larger
-/// size, which must be a multiple of 1,000.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier: it puts thousands of values"]
-async fn the_work_of_sync_is_proportional_to_the_number_of_values() {
-    let test = Consortium::up();
-    let calls = Arc::new(Mutex::new(Vec::new()));
-    let (deals, identity) = test.library("acme").await;
-    let [shared, restored] = ["shared", "restored"].map(|vault| {
-        let calls = Arc::clone(&calls);
-        observed(&test, vault, move |call| calls.lock().unwrap().push(call))
-    });
-    compile_library(test.dir(), "kill");
-    let mut work = Vec::new();
-    let largest = usize::try_from(quipu_testkit::number("QUIPU_PRIVATE_VALUES", 2_000)).unwrap();
-    for new in [0..largest / 4, largest / 4..largest] {
-        let size = new.end;
-        let put = async |vault, key: String| drop(deals.put(vault, &identity, &key, &[7; 100], &[]).await.unwrap());
-        let values = stream::iter(new).for_each_concurrent(32, |n| put(&shared, format!("value/{n}")));
-        values.await;
-        for n in 0..size / 250 {
-            put(&restored, format!("erased/{size}/{n}")).await;
-            deals.erase(&shared, &format!("erased/{size}/{n}")).await.unwrap();
-        }
+mod full_tier {
+    use super::*;
 
-        calls.lock().unwrap().clear();
-        let mut progress = Vec::new();
-        let synced = deals.sync(&restored, &identity, Some(&shared), |done, total| {
-            progress.push((done, total));
+    /// With `--no-capture`, this also prints the times of `quipu private sync`. `QUIPU_PRIVATE_VALUES` sets the larger
+    /// size, which must be a multiple of 1,000.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "full tier: searches a large amount of data"]
+    async fn the_work_of_sync_is_proportional_to_the_number_of_values() {
+        let test = Consortium::up();
+        let calls = Arc::new(Mutex::new(Vec::new()));
+        let (deals, identity) = test.library("acme").await;
+        let [shared, restored] = ["shared", "restored"].map(|vault| {
+            let calls = Arc::clone(&calls);
+            observed(&test, vault, move |call| calls.lock().unwrap().push(call))
         });
-        let report = synced.await.unwrap();
-        assert_eq!([report.checked, report.copied, report.deleted], [size, size, size / 250]);
-        assert!(progress.len() > size && progress.is_sorted());
-        assert!(progress.last().is_some_and(|(done, total)| done == total));
-        let calls = mem::take(&mut *calls.lock().unwrap());
-        let listings = calls.iter().filter(|call| **call == "list").count();
-        work.push((listings, calls.len() - listings));
+        compile_library(test.dir(), "kill");
+        let mut work = Vec::new();
+        let largest = usize::try_from(quipu_testkit::number("QUIPU_PRIVATE_VALUES", 2_000)).unwrap();
+        for new in [0..largest / 4, largest / 4..largest] {
+            let size = new.end;
+            let put = async |vault, key: String| drop(deals.put(vault, &identity, &key, &[7; 100], &[]).await.unwrap());
+            let values = stream::iter(new).for_each_concurrent(32, |n| put(&shared, format!("value/{n}")));
+            values.await;
+            for n in 0..size / 250 {
+                put(&restored, format!("erased/{size}/{n}")).await;
+                deals.erase(&shared, &format!("erased/{size}/{n}")).await.unwrap();
+            }
 
-        // The backend, too, must not read the whole directory for each file.
-        for line in ["sync --vault copy --from shared", "sync --vault copy"] {
-            let start = Instant::now();
-            assert!(!is_killed(&test, line, "opendir", 50));
-            println!("{size} values: `{line}` took {:.2?}", start.elapsed());
+            calls.lock().unwrap().clear();
+            let mut progress = Vec::new();
+            let synced = deals.sync(&restored, &identity, Some(&shared), |done, total| {
+                progress.push((done, total));
+            });
+            let report = synced.await.unwrap();
+            assert_eq!([report.checked, report.copied, report.deleted], [size, size, size / 250]);
+            assert!(progress.len() > size && progress.is_sorted());
+            assert!(progress.last().is_some_and(|(done, total)| done == total));
+            let calls = mem::take(&mut *calls.lock().unwrap());
+            let listings = calls.iter().filter(|call| **call == "list").count();
+            work.push((listings, calls.len() - listings));
+
+            // The backend, too, must not read the whole directory for each file.
+            for line in ["sync --vault copy --from shared", "sync --vault copy"] {
+                let start = Instant::now();
+                assert!(!is_killed(&test, line, "opendir", 50));
+                println!("{size} values: `{line}` took {:.2?}", start.elapsed());
+            }
+            test.shell("rm -r copy restored");
         }
-        test.shell("rm -r copy restored");
+        assert_eq!(work[1], (work[0].0, 4 * work[0].1), "listings, and other calls");
     }
-    assert_eq!(work[1], (work[0].0, 4 * work[0].1), "listings, and other calls");
 }
