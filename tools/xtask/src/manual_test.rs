@@ -108,7 +108,7 @@ pub(crate) fn check_on(root: &Path, page: &str, programs: &Path, is_bft: bool) -
         if let Some(agent) = &agent {
             shell.run(&format!("export SSH_AUTH_SOCK='{}'", agent.socket().display()))?;
         }
-        let result = run_commands(page, &steps, &shell);
+        let result = run_commands(page, &steps, &shell, programs::find_unoptimised(programs).is_some());
         result.and(shell.run("kill $(jobs -p)"))
     })?;
     println!("{page}: {} commands print the expected output", steps.len());
@@ -122,7 +122,7 @@ pub(crate) fn check_in_chroot(chroot: &Path, folder: &str, page: &str) -> anyhow
     let shell = Shell::in_chroot(chroot, folder)?;
     let (_, found) = shell.run("command -v cargo rustc cc")?;
     ensure!(found.is_empty(), "the chroot has a compiler: {found}");
-    run_commands(page, &steps, &shell)?;
+    run_commands(page, &steps, &shell, false)?;
     println!("{page}: {} commands print the expected output without Rust", steps.len());
     Ok(())
 }
@@ -142,7 +142,7 @@ fn missing_tool(root: &Path, steps: &[PageCommand]) -> Option<&'static str> {
     missing.map(|(_, _, reason)| *reason)
 }
 
-fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell) -> anyhow::Result<()> {
+fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell, is_unoptimised: bool) -> anyhow::Result<()> {
     let mut bound = Bindings::new();
     for step in steps {
         let command = pattern::substitute(&step.command, &bound);
@@ -150,8 +150,8 @@ fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell) -> anyhow::Res
         let started = Instant::now();
         let (exit, output) = shell.run(&command).map_err(|error| anyhow::anyhow!("{page}: {error:#}"))?;
         print!("{output}");
-        // The pages show the released programs, which do not warn of their build.
-        let actual: Vec<&str> = output.lines().filter(|line| !line.contains("is an unoptimised build")).collect();
+        let output = if is_unoptimised { without_build_warnings(&output) } else { output };
+        let actual: Vec<&str> = output.lines().collect();
         let line = step.line;
         let expected_code = step.exit;
         ensure!(exit == expected_code, "{page}:{line}: exits with {exit}, but the page says {expected_code}");
@@ -165,6 +165,12 @@ fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell) -> anyhow::Res
         println!("    ({} ms)", started.elapsed().as_millis());
     }
     Ok(())
+}
+
+/// Removes what only unoptimised programs print, because the pages show the released ones.
+fn without_build_warnings(output: &str) -> String {
+    let lines = output.split_inclusive('\n').filter(|line| !line.contains("an unoptimised build"));
+    String::from_iter(lines).replace(", UNOPTIMISED BUILD", "")
 }
 
 /// The commands of all console blocks, in order.

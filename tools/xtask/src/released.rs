@@ -115,6 +115,7 @@ impl Release {
         };
         let programs = setup::cache_directory()?.join(format!("released-{}", self.commit));
         if !PROGRAMS.iter().all(|name| programs.join(name).is_file()) {
+            fs::create_dir_all(&programs)?;
             let target = folder.join("target");
             let mut cargo = Profile::Test.command(root, environment);
             select(&mut cargo, root, &folder)?;
@@ -161,7 +162,7 @@ pub(crate) fn select(cargo: &mut Command, root: &Path, folder: &Path) -> anyhow:
     // Cargo gives a workspace's crates the same file names in every checkout. In a shared folder it would take the
     // release's crates for today's, and the reverse.
     cargo.env("CARGO_BUILD_BUILD_DIR", folder.join("target"));
-    // The release is built once, and must behave as it did for its users.
+    // The release is built only once, and its users ran it without debug assertions.
     cargo.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1");
     cargo.envs(["CARGO_PROFILE_DEV_DEBUG", "CARGO_PROFILE_DEV_DEBUG_ASSERTIONS"].map(|name| (name, "false")));
     cargo.envs((!setup::rocksdb::is_same_version(root, &source)?).then_some(setup::rocksdb::COMPILE));

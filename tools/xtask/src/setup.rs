@@ -1,7 +1,8 @@
 //! Finds, and installs if it can, what the build and the tests need besides Rust.
 //!
 //! Debian packages are installed only if we run as root. RocksDB's library goes into the user's cache. Everything else
-//! goes into cargo's target folder, or into the `node_modules` of our own npm packages. Nothing is installed before it has been announced.
+//! goes into cargo's target folder, or into the `node_modules` of our own npm packages. Nothing is installed before it
+//! has been announced.
 
 mod conda;
 pub(crate) mod downloads;
@@ -46,7 +47,7 @@ pub(crate) enum Purpose {
     Book,
     /// Validating a release's software bill of materials.
     Sbom,
-    /// Running a Spark cluster, which only the full tier and `cargo xtask spark` do.
+    /// Running a Spark cluster, as `cargo xtask spark` does.
     Spark,
     /// Signing with a PKCS#11 token, which only the full tier does.
     Pkcs11,
@@ -114,44 +115,40 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         "Quipu needs Linux. On other systems, use a virtual machine; see docs/install.md"
     );
     let target = target_directory(root)?;
-    let mut unmet = if purpose.compiles() { meet(needs::BUILD, &target, check) } else { Vec::new() };
-    let unity = unity::install(&target)?;
-    let mut variables = libclang::environment(&target);
-    let mut saved = local_config::read(root);
-    let is_configured = purpose.is_for_tests() || (purpose.compiles() && local_config::exists(root));
-    let library = if is_configured && unmet.is_empty() { rocksdb::Library::for_checkout(root)? } else { None };
-
-    // Downloads leave the cores idle, so RocksDB compiles beside them.
-    let built = std::thread::scope(|scope| {
-        let mut environment = variables.clone();
-        environment.extend([path_with(std::slice::from_ref(&unity))]);
-        let library = library.as_ref().filter(|_| !check);
-        let compiler = library.map(|library| scope.spawn(move || library.build(root, &environment)));
-        unmet.extend(meet(purpose.tools(), &target, check));
-        compiler.map_or(Ok(Ok(())), ScopedJoinHandle::join)
-    });
-    built.ok().context("the thread that compiles RocksDB panicked")??;
-    match &library {
-        Some(library) if library.is_built() => {
-            println!("    {:<15} {}", "RocksDB", library.folder().display());
-            library.link(root, &mut variables);
-        }
-        Some(_) => println!("    {:<15} missing, optional: cargo links it. To do: cargo xtask setup", "RocksDB"),
-        None => {}
+    if purpose.compiles() {
+        meet(needs::BUILD, &target, check)?;
     }
-    ensure!(unmet.is_empty(), "missing: {}; the list above says what to do", unmet.join(", "));
+    let mut path = vec![unity::install(&target)?];
+    let mut variables = libclang::environment(&target);
+    let mut compiler_environment = variables.clone();
+    compiler_environment.extend([path_with(&path)]);
 
-    let mut path = vec![unity];
+    let links_library = purpose.is_for_tests() || (purpose.compiles() && local_config::exists(root));
+    let library = if links_library { rocksdb::Library::for_checkout(root)? } else { None };
+    if let Some(library) = &library {
+        library.link(root, &mut variables);
+        // Before the library is built, so that after an interruption cargo says to repeat the set-up.
+        if !check {
+            local_config::write_build_variables(root, &variables)?;
+        }
+    }
+    // Downloads leave the cores idle, so RocksDB compiles beside them.
+    std::thread::scope(|scope| {
+        let library = library.as_ref().filter(|_| !check);
+        let compiler = library.map(|library| scope.spawn(|| library.build(root, &compiler_environment)));
+        let met = meet(purpose.tools(), &target, check);
+        let built = compiler.map_or(Ok(Ok(())), ScopedJoinHandle::join);
+        built.ok().context("the thread that compiles RocksDB panicked")?.and(met)
+    })?;
+    library.map_or(Ok(()), |library| library.report(root))?;
+
     if purpose.is_for_tests() || purpose == Purpose::Dist {
         let folders = tool_folders(&target, purpose);
         variables.extend(tool_variables(&target, &folders)?);
         path.extend(interpreters(&target).into_iter().chain(folders));
     }
-    if is_configured && !check {
-        // A build does not look for the tests' tools, so it keeps what the file says of them.
-        saved.retain(|name, _| !purpose.is_for_tests() && (name.starts_with("QUIPU_TEST_") || name == "PYTHONPATH"));
-        saved.extend(variables.clone());
-        local_config::write(root, &saved)?;
+    if purpose.is_for_tests() && !check {
+        local_config::write(root, &variables)?;
     }
     variables.extend([path_with(&path)].into_iter().chain(huge_pages()));
     if purpose.is_for_tests() && !check {
@@ -160,8 +157,8 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
     Ok(variables)
 }
 
-/// Installs the missing `needs`, unless `check` is set, and lists all. Returns the required ones that are still missing.
-fn meet(needs: impl IntoIterator<Item = &'static Need>, target: &Path, check: bool) -> Vec<&'static str> {
+/// Installs the missing `needs`, unless `check` is set, and lists all. Fails if a required one is still missing.
+fn meet(needs: impl IntoIterator<Item = &'static Need>, target: &Path, check: bool) -> anyhow::Result<()> {
     let looked: Vec<_> = needs.into_iter().map(|need| (need, (need.find)(target))).collect();
     let missing: Vec<&Need> = looked.iter().filter(|(_, found)| found.is_none()).map(|(need, _)| *need).collect();
     if !check && !missing.is_empty() {
@@ -177,7 +174,8 @@ fn meet(needs: impl IntoIterator<Item = &'static Need>, target: &Path, check: bo
             unmet.extend((!need.optional).then_some(need.name));
         }
     }
-    unmet
+    ensure!(unmet.is_empty(), "missing: {}; the list above says what to do", unmet.join(", "));
+    Ok(())
 }
 
 /// The folders of the servers and other programs that were installed into the target folder.

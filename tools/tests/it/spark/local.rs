@@ -1,5 +1,7 @@
 //! An audit and queries in Spark's local mode, which has a single JVM.
 
+use std::path::Path;
+
 use quipu_testkit::SparkCluster;
 use serde_json::json;
 
@@ -9,7 +11,7 @@ use crate::audit::cases::{Cases, verdict};
 
 #[test]
 fn spark_gives_the_verdict_of_verify_and_the_answers_of_the_state() {
-    if std::env::var_os(SparkCluster::PACKAGES).is_none() {
+    if !std::env::var_os(SparkCluster::PACKAGES).is_some_and(|folder| Path::new(&folder).is_dir()) {
         return quipu_testkit::skip("Java or Spark is not installed; see `cargo xtask setup`");
     }
     let cases = Cases::new();

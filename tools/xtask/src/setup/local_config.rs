@@ -36,9 +36,12 @@ pub(super) fn write(root: &Path, variables: &Environment) -> anyhow::Result<()> 
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Deletes the file, if it exists.
-pub(super) fn remove(root: &Path) -> io::Result<()> {
-    if exists(root) { fs::remove_file(root.join(FILE)) } else { Ok(()) }
+/// Like [`write()`], but keeps what the file says of the tests' tools, for which a build does not look.
+pub(super) fn write_build_variables(root: &Path, variables: &Environment) -> anyhow::Result<()> {
+    let mut all = read(root);
+    all.retain(|name, _| name.starts_with("QUIPU_TEST_") || name == "PYTHONPATH");
+    all.extend(variables.clone());
+    write(root, &all)
 }
 
 /// Starts this program again without the variables that `cargo run` has taken from the file, if it has any.

@@ -10,12 +10,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use cargo_metadata::Message;
 
-use super::Environment;
+use super::{Environment, libclang, local_config};
 use crate::command;
 
 /// With this variable, `librocksdb-sys` compiles RocksDB although a library is named.
 pub(crate) const COMPILE: (&str, &str) = ("ROCKSDB_COMPILE", "1");
 
+const LIBRARY_FOLDER: &str = "ROCKSDB_LIB_DIR";
+const SET_UP: &str = "cargo xtask setup";
 const CRATE: &str = "librocksdb-sys";
 const LIBRARY: &str = "librocksdb.a";
 const INPUTS: &str = "inputs.txt";
@@ -44,7 +46,7 @@ pub(super) struct Library {
 impl Library {
     /// Returns the library for the checkout at `root`, or `None` if the user has chosen another RocksDB.
     pub(super) fn for_checkout(root: &Path) -> anyhow::Result<Option<Self>> {
-        if ["ROCKSDB_LIB_DIR", COMPILE.0].iter().any(|name| std::env::var_os(name).is_some()) {
+        if [LIBRARY_FOLDER, COMPILE.0].iter().any(|name| std::env::var_os(name).is_some()) {
             return Ok(None);
         }
         let compiler = std::env::var("CXX").unwrap_or_else(|_| "c++".to_owned());
@@ -71,12 +73,20 @@ impl Library {
         Ok(Self { folder, inputs })
     }
 
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    fn is_built(&self) -> bool {
+        [LIBRARY, INPUTS].iter().all(|name| self.folder.join(name).is_file())
     }
 
-    pub(super) fn is_built(&self) -> bool {
-        [LIBRARY, INPUTS].iter().all(|name| self.folder.join(name).is_file())
+    /// Prints the library's line in the list of needs. Fails if the checkout at `root` is set up, but not for it.
+    pub(super) fn report(&self, root: &Path) -> anyhow::Result<()> {
+        let Some(linked) = local_config::read(root).remove(LIBRARY_FOLDER) else {
+            println!("    {:<15} missing, optional: cargo compiles it for each profile. To do: {SET_UP}", "RocksDB");
+            return Ok(());
+        };
+        let is_usable = self.is_built() && self.folder == Path::new(&linked);
+        ensure!(is_usable, "the RocksDB library in {linked} is missing or outdated; run `{SET_UP}`");
+        println!("    {:<15} {linked}", "RocksDB");
+        Ok(())
     }
 
     /// Compiles the library with the release profile, unless it is built. `environment` has libclang's variables.
@@ -93,10 +103,10 @@ impl Library {
         if self.is_built() {
             return Ok(());
         }
-        // The file may name a missing library, and its header for bindgen would then fail this build.
-        super::local_config::remove(root)?;
         let scratch = self.folder.join("build");
-        let mut cargo = command::cargo(root, environment);
+        let mut cargo = quipu_testkit::cargo(root);
+        // The arguments in `.cargo/local.toml` would make bindgen refuse this build, because the library is missing.
+        cargo.env(libclang::EXTRA_ARGUMENTS, "").envs(environment);
         cargo.args(["build", "--quiet", "--locked", "--release", "--message-format=json-render-diagnostics"]);
         cargo.args(["--package", CRATE, "--target-dir"]).arg(&scratch);
         for codec in CODECS {
@@ -118,13 +128,14 @@ impl Library {
     /// Adds the variables that make cargo link the library to `variables`, which has those of libclang.
     pub(super) fn link(&self, root: &Path, variables: &mut Environment) {
         let folder = self.folder.display().to_string();
-        variables.insert("ROCKSDB_LIB_DIR".to_owned(), folder.clone());
-        variables.insert("ROCKSDB_STATIC".to_owned(), "1".to_owned());
+        variables.insert(LIBRARY_FOLDER.to_owned(), folder.clone());
+        // Any value counts. This one differs from a user's own `1`, which xtask must pass on.
+        variables.insert("ROCKSDB_STATIC".to_owned(), "prebuilt".to_owned());
         // Our build scripts tell by this that the library is not one of the user's own.
         variables.insert("QUIPU_ROCKSDB_LIB_DIR".to_owned(), folder.clone());
         let library = command::shell_quote(&format!("-DQUIPU_ROCKSDB_LIBRARY=\"{folder}/{LIBRARY}\""));
         let header = command::shell_quote(&root.join(".cargo/rocksdb_check.h").to_string_lossy());
-        let arguments = variables.entry(super::libclang::EXTRA_ARGUMENTS.to_owned()).or_default();
+        let arguments = variables.entry(libclang::EXTRA_ARGUMENTS.to_owned()).or_default();
         *arguments = format!("{arguments} {library} -include {header}").trim_start().to_owned();
     }
 }

@@ -3,7 +3,6 @@
 use std::process::Command;
 
 use super::*;
-use crate::setup::local_config;
 
 /// A workspace whose only crate has the real `ledger/build.rs`, and a library that is an empty file.
 struct Checkout {
@@ -66,6 +65,7 @@ impl Checkout {
 
     #[track_caller]
     fn assert_refuses(&self, problem: &str) {
+        assert!(self.library("gcc").report(self.dir.path()).is_err(), "`setup --check` accepts it");
         let errors = self.check(&[]).unwrap_err();
         assert!(errors.contains(problem) && errors.contains("run `cargo xtask setup`"), "{errors}");
     }
@@ -92,6 +92,7 @@ fn cargo_refuses_a_missing_or_outdated_library_until_it_is_set_up_again() {
         ("tools/xtask/src/setup/unity.sh", "|backup|", "|"),
     ] {
         let (before, _) = checkout.set_up();
+        checkout.library("gcc").report(checkout.dir.path()).unwrap();
         assert_eq!(checkout.check(&[]), Ok(()));
         checkout.edit(file, from, to);
         checkout.assert_refuses(&format!("is outdated, because {file}"));
@@ -104,7 +105,7 @@ fn the_header_for_bindgen_refuses_a_missing_library() {
     let checkout = Checkout::new();
     let (library, variables) = checkout.set_up();
     // bindgen splits the arguments as a shell does.
-    let line = format!("cc -E {} -x c /dev/null", variables[crate::setup::libclang::EXTRA_ARGUMENTS]);
+    let line = format!("cc -E {} -x c /dev/null", variables[libclang::EXTRA_ARGUMENTS]);
     let preprocess = || Command::new("sh").args(["-c", &line]).output().unwrap();
     assert!(preprocess().status.success());
     fs::remove_file(library).unwrap();
