@@ -64,7 +64,9 @@ fn vanished(old: &Value, new: &Value, place: &str) -> Vec<String> {
 #[test]
 fn the_comparison_finds_each_kind_of_loss_and_allows_additions() {
     let old = json!({
-        "paths": {"/a": {"get": {"summary": "Reads.", "operationId": "read", "parameters": [{"name": "x"}, {"name": "y"}]}}},
+        "paths": {"/a": {"get": {
+            "summary": "Reads.", "operationId": "read", "parameters": [{"name": "x"}, {"name": "y"}],
+        }}},
         "schemas": {"A": {"properties": {"description": {"type": "string", "enum": ["on", "off"]}}}},
     });
     let compare = |from: &str, to: &str| {

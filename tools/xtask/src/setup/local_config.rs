@@ -1,4 +1,4 @@
-//! `.cargo/local.toml`: the variables that give plain cargo commands and editors what `cargo xtask setup` has installed.
+//! `.cargo/local.toml`: the variables through which cargo and editors find what `cargo xtask setup` has installed.
 //!
 //! Git ignores the file, and `.cargo/config.toml` includes it. The user's own variables take precedence over it.
 
