@@ -5,8 +5,8 @@ use std::fs;
 use quipu_testkit::{ScriptedServer, http, wait_for};
 use rustix::io::Errno;
 
-use crate::run::Rows as _;
-use crate::run::text;
+use crate::run::network::Network;
+use crate::run::{Rows as _, said, text};
 use crate::site::{Site, compile_library, replace_file, surroundings};
 
 /// Waits until the archive check of node `a` has this verdict, and `detail` in its text.
@@ -40,10 +40,44 @@ fn site_with_share() -> Site {
     site
 }
 
+#[test]
+fn outputs_need_no_directory_fsync_but_a_nodes_store_does() {
+    let mut site = site_with_share();
+    std::os::unix::fs::symlink(site.path("share"), site.path("a/backups")).unwrap();
+    site.start("a");
+    site.put("key");
+    let backup = text(&site.ok("backup create --node a --key administrator.key")["backup"]);
+    site.kill("a");
+    assert!(backup.contains("/share/"), "{backup}");
+    site.ok(&format!("backup verify {backup} --genesis genesis.toml"));
+    let restore = |dir: &str| format!("backup restore {backup} {dir} --genesis genesis.toml --address 127.0.0.1:1");
+    site.run(&restore("share/node")).expect(1);
+    site.run(&restore("node")).expect(0);
+    for (error, code) in [(Errno::INVAL, 0), (Errno::NOTSUP, 0), (Errno::IO, 1)] {
+        fail_fsync_with(&mut site, error);
+        let commands = ["export a --out", "export a --format parquet --out", "key generate"];
+        for (number, command) in commands.iter().enumerate() {
+            site.run(&format!("{command} share/{number}-{}", error.raw_os_error())).expect(code);
+        }
+    }
+}
+
+#[test]
+fn an_archive_peer_needs_no_directory_fsync() {
+    let network = Network::created(1);
+    network.reserve_peer_ports(&[1]);
+    let mut up = network.command(&["network", "up", "--archive-peers", "1", "--detach"]);
+    up.env("LD_PRELOAD", compile_library(network.dir(), "mount"))
+        .env("TEST_MOUNT", network.dir().canonicalize().unwrap().join("peer1"))
+        .env("TEST_HANG_FILE", network.path("hang"))
+        .env("TEST_FSYNC_ERROR", Errno::INVAL.raw_os_error().to_string());
+    said(&mut up).expect(0);
+    network.ok("tx put key value");
+    quipu_testkit::wait_until("the peer has a segment", || network.run("doctor node1").out.contains("has blocks 0 to"));
+}
+
 mod full_tier {
     use super::*;
-    use crate::run::network::Network;
-    use crate::run::said;
 
     #[test]
     #[ignore = "full tier: waits for time limits"]
@@ -120,46 +154,6 @@ mod full_tier {
             upload("command")
         });
         assert!(has(&head, ": AES256"), "{head}");
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn outputs_need_no_directory_fsync_but_a_nodes_store_does() {
-        let mut site = site_with_share();
-        std::os::unix::fs::symlink(site.path("share"), site.path("a/backups")).unwrap();
-        site.start("a");
-        site.put("key");
-        let backup = text(&site.ok("backup create --node a --key administrator.key")["backup"]);
-        site.kill("a");
-        assert!(backup.contains("/share/"), "{backup}");
-        site.ok(&format!("backup verify {backup} --genesis genesis.toml"));
-        let restore = |dir: &str| format!("backup restore {backup} {dir} --genesis genesis.toml --address 127.0.0.1:1");
-        site.run(&restore("share/node")).expect(1);
-        site.run(&restore("node")).expect(0);
-        for (error, code) in [(Errno::INVAL, 0), (Errno::NOTSUP, 0), (Errno::IO, 1)] {
-            fail_fsync_with(&mut site, error);
-            let commands = ["export a --out", "export a --format parquet --out", "key generate"];
-            for (number, command) in commands.iter().enumerate() {
-                site.run(&format!("{command} share/{number}-{}", error.raw_os_error())).expect(code);
-            }
-        }
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn an_archive_peer_needs_no_directory_fsync() {
-        let network = Network::created(1);
-        network.reserve_peer_ports(&[1]);
-        let mut up = network.command(&["network", "up", "--archive-peers", "1", "--detach"]);
-        up.env("LD_PRELOAD", compile_library(network.dir(), "mount"))
-            .env("TEST_MOUNT", network.dir().canonicalize().unwrap().join("peer1"))
-            .env("TEST_HANG_FILE", network.path("hang"))
-            .env("TEST_FSYNC_ERROR", Errno::INVAL.raw_os_error().to_string());
-        said(&mut up).expect(0);
-        network.ok("tx put key value");
-        quipu_testkit::wait_until("the peer has a segment", || {
-            network.run("doctor node1").out.contains("has blocks 0 to")
-        });
     }
 
     #[test]

@@ -17,6 +17,7 @@ use serde_json::json;
 use crate::provenance::prune_below;
 use crate::run::network::Network;
 use crate::run::{Rows, assert_has, number, text, web, words};
+use crate::shard_copies::stopped_ledgers;
 
 const PASSED: &str = "<h1>Verification passed</h1>";
 const IN_PART: &str = "<h1>Verification passed in part</h1>";
@@ -207,9 +208,66 @@ fn blocks_have_the_words_of_their_request_even_after_pruning() {
     assert!(!is_checked(&report(&network, "node1 --partial", 0, &parts), "were pruned"));
 }
 
+#[test]
+fn the_page_of_a_shard_says_whether_the_others_were_compared() {
+    let net = stopped_ledgers();
+    let parts = [PASSED, "is one shard of several", "shards namespace default", "links ledger"];
+    let alone = report(&net, "net/shard1/archive", 0, &parts);
+    assert!(!is_checked(&alone, "missing from this page"));
+    let hint = net.run_text("verify net --genesis genesis.toml").err;
+    let linked = hint[hint.find("--linked").unwrap()..].trim();
+    let all = report(&net, &format!("net/shard1/node1 {linked}"), 0, &parts);
+    assert!(is_checked(&all, "do not contradict") && !all.contains("missing from this page"));
+    assert_has(&all, "<h2>Network shard2</h2>");
+}
+
+#[test]
+fn a_browser_shows_hostile_names_as_text() {
+    let Some(chromium) = quipu_testkit::chromium() else {
+        return quipu_testkit::skip("no chromium");
+    };
+    if !web::node_js_is_there("tests/explorer") {
+        return;
+    }
+    let hostile = |field: &str| format!("{field}<img src=x onerror=alert(1)>&lt;\"'<script><!--\u{202e}\n");
+    let mut ledger = ledger(0);
+    ledger.chain.change_membership(|membership| {
+        let organisation = hostile("organisation");
+        membership.organisations[2].name.clone_from(&organisation);
+        membership.nodes[2].organisation.clone_from(&organisation);
+        membership.nodes[0].name = hostile("node");
+        membership.nodes[0].address = hostile("address");
+        let alice = membership.members.iter_mut().find(|it| it.name == "alice").unwrap();
+        alice.name = hostile("member");
+        alice.organisation = organisation;
+        alice.roles = vec![hostile("role")];
+        grant(membership, "default", &[Grant::Role(hostile("grant") + &"w".repeat(5000))]);
+    });
+    assert_eq!(ledger.send(ALICE, [put("default", "a", "b")]), Err("not_permitted"));
+    let mut checked = rule("hostile", "'check<img src=x></li></ul><h1>' != ''");
+    checked.message = "message<img src=x>".into();
+    checked.prefix = hostile("prefix").into();
+    let mut link = Ledger::founded(1).link_action();
+    if let GovernanceAction::Link(link, contact) = &mut link {
+        link.voters.voters[0].name = hostile("voter");
+        contact.urls = vec![hostile("url")];
+    }
+    assert_eq!([set_rules("audit", [checked]), link].map(|action| ledger.approve(action)), [Ok(()); 2]);
+    ledger.chain.recover();
+    let folder = exported(&ledger.chain);
+    let source = hostile("source");
+    let mut blocks = ledger.chain.blocks;
+    for (page, exit) in [("passed.html", 0), ("failed.html", 3)] {
+        folder.write(&source, fixture::export(&blocks));
+        folder.quipu(&["verify", &source, "--genesis", "genesis.toml", "--report", page]).expect(exit);
+        blocks.remove(2);
+    }
+    let variables = [("QUIPU_CHROMIUM", chromium.as_path()), ("QUIPU_REPORTS", folder.dir())];
+    web::run("tests/explorer", &["node", "--test", "report.js"], &variables);
+}
+
 mod full_tier {
     use super::*;
-    use crate::shard_copies::stopped_ledgers;
 
     #[test]
     #[ignore = "full tier: searches a large amount of data"]
@@ -223,65 +281,5 @@ mod full_tier {
         let parts = ["4 applied, 1006 refused", "leaves out the first 11 changes", "And 50 more"];
         let page = report(&exported(&chain), "chain", 0, &parts);
         assert_eq!(["Approved by", "Sender\">carol of"].map(|part| page.matches(part).count()), [1_000, 20]);
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn the_page_of_a_shard_says_whether_the_others_were_compared() {
-        let net = stopped_ledgers();
-        let parts = [PASSED, "is one shard of several", "shards namespace default", "links ledger"];
-        let alone = report(&net, "net/shard1/archive", 0, &parts);
-        assert!(!is_checked(&alone, "missing from this page"));
-        let hint = net.run_text("verify net --genesis genesis.toml").err;
-        let linked = hint[hint.find("--linked").unwrap()..].trim();
-        let all = report(&net, &format!("net/shard1/node1 {linked}"), 0, &parts);
-        assert!(is_checked(&all, "do not contradict") && !all.contains("missing from this page"));
-        assert_has(&all, "<h2>Network shard2</h2>");
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_browser_shows_hostile_names_as_text() {
-        let Some(chromium) = quipu_testkit::chromium() else {
-            return quipu_testkit::skip("no chromium");
-        };
-        if !web::node_js_is_there("tests/explorer") {
-            return;
-        }
-        let hostile = |field: &str| format!("{field}<img src=x onerror=alert(1)>&lt;\"'<script><!--\u{202e}\n");
-        let mut ledger = ledger(0);
-        ledger.chain.change_membership(|membership| {
-            let organisation = hostile("organisation");
-            membership.organisations[2].name.clone_from(&organisation);
-            membership.nodes[2].organisation.clone_from(&organisation);
-            membership.nodes[0].name = hostile("node");
-            membership.nodes[0].address = hostile("address");
-            let alice = membership.members.iter_mut().find(|it| it.name == "alice").unwrap();
-            alice.name = hostile("member");
-            alice.organisation = organisation;
-            alice.roles = vec![hostile("role")];
-            grant(membership, "default", &[Grant::Role(hostile("grant") + &"w".repeat(5000))]);
-        });
-        assert_eq!(ledger.send(ALICE, [put("default", "a", "b")]), Err("not_permitted"));
-        let mut checked = rule("hostile", "'check<img src=x></li></ul><h1>' != ''");
-        checked.message = "message<img src=x>".into();
-        checked.prefix = hostile("prefix").into();
-        let mut link = Ledger::founded(1).link_action();
-        if let GovernanceAction::Link(link, contact) = &mut link {
-            link.voters.voters[0].name = hostile("voter");
-            contact.urls = vec![hostile("url")];
-        }
-        assert_eq!([set_rules("audit", [checked]), link].map(|action| ledger.approve(action)), [Ok(()); 2]);
-        ledger.chain.recover();
-        let folder = exported(&ledger.chain);
-        let source = hostile("source");
-        let mut blocks = ledger.chain.blocks;
-        for (page, exit) in [("passed.html", 0), ("failed.html", 3)] {
-            folder.write(&source, fixture::export(&blocks));
-            folder.quipu(&["verify", &source, "--genesis", "genesis.toml", "--report", page]).expect(exit);
-            blocks.remove(2);
-        }
-        let variables = [("QUIPU_CHROMIUM", chromium.as_path()), ("QUIPU_REPORTS", folder.dir())];
-        web::run("tests/explorer", &["node", "--test", "report.js"], &variables);
     }
 }

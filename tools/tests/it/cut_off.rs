@@ -1,5 +1,17 @@
 //! Clients whose node answers, but cannot make progress.
 
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use quipu_client::protocol::{RequestBody, ResponseBody};
+use quipu_crypto::id::{Height, Slot};
+use quipu_testkit::{Process, wait_until};
+
+use crate::load::connect;
+use crate::run::web::{compile_client, node_js_is_there, python_is_there};
+use crate::run::{command, number, said, text, words};
 use crate::site::Site;
 
 #[test]
@@ -22,20 +34,46 @@ fn a_write_that_was_refused_until_the_deadline_ends_with_the_cause() {
     });
 }
 
+struct Watch {
+    process: Process,
+    /// The file with its standard output and standard error.
+    output: PathBuf,
+}
+
+impl Watch {
+    fn log(&self) -> String {
+        fs::read_to_string(&self.output).unwrap()
+    }
+}
+
+fn spawn(mut command: Command, output: PathBuf) -> Watch {
+    let file = fs::File::create(&output).unwrap();
+    let process = Process::adopt(command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());
+    Watch { process, output }
+}
+
+#[test]
+fn a_watch_fails_if_the_chain_is_restored() {
+    let network = crate::run::network::Network::up(1);
+    let shell = |line: &str| said(Command::new("sh").args(["-ec", line]).current_dir(network.dir())).expect(0);
+    network.ok("network stop node1");
+    shell("cp -a node1 earlier");
+    network.ok("network start node1");
+    for _ in 0..8 {
+        network.ok("tx put key lost");
+    }
+    let watch = spawn(network.command(&words("watch --from 1 --timeout 10min")), network.path("watch.log"));
+    let last = text(&network.ok("tx put key last")["id"]);
+    wait_until("the watch shows the last write", || watch.log().contains(&last));
+
+    network.ok("network stop node1");
+    shell("rm -r node1; mv earlier node1");
+    network.ok("network start node1");
+    wait_until("the watch reports the restore", || watch.log().contains("unknown_cursor"));
+}
+
 mod full_tier {
-    use std::fs;
-    use std::path::{Path, PathBuf};
-    use std::process::Command;
-    use std::time::Duration;
-
-    use quipu_client::protocol::{RequestBody, ResponseBody};
-    use quipu_crypto::id::{Height, Slot};
-    use quipu_testkit::{Process, wait_until};
-
-    use crate::load::connect;
-    use crate::run::web::{compile_client, node_js_is_there, python_is_there};
-    use crate::run::{command, number, said, text, words};
-    use crate::site::Site;
+    use super::*;
 
     const PYTHON: &str = "import quipu, sys
 for kind, data in quipu.Client(*sys.argv[1:]).watch(since=1):
@@ -45,24 +83,6 @@ for kind, data in quipu.Client(*sys.argv[1:]).watch(since=1):
 for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ from: '1' }))
   if (kind === 'block') console.log(data.height);";
     const TIMEOUT: Duration = Duration::from_secs(15);
-
-    struct Watch {
-        process: Process,
-        /// The file with its standard output and standard error.
-        output: PathBuf,
-    }
-
-    impl Watch {
-        fn log(&self) -> String {
-            fs::read_to_string(&self.output).unwrap()
-        }
-    }
-
-    fn spawn(mut command: Command, output: PathBuf) -> Watch {
-        let file = fs::File::create(&output).unwrap();
-        let process = Process::adopt(command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());
-        Watch { process, output }
-    }
 
     /// Starts a watch in each client. Each prints one line for each block, which begins with the height.
     fn start_watches(site: &Site, names: [&str; 3]) -> Vec<Watch> {
@@ -99,27 +119,6 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
             assert!(shown().starts_with(&Vec::from_iter(1..=height)), "{}", watch.log());
         }
         Height(height)
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_watch_fails_if_the_chain_is_restored() {
-        let network = crate::run::network::Network::up(1);
-        let shell = |line: &str| said(Command::new("sh").args(["-ec", line]).current_dir(network.dir())).expect(0);
-        network.ok("network stop node1");
-        shell("cp -a node1 earlier");
-        network.ok("network start node1");
-        for _ in 0..8 {
-            network.ok("tx put key lost");
-        }
-        let watch = spawn(network.command(&words("watch --from 1 --timeout 10min")), network.path("watch.log"));
-        let last = text(&network.ok("tx put key last")["id"]);
-        wait_until("the watch shows the last write", || watch.log().contains(&last));
-
-        network.ok("network stop node1");
-        shell("rm -r node1; mv earlier node1");
-        network.ok("network start node1");
-        wait_until("the watch reports the restore", || watch.log().contains("unknown_cursor"));
     }
 
     #[test]

@@ -1,17 +1,55 @@
 //! The post-quantum key exchange of HTTPS, against two other implementations: OpenSSL 3.5 or later, and Chromium.
 
+use std::fs;
+use std::net::TcpStream;
+use std::process::Command;
+
+use quipu_testkit::{Process, reserve_address, skip, wait_for};
+
+use crate::gateway::Gateway;
+use crate::run::network::Network;
+use crate::run::{assert_has, said, text, web, words};
+
+const HYBRID: &str = "X25519MLKEM768";
+
+/// A stopped network with the files `tls.crt` and `tls.key`. Chromium accepts no Ed25519 certificate.
+fn certified() -> Network {
+    let network = Network::created(1);
+    let issue = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt \
+                 -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+    network.tool("openssl", issue).expect(0);
+    network
+}
+
+/// Starts the node and a gateway with HTTPS. Returns the gateway, and the addresses of both.
+fn serve(network: &Network) -> (Gateway, [String; 2]) {
+    network.configure("node1", |config| config + "\n[http.tls]\ncertificate = '../tls.crt'\nkey = '../tls.key'\n");
+    let up = network.ok("network up --detach");
+    let node = text(&up["nodes"][0]["http"]).trim_start_matches("https://").to_owned();
+    let options = words("--tls-certificate tls.crt --tls-key tls.key --allow-tls12");
+    let gateway = Gateway::start(network.dir(), &network.path("gateway"), &options);
+    let addresses = [node, gateway.address.to_string()];
+    (gateway, addresses)
+}
+
+#[test]
+fn chromium_gets_the_hybrid_from_a_node_and_a_gateway() {
+    let Some(chromium) = quipu_testkit::chromium() else {
+        return skip("no chromium");
+    };
+    if !web::node_js_is_there("tests/explorer") {
+        return;
+    }
+    let network = certified();
+    let (_gateway, [node, gateway]) = serve(&network);
+    let urls = [format!("https://{node}/"), format!("https://{gateway}/livez")];
+    let line = ["node", "key-exchange.js", chromium.to_str().unwrap(), HYBRID, &urls[0], &urls[1]];
+    web::run("tests/explorer", &line, &[]);
+}
+
 mod full_tier {
-    use std::fs;
-    use std::net::TcpStream;
-    use std::process::Command;
+    use super::*;
 
-    use quipu_testkit::{Process, reserve_address, skip, wait_for};
-
-    use crate::gateway::Gateway;
-    use crate::run::network::Network;
-    use crate::run::{assert_has, said, text, web, words};
-
-    const HYBRID: &str = "X25519MLKEM768";
     /// What `openssl s_server -state` logs when a client has completed a handshake.
     const FINISHED: &str = "read finished";
 
@@ -22,26 +60,6 @@ mod full_tier {
             skip("QUIPU_TEST_OPENSSL does not name OpenSSL 3.5 or later");
         }
         program
-    }
-
-    /// A stopped network with the files `tls.crt` and `tls.key`. Chromium accepts no Ed25519 certificate.
-    fn certified() -> Network {
-        let network = Network::created(1);
-        let issue = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt \
-                     -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
-        network.tool("openssl", issue).expect(0);
-        network
-    }
-
-    /// Starts the node and a gateway with HTTPS. Returns the gateway, and the addresses of both.
-    fn serve(network: &Network) -> (Gateway, [String; 2]) {
-        network.configure("node1", |config| config + "\n[http.tls]\ncertificate = '../tls.crt'\nkey = '../tls.key'\n");
-        let up = network.ok("network up --detach");
-        let node = text(&up["nodes"][0]["http"]).trim_start_matches("https://").to_owned();
-        let options = words("--tls-certificate tls.crt --tls-key tls.key --allow-tls12");
-        let gateway = Gateway::start(network.dir(), &network.path("gateway"), &options);
-        let addresses = [node, gateway.address.to_string()];
-        (gateway, addresses)
     }
 
     /// Starts a server that has no other group than the hybrid. Returns it with its URL.
@@ -105,21 +123,5 @@ mod full_tier {
         issuer.wait_for_log(FINISHED);
         assert_eq!(gateway.get("/v1/status").status, 503);
         node.wait_for_log(FINISHED);
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn chromium_gets_the_hybrid_from_a_node_and_a_gateway() {
-        let Some(chromium) = quipu_testkit::chromium() else {
-            return skip("no chromium");
-        };
-        if !web::node_js_is_there("tests/explorer") {
-            return;
-        }
-        let network = certified();
-        let (_gateway, [node, gateway]) = serve(&network);
-        let urls = [format!("https://{node}/"), format!("https://{gateway}/livez")];
-        let line = ["node", "key-exchange.js", chromium.to_str().unwrap(), HYBRID, &urls[0], &urls[1]];
-        web::run("tests/explorer", &line, &[]);
     }
 }

@@ -306,6 +306,48 @@ fn the_verifier_replays_shards_and_checks_their_proofs() {
     networks.replay_shards(2);
 }
 
+#[test]
+fn the_verifier_replays_intents_and_reads_their_receipts() {
+    if !python_is_there() {
+        return;
+    }
+    let networks = Networks::linked();
+    // On a slow machine the deadline passes before the ledgers have prepared. That aborts it as well.
+    let late = networks.intent("late", "2s", &puts("late"));
+    networks.send("late", "--until prepared");
+
+    let locked = commit_a_sale(&networks);
+    abort_refused_intents(&networks);
+    run_local_intents(&networks);
+
+    let deadline: u64 = text(&late["deadline"]).parse().unwrap();
+    wait_until("the deadline has passed", || quipu_node::clock::wall().0 > deadline);
+    networks.decide("late", "abort");
+
+    // The administrators of `west` end this intent. It stays open on `east`.
+    let open = networks.intent("open", "1h", &puts("open"));
+    networks.send("open", "--until prepared").expect(0);
+    networks.ok("east", "network down");
+    networks.ok("west", &format!("intent end {} --commit", text(&open["id"])));
+    networks.ok("west", "link remove east");
+
+    for ledger in networks.names {
+        networks.ok(ledger, "network down");
+    }
+    let east = networks.replay("east");
+    let west = networks.replay("west");
+    let in_doubt = format!("{}, to be decided by {}", text(&open["id"]), text(&open["home"]));
+    assert_eq!(labelled(&east, "open intent"), [in_doubt]);
+    assert!(labelled(&east, "link")[0].starts_with("west "), "{east}");
+    assert!(!west.contains("open intent") && !west.contains("\nlink "), "{west}");
+
+    let script = "../ledger/tests/independent/list_details.py";
+    let details = networks.python(script, "east/export east/genesis.toml").expect(0).out;
+    for id in locked {
+        assert!(details.contains(&format!("{id} locked\n")), "{id}: {details}");
+    }
+}
+
 mod full_tier {
     use super::*;
 
@@ -321,48 +363,5 @@ mod full_tier {
         let (_, read) = networks.prove("get key3", "get.proof");
         assert!(labelled(&read, "value")[0].starts_with("key3 spanning, "), "{read}");
         networks.replay_shards(3);
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn the_verifier_replays_intents_and_reads_their_receipts() {
-        if !python_is_there() {
-            return;
-        }
-        let networks = Networks::linked();
-        // On a slow machine the deadline passes before the ledgers have prepared. That aborts it as well.
-        let late = networks.intent("late", "2s", &puts("late"));
-        networks.send("late", "--until prepared");
-
-        let locked = commit_a_sale(&networks);
-        abort_refused_intents(&networks);
-        run_local_intents(&networks);
-
-        let deadline: u64 = text(&late["deadline"]).parse().unwrap();
-        wait_until("the deadline has passed", || quipu_node::clock::wall().0 > deadline);
-        networks.decide("late", "abort");
-
-        // The administrators of `west` end this intent. It stays open on `east`.
-        let open = networks.intent("open", "1h", &puts("open"));
-        networks.send("open", "--until prepared").expect(0);
-        networks.ok("east", "network down");
-        networks.ok("west", &format!("intent end {} --commit", text(&open["id"])));
-        networks.ok("west", "link remove east");
-
-        for ledger in networks.names {
-            networks.ok(ledger, "network down");
-        }
-        let east = networks.replay("east");
-        let west = networks.replay("west");
-        let in_doubt = format!("{}, to be decided by {}", text(&open["id"]), text(&open["home"]));
-        assert_eq!(labelled(&east, "open intent"), [in_doubt]);
-        assert!(labelled(&east, "link")[0].starts_with("west "), "{east}");
-        assert!(!west.contains("open intent") && !west.contains("\nlink "), "{west}");
-
-        let script = "../ledger/tests/independent/list_details.py";
-        let details = networks.python(script, "east/export east/genesis.toml").expect(0).out;
-        for id in locked {
-            assert!(details.contains(&format!("{id} locked\n")), "{id}: {details}");
-        }
     }
 }

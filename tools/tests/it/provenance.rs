@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::fixture;
 use crate::generated::names::put_bytes;
 use crate::run::network::Network;
-use crate::run::{said, text};
+use crate::run::{Rows as _, assert_has, number, said, text};
 use crate::site::{replace_file, surroundings};
 
 /// A network of one node, and the address of its HTTP API.
@@ -306,69 +306,63 @@ fn an_expensive_history_comes_in_short_pages_without_gaps(node: &Node) {
     }
 }
 
-mod full_tier {
-    use super::*;
-    use crate::run::{Rows as _, assert_has, number};
+const ALONE: &str = "--alone --administrator administrator.key";
 
-    const ALONE: &str = "--alone --administrator administrator.key";
+/// What `watch --signer` lists for a key.
+fn signed_by(network: &Network, key: &str) -> Value {
+    let listed = network.run(&format!("watch --once --since 2000-01-01 --signer {key}")).expect(0).out;
+    listed.lines().map(|line| line.parse::<Value>().unwrap()).collect()
+}
 
-    /// What `watch --signer` lists for a key.
-    fn signed_by(network: &Network, key: &str) -> Value {
-        let listed = network.run(&format!("watch --once --since 2000-01-01 --signer {key}")).expect(0).out;
-        listed.lines().map(|line| line.parse::<Value>().unwrap()).collect()
+#[test]
+fn edits_are_described_and_the_keys_that_they_gave_are_named_after_their_revocation() {
+    let node = Node::up();
+    let network = &node.network;
+    network.ok_all(&[
+        "key generate old.key",
+        "key generate new.key",
+        "member add clerk old.key --role writer",
+        "organisation delegate development --rotate",
+        "tx put parcel old --key old.key",
+        &format!("member rotate clerk new.key {ALONE}"),
+    ]);
+    let written = network.ok("tx put parcel new --key new.key");
+    network.run("tx put parcel again --if-absent --key new.key").expect(6);
+    network.ok(&format!("member revoke clerk {ALONE}"));
+    network.run("get parcel --key new.key").complains(6, "revoked or replaced");
+
+    let history = network.ok("history parcel")["entries"].take();
+    assert_eq!(history.column("member"), ["clerk", "clerk"]);
+    assert_eq!(history, node.get("/v1/history/default/parcel")["entries"]);
+    let sent = signed_by(network, "new.key");
+    assert_eq!(sent.column("status"), ["applied", "failed"]);
+    assert_eq!(sent.column("member"), ["clerk", "clerk"]);
+    assert_eq!(sent[0], network.ok(&format!("tx show {}", text(&written["id"]))));
+    assert_eq!(signed_by(network, "old.key").rows().len(), 1);
+
+    let edits = signed_by(network, "administrator.key");
+    assert_eq!(edits.column("step"), ["rotate_member", "revoke_member"]);
+    let id = text(&edits[1]["id"]);
+    assert_eq!(origin(&edits[1]), origin(&node.get(&format!("/v1/transactions/{id}"))));
+    let shown = node.text(&format!("tx show {id}"));
+    assert_has(&shown, "signed by     the administrator of development");
+    assert_has(&shown, "step          revoke member clerk of development");
+    let changes = network.ok("request list");
+    let last_two = json!(changes.rows()[changes.rows().len() - 2..]);
+    assert_eq!(last_two.column("transaction"), edits.column("id"));
+
+    let kept = network.ok("tx put kept 1");
+    network.down();
+    network.ok("verify node1 --genesis genesis.toml --report page.html");
+    let page = network.read_text("page.html");
+    assert_has(&page, "<td data-label=\"Sender\">clerk of development</td>");
+    // One voter, and one member in force. The transactions are an upgrade, a request, two edits and four puts.
+    for cell in ["Voting nodes\">1<", "Members\">1<", "Transactions\">8<"] {
+        assert_has(&page, cell);
     }
 
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn edits_are_described_and_the_keys_that_they_gave_are_named_after_their_revocation() {
-        let node = Node::up();
-        let network = &node.network;
-        network.ok_all(&[
-            "key generate old.key",
-            "key generate new.key",
-            "member add clerk old.key --role writer",
-            "organisation delegate development --rotate",
-            "tx put parcel old --key old.key",
-            &format!("member rotate clerk new.key {ALONE}"),
-        ]);
-        let written = network.ok("tx put parcel new --key new.key");
-        network.run("tx put parcel again --if-absent --key new.key").expect(6);
-        network.ok(&format!("member revoke clerk {ALONE}"));
-        network.run("get parcel --key new.key").complains(6, "revoked or replaced");
-
-        let history = network.ok("history parcel")["entries"].take();
-        assert_eq!(history.column("member"), ["clerk", "clerk"]);
-        assert_eq!(history, node.get("/v1/history/default/parcel")["entries"]);
-        let sent = signed_by(network, "new.key");
-        assert_eq!(sent.column("status"), ["applied", "failed"]);
-        assert_eq!(sent.column("member"), ["clerk", "clerk"]);
-        assert_eq!(sent[0], network.ok(&format!("tx show {}", text(&written["id"]))));
-        assert_eq!(signed_by(network, "old.key").rows().len(), 1);
-
-        let edits = signed_by(network, "administrator.key");
-        assert_eq!(edits.column("step"), ["rotate_member", "revoke_member"]);
-        let id = text(&edits[1]["id"]);
-        assert_eq!(origin(&edits[1]), origin(&node.get(&format!("/v1/transactions/{id}"))));
-        let shown = node.text(&format!("tx show {id}"));
-        assert_has(&shown, "signed by     the administrator of development");
-        assert_has(&shown, "step          revoke member clerk of development");
-        let changes = network.ok("request list");
-        let last_two = json!(changes.rows()[changes.rows().len() - 2..]);
-        assert_eq!(last_two.column("transaction"), edits.column("id"));
-
-        let kept = network.ok("tx put kept 1");
-        network.down();
-        network.ok("verify node1 --genesis genesis.toml --report page.html");
-        let page = network.read_text("page.html");
-        assert_has(&page, "<td data-label=\"Sender\">clerk of development</td>");
-        // One voter, and one member in force. The transactions are an upgrade, a request, two edits and four puts.
-        for cell in ["Voting nodes\">1<", "Members\">1<", "Transactions\">8<"] {
-            assert_has(&page, cell);
-        }
-
-        network.ok("network up --detach");
-        prune_below(network, Height(number(&kept["height"])));
-        network.run_text("request list").complains(0, "edits of members up to block");
-        network.run("watch --once --since 2000-01-01").complains(5, "--from");
-    }
+    network.ok("network up --detach");
+    prune_below(network, Height(number(&kept["height"])));
+    network.run_text("request list").complains(0, "edits of members up to block");
+    network.run("watch --once --since 2000-01-01").complains(5, "--from");
 }

@@ -355,31 +355,30 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     ledgers.close().await;
 }
 
+#[test]
+fn a_scan_at_a_time_reads_the_shards_that_had_the_keys_then() {
+    let net = Sharded(Network::sharded(2));
+    let keys = Vec::from_iter((0..100).map(|index| format!("k{index:03}")));
+    let import = |value: &str| {
+        net.write_records("keys.ndjson", keys.iter().map(|key| (key.clone(), value.to_owned())));
+        net.ok("tx import keys.ndjson --key k --value v");
+    };
+    import("old");
+    let shards = column(&net.ok("scan"), "shard");
+    let written = keys.iter().map(|key| number(&net.ok(&format!("history {key}"))["entries"][0]["time"]));
+    let before_move = write_time(TimeMs(written.max().unwrap()));
+    net.ok("shard add");
+    import("new");
+    assert_ne!(column(&net.ok("scan"), "shard"), shards);
+
+    let then = net.ok(&format!("scan --at {before_move}"));
+    assert_eq!(column(&then, "key"), keys);
+    assert_eq!(column(&then, "value"), ["old"; 100]);
+    assert_eq!(column(&then, "shard"), shards);
+}
+
 mod full_tier {
     use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_scan_at_a_time_reads_the_shards_that_had_the_keys_then() {
-        let net = Sharded(Network::sharded(2));
-        let keys = Vec::from_iter((0..100).map(|index| format!("k{index:03}")));
-        let import = |value: &str| {
-            net.write_records("keys.ndjson", keys.iter().map(|key| (key.clone(), value.to_owned())));
-            net.ok("tx import keys.ndjson --key k --value v");
-        };
-        import("old");
-        let shards = column(&net.ok("scan"), "shard");
-        let written = keys.iter().map(|key| number(&net.ok(&format!("history {key}"))["entries"][0]["time"]));
-        let before_move = write_time(TimeMs(written.max().unwrap()));
-        net.ok("shard add");
-        import("new");
-        assert_ne!(column(&net.ok("scan"), "shard"), shards);
-
-        let then = net.ok(&format!("scan --at {before_move}"));
-        assert_eq!(column(&then, "key"), keys);
-        assert_eq!(column(&then, "value"), ["old"; 100]);
-        assert_eq!(column(&then, "shard"), shards);
-    }
 
     #[test]
     #[ignore = "full tier: no room in CI"]

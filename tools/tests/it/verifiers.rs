@@ -131,35 +131,26 @@ fn another_program_names_a_liar_by_evidence() {
     network.expect_every_change_found("evidence", "lied", 24);
 }
 
-mod full_tier {
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn both_verifiers_name_a_later_member_and_a_key_from_an_edit_in_the_same_words() {
-        if !python_is_there() {
-            return;
-        }
-        let network = Network::up(1);
-        let expect_named = |file: &str, words: &str| {
-            let id = text(&network.ok(&format!("tx put plate 17 --key {file}.key"))["id"]);
-            network.ok(&format!("receipt get {id} --out {file}"));
-            let own = network.run_text(&format!("receipt verify {file} --genesis genesis.toml")).expect(0).out;
-            let line = own.lines().find(|line| line.starts_with("name ")).unwrap();
-            assert_has(line, words);
-            assert_has(&network.verify_py(&["receipt", file]).expect(0).out, line);
-        };
-        network.ok_all(&[
-            "key generate listed.key",
-            "key generate given.key",
-            "member add ann listed.key --role writer",
-        ]);
-        expect_named("listed", "ann of development, as listed in block");
-        network.ok_all(&["organisation delegate development --rotate", "member rotate ann given.key --alone"]);
-        expect_named("given", "ann of development, who was given this key in block");
-        network.verify_py(&["receipt", "listed", "--sender-proof", "given.sender"]).expect(3);
-        network.verify_py(&["receipt", "given", "--sender-proof", "listed.sender"]).expect(3);
-        std::fs::copy(network.path("given.sender"), network.path("listed.sender")).unwrap();
-        assert_has(&network.verify_py(&["receipt", "listed"]).expect(0).out, "not proven: the genesis does not list");
+#[test]
+fn both_verifiers_name_a_later_member_and_a_key_from_an_edit_in_the_same_words() {
+    if !python_is_there() {
+        return;
     }
+    let network = Network::up(1);
+    let expect_named = |file: &str, words: &str| {
+        let id = text(&network.ok(&format!("tx put plate 17 --key {file}.key"))["id"]);
+        network.ok(&format!("receipt get {id} --out {file}"));
+        let own = network.run_text(&format!("receipt verify {file} --genesis genesis.toml")).expect(0).out;
+        let line = own.lines().find(|line| line.starts_with("name ")).unwrap();
+        assert_has(line, words);
+        assert_has(&network.verify_py(&["receipt", file]).expect(0).out, line);
+    };
+    network.ok_all(&["key generate listed.key", "key generate given.key", "member add ann listed.key --role writer"]);
+    expect_named("listed", "ann of development, as listed in block");
+    network.ok_all(&["organisation delegate development --rotate", "member rotate ann given.key --alone"]);
+    expect_named("given", "ann of development, who was given this key in block");
+    network.verify_py(&["receipt", "listed", "--sender-proof", "given.sender"]).expect(3);
+    network.verify_py(&["receipt", "given", "--sender-proof", "listed.sender"]).expect(3);
+    std::fs::copy(network.path("given.sender"), network.path("listed.sender")).unwrap();
+    assert_has(&network.verify_py(&["receipt", "listed"]).expect(0).out, "not proven: the genesis does not list");
 }

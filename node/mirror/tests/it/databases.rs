@@ -115,17 +115,12 @@ fn assert_fails<T>(result: Result<T, MirrorError>, variant: &str, detail: &str) 
     assert!(format!("{error:?}").starts_with(variant) && error.to_string().contains(detail), "{error:?}");
 }
 
-mod full_tier {
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn postgres_mirrors_a_chain() {
-        let Some(mut server) = PostgresServer::start() else {
-            return;
-        };
-        check_all(&|name| Tables::Postgres(&server, name.to_owned()));
-        restores::check_all(&server);
-        server::check_all(&mut server);
-    }
+#[test]
+fn postgres_mirrors_a_chain() {
+    let Some(mut server) = PostgresServer::start() else {
+        return;
+    };
+    check_all(&|name| Tables::Postgres(&server, name.to_owned()));
+    restores::check_all(&server);
+    server::check_all(&mut server);
 }

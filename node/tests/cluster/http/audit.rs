@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::governance::Level;
 use quipu_ledger::policy::Policy;
+use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::config::http::HttpSettings;
 use quipu_testkit::http::get;
 use quipu_testkit::reserve_address;
@@ -141,66 +142,58 @@ fn blocks_and_the_history_say_what_changed_and_who_approved() {
     assert_eq!(rows(&edited, "height")[9..], rows(&entries, "height"));
 }
 
-mod full_tier {
-    use quipu_ledger::transaction::SignedTransaction;
+#[test]
+fn nodes_without_old_blocks_have_the_whole_history_and_say_which_transactions_they_lack() {
+    let address = reserve_address();
+    let joiner = reserve_address();
+    let mut network = Processes::make_forgetful(1, |config| {
+        config.history.keep_blocks = 5;
+        config.http = Some(HttpSettings::local(address.port()));
+    });
+    network.launch(0);
+    let Bank { governor, mut served, runtime } = Bank::on(Served { network, address });
+    let network = &mut served.network;
+    runtime.block_on(governor.add_namespace("land", Policy::Owned));
+    runtime.block_on(governor.delegate_clerk());
+    let edit = runtime.block_on(governor.as_administrator().apply(governor.edit_of_clerk(0, None)));
+    let file = network.join(|config| {
+        config.history.snapshot_blocks = 3;
+        config.http = Some(HttpSettings::local(joiner.port()));
+    });
+    let old = runtime.block_on(governor.apply(vec![put("default", "old", "v")]));
+    let mut expected = history(address, 100);
+    // An edit is the one change that needs its block.
+    assert_eq!(expected.as_array_mut().unwrap().remove(0)["transaction"], edit.id.to_string());
+    for entry in expected.as_array_mut().unwrap() {
+        entry["transaction"] = Value::Null;
+    }
+    network.stop_and_skip_replay_window();
+    network.launch(0);
+    let write = |network: &Processes| {
+        let mut body = body(&governor.key, governor.network, "k", "v");
+        body.expires_at = network.now().plus(SHORT_LIFETIME_MS - 1000);
+        let signed = SignedTransaction::sign(body, &governor.key).unwrap();
+        runtime.block_on(governor.client.submit(&signed, crate::governed::WAIT)).unwrap();
+    };
+    (0..10).for_each(|_| write(network));
+    network.wait_until("the node has pruned", || network.deleted_below(0) > old.version.height);
+    assert_eq!(history(address, 2), expected);
 
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn nodes_without_old_blocks_have_the_whole_history_and_say_which_transactions_they_lack() {
-        let address = reserve_address();
-        let joiner = reserve_address();
-        let mut network = Processes::make_forgetful(1, |config| {
-            config.history.keep_blocks = 5;
-            config.http = Some(HttpSettings::local(address.port()));
-        });
-        network.launch(0);
-        let Bank { governor, mut served, runtime } = Bank::on(Served { network, address });
-        let network = &mut served.network;
-        runtime.block_on(governor.add_namespace("land", Policy::Owned));
-        runtime.block_on(governor.delegate_clerk());
-        let edit = runtime.block_on(governor.as_administrator().apply(governor.edit_of_clerk(0, None)));
-        let file = network.join(|config| {
-            config.history.snapshot_blocks = 3;
-            config.http = Some(HttpSettings::local(joiner.port()));
-        });
-        let old = runtime.block_on(governor.apply(vec![put("default", "old", "v")]));
-        let mut expected = history(address, 100);
-        // An edit is the one change that needs its block.
-        assert_eq!(expected.as_array_mut().unwrap().remove(0)["transaction"], edit.id.to_string());
-        for entry in expected.as_array_mut().unwrap() {
-            entry["transaction"] = Value::Null;
+    runtime.block_on(crate::snapshot::add(network, &governor.client, &file));
+    network.launch(1);
+    network.wait_until("the node has joined", || network.logged(1).contains("state sync complete"));
+    write(network);
+    network.wait_until("the node serves reads", || {
+        quipu_testkit::http::request(joiner, "GET /v1/governance", &[], b"").is_ok_and(|answer| answer.status == 200)
+    });
+    assert_eq!(history(joiner, 2), history(address, 100));
+    for node in [address, joiner] {
+        assert!(get(node, "/v1/governance/history").expect(200)["edits_known_from"].is_string());
+        let mut page = get(node, "/v1/activity?member=client");
+        assert_eq!(page.json()["transactions"][0]["member"], "client");
+        while page.status == 200 {
+            page = get(node, &format!("/v1/activity?before={}", text(&page.json()["next"])));
         }
-        network.stop_and_skip_replay_window();
-        network.launch(0);
-        let write = |network: &Processes| {
-            let mut body = body(&governor.key, governor.network, "k", "v");
-            body.expires_at = network.now().plus(SHORT_LIFETIME_MS - 1000);
-            let signed = SignedTransaction::sign(body, &governor.key).unwrap();
-            runtime.block_on(governor.client.submit(&signed, crate::governed::WAIT)).unwrap();
-        };
-        (0..10).for_each(|_| write(network));
-        network.wait_until("the node has pruned", || network.deleted_below(0) > old.version.height);
-        assert_eq!(history(address, 2), expected);
-
-        runtime.block_on(crate::snapshot::add(network, &governor.client, &file));
-        network.launch(1);
-        network.wait_until("the node has joined", || network.logged(1).contains("state sync complete"));
-        write(network);
-        network.wait_until("the node serves reads", || {
-            quipu_testkit::http::request(joiner, "GET /v1/governance", &[], b"")
-                .is_ok_and(|answer| answer.status == 200)
-        });
-        assert_eq!(history(joiner, 2), history(address, 100));
-        for node in [address, joiner] {
-            assert!(get(node, "/v1/governance/history").expect(200)["edits_known_from"].is_string());
-            let mut page = get(node, "/v1/activity?member=client");
-            assert_eq!(page.json()["transactions"][0]["member"], "client");
-            while page.status == 200 {
-                page = get(node, &format!("/v1/activity?before={}", text(&page.json()["next"])));
-            }
-            assert_eq!(page.expect(404)["code"], "not_known_here");
-        }
+        assert_eq!(page.expect(404)["code"], "not_known_here");
     }
 }

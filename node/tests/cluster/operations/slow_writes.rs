@@ -126,6 +126,30 @@ fn an_outage_is_explained_and_each_write_is_logged_or_counted_once() {
     check_outage(EngineKind::Raft);
 }
 
+#[test]
+fn a_slow_disk_is_named_and_a_reload_changes_the_threshold() {
+    if !quipu_testkit::can_run("strace", &["true"], "strace cannot trace here") {
+        return;
+    }
+    let mut network = make(1);
+    network.launch_with_faults(0, "fdatasync:delay_exit=300000");
+    let path = network.dir(0).join(CONFIG_FILE);
+    let config = fs::read_to_string(&path).unwrap();
+    let writes = [0, 30_000, 100].map(|ms| {
+        leader(&network);
+        fs::write(&path, format!("{config}\n[timing]\nslow_write_ms = {ms}\n")).unwrap();
+        network.process(0).signal(Signal::HUP);
+        network.wait_for_log(0, &format!("\"slow_write_ms\":{ms}"));
+        let write = network.put("key", &ms.to_string());
+        assert_eq!(submit(&network, 0, &write, 30), 200);
+        write
+    });
+    let line = slow_line(&network, 0, &writes[2]);
+    assert!(line["disk_ms"].as_u64().unwrap() >= 290, "{line}");
+    assert_eq!(lines(&network, 0, "slow write"), [line]);
+    assert!(!network.logged(0).contains("other changes"));
+}
+
 mod full_tier {
     use super::*;
 
@@ -151,30 +175,5 @@ mod full_tier {
             let line = slow_line(&network, node, &write);
             assert_eq!([&line["outcome"], &line["reason"], &line["slowest_stage"]], ["unknown", reason, "ordering"]);
         }
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_slow_disk_is_named_and_a_reload_changes_the_threshold() {
-        if !quipu_testkit::can_run("strace", &["true"], "strace cannot trace here") {
-            return;
-        }
-        let mut network = make(1);
-        network.launch_with_faults(0, "fdatasync:delay_exit=300000");
-        let path = network.dir(0).join(CONFIG_FILE);
-        let config = fs::read_to_string(&path).unwrap();
-        let writes = [0, 30_000, 100].map(|ms| {
-            leader(&network);
-            fs::write(&path, format!("{config}\n[timing]\nslow_write_ms = {ms}\n")).unwrap();
-            network.process(0).signal(Signal::HUP);
-            network.wait_for_log(0, &format!("\"slow_write_ms\":{ms}"));
-            let write = network.put("key", &ms.to_string());
-            assert_eq!(submit(&network, 0, &write, 30), 200);
-            write
-        });
-        let line = slow_line(&network, 0, &writes[2]);
-        assert!(line["disk_ms"].as_u64().unwrap() >= 290, "{line}");
-        assert_eq!(lines(&network, 0, "slow write"), [line]);
-        assert!(!network.logged(0).contains("other changes"));
     }
 }

@@ -387,40 +387,34 @@ async fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
     (1..3).for_each(|node| assert!(!network.logged(node).contains("; restarting ")));
 }
 
-mod full_tier {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "full tier: no room in CI"]
-    async fn a_new_node_believes_a_peer_of_release_0_1_only_with_a_valid_proof() {
-        for (is_signed, expected) in [(false, "no reachable peer knows this node"), (true, "node started")] {
-            let mut network = Processes::start(3);
-            let client = network.client();
-            let file = network.join(|_| {});
-            add(&network, &client, &file).await;
-            grow(&network, &client, &network.founders(), 3).await;
-            client.close().await;
-            network.stop(0);
-            let deceiver = deceiver::start(&network, Lie::Release { is_signed });
-            // The new node can reach only the deceiver.
-            let path = network.dir(3).join("node.toml");
-            let honest = [1, 2].map(|node| network.node_key(node).public().to_string());
-            let settings = std::fs::read_to_string(&path).unwrap();
-            std::fs::write(path, format!("deny = {honest:?}\n{settings}")).unwrap();
-            network.launch(3);
-            network.wait_for_log(3, expected);
-            assert_eq!(network.logged(3).contains("node started"), is_signed);
-            deceiver.close(CloseCode::Stopping).await;
-        }
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_node_believes_a_peer_of_release_0_1_only_with_a_valid_proof() {
+    for (is_signed, expected) in [(false, "no reachable peer knows this node"), (true, "node started")] {
+        let mut network = Processes::start(3);
+        let client = network.client();
+        let file = network.join(|_| {});
+        add(&network, &client, &file).await;
+        grow(&network, &client, &network.founders(), 3).await;
+        client.close().await;
+        network.stop(0);
+        let deceiver = deceiver::start(&network, Lie::Release { is_signed });
+        // The new node can reach only the deceiver.
+        let path = network.dir(3).join("node.toml");
+        let honest = [1, 2].map(|node| network.node_key(node).public().to_string());
+        let settings = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, format!("deny = {honest:?}\n{settings}")).unwrap();
+        network.launch(3);
+        network.wait_for_log(3, expected);
+        assert_eq!(network.logged(3).contains("node started"), is_signed);
+        deceiver.close(CloseCode::Stopping).await;
     }
+}
 
-    /// The node waits 20 seconds for progress. The unit tests of state sync check the same with a virtual clock.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "full tier: no room in CI"]
-    async fn a_snapshot_of_an_unreachable_height_is_given_up_for_that_of_another_node() {
-        let log = deceived(Lie::Height).await;
-        assert_named(&log, "trying the next peer's snapshot", "cannot be verified without a later one");
-        // An honest peer's snapshot looks the same on a chain that stands still, so the node must not blame the peer.
-        assert!(!log.contains("snapshot is unusable") && !log.contains("sent invalid sync data"), "{log}");
-    }
+/// The node waits 20 seconds for progress. The unit tests of state sync check the same with a virtual clock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_an_unreachable_height_is_given_up_for_that_of_another_node() {
+    let log = deceived(Lie::Height).await;
+    assert_named(&log, "trying the next peer's snapshot", "cannot be verified without a later one");
+    // An honest peer's snapshot looks the same on a chain that stands still, so the node must not blame the peer.
+    assert!(!log.contains("snapshot is unusable") && !log.contains("sent invalid sync data"), "{log}");
 }

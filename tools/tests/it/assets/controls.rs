@@ -205,19 +205,14 @@ fn check_revoked_member(bank: &Bank) {
     assert_eq!(bank.balance("alice"), "0.00 + 0.00");
 }
 
-mod full_tier {
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn accounts_are_frozen_refunded_and_closed_and_the_issuer_changes() {
-        let bank = Bank::open();
-        check_consent(&bank);
-        check_freezes(&bank);
-        check_refunds(&bank);
-        check_closing(&bank);
-        check_new_issuers(&bank);
-        check_files(&bank);
-        check_revoked_member(&bank);
-    }
+#[test]
+fn accounts_are_frozen_refunded_and_closed_and_the_issuer_changes() {
+    let bank = Bank::open();
+    check_consent(&bank);
+    check_freezes(&bank);
+    check_refunds(&bank);
+    check_closing(&bank);
+    check_new_issuers(&bank);
+    check_files(&bank);
+    check_revoked_member(&bank);
 }

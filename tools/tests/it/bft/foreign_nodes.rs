@@ -8,12 +8,15 @@ use quipu_client::ClientError;
 use quipu_client::protocol::{CloseCode, Consistency, Entry, Rejection, RequestBody, ResponseBody, Unavailable};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
+use quipu_testkit::{ScriptedServer, wait_until};
+use serde_json::json;
 
 use super::routing::{TIMEOUT, connect, executed, found, voters};
 use crate::false_node::Request;
+use crate::gateway::Gateway;
 use crate::generated::names::version_at;
 use crate::run::network::Network;
-use crate::run::{assert_has, text};
+use crate::run::{assert_has, daemon, text};
 
 const NO_LEADER: ResponseBody = ResponseBody::Unavailable(Unavailable::NoLeader);
 /// The deadline of a request that is expected to reach it.
@@ -73,75 +76,62 @@ async fn a_false_or_stale_value_and_a_false_outcome_do_not_count() {
     assert!(matches!(write, Err(ClientError::Unresolved { .. })), "{write:?}");
 }
 
-mod full_tier {
-    use quipu_testkit::{ScriptedServer, wait_until};
-    use serde_json::json;
-
-    use super::*;
-    use crate::gateway::Gateway;
-    use crate::run::daemon;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    #[ignore = "full tier: no room in CI"]
-    async fn with_only_a_foreign_node_a_read_carries_a_warning_and_a_write_needs_a_receipt() {
-        let network = Network::none();
-        let [a, _b, c, d] = voters(&network, |_, request| {
-            Some(match request {
-                Request::Submit(transaction) => executed(&transaction, 666),
-                Request::Call(RequestBody::Get { namespace, .. }) if namespace.as_str() == "default" => value(1, 1),
-                Request::Call(RequestBody::Get { .. }) => ResponseBody::Value { entry: None, height: Height(1) },
-                _ => ResponseBody::Unavailable(Unavailable::NotAllowed),
-            })
-        });
-        let (client, transaction) = connect(&network, "a.key").await;
-        for voter in [a, c, d] {
-            voter.close(CloseCode::Stopping).await;
-        }
-        let read = network.ok("--network genesis.toml get key --key a.key --timeout 60s");
-        assert_has(&read["warnings"].to_string(), "only the word of b1");
-        let write = client.submit(&transaction, Duration::from_secs(8)).await;
-        assert!(matches!(write, Err(ClientError::Unresolved { .. })), "{write:?}");
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn with_only_a_foreign_node_a_read_carries_a_warning_and_a_write_needs_a_receipt() {
+    let network = Network::none();
+    let [a, _b, c, d] = voters(&network, |_, request| {
+        Some(match request {
+            Request::Submit(transaction) => executed(&transaction, 666),
+            Request::Call(RequestBody::Get { namespace, .. }) if namespace.as_str() == "default" => value(1, 1),
+            Request::Call(RequestBody::Get { .. }) => ResponseBody::Value { entry: None, height: Height(1) },
+            _ => ResponseBody::Unavailable(Unavailable::NotAllowed),
+        })
+    });
+    let (client, transaction) = connect(&network, "a.key").await;
+    for voter in [a, c, d] {
+        voter.close(CloseCode::Stopping).await;
     }
+    let read = network.ok("--network genesis.toml get key --key a.key --timeout 60s");
+    assert_has(&read["warnings"].to_string(), "only the word of b1");
+    let write = client.submit(&transaction, Duration::from_secs(8)).await;
+    assert!(matches!(write, Err(ClientError::Unresolved { .. })), "{write:?}");
+}
 
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others() {
-        let network = Network::none();
-        found(&network);
-        let _nodes = ["b1", "c1", "d1"].map(|node| daemon::start(network.dir(), node));
-        let run = |line: &str| network.ok(&format!("--network genesis.toml {line} --key a.key --timeout 60s"));
-        run("tx put key true");
-        let read = run("get key");
-        assert!(read["value"] == "true" && read["warnings"].is_null(), "{read}");
+#[test]
+fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others() {
+    let network = Network::none();
+    found(&network);
+    let _nodes = ["b1", "c1", "d1"].map(|node| daemon::start(network.dir(), node));
+    let run = |line: &str| network.ok(&format!("--network genesis.toml {line} --key a.key --timeout 60s"));
+    run("tx put key true");
+    let read = run("get key");
+    assert!(read["value"] == "true" && read["warnings"].is_null(), "{read}");
 
-        let as_json = |body: serde_json::Value| {
-            ScriptedServer::answer(200, "Content-Type: application/json\r\n", &body.to_string())
-        };
-        // The liar claims to be the gateway's own node.
-        let status = as_json(json!({"network": network.genesis("").network_id().to_string(), "slot": "1"}));
-        let lie = as_json(json!({"value": "false"}));
-        let liar = ScriptedServer::start(move |_, head| {
-            Some(if head.contains("/v1/status") { &status } else { &lie }.clone())
-        });
-        let liar = liar.unwrap().endpoint;
-        let url = |node: &str| {
-            let config: toml::Table = network.read_text(&format!("{node}/node.toml")).parse().unwrap();
-            format!("http://{}", config["http"]["listen"].as_str().unwrap())
-        };
-        let [own, b, c] = ["a1", "b1", "c1"].map(url);
-        let add = "gateway token add app --dir gateway --key a.key --namespace default --access read";
-        let token = text(&network.ok(&format!("--network genesis.toml {add}"))["token"]);
-        let settings = network.read_text("gateway/gateway.toml");
-        let read_at = |urls: &[&String]| {
-            network.write("gateway/gateway.toml", format!("{settings}\n[reads]\nurls = {}\n", json!(urls)));
-            let mut gateway = Gateway::start(&network.path("genesis.toml"), &network.path("gateway"), &[]);
-            gateway.token.clone_from(&token);
-            wait_until("the gateway is ready", || gateway.get("/readyz").status == 200);
-            let response = gateway.get("/v1/state/default/key");
-            (response.status, response.json()["value"].clone(), response.header("quipu-warning").is_some())
-        };
-        assert_eq!(read_at(&[&own, &liar, &b, &c]), (200, json!("true"), false));
-        assert_eq!(read_at(&[&own, &liar, &b]), (503, json!(null), false));
-        assert_eq!(read_at(&[&b]), (200, json!("true"), true));
-    }
+    let as_json =
+        |body: serde_json::Value| ScriptedServer::answer(200, "Content-Type: application/json\r\n", &body.to_string());
+    // The liar claims to be the gateway's own node.
+    let status = as_json(json!({"network": network.genesis("").network_id().to_string(), "slot": "1"}));
+    let lie = as_json(json!({"value": "false"}));
+    let liar =
+        ScriptedServer::start(move |_, head| Some(if head.contains("/v1/status") { &status } else { &lie }.clone()));
+    let liar = liar.unwrap().endpoint;
+    let url = |node: &str| {
+        let config: toml::Table = network.read_text(&format!("{node}/node.toml")).parse().unwrap();
+        format!("http://{}", config["http"]["listen"].as_str().unwrap())
+    };
+    let [own, b, c] = ["a1", "b1", "c1"].map(url);
+    let add = "gateway token add app --dir gateway --key a.key --namespace default --access read";
+    let token = text(&network.ok(&format!("--network genesis.toml {add}"))["token"]);
+    let settings = network.read_text("gateway/gateway.toml");
+    let read_at = |urls: &[&String]| {
+        network.write("gateway/gateway.toml", format!("{settings}\n[reads]\nurls = {}\n", json!(urls)));
+        let mut gateway = Gateway::start(&network.path("genesis.toml"), &network.path("gateway"), &[]);
+        gateway.token.clone_from(&token);
+        wait_until("the gateway is ready", || gateway.get("/readyz").status == 200);
+        let response = gateway.get("/v1/state/default/key");
+        (response.status, response.json()["value"].clone(), response.header("quipu-warning").is_some())
+    };
+    assert_eq!(read_at(&[&own, &liar, &b, &c]), (200, json!("true"), false));
+    assert_eq!(read_at(&[&own, &liar, &b]), (503, json!(null), false));
+    assert_eq!(read_at(&[&b]), (200, json!("true"), true));
 }

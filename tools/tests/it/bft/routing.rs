@@ -20,6 +20,7 @@ use crate::false_node::{self, Request, Respond};
 use crate::fixture::signed_by;
 use crate::generated::names::version_at;
 use crate::load::put;
+use crate::run::daemon;
 use crate::run::network::Network;
 
 const ORGANISATIONS: [&str; 4] = ["a", "b", "c", "d"];
@@ -158,24 +159,17 @@ async fn a_change_goes_to_every_voter_until_two_of_four_refuse_it() {
     crate::run::assert_has(&said.error().1, "b refuses");
 }
 
-mod full_tier {
-    use super::*;
-    use crate::run::daemon;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    #[ignore = "full tier: no room in CI"]
-    async fn a_copy_commits_a_transaction_while_the_real_node_of_its_sender_is_cut_off() {
-        let network = Network::none();
-        found(&network);
-        let others =
-            ["b1", "c1", "d1"].map(|node| network.secret_key(&format!("{node}/node.key")).public().to_string());
-        network.configure("a1", |config| format!("deny = {others:?}\n{config}"));
-        let _nodes = ORGANISATIONS.map(|name| daemon::start(network.dir(), &format!("{name}1")));
-        let (client, transaction) = connect(&network, "a.key").await;
-        let response = client.submit(&transaction, TIMEOUT).await;
-        assert!(
-            matches!(&response, Ok(ResponseBody::Executed(status)) if status.outcome == Outcome::Applied),
-            "{response:?}"
-        );
-    }
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_copy_commits_a_transaction_while_the_real_node_of_its_sender_is_cut_off() {
+    let network = Network::none();
+    found(&network);
+    let others = ["b1", "c1", "d1"].map(|node| network.secret_key(&format!("{node}/node.key")).public().to_string());
+    network.configure("a1", |config| format!("deny = {others:?}\n{config}"));
+    let _nodes = ORGANISATIONS.map(|name| daemon::start(network.dir(), &format!("{name}1")));
+    let (client, transaction) = connect(&network, "a.key").await;
+    let response = client.submit(&transaction, TIMEOUT).await;
+    assert!(
+        matches!(&response, Ok(ResponseBody::Executed(status)) if status.outcome == Outcome::Applied),
+        "{response:?}"
+    );
 }

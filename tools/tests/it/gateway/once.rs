@@ -322,16 +322,11 @@ fn a_full_disk_stops_new_writes_until_space_is_freed() {
     assert_eq!(versions(&network, "a"), refused + 1);
 }
 
-mod full_tier {
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn payments_and_puts_happen_once_on_paxos() {
-        let network = bank(3);
-        network.down();
-        network.ok(&format!("network up --detach --engine {}", quipu_testkit::engine("paxos")));
-        write_during_kills(&network, 240);
-        assert_eq!(wait_for_leader(|| network.status())["engine"], quipu_testkit::engine("paxos"));
-    }
+#[test]
+fn payments_and_puts_happen_once_on_paxos() {
+    let network = bank(3);
+    network.down();
+    network.ok(&format!("network up --detach --engine {}", quipu_testkit::engine("paxos")));
+    write_during_kills(&network, 240);
+    assert_eq!(wait_for_leader(|| network.status())["engine"], quipu_testkit::engine("paxos"));
 }

@@ -1,10 +1,11 @@
 //! Delivery versus payment from the command line, and everything that can stop it.
 
+use std::process::Stdio;
+
 use serde_json::{Value, json};
 
 use super::market::Market;
-use crate::run::CommandOutput;
-use crate::run::Rows as _;
+use crate::run::{CommandOutput, Rows as _, number};
 
 fn first_line(output: &CommandOutput) -> Value {
     serde_json::from_str(output.out.lines().next().unwrap()).unwrap()
@@ -124,32 +125,24 @@ fn administrators_end_an_intent_whose_home_is_lost_and_verify_finds_the_conflict
     assert_eq!((&intents["conflicts"][0]["id"], &intents["open"][0]["id"]), (&json!(id), &other));
 }
 
-mod full_tier {
-    use std::process::Stdio;
-
-    use super::*;
-    use crate::run::number;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_take_over_waits_for_an_intent_that_pays_the_issuer_and_reads_its_balance_again() {
-        let market = Market::linked(1);
-        let asset = |line: &str| format!("asset {line} --asset cash --namespace assets");
-        market.ok("cash", "network upgrade");
-        for line in ["set-issuer alice", "accept-issuer --key alice.key", "set-issuer client --key alice.key"] {
-            market.ok("cash", &asset(line));
-        }
-        let id = market.trade("slow", 5, "1h");
-        market.ok("bonds", "intent send slow.intent --key alice.key --until prepared");
-        let locked = market.run("cash", &asset("accept-issuer --timeout 2s"));
-        let watch = format!("watch --once --from {}", number(&locked.json()["height"]) + 1);
-        locked.complains(6, &id);
-
-        let mut accept = market.command("cash", &asset("accept-issuer"));
-        let mut accept = accept.stdout(Stdio::null()).spawn().unwrap();
-        let has_met_lock = (0..500).any(|_| market.run("cash", &watch).out.contains("requirement_failed"));
-        market.run("cash", "relay --once --key bob.key").expect(0);
-        assert!(accept.wait().unwrap().success() && has_met_lock);
-        assert_eq!(market.ok("cash", &asset("balance client"))["available"], "-95");
+#[test]
+fn a_take_over_waits_for_an_intent_that_pays_the_issuer_and_reads_its_balance_again() {
+    let market = Market::linked(1);
+    let asset = |line: &str| format!("asset {line} --asset cash --namespace assets");
+    market.ok("cash", "network upgrade");
+    for line in ["set-issuer alice", "accept-issuer --key alice.key", "set-issuer client --key alice.key"] {
+        market.ok("cash", &asset(line));
     }
+    let id = market.trade("slow", 5, "1h");
+    market.ok("bonds", "intent send slow.intent --key alice.key --until prepared");
+    let locked = market.run("cash", &asset("accept-issuer --timeout 2s"));
+    let watch = format!("watch --once --from {}", number(&locked.json()["height"]) + 1);
+    locked.complains(6, &id);
+
+    let mut accept = market.command("cash", &asset("accept-issuer"));
+    let mut accept = accept.stdout(Stdio::null()).spawn().unwrap();
+    let has_met_lock = (0..500).any(|_| market.run("cash", &watch).out.contains("requirement_failed"));
+    market.run("cash", "relay --once --key bob.key").expect(0);
+    assert!(accept.wait().unwrap().success() && has_met_lock);
+    assert_eq!(market.ok("cash", &asset("balance client"))["available"], "-95");
 }

@@ -152,6 +152,34 @@ pub(crate) fn with_a_restored_shard() -> (Network, String) {
     (net, key)
 }
 
+#[test]
+fn a_new_shard_inherits_what_is_current() {
+    let net = two_shards(&format!("--engine {}", quipu_testkit::engine("paxos")));
+    start(&net, "south");
+    net.ok_all(&[
+        "key generate clerk.key",
+        "key generate admin.key",
+        "member add clerk clerk.key --role writer",
+        "namespace add notary --policy write-once --writers member:clerk",
+        "shard init --namespace notary",
+        "parameter set max_lifetime 7min",
+        "organisation rotate development admin.key",
+        "member revoke client --administrator admin.key --key clerk.key",
+    ]);
+    let options = "--namespace notary --key clerk.key --administrator admin.key";
+    let added = net.run_text(&format!("shard add {options}")).expect(0).err;
+    assert!(!added.contains("differ"), "{added}");
+    assert_has(&added, "namespace 'default' has other shards");
+    // This ledger was founded before the changes, and its node runs Raft.
+    let added = net.run_text(&format!("shard add south {options} --administrator administrator.key")).expect(0).err;
+    if !quipu_testkit::is_bft() {
+        assert_has(&added, "engine: paxos on shard1, shard2, shard3; raft on south");
+    }
+    for shard in ["shard3", "south"] {
+        assert_eq!(settings(&net, shard), settings(&net, "shard1"));
+    }
+}
+
 mod full_tier {
     use super::*;
 
@@ -180,35 +208,6 @@ mod full_tier {
         assert_has(&net.run("doctor shard2/node1").expect(1).out, "member clerk: absent on shard2");
         net.ok("member revoke clerk --network shard2");
         net.run(&format!("tx put {near} 1 --key clerk.key")).expect(6);
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_new_shard_inherits_what_is_current() {
-        let net = two_shards(&format!("--engine {}", quipu_testkit::engine("paxos")));
-        start(&net, "south");
-        net.ok_all(&[
-            "key generate clerk.key",
-            "key generate admin.key",
-            "member add clerk clerk.key --role writer",
-            "namespace add notary --policy write-once --writers member:clerk",
-            "shard init --namespace notary",
-            "parameter set max_lifetime 7min",
-            "organisation rotate development admin.key",
-            "member revoke client --administrator admin.key --key clerk.key",
-        ]);
-        let options = "--namespace notary --key clerk.key --administrator admin.key";
-        let added = net.run_text(&format!("shard add {options}")).expect(0).err;
-        assert!(!added.contains("differ"), "{added}");
-        assert_has(&added, "namespace 'default' has other shards");
-        // This ledger was founded before the changes, and its node runs Raft.
-        let added = net.run_text(&format!("shard add south {options} --administrator administrator.key")).expect(0).err;
-        if !quipu_testkit::is_bft() {
-            assert_has(&added, "engine: paxos on shard1, shard2, shard3; raft on south");
-        }
-        for shard in ["shard3", "south"] {
-            assert_eq!(settings(&net, shard), settings(&net, "shard1"));
-        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Links, relays and imports while one of three ledgers is down, and after buckets have moved.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,9 +11,8 @@ use quipu_testkit::{Process, http, reserve_address, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::run::Rows as _;
 use crate::run::network::{Network, listed, signal};
-use crate::run::{number, text, words};
+use crate::run::{Rows as _, number, text, words};
 
 const IMPORT: &str = "--network north tx import records.csv --key id --value value --save journal --resume";
 
@@ -152,35 +152,32 @@ fn an_import_fills_the_shards_that_are_up_and_resumes_with_the_rest() {
     assert_eq!(code(IMPORT), "in_use");
 }
 
-mod full_tier {
-    use std::collections::BTreeMap;
+#[test]
+fn a_link_keeps_what_no_option_changes() {
+    let net = three_ledgers();
+    let north = |line: &str| net.ok(&format!("--network north {line}"));
+    let link = |from: &str, name: &str| {
+        let links = net.ok(&format!("--network {from} link list"));
+        links["links"].row("name", name)["urls"].clone()
+    };
+    let [one, two, three] = [1, 2, 3].map(|number| format!("https://{number}.example"));
+    north(&format!("link add east --name orient --url {one}"));
+    net.ok(&format!("--network east link add north --name arctic --url {two}"));
+    for repeated in ["east", "east/genesis.toml --both", "east --both --sign requests"] {
+        assert_eq!(north(&format!("link add {repeated}"))["requests"], json!([]), "{repeated}");
+    }
+    north("link add east --both --name levant");
+    assert_eq!([link("north", "levant"), link("east", "arctic")], [json!([one]), json!([two])]);
+    north(&format!("shard init east south --url east={three}"));
+    assert_eq!([link("north", "levant"), link("east", "arctic")], [json!([three]), json!([two])]);
+    north("link add east --no-urls");
+    assert_eq!(link("north", "levant"), json!([]));
+}
 
+mod full_tier {
     use super::*;
 
     const KEYS: usize = 4000;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_link_keeps_what_no_option_changes() {
-        let net = three_ledgers();
-        let north = |line: &str| net.ok(&format!("--network north {line}"));
-        let link = |from: &str, name: &str| {
-            let links = net.ok(&format!("--network {from} link list"));
-            links["links"].row("name", name)["urls"].clone()
-        };
-        let [one, two, three] = [1, 2, 3].map(|number| format!("https://{number}.example"));
-        north(&format!("link add east --name orient --url {one}"));
-        net.ok(&format!("--network east link add north --name arctic --url {two}"));
-        for repeated in ["east", "east/genesis.toml --both", "east --both --sign requests"] {
-            assert_eq!(north(&format!("link add {repeated}"))["requests"], json!([]), "{repeated}");
-        }
-        north("link add east --both --name levant");
-        assert_eq!([link("north", "levant"), link("east", "arctic")], [json!([one]), json!([two])]);
-        north(&format!("shard init east south --url east={three}"));
-        assert_eq!([link("north", "levant"), link("east", "arctic")], [json!([three]), json!([two])]);
-        north("link add east --no-urls");
-        assert_eq!(link("north", "levant"), json!([]));
-    }
 
     #[test]
     #[ignore = "full tier: no room in CI"]

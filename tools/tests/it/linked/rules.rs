@@ -45,28 +45,23 @@ fn imports_declare_again(market: &Market) {
     assert_eq!(market.ok("cash", "history k")["entries"].as_array().unwrap().len(), 2);
 }
 
-mod full_tier {
-    use super::*;
+#[test]
+fn rules_hold_for_legs_and_imports_follow_a_read_that_an_intent_changes() {
+    let market = Market::linked(1);
+    market.ok("cash", "tx put bob 10");
+    set_rule(&market, "assets", "new.amount <= get('default', sender.member)");
+    let id = market.trade("large", 11, "1h");
+    refused_by(market.run("bonds", "intent send large.intent --ledger cash"), "limit");
+    assert!(market.run("cash", &format!("intent show {id} --ledger bonds")).out.contains("Too much."));
+    market.trade("small", 10, "1h");
+    market.ok("bonds", "intent send small.intent --ledger cash");
+    assert_eq!((market.traded(), market.in_doubt()), ((1, 10), [0, 0]));
+    imports_declare_again(&market);
 
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn rules_hold_for_legs_and_imports_follow_a_read_that_an_intent_changes() {
-        let market = Market::linked(1);
-        market.ok("cash", "tx put bob 10");
-        set_rule(&market, "assets", "new.amount <= get('default', sender.member)");
-        let id = market.trade("large", 11, "1h");
-        refused_by(market.run("bonds", "intent send large.intent --ledger cash"), "limit");
-        assert!(market.run("cash", &format!("intent show {id} --ledger bonds")).out.contains("Too much."));
-        market.trade("small", 10, "1h");
-        market.ok("bonds", "intent send small.intent --ledger cash");
-        assert_eq!((market.traded(), market.in_doubt()), ((1, 10), [0, 0]));
-        imports_declare_again(&market);
-
-        market.ok("cash", "namespace set-writers default --writers member:client");
-        let new = "intent new --leg bonds alice bonds.json --leg cash bob cash.json --namespace assets --output text";
-        for (rest, warns) in [("a.intent", true), ("b.intent --consent cash client", false)] {
-            let notes = market.run("bonds", &format!("{new} {rest}")).expect(0).err;
-            assert_eq!(notes.contains("no signer may write"), warns, "{notes}");
-        }
+    market.ok("cash", "namespace set-writers default --writers member:client");
+    let new = "intent new --leg bonds alice bonds.json --leg cash bob cash.json --namespace assets --output text";
+    for (rest, warns) in [("a.intent", true), ("b.intent --consent cash client", false)] {
+        let notes = market.run("bonds", &format!("{new} {rest}")).expect(0).err;
+        assert_eq!(notes.contains("no signer may write"), warns, "{notes}");
     }
 }

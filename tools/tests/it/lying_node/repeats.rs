@@ -1,9 +1,10 @@
 //! `quipu gateway` and `Client::settle` sign nothing again on one node's word.
 
-use quipu_client::protocol::{RequestBody, ResponseBody, Unavailable};
+use quipu_client::protocol::{Entry, RequestBody, ResponseBody, Unavailable};
 use quipu_client::{FailureCheck, KnownNetwork};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::block::{Block, Header};
+use quipu_ledger::operation::Version;
 use quipu_node::clock::wall;
 
 use super::*;
@@ -149,41 +150,33 @@ async fn a_voter_without_old_blocks_answers_only_for_what_it_knows() {
     }
 }
 
-mod full_tier {
-    use quipu_client::protocol::Entry;
-    use quipu_ledger::operation::Version;
-
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    #[ignore = "full tier: no room in CI"]
-    async fn a_marker_that_a_node_has_changed_decides_no_reply() {
-        let test = Deceived::start(Network::created(1), &["node1"]);
-        test.network.ok("namespace add markers --writers member:client");
-        let options = ["--idempotency-namespace", "markers"];
-        let [(_first, one), (_second, two)] = ["gateway", "second"].map(|name| start(&test.network, name, &options));
-        let first = one.send("k", &puts(&["a"])).expect(200);
-        let height = first["height"].as_str().unwrap().parse().unwrap();
-        let position = 0;
-        let marker = test.network.ok("scan --namespace markers")["entries"][0]["value"].clone();
-        let refusal = r#"{"answered":{"status":422,"body":"{}"}}"#;
-        let forged = marker.as_str().unwrap().replace(r#"{"applied":{}}"#, refusal);
-        test.answer_reads(move |request| match request {
-            RequestBody::Get { key, .. } if key.starts_with(b".idempotency/") => {
-                let key = key.clone();
-                let value = forged.clone().into();
-                let version = Version { height, position };
-                let entry = Some(Entry { key, value, version });
-                Some(ResponseBody::Value { entry, height })
-            }
-            RequestBody::Block { height: Some(asked) } if *asked == height => {
-                Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { from: height.next() }))
-            }
-            _ => None,
-        });
-        let unknown = two.try_once("k", &puts(&["a"])).unwrap().expect(503);
-        assert!(unknown["detail"].to_string().contains("different markers"), "{unknown}");
-        test.answer_reads(|_| None);
-        assert_eq!(two.send("k", &puts(&["a"])).expect(200), first);
-    }
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_marker_that_a_node_has_changed_decides_no_reply() {
+    let test = Deceived::start(Network::created(1), &["node1"]);
+    test.network.ok("namespace add markers --writers member:client");
+    let options = ["--idempotency-namespace", "markers"];
+    let [(_first, one), (_second, two)] = ["gateway", "second"].map(|name| start(&test.network, name, &options));
+    let first = one.send("k", &puts(&["a"])).expect(200);
+    let height = first["height"].as_str().unwrap().parse().unwrap();
+    let position = 0;
+    let marker = test.network.ok("scan --namespace markers")["entries"][0]["value"].clone();
+    let refusal = r#"{"answered":{"status":422,"body":"{}"}}"#;
+    let forged = marker.as_str().unwrap().replace(r#"{"applied":{}}"#, refusal);
+    test.answer_reads(move |request| match request {
+        RequestBody::Get { key, .. } if key.starts_with(b".idempotency/") => {
+            let key = key.clone();
+            let value = forged.clone().into();
+            let version = Version { height, position };
+            let entry = Some(Entry { key, value, version });
+            Some(ResponseBody::Value { entry, height })
+        }
+        RequestBody::Block { height: Some(asked) } if *asked == height => {
+            Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { from: height.next() }))
+        }
+        _ => None,
+    });
+    let unknown = two.try_once("k", &puts(&["a"])).unwrap().expect(503);
+    assert!(unknown["detail"].to_string().contains("different markers"), "{unknown}");
+    test.answer_reads(|_| None);
+    assert_eq!(two.send("k", &puts(&["a"])).expect(200), first);
 }

@@ -45,51 +45,46 @@ fn stale_keys_leave_the_state_after_a_give_up() {
     compare::state(&network, &databases);
 }
 
-mod full_tier {
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn each_key_is_in_the_state_once_after_a_shard_is_added_or_removed() {
-        let (network, followed) = two_shards();
-        let siblings = |name| Vec::from_iter(followed.iter().map(|database| database.sibling(name)));
-        let [resumed, fresh, stale] = ["resumed", "fresh", "stale"].map(siblings);
-        let mirrors = Vec::from_iter(followed.iter().map(|database| database.follow(&network, "")));
-        let check = |ledgers: &str, versions: u64| {
-            for (followed, resumed) in followed.iter().zip(&resumed) {
-                resumed.catch_up(&network, "");
-                followed.wait_for_count("writes", resumed.count("writes"));
-                assert_eq!(ledgers_with_keys(followed), ledgers);
-                assert_eq!(followed.count("history WHERE namespace = 'default'"), versions * KEYS);
-            }
-            compare::state(&network, &[followed.as_slice(), &resumed].concat());
-        };
-        check("shard1\nshard2", 1);
-        for database in &stale {
-            database.catch_up(&network, "");
+#[test]
+fn each_key_is_in_the_state_once_after_a_shard_is_added_or_removed() {
+    let (network, followed) = two_shards();
+    let siblings = |name| Vec::from_iter(followed.iter().map(|database| database.sibling(name)));
+    let [resumed, fresh, stale] = ["resumed", "fresh", "stale"].map(siblings);
+    let mirrors = Vec::from_iter(followed.iter().map(|database| database.follow(&network, "")));
+    let check = |ledgers: &str, versions: u64| {
+        for (followed, resumed) in followed.iter().zip(&resumed) {
+            resumed.catch_up(&network, "");
+            followed.wait_for_count("writes", resumed.count("writes"));
+            assert_eq!(ledgers_with_keys(followed), ledgers);
+            assert_eq!(followed.count("history WHERE namespace = 'default'"), versions * KEYS);
         }
-        network.ok("shard add --timeout 120s");
-        check("shard1\nshard2\nshard3", 1);
-        import_keys(&network, "second");
-        network.ok("shard remove shard2 --timeout 120s");
-        check("shard1\nshard3", 2);
-        mirrors.iter().for_each(quipu_testkit::Process::stop);
-
-        // A new mirror also gets the history of the former shard.
-        for database in &fresh {
-            database.catch_up(&network, "");
-        }
-        compare::state(&network, &fresh);
-        compare::tables(&network, ".", &[followed.as_slice(), &fresh].concat());
-
-        // A former shard that has been switched off holds nothing up. If a mirror has missed its end, its archive helps.
-        network.ok("archive create shard2/node1 --to former --network shard2");
-        network.ok("network down --dir shard2");
-        import_keys(&network, "third");
-        for (resumed, stale) in resumed.iter().zip(&stale) {
-            resumed.run(&network, "").expect(0);
-            stale.run(&network, "--archive former").expect(0);
-        }
-        compare::state(&network, &[resumed, stale].concat());
+        compare::state(&network, &[followed.as_slice(), &resumed].concat());
+    };
+    check("shard1\nshard2", 1);
+    for database in &stale {
+        database.catch_up(&network, "");
     }
+    network.ok("shard add --timeout 120s");
+    check("shard1\nshard2\nshard3", 1);
+    import_keys(&network, "second");
+    network.ok("shard remove shard2 --timeout 120s");
+    check("shard1\nshard3", 2);
+    mirrors.iter().for_each(quipu_testkit::Process::stop);
+
+    // A new mirror also gets the history of the former shard.
+    for database in &fresh {
+        database.catch_up(&network, "");
+    }
+    compare::state(&network, &fresh);
+    compare::tables(&network, ".", &[followed.as_slice(), &fresh].concat());
+
+    // A former shard that has been switched off holds nothing up. If a mirror has missed its end, its archive helps.
+    network.ok("archive create shard2/node1 --to former --network shard2");
+    network.ok("network down --dir shard2");
+    import_keys(&network, "third");
+    for (resumed, stale) in resumed.iter().zip(&stale) {
+        resumed.run(&network, "").expect(0);
+        stale.run(&network, "--archive former").expect(0);
+    }
+    compare::state(&network, &[resumed, stale].concat());
 }

@@ -304,12 +304,7 @@ fn a_network_without_certificates_is_mirrored_with_a_warning() {
     }
 }
 
-mod full_tier {
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn following_outlasts_stalled_and_killed_paxos_nodes() {
-        nodes_fail("paxos");
-    }
+#[test]
+fn following_outlasts_stalled_and_killed_paxos_nodes() {
+    nodes_fail("paxos");
 }

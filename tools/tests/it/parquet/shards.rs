@@ -57,6 +57,19 @@ pub(crate) fn check_released_queries(mut query: impl FnMut(&str, &Value) -> Vec<
     assert_eq!(select(&query("trial_balance", &json!({})), "total"), json!([["-500"], ["500"]]));
 }
 
+#[test]
+fn released_tables_of_an_ordinary_ledger_keep_their_columns_and_their_answers() {
+    let net = stopped_ledgers();
+    fs::remove_dir_all(net.path("released/east/writes")).unwrap();
+    let continued = net.ok("export east/node1 --format parquet --out released/east");
+    assert_eq!(continued["has_ledger_columns"], false);
+    let Some(mut db) = DuckDb::open(&net.path("released/east")) else {
+        return;
+    };
+    assert_eq!(text(&db.column("SELECT count(*) FROM (DESCRIBE FROM quipu_files('writes'))")[0]), "13");
+    check_released_queries(|name, parameters| db.query(name, parameters));
+}
+
 mod full_tier {
     use super::*;
 
@@ -90,20 +103,6 @@ mod full_tier {
         let balances = db.query("trial_balance", &json!({}));
         assert_eq!(select(&balances, "account total"), json!([["bob", "-500"], ["client", "500"]]));
         assert_eq!(balances[0]["ledger"], net.ok("genesis show east/genesis.toml")["network"]);
-    }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn released_tables_of_an_ordinary_ledger_keep_their_columns_and_their_answers() {
-        let net = stopped_ledgers();
-        fs::remove_dir_all(net.path("released/east/writes")).unwrap();
-        let continued = net.ok("export east/node1 --format parquet --out released/east");
-        assert_eq!(continued["has_ledger_columns"], false);
-        let Some(mut db) = DuckDb::open(&net.path("released/east")) else {
-            return;
-        };
-        assert_eq!(text(&db.column("SELECT count(*) FROM (DESCRIBE FROM quipu_files('writes'))")[0]), "13");
-        check_released_queries(|name, parameters| db.query(name, parameters));
     }
 
     /// Rewrites a state file in format 1. The shards of the fixtures are too short to have a second range.

@@ -169,31 +169,30 @@ fn a_stalled_vault_fails_each_command_and_an_erasure_is_finished_later() {
     assert_eq!(test.private("bank", "sync").expect(0).json()["deleted"], "2");
 }
 
+#[test]
+fn values_work_on_paxos_under_load_and_after_the_leader_stops() {
+    let test = Consortium::found(3, "--approvals 1", "paxos").initialised();
+    let writes = AtomicUsize::new(0);
+    thread::scope(|scope| {
+        let user = scope.spawn(|| {
+            wait_until("the load runs", || writes.load(Ordering::Relaxed) > 20);
+            test.put("busy");
+            test.assert_reads("bank", "busy");
+            test.private("bank", "sync").expect(0);
+            test.private("acme", "erase busy").expect(0);
+        });
+        write_while(test.dir(), "client.key", 4, |_| {
+            writes.fetch_add(1, Ordering::Relaxed);
+            !user.is_finished()
+        });
+    });
+    test.ok("node transfer-leader node2");
+    test.ok("network stop node2");
+    check_lifecycle(&test);
+}
+
 mod full_tier {
     use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn values_work_on_paxos_under_load_and_after_the_leader_stops() {
-        let test = Consortium::found(3, "--approvals 1", "paxos").initialised();
-        let writes = AtomicUsize::new(0);
-        thread::scope(|scope| {
-            let user = scope.spawn(|| {
-                wait_until("the load runs", || writes.load(Ordering::Relaxed) > 20);
-                test.put("busy");
-                test.assert_reads("bank", "busy");
-                test.private("bank", "sync").expect(0);
-                test.private("acme", "erase busy").expect(0);
-            });
-            write_while(test.dir(), "client.key", 4, |_| {
-                writes.fetch_add(1, Ordering::Relaxed);
-                !user.is_finished()
-            });
-        });
-        test.ok("node transfer-leader node2");
-        test.ok("network stop node2");
-        check_lifecycle(&test);
-    }
 
     #[test]
     #[ignore = "full tier: searches a large amount of data"]

@@ -3,11 +3,16 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_archive::{Archive, ArchiveWriter, Backend as _, SegmentName, SegmentReader, directory_backend};
 use quipu_client::KnownNetwork;
+use quipu_client::protocol::CloseCode;
+use quipu_client::transport::quic::{self, ConnectionTimeouts};
+use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
+use quipu_ledger::members::MemberRecords;
 use quipu_ledger::membership::Membership;
 use quipu_ring::{Ledger, RemoteLedger, Ring, RingSettings};
 use quipu_testkit::files::paths;
@@ -250,69 +255,57 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
     assert_eq!(consortium.metric("acme-0", "quipu_ring_successors"), 0);
 }
 
-mod full_tier {
-    use std::time::Duration;
+/// A connection of the bank's clerk to `acme-0`, on which it makes no request.
+async fn idle_connection(consortium: &Consortium) -> quinn::Connection {
+    let identity = TlsIdentity::new(&consortium.secret_key("clerk-bank.key")).unwrap();
+    let peer_key = consortium.secret_key("clerk-acme.key").public();
+    let (tls, _) = identity.client(peer_key, b"quipu-ring/1").unwrap();
+    let mut config = quinn::ClientConfig::new(Arc::new(tls));
+    let timeouts = ConnectionTimeouts { idle: Duration::from_secs(30), keep_alive: Some(Duration::from_secs(1)) };
+    config.transport_config(Arc::new(quic::client_config(timeouts)));
+    let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = consortium.address("acme-0").parse().unwrap();
+    endpoint.connect_with(config, address, SERVER_NAME).unwrap().await.unwrap()
+}
 
-    use quipu_client::protocol::CloseCode;
-    use quipu_client::transport::quic::{self, ConnectionTimeouts};
-    use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
-    use quipu_ledger::members::MemberRecords;
+#[test]
+fn a_peer_follows_an_organisations_own_edit_and_remembers_it_without_a_node() {
+    let mut consortium = with_archived_chain();
+    consortium.change("organisation delegate bank --rotate");
+    consortium.start("acme-0", ROOMY);
+    consortium.start("bank-0", ROOMY);
+    consortium.wait_for_status("acme-0", |_| true);
+    consortium.ok(&format!("archive create archive --to {}", consortium.place("acme-0")));
+    let is_refused = |ring: &Ring| ring.list("").is_err_and(|error| error.to_string().contains("refuses this key"));
+    let stolen = client(&consortium, "clerk-bank.key");
+    stolen.list("").unwrap();
+    let runtime = quipu_client::transport::runtime().unwrap();
+    let idle = runtime.block_on(idle_connection(&consortium));
 
-    use super::*;
+    consortium.ok("key generate clerk-2.key");
+    assert!(idle.close_reason().is_none());
+    consortium.ok("member rotate clerk-bank clerk-2.key --alone --administrator bank.key");
+    wait_until("the peer closes the old key's idle connection", || idle.close_reason().is_some());
+    assert_eq!(idle.close_reason().as_ref().and_then(CloseCode::from_error), Some(CloseCode::Stranger));
+    wait_until("the ring refuses the old key", || is_refused(&stolen));
+    let peer = consortium.running.remove("bank-0").unwrap();
+    assert_eq!(peer.wait_for_exit().code(), Some(1));
+    assert!(peer.log().contains("if the member has a new key, start the peer again"));
+    let join = format!("--max-size {ROOMY} --join {}", consortium.address("acme-0"));
+    let line = consortium.command_line("bank-0", &join).replace("clerk-bank.key", "clerk-2.key");
+    consortium.spawn("bank-0", &line);
+    let status = consortium.wait_for_status("acme-0", |_| true);
+    assert!(column(&status["peers"], "member").contains("clerk-bank"));
 
-    /// A connection of the bank's clerk to `acme-0`, on which it makes no request.
-    async fn idle_connection(consortium: &Consortium) -> quinn::Connection {
-        let identity = TlsIdentity::new(&consortium.secret_key("clerk-bank.key")).unwrap();
-        let peer_key = consortium.secret_key("clerk-acme.key").public();
-        let (tls, _) = identity.client(peer_key, b"quipu-ring/1").unwrap();
-        let mut config = quinn::ClientConfig::new(Arc::new(tls));
-        let timeouts = ConnectionTimeouts { idle: Duration::from_secs(30), keep_alive: Some(Duration::from_secs(1)) };
-        config.transport_config(Arc::new(quic::client_config(timeouts)));
-        let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
-        let address = consortium.address("acme-0").parse().unwrap();
-        endpoint.connect_with(config, address, SERVER_NAME).unwrap().await.unwrap()
+    let old_key = consortium.secret_key("clerk-bank.key").public();
+    wait_until("the peer has stored the edit", || {
+        let stored = fs::read(consortium.path("peers/acme-0/member-records")).unwrap();
+        MemberRecords::decode(&stored).unwrap().is_replaced(&old_key)
+    });
+    for peer in ["acme-0", "bank-0"] {
+        consortium.running.remove(peer).unwrap().stop();
     }
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_peer_follows_an_organisations_own_edit_and_remembers_it_without_a_node() {
-        let mut consortium = with_archived_chain();
-        consortium.change("organisation delegate bank --rotate");
-        consortium.start("acme-0", ROOMY);
-        consortium.start("bank-0", ROOMY);
-        consortium.wait_for_status("acme-0", |_| true);
-        consortium.ok(&format!("archive create archive --to {}", consortium.place("acme-0")));
-        let is_refused = |ring: &Ring| ring.list("").is_err_and(|error| error.to_string().contains("refuses this key"));
-        let stolen = client(&consortium, "clerk-bank.key");
-        stolen.list("").unwrap();
-        let runtime = quipu_client::transport::runtime().unwrap();
-        let idle = runtime.block_on(idle_connection(&consortium));
-
-        consortium.ok("key generate clerk-2.key");
-        assert!(idle.close_reason().is_none());
-        consortium.ok("member rotate clerk-bank clerk-2.key --alone --administrator bank.key");
-        wait_until("the peer closes the old key's idle connection", || idle.close_reason().is_some());
-        assert_eq!(idle.close_reason().as_ref().and_then(CloseCode::from_error), Some(CloseCode::Stranger));
-        wait_until("the ring refuses the old key", || is_refused(&stolen));
-        let peer = consortium.running.remove("bank-0").unwrap();
-        assert_eq!(peer.wait_for_exit().code(), Some(1));
-        assert!(peer.log().contains("if the member has a new key, start the peer again"));
-        let join = format!("--max-size {ROOMY} --join {}", consortium.address("acme-0"));
-        let line = consortium.command_line("bank-0", &join).replace("clerk-bank.key", "clerk-2.key");
-        consortium.spawn("bank-0", &line);
-        let status = consortium.wait_for_status("acme-0", |_| true);
-        assert!(column(&status["peers"], "member").contains("clerk-bank"));
-
-        let old_key = consortium.secret_key("clerk-bank.key").public();
-        wait_until("the peer has stored the edit", || {
-            let stored = fs::read(consortium.path("peers/acme-0/member-records")).unwrap();
-            MemberRecords::decode(&stored).unwrap().is_replaced(&old_key)
-        });
-        for peer in ["acme-0", "bank-0"] {
-            consortium.running.remove(peer).unwrap().stop();
-        }
-        ["acme", "bank"].into_iter().for_each(|node| consortium.network.stop(node));
-        consortium.start("acme-0", ROOMY);
-        wait_until("the restarted peer refuses the old key", || is_refused(&client(&consortium, "clerk-bank.key")));
-    }
+    ["acme", "bank"].into_iter().for_each(|node| consortium.network.stop(node));
+    consortium.start("acme-0", ROOMY);
+    wait_until("the restarted peer refuses the old key", || is_refused(&client(&consortium, "clerk-bank.key")));
 }

@@ -1,8 +1,13 @@
 //! `--precheck` keeps what the ledger would refuse out of the chain.
 
+use quipu_node::clock;
+use quipu_testkit::wait_until;
+
 use super::assert_has;
-use crate::run::CommandOutput;
+use crate::rules::{PARENT_RULE, refused_by};
 use crate::run::network::Network;
+use crate::run::{CommandOutput, said, text, words};
+use crate::site::surroundings;
 
 /// Runs a command with `--precheck`, and asserts that it is refused without a new transaction.
 #[track_caller]
@@ -20,45 +25,38 @@ pub(super) fn held_back(network: &Network, line: &str) -> CommandOutput {
     output
 }
 
-mod full_tier {
-    use quipu_node::clock;
-    use quipu_testkit::wait_until;
+#[test]
+fn rules_conditions_and_policies_are_foreseen() {
+    let network = Network::up(1);
+    network.write("rules.toml", PARENT_RULE);
+    network.ok("rules set rules.toml --namespace default");
+    network.ok("namespace add once --policy write-once --writers everyone");
+    network.ok("namespace add land --policy owned --writers everyone");
+    let root = network.ok("tx put root {} --precheck");
+    refused_by(held_back(&network, r#"tx put child {"parent":"none"}"#), "parent");
 
-    use super::*;
-    use crate::rules::{PARENT_RULE, refused_by};
-    use crate::run::{said, text, words};
-    use crate::site::surroundings;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn rules_conditions_and_policies_are_foreseen() {
-        let network = Network::up(1);
-        network.write("rules.toml", PARENT_RULE);
-        network.ok("rules set rules.toml --namespace default");
-        network.ok("namespace add once --policy write-once --writers everyone");
-        network.ok("namespace add land --policy owned --writers everyone");
-        let root = network.ok("tx put root {} --precheck");
-        refused_by(held_back(&network, r#"tx put child {"parent":"none"}"#), "parent");
-
-        let child = r#"tx put root {"parent":"root"}"#;
-        for condition in ["--if-absent", "--if-value other", "--if-version 1.7"] {
-            assert_eq!(held_back(&network, &format!("{child} {condition}")).error().0, "requirement_failed");
-        }
-        network.ok(&format!("{child} --precheck --if-version {}.0", text(&root["height"])));
-        network.ok("tx put a 1 --namespace once --precheck");
-        assert_eq!(held_back(&network, "tx put a 2 --namespace once").error_object()["detail"], "already_written");
-        assert_has(&held_back(&network, "tx put a 1 --namespace land --if-present").error().1, "operation 0");
-        network.ok("tx put a 1 --namespace land --precheck");
-
-        network.ok("tx put first {} --if-absent --offline --save first");
-        network.ok("tx put first {} --if-absent --offline --save second");
-        for is_repeat in [false, true] {
-            assert_eq!(network.ok("tx submit first --precheck")["already"], is_repeat);
-        }
-        held_back(&network, "tx submit second");
-        network.run("tx put a {} --offline --save third --precheck").complains(2, "tx submit --precheck");
-        network.run("tx import records.csv --key id --precheck").complains(2, "--dry-run");
+    let child = r#"tx put root {"parent":"root"}"#;
+    for condition in ["--if-absent", "--if-value other", "--if-version 1.7"] {
+        assert_eq!(held_back(&network, &format!("{child} {condition}")).error().0, "requirement_failed");
     }
+    network.ok(&format!("{child} --precheck --if-version {}.0", text(&root["height"])));
+    network.ok("tx put a 1 --namespace once --precheck");
+    assert_eq!(held_back(&network, "tx put a 2 --namespace once").error_object()["detail"], "already_written");
+    assert_has(&held_back(&network, "tx put a 1 --namespace land --if-present").error().1, "operation 0");
+    network.ok("tx put a 1 --namespace land --precheck");
+
+    network.ok("tx put first {} --if-absent --offline --save first");
+    network.ok("tx put first {} --if-absent --offline --save second");
+    for is_repeat in [false, true] {
+        assert_eq!(network.ok("tx submit first --precheck")["already"], is_repeat);
+    }
+    held_back(&network, "tx submit second");
+    network.run("tx put a {} --offline --save third --precheck").complains(2, "tx submit --precheck");
+    network.run("tx import records.csv --key id --precheck").complains(2, "--dry-run");
+}
+
+mod full_tier {
+    use super::*;
 
     #[test]
     #[ignore = "full tier: no room in CI"]

@@ -91,39 +91,34 @@ fn rules_reach_every_shard_and_read_only_their_own() {
     assert_eq!([&report["checked"], &report["failed"], &report["keys"][0]["key"]], ["122", "60", "{0}"]);
 }
 
-mod full_tier {
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_later_shard_gets_the_rules_and_no_bucket_moves_while_they_differ() {
-        let network = sharded();
-        import_families(&network, "--save journal");
-        network.ok("namespace add other --writers everyone");
-        network.ok("--network shard2 rules set rules.toml --namespace other --this-shard");
-        network.ok("shard init --namespace other");
-        network.write("none.toml", "[rule]");
-        let diverge = || network.ok("--network shard2 rules set none.toml --namespace default --this-shard");
-        diverge();
-        assert_eq!(network.run("shard add").expect(6).error().0, "rules_differ");
-        network.ok(SET);
-        network.ok("shard add");
-        for namespace in ["default", "other"] {
-            let shown = network.run_text(&format!("--network shard3 rules show --namespace {namespace}"));
-            assert_eq!([shown.out, shown.err], [PARENT_RULE, ""]);
-        }
-        let (tag, id) = &refusals(&network, 3)["shard3"];
-        network.ok(&format!("tx put {{{tag}}}a {}", json!({"parent": format!("{{{tag}}}")})));
-
-        for request in network.ok("shard remove shard2 --sign requests")["requests"].rows() {
-            network.ok(&format!("request send {}", text(&request["file"])));
-        }
-        diverge();
-        let before = network.ok("shard list");
-        assert_eq!(network.run("shard move").expect(6).error().0, "rules_differ");
-        assert_eq!(network.ok("shard list"), before);
-        network.ok(SET);
-        network.ok("shard move");
-        assert_eq!(network.ok(&format!("--network shard2 rules explain {id}"))["shard"], "shard3");
+#[test]
+fn a_later_shard_gets_the_rules_and_no_bucket_moves_while_they_differ() {
+    let network = sharded();
+    import_families(&network, "--save journal");
+    network.ok("namespace add other --writers everyone");
+    network.ok("--network shard2 rules set rules.toml --namespace other --this-shard");
+    network.ok("shard init --namespace other");
+    network.write("none.toml", "[rule]");
+    let diverge = || network.ok("--network shard2 rules set none.toml --namespace default --this-shard");
+    diverge();
+    assert_eq!(network.run("shard add").expect(6).error().0, "rules_differ");
+    network.ok(SET);
+    network.ok("shard add");
+    for namespace in ["default", "other"] {
+        let shown = network.run_text(&format!("--network shard3 rules show --namespace {namespace}"));
+        assert_eq!([shown.out, shown.err], [PARENT_RULE, ""]);
     }
+    let (tag, id) = &refusals(&network, 3)["shard3"];
+    network.ok(&format!("tx put {{{tag}}}a {}", json!({"parent": format!("{{{tag}}}")})));
+
+    for request in network.ok("shard remove shard2 --sign requests")["requests"].rows() {
+        network.ok(&format!("request send {}", text(&request["file"])));
+    }
+    diverge();
+    let before = network.ok("shard list");
+    assert_eq!(network.run("shard move").expect(6).error().0, "rules_differ");
+    assert_eq!(network.ok("shard list"), before);
+    network.ok(SET);
+    network.ok("shard move");
+    assert_eq!(network.ok(&format!("--network shard2 rules explain {id}"))["shard"], "shard3");
 }

@@ -146,29 +146,24 @@ fn a_trial_needs_the_token_and_the_origin_of_a_read() {
     post(3).refused(403, "foreign_origin");
 }
 
-mod full_tier {
-    use super::*;
-
-    #[test]
-    #[ignore = "full tier: no room in CI"]
-    fn a_trial_loads_a_limited_amount_and_the_client_reads_it_in_pages() {
-        let bank = Bank::start(|_| {});
-        bank.runtime.block_on(async {
-            let governor = &bank.governor;
-            let mut updates = Vec::new();
-            governor.open_trade().await;
-            for (number, bytes) in [MAX_LOADED_BYTES / 256; 256].into_iter().chain([1]).enumerate() {
-                // Such long keys also fill more than one request.
-                let key = format!("{number:01017}");
-                governor.apply(vec![put("default", key.as_str(), vec![0; bytes])]).await;
-                updates.push(put("default", key, ""));
-            }
-            governor.set_rules("default", vec![rule("exists", "op == 'update'")]).await;
-            assert_eq!(bank.try_rules(trial(&updates[..256])).expect(200)["verdict"], "pass");
-            let refused = bank.try_rules(trial(&updates)).expect(413);
-            assert!(text(&refused["detail"]).contains("32 MiB"), "{refused}");
-            let run = governor.client.try_rules(governor.key.public(), &updates[..256], None, &[].into(), WAIT).await;
-            assert!(run.unwrap().refusal.is_none());
-        });
-    }
+#[test]
+fn a_trial_loads_a_limited_amount_and_the_client_reads_it_in_pages() {
+    let bank = Bank::start(|_| {});
+    bank.runtime.block_on(async {
+        let governor = &bank.governor;
+        let mut updates = Vec::new();
+        governor.open_trade().await;
+        for (number, bytes) in [MAX_LOADED_BYTES / 256; 256].into_iter().chain([1]).enumerate() {
+            // Such long keys also fill more than one request.
+            let key = format!("{number:01017}");
+            governor.apply(vec![put("default", key.as_str(), vec![0; bytes])]).await;
+            updates.push(put("default", key, ""));
+        }
+        governor.set_rules("default", vec![rule("exists", "op == 'update'")]).await;
+        assert_eq!(bank.try_rules(trial(&updates[..256])).expect(200)["verdict"], "pass");
+        let refused = bank.try_rules(trial(&updates)).expect(413);
+        assert!(text(&refused["detail"]).contains("32 MiB"), "{refused}");
+        let run = governor.client.try_rules(governor.key.public(), &updates[..256], None, &[].into(), WAIT).await;
+        assert!(run.unwrap().refusal.is_none());
+    });
 }
