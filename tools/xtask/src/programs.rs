@@ -126,4 +126,38 @@ mod tests {
         assert!(refusal(["0.4.0+unoptimised", "0.4.0"]).contains("/quipu is unoptimised"));
         assert!(refusal(["0.4.0", "0.4.0+unoptimised"]).contains("/quipu-node is unoptimised"));
     }
+
+    /// The workspace is a miniature of ours, with the test kit's real `programs.rs`.
+    #[test]
+    fn a_test_of_the_command_line_never_runs_an_outdated_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |file: &str, text: &str| {
+            let path = dir.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        write("Cargo.toml", "workspace = { members = ['node', 'tools'], resolver = '3' }");
+        for name in ["node", "tools"] {
+            write(&format!("{name}/Cargo.toml"), &format!("package = {{ name = 'quipu-{name}', edition = '2024' }}"));
+        }
+        write("tools/src/programs.rs", include_str!("../../testkit/src/programs.rs"));
+        write("tools/src/process.rs", "pub fn must<T>(_: &str, result: std::io::Result<T>) -> T { result.unwrap() }");
+        let test = "#[test] fn node() { std::process::Command::new(programs::node_program()).status().unwrap(); }";
+        write("tools/src/lib.rs", &format!("pub mod programs; mod process; {test}"));
+
+        let test_with_node = |main: &str| {
+            write("node/src/main.rs", &format!("fn main() {{ {main} }}"));
+            let mut cargo = quipu_testkit::cargo(dir.path());
+            cargo.args(["test", "--package", "quipu-tools", "--lib", "--target-dir", "target"]);
+            let output =
+                cargo.env_remove(quipu_testkit::PROGRAMS).env_remove("CARGO_BUILD_BUILD_DIR").output().unwrap();
+            (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        };
+        for word in ["first edition", "second edition"] {
+            let (passed, output) = test_with_node(&format!("println!({word:?});"));
+            assert!(passed && output.contains(word), "{output}");
+        }
+        let (passed, output) = test_with_node("undefined();");
+        assert!(!passed && output.contains("cannot build quipu-node"), "{output}");
+    }
 }
