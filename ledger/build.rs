@@ -1,4 +1,4 @@
-//! Build script: refuses the RocksDB library of `cargo xtask setup` if it is missing or outdated.
+//! Build script: refuses the RocksDB library of `cargo xtask setup` if it is missing, outdated or for another target.
 //!
 //! It does nothing unless `.cargo/local.toml` names that library; see `tools/xtask/src/setup/rocksdb.rs`.
 
@@ -37,7 +37,17 @@ fn check(folder: &Path) -> Result<(), String> {
             return Err(format!("is outdated, because {file} no longer has `{setting}`"));
         }
     }
-    Ok(())
+    check_target(&read(&folder.join("target.txt")))
+}
+
+/// `needs` lists the library's platform and CPU features. With a feature that the build lacks, the programs would pass
+/// their check of the processor and then crash in RocksDB.
+fn check_target(needs: &str) -> Result<(), String> {
+    let target = ["TARGET", "CARGO_CFG_TARGET_FEATURE"].map(|name| env::var(name).unwrap_or_default()).join(",");
+    match needs.split_terminator(',').find(|need| !target.split(',').any(|present| present == *need)) {
+        Some(need) => Err(format!("needs `{need}`, which this build lacks (ROCKSDB_COMPILE=1 avoids the library)")),
+        None => Ok(()),
+    }
 }
 
 /// Returns a file's text, or none if it is unreadable. Cargo runs this script again when the file changes.

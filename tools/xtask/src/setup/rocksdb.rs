@@ -22,6 +22,9 @@ const CRATE: &str = "librocksdb-sys";
 const LIBRARY: &str = "librocksdb.a";
 const INPUTS: &str = "inputs.txt";
 
+/// A file beside the library, and its content: the platform and the CPU features that the library needs.
+const TARGET: (&str, &str) = ("target.txt", env!("QUIPU_TARGET"));
+
 /// RocksDB is compiled with the headers of these crates.
 const CODECS: [&str; 2] = ["lz4-sys", "zstd-sys"];
 
@@ -68,13 +71,13 @@ impl Library {
             inputs.extend(settings);
         }
         let inputs = inputs.concat();
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((&inputs, toolchain));
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((&inputs, toolchain, TARGET.1));
         let folder = cache.join(format!("rocksdb-{}-{hash:016x}", locked_version(root, CRATE)?));
         Ok(Self { folder, inputs })
     }
 
     fn is_built(&self) -> bool {
-        [LIBRARY, INPUTS].iter().all(|name| self.folder.join(name).is_file())
+        [LIBRARY, INPUTS, TARGET.0].iter().all(|name| self.folder.join(name).is_file())
     }
 
     /// Prints the library's line in the list of needs. Fails if the checkout at `root` is set up, but not for it.
@@ -119,10 +122,16 @@ impl Library {
             Message::BuildScriptExecuted(script) => Some(script.out_dir.join(LIBRARY)).filter(|file| file.is_file()),
             _ => None,
         });
-        fs::write(self.folder.join(INPUTS), &self.inputs)?;
+        self.describe()?;
         // A rename is atomic, so an interrupted build never leaves half a library.
         fs::rename(built.with_context(|| format!("{CRATE} has built no {LIBRARY}"))?, self.folder.join(LIBRARY))?;
         Ok(fs::remove_dir_all(scratch)?)
+    }
+
+    /// Writes the files by which `ledger/build.rs` tells whether the library fits a build.
+    fn describe(&self) -> std::io::Result<()> {
+        fs::write(self.folder.join(INPUTS), &self.inputs)?;
+        fs::write(self.folder.join(TARGET.0), TARGET.1)
     }
 
     /// Adds the variables that make cargo link the library to `variables`, which has those of libclang.

@@ -44,7 +44,7 @@ impl Checkout {
     fn set_up(&self) -> (PathBuf, Environment) {
         let library = self.library("gcc");
         fs::create_dir_all(&library.folder).unwrap();
-        fs::write(library.folder.join(INPUTS), &library.inputs).unwrap();
+        library.describe().unwrap();
         fs::write(library.folder.join(LIBRARY), "").unwrap();
         let mut variables = Environment::new();
         library.link(self.dir.path(), &mut variables);
@@ -98,6 +98,20 @@ fn cargo_refuses_a_missing_or_outdated_library_until_it_is_set_up_again() {
         checkout.assert_refuses(&format!("is outdated, because {file}"));
         assert_ne!(checkout.set_up().0, before, "{to}");
     }
+}
+
+#[test]
+fn cargo_refuses_a_library_for_another_platform_or_a_newer_processor() {
+    let checkout = Checkout::new();
+    let (library, _) = checkout.set_up();
+    let platform = TARGET.1.split(',').next().unwrap();
+    let check_needing = |needs: &str| {
+        fs::write(library.with_file_name(TARGET.0), needs).unwrap();
+        checkout.check(&[])
+    };
+    assert_eq!(check_needing(platform), Ok(()));
+    assert!(check_needing(&format!("{platform},amx-tile")).unwrap_err().contains("needs `amx-tile`"));
+    assert!(check_needing("sparc64-unknown-linux-gnu").unwrap_err().contains("ROCKSDB_COMPILE=1"));
 }
 
 #[test]
