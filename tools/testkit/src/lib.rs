@@ -28,9 +28,11 @@ mod ssh_agent;
 mod wait;
 
 use std::env;
+use std::ffi::OsString;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::process::Command;
 
 pub use ports::{reserve_address, reserve_first};
 pub use postgres::PostgresServer;
@@ -104,18 +106,28 @@ pub fn first_seed() -> u64 {
     number(FIRST_SEED, 1)
 }
 
-/// Finds a program among the [`TOOLS`], or else on the `PATH`.
+/// Returns the folders of the [`TOOLS`] and then those of the `PATH`, as a value for `PATH`.
+pub fn search_path() -> OsString {
+    Vec::from_iter([TOOLS, "PATH"].into_iter().filter_map(env::var_os)).join(":".as_ref())
+}
+
+/// Finds a program on the [`search_path`].
 pub fn find_program(name: &str) -> Option<PathBuf> {
-    let lists = Vec::from_iter([TOOLS, "PATH"].into_iter().filter_map(env::var_os));
-    let mut files = lists.iter().flat_map(env::split_paths).map(|folder| folder.join(name));
-    files.find(|file| file.is_file())
+    env::split_paths(&search_path()).map(|folder| folder.join(name)).find(|file| file.is_file())
+}
+
+/// Returns a command for a program such as `node`. The program and its children are found on the [`search_path`].
+pub fn tool(program: &str) -> Command {
+    let mut command = Command::new(program);
+    command.env("PATH", search_path());
+    command
 }
 
 /// Runs a program with arguments, and returns whether it exists and succeeds. If not, the test is recorded as skipped
 /// for `reason`; see [`skip`].
 #[track_caller]
 pub fn can_run(program: &str, arguments: &[&str], reason: &str) -> bool {
-    let output = std::process::Command::new(program).args(arguments).output();
+    let output = tool(program).args(arguments).output();
     let succeeds = output.is_ok_and(|output| output.status.success());
     if !succeeds {
         skip(reason);

@@ -36,7 +36,7 @@ impl PostgresServer {
     /// The password of [`Self::PASSWORD_USER`].
     pub const PASSWORD: &str = "secret-of-the-test-database";
 
-    /// Finds the directory with the server's programs, on the `PATH` or where Debian installs them.
+    /// Finds the directory with the server's programs, with [`find_program`] or where Debian installs them.
     #[must_use]
     pub fn programs() -> Option<PathBuf> {
         let on_path = find_program("initdb").and_then(|program| Some(program.canonicalize().ok()?.parent()?.into()));
@@ -60,7 +60,7 @@ impl PostgresServer {
     #[track_caller]
     pub fn start() -> Option<Self> {
         let Some(programs) = Self::programs() else {
-            crate::skip("PostgreSQL (`initdb`) is not on the PATH; `cargo xtask setup` installs it");
+            crate::skip("PostgreSQL (`initdb`) is missing; `cargo xtask setup` installs it");
             return None;
         };
         Some(Self::start_with(&programs, "").unwrap_or_else(|error| panic!("PostgreSQL did not start: {error}")))

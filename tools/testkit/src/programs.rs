@@ -13,12 +13,13 @@ use crate::process::must;
 /// Environment variable that names a folder with both programs. The tests then run those, and build neither.
 pub const PROGRAMS: &str = "QUIPU_TEST_PROGRAMS";
 
-/// Returns the absolute path of the node, `quipu-node`.
+/// Returns the absolute path of the node, `quipu-node`. `QUIPU_NODE_PROGRAM` overrides it, to measure another build.
 ///
 /// # Panics
 /// If it cannot be built.
 pub fn node_program() -> &'static str {
-    static PATH: LazyLock<String> = LazyLock::new(|| find("quipu-node", "quipu-node"));
+    static PATH: LazyLock<String> =
+        LazyLock::new(|| env::var("QUIPU_NODE_PROGRAM").unwrap_or_else(|_| find("quipu-node", "quipu-node")));
     &PATH
 }
 

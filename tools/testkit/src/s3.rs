@@ -55,7 +55,7 @@ impl S3Server {
     /// The secret of both keys.
     pub const SECRET: &str = "secret-of-the-test-server";
 
-    /// Starts the `weed` on the `PATH`. That takes over two seconds, so use one server for many assertions. If the
+    /// Starts SeaweedFS's `weed`. That takes over two seconds, so use one server for many assertions. If the
     /// program is missing, this calls [`skip`](crate::skip) and returns `None`.
     ///
     /// # Panics
@@ -71,14 +71,14 @@ impl S3Server {
         match started {
             Ok(server) => Some(server),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                crate::skip("SeaweedFS (`weed`) is not on the PATH; `cargo xtask setup` installs it");
+                crate::skip("SeaweedFS (`weed`) is missing; `cargo xtask setup` installs it");
                 None
             }
             Err(error) => panic!("the S3 server did not start: {error}"),
         }
     }
 
-    /// Like [`Self::start`], with the `minio` on the `PATH`, which only the full tier has. It lacks the key
+    /// Like [`Self::start`], with `minio`, which only the full tier has. It lacks the key
     /// [`Self::READER_KEY_ID`].
     ///
     /// # Panics
@@ -87,7 +87,7 @@ impl S3Server {
     #[track_caller]
     pub fn start_minio() -> Option<Self> {
         if crate::find_program("minio").is_none() {
-            crate::skip("MinIO (`minio`) is not on the PATH; the full tier installs it");
+            crate::skip("MinIO (`minio`) is missing; the full tier installs it");
             return None;
         }
         let server = must("start MinIO", Self::spawn(Self::minio));
@@ -186,7 +186,7 @@ impl S3Server {
 
     fn minio(dir: &Path, ports: Ports) -> io::Result<Command> {
         fs::create_dir_all(dir.join("data"))?;
-        let mut command = Command::new("minio");
+        let mut command = Command::new(crate::find_program("minio").ok_or(io::ErrorKind::NotFound)?);
         command.env_clear().args(["server", "--address", &format!("127.0.0.1:{}", ports[0]), "data"]);
         command.env("MINIO_ROOT_USER", Self::KEY_ID).env("MINIO_ROOT_PASSWORD", Self::SECRET);
         // It would otherwise ask the internet for a newer version, and open a port for its console.

@@ -13,7 +13,7 @@ use crate::run::{text, words};
 
 const RELEASED: &str = "tests/compatibility/fixtures/0fa70c4c-openapi";
 
-/// The keywords that may change: prose, the program's version, and limits, which a release may relax.
+/// The keywords that are not compared: prose, the program's version, and constraints, which name nothing.
 const MAY_CHANGE: [&str; 9] =
     ["info", "summary", "description", "example", "examples", "required", "minimum", "maximum", "maxItems"];
 

@@ -92,7 +92,7 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
             format!("http://{}", config["http"]["listen"].as_str().unwrap())
         });
         let script = |folder: &str, program: &str, arguments: [&str; 3]| {
-            let mut script = Command::new(program);
+            let mut script = quipu_testkit::tool(program);
             script.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
             script.args(arguments).args(&urls);
             spawn(script, site.path(&format!("{program}.log")))

@@ -50,7 +50,7 @@ fn are_installed(programs: &[&str]) -> bool {
 /// A command that runs in `dir`, and inherits no kubeconfig, proxy or other setting of the user.
 fn tool(dir: &Path, program: &str) -> Command {
     let mut command = Command::new(program);
-    command.current_dir(dir).env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+    command.current_dir(dir).env_clear().env("PATH", quipu_testkit::search_path());
     command.env("HOME", dir).env("KUBECONFIG", dir.join("kubeconfig"));
     command
 }

@@ -64,7 +64,7 @@ impl Project {
         shell.env("CHECKOUT", source("")).env("PYTHONPATH", python_path);
         shell.env("URL", &self.url).env("NETWORK", &self.network);
         let programs = Path::new(quipu_testkit::cli_program()).with_file_name("");
-        let path = std::env::var_os("PATH").unwrap_or_default();
+        let path = quipu_testkit::search_path();
         let path = std::env::join_paths([programs].into_iter().chain(std::env::split_paths(&path))).unwrap();
         shell.env("PATH", path).env("XDG_CACHE_HOME", self.path("cache"));
         shell.env_remove("QUIPU_KEY").env_remove("QUIPU_OUTPUT");

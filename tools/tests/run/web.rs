@@ -2,7 +2,6 @@
 //! installed.
 
 use std::path::Path;
-use std::process::Command;
 
 use quipu_testkit::can_run;
 
@@ -47,7 +46,7 @@ impl Web {
 
 /// Runs a program in a folder below `tools/`, and prints its output. It must succeed.
 pub(crate) fn run(folder: &str, words: &[&str], variables: &[(&str, &Path)]) {
-    let mut command = Command::new(words[0]);
+    let mut command = quipu_testkit::tool(words[0]);
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
     let output = command.args(&words[1..]).envs(variables.iter().copied()).output().unwrap();
     println!("{}", String::from_utf8_lossy(&output.stdout));

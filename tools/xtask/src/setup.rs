@@ -95,12 +95,9 @@ const PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(20)];
 
 /// `cargo xtask setup`.
 pub(crate) fn run(root: &Path, check: bool, full: bool) -> anyhow::Result<()> {
-    let environment = prepare(root, Purpose::tier(full), check)?;
+    prepare(root, Purpose::tier(full), check)?;
     if !check {
-        println!("\nPlain cargo commands now link that RocksDB and find these tools, through .cargo/local.toml.");
-    }
-    if full && let Some(path) = environment.get("PATH") {
-        println!("\nTo run a test of the full tier directly:\n    export PATH={}", command::shell_quote(path));
+        println!("\nPlain cargo commands now find all of this, through .cargo/local.toml.");
     }
     Ok(())
 }
@@ -188,7 +185,8 @@ fn tool_folders(target: &Path, purpose: Purpose) -> Vec<PathBuf> {
     let programs = programs.iter().flatten().filter(|program| program.is_absolute());
     let folders = programs.filter_map(|program| program.parent().map(Path::to_owned));
     // A folder that the test kit finds by itself may be /usr/bin, which must not move to the front.
-    folders.chain(downloads::postgresql(target).filter(|folder| folder.starts_with(target))).collect()
+    let postgresql = downloads::postgresql(target).filter(|folder| folder.starts_with(target));
+    folders.chain(postgresql).chain(javascript::folder(target)).collect()
 }
 
 /// The variables through which the tests find their tools.

@@ -39,7 +39,7 @@ pub(crate) const CLIENT_SITES: usize = 2;
 /// The seed of the fault schedule and of the load.
 pub(crate) fn seed() -> u64 {
     let seed = number("QUIPU_CHAOS_SEED", first_seed());
-    println!("QUIPU_CHAOS_SEED={seed}");
+    println!("QUIPU_CHAOS_SEED={seed} {}={}", quipu_testkit::DEPTH, quipu_testkit::by_tier("quick", "full"));
     seed
 }
 

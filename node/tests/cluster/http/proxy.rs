@@ -165,7 +165,7 @@ fn a_browser_logs_in_to_the_explorer_and_sees_new_transactions() {
     let [Some(defaults), Some(manual)] = proxies else {
         return;
     };
-    let mut browser = Command::new("node");
+    let mut browser = quipu_testkit::tool("node");
     browser.arg("proxy.js").arg(chromium).current_dir(tests);
     let cases = [(&defaults, "/quipu"), (&manual, "/quipu"), (&defaults, "/")];
     for (nginx, path) in &cases[..by_tier(1, 3)] {

@@ -68,7 +68,7 @@ fn the_released_node_and_verifiers_refuse_a_bft_chain() {
     fixture.write("block-0", genesis.block().encode());
     let script = "const [module, network] = process.argv.slice(1);
         import(module).then((quipu) => quipu.readGenesis(network, 'bft', fs.readFileSync('block-0')));";
-    let mut node = Command::new("node");
+    let mut node = quipu_testkit::tool("node");
     node.args(["-e", script]).arg(source("tools/clients/typescript/dist/index.js"));
     assert_refuses(&fixture, node.arg(genesis.network_id().to_string()), "a version in it");
 }

@@ -87,7 +87,7 @@ pub(super) fn pay_and_verify(network: &Network) {
     let mut python = Command::new("python3");
     let setup = format!("import sys; sys.path.insert(0, {:?})", source("tools/clients/python"));
     python.args(["-B", "-c", &(setup + PYTHON_CLIENT)]);
-    let mut node = Command::new("node");
+    let mut node = quipu_testkit::tool("node");
     node.args(["--input-type=module", "-e", TYPESCRIPT_CLIENT]);
     node.arg(source("tools/clients/typescript/dist/index.js"));
     for mut client in [python, node] {

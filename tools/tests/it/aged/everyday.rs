@@ -136,7 +136,7 @@ fn typescript(network: &Counted, program: &str) -> Cost {
         source(TYPESCRIPT).join("dist/index.js"),
         network.url
     );
-    run(network, Command::new("node").args(["--input-type=module", "-e", &program]))
+    run(network, quipu_testkit::tool("node").args(["--input-type=module", "-e", &program]))
 }
 
 fn run(network: &Counted, command: &mut Command) -> Cost {

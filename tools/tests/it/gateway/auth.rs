@@ -3,7 +3,6 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 
 use quipu_testkit::http::{self, Response};
 use quipu_testkit::{Process, find_program, reserve_address, wait_for};
@@ -132,7 +131,7 @@ fn a_real_provider_is_trusted_over_tls_and_may_change_its_key() {
     command.env("SSL_CERT_FILE", "tls.crt");
     let gateway = Gateway::spawn(command, &network.path("gw"));
 
-    let mut node = Command::new("node");
+    let mut node = quipu_testkit::tool("node");
     node.arg(package.join("provider.mjs"))
         .args([&address.port().to_string(), "tls.crt", "tls.key"])
         .current_dir(network.dir());

@@ -64,7 +64,7 @@ impl Drop for Connection {
 
 impl Example<'_> {
     fn command(&self, url: &str, arguments: &[&str]) -> Command {
-        let mut command = Command::new(self.program[0]);
+        let mut command = quipu_testkit::tool(self.program[0]);
         command.args(&self.program[1..]).args(arguments).current_dir(EXAMPLES);
         command.env("QUIPU_GATEWAY", url).env("QUIPU_TOKEN", &self.gateway.token);
         command.env("LC_ALL", "C.UTF-8").env("no_proxy", "*");
@@ -236,7 +236,7 @@ mod full_tier {
         // Killing `go run` would leave the watch running.
         let dir = tempfile::tempdir().unwrap();
         let program = format!("{}/example", dir.path().display());
-        let mut build = Command::new("go");
+        let mut build = quipu_testkit::tool("go");
         build.args(["build", "-o", &program, "example.go"]);
         said(build.current_dir(EXAMPLES).env("GOPROXY", "off")).expect(0);
         check(&[&program]);

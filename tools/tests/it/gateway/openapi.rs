@@ -117,7 +117,7 @@ mod full_tier {
                 self.network.write(name, content);
             }
             fs::copy(format!("{PROGRAMS}/use_client.go"), self.network.path("go/use_client.go")).unwrap();
-            self.run(Command::new("go").args(words("-C go build -o use_client .")).env("GOPROXY", "off"));
+            self.run(quipu_testkit::tool("go").args(words("-C go build -o use_client .")).env("GOPROXY", "off"));
             self.run(Command::new(self.network.path("go/use_client")).args(&self.urls).env("no_proxy", "*"));
         }
 

@@ -1,7 +1,5 @@
 //! Tests with a scripted issuer. Node.js signs the tokens, so they share no code with the verifier.
 
-use std::process::Command;
-
 use base64ct::{Base64UrlUnpadded, Encoding as _};
 use futures_util::future::join_all;
 use jsonwebtoken::get_current_timestamp;
@@ -46,7 +44,8 @@ impl Issuer {
     /// Returns the public keys and the tokens. Each case says how its token differs from a valid one: see `sign.mjs`.
     fn sign(&self, cases: &Value) -> (Vec<Value>, Vec<String>) {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/tests/oidc/sign.mjs");
-        let output = Command::new("node").args([script, &self.server.endpoint, &cases.to_string()]).output().unwrap();
+        let output =
+            quipu_testkit::tool("node").args([script, &self.server.endpoint, &cases.to_string()]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     }

@@ -212,7 +212,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: needs PgBouncer"]
     fn behind_pgbouncer_a_wrong_login_is_final_and_an_outage_is_not() {
-        let has_pooler = can_run("pgbouncer", &["--version"], "pgbouncer is not on the PATH");
+        let has_pooler = can_run("pgbouncer", &["--version"], "PgBouncer is not installed");
         let Some(server) = has_pooler.then(PostgresServer::start).flatten() else {
             return;
         };
@@ -228,7 +228,7 @@ mod full_tier {
         for (name, text) in [("ini", &*settings), ("users", "\"quipu\" \"right\"\n"), ("right", "right")] {
             fs::write(dir.join(name), text).unwrap();
         }
-        let mut command = Command::new("pgbouncer");
+        let mut command = quipu_testkit::tool("pgbouncer");
         command.current_dir(dir).args(is_root.then_some("--user=nobody")).arg("ini");
         let pooler = Process::spawn(command, &dir.join("pooler.log"));
         pooler.wait_for_log("process up");
