@@ -99,6 +99,9 @@ pub(crate) fn run(root: &Path, check: bool, full: bool) -> anyhow::Result<()> {
     if !check {
         println!("\nPlain cargo commands now find all of this, through .cargo/local.toml.");
     }
+    for (name, value) in local_config::hidden(root, |name| std::env::var(name).ok()) {
+        println!("warning: your {name} overrides that file. Run: export {name}={}", command::shell_quote(&value));
+    }
     Ok(())
 }
 

@@ -13,9 +13,9 @@ use super::Environment;
 
 const FILE: &str = ".cargo/local.toml";
 
-/// Whether the checkout has the file.
+/// Whether the checkout has the file, or lies inside another that has it. Cargo reads both.
 pub(crate) fn exists(root: &Path) -> bool {
-    root.join(FILE).is_file()
+    root.ancestors().any(|folder| folder.join(FILE).is_file())
 }
 
 /// Returns the file's variables, or none if it is missing or damaged.
@@ -44,18 +44,51 @@ pub(super) fn write_build_variables(root: &Path, variables: &Environment) -> any
     write(root, &all)
 }
 
-/// Starts this program again without the variables that `cargo run` has taken from the file, if it has any.
+/// Returns the file's variables that the user's own hide from plain cargo commands. `own` looks one of those up.
+pub(super) fn hidden(root: &Path, own: impl Fn(&str) -> Option<String>) -> Environment {
+    let mut hidden = read(root);
+    hidden.retain(|name, value| own(name).is_some_and(|present| present != *value));
+    hidden
+}
+
+/// Returns the names of the variables that `cargo run` has taken from the file, or from that of an enclosing checkout.
+fn inherited(root: &Path, present: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    let variables = root.ancestors().flat_map(read);
+    variables.filter(|(name, value)| present(name).as_ref() == Some(value)).map(|(name, _)| name).collect()
+}
+
+/// Starts this program again without the [`inherited`] variables, if it has any.
 ///
 /// Otherwise the set-up would take them for the user's choice, and they would override the file after its update.
 pub(crate) fn restart_without_variables(root: &Path) -> io::Result<()> {
-    let mut inherited = read(root);
-    inherited.retain(|name, value| env::var(name).is_ok_and(|present| present == *value));
+    let inherited = inherited(root, |name| env::var(name).ok());
     if inherited.is_empty() {
         return Ok(());
     }
     let mut xtask = Command::new(env::current_exe()?);
-    for name in inherited.keys() {
+    for name in inherited {
         xtask.env_remove(name);
     }
     Err(xtask.args(env::args_os().skip(1)).exec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_users_variables_are_told_from_those_of_the_file_and_of_an_enclosing_checkout() {
+        let outer = tempfile::tempdir().unwrap();
+        let inner = outer.path().join("worktree");
+        fs::create_dir_all(inner.join(".cargo")).unwrap();
+        fs::create_dir(outer.path().join(".cargo")).unwrap();
+        let variables = |pairs: [[&str; 2]; 2]| Environment::from(pairs.map(|pair| pair.map(str::to_owned).into()));
+        write(outer.path(), &variables([["A", "ours"], ["B", "ours"]])).unwrap();
+        let present = variables([["A", "ours"], ["B", "the user's"]]);
+        let look_up = |name: &str| present.get(name).cloned();
+
+        assert!(exists(&inner));
+        assert_eq!(inherited(&inner, look_up), ["A"]);
+        assert_eq!(Vec::from_iter(hidden(outer.path(), look_up).into_keys()), ["B"]);
+    }
 }

@@ -82,12 +82,15 @@ impl Library {
 
     /// Prints the library's line in the list of needs. Fails if the checkout at `root` is set up, but not for it.
     pub(super) fn report(&self, root: &Path) -> anyhow::Result<()> {
-        let Some(linked) = local_config::read(root).remove(LIBRARY_FOLDER) else {
+        let variables = local_config::read(root);
+        let Some(linked) = variables.get(LIBRARY_FOLDER) else {
             println!("    {:<15} missing, optional: cargo compiles it for each profile. To do: {SET_UP}", "RocksDB");
             return Ok(());
         };
-        let is_usable = self.is_built() && self.folder == Path::new(&linked);
+        let is_usable = self.is_built() && self.folder == Path::new(linked);
         ensure!(is_usable, "the RocksDB library in {linked} is missing or outdated; run `{SET_UP}`");
+        let has_moved = !variables.get(libclang::EXTRA_ARGUMENTS).is_some_and(|given| given.ends_with(&header(root)));
+        ensure!(!has_moved, "the checkout has moved since it was set up; run `{SET_UP}`");
         println!("    {:<15} {linked}", "RocksDB");
         Ok(())
     }
@@ -143,10 +146,14 @@ impl Library {
         // Our build scripts tell by this that the library is not one of the user's own.
         variables.insert("QUIPU_ROCKSDB_LIB_DIR".to_owned(), folder.clone());
         let library = command::shell_quote(&format!("-DQUIPU_ROCKSDB_LIBRARY=\"{folder}/{LIBRARY}\""));
-        let header = command::shell_quote(&root.join(".cargo/rocksdb_check.h").to_string_lossy());
         let arguments = variables.entry(libclang::EXTRA_ARGUMENTS.to_owned()).or_default();
-        *arguments = format!("{arguments} {library} -include {header}").trim_start().to_owned();
+        *arguments = format!("{arguments} {library} -include {}", header(root)).trim_start().to_owned();
     }
+}
+
+/// The header with which bindgen checks for the library, quoted as one of its arguments.
+fn header(root: &Path) -> String {
+    command::shell_quote(&root.join(".cargo/rocksdb_check.h").to_string_lossy())
 }
 
 /// Whether two checkouts have the same version of RocksDB, and so can link one library.

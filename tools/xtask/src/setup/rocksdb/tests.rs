@@ -127,6 +127,15 @@ fn the_header_for_bindgen_refuses_a_missing_library() {
 }
 
 #[test]
+fn a_checkout_that_has_moved_is_told_to_repeat_the_set_up() {
+    let checkout = Checkout::new();
+    let (_, variables) = checkout.set_up();
+    let moved = Checkout::new();
+    local_config::write(moved.dir.path(), &variables).unwrap();
+    assert!(checkout.library("gcc").report(moved.dir.path()).unwrap_err().to_string().contains("has moved"));
+}
+
+#[test]
 fn checkouts_share_a_library_unless_their_compilers_differ() {
     let name = |checkout: &Checkout, toolchain| checkout.library(toolchain).folder.file_name().unwrap().to_owned();
     let first = Checkout::new();
