@@ -88,7 +88,8 @@ fn cargo_refuses_a_missing_or_outdated_library_until_it_is_set_up_again() {
         ("Cargo.lock", version.as_str(), "9.0.0+99.0.0"),
         ("Cargo.toml", "\"lz4\", ", ""),
         ("Cargo.toml", "librocksdb-sys.opt-level = 2", "librocksdb-sys.opt-level = 3"),
-        (".cargo/config.toml", "-Ctarget-cpu=x86-64-v2", "-Ctarget-cpu=x86-64"),
+        // `set_up` records the CPU features of this test's own build, so the new processor must have them too.
+        (".cargo/config.toml", "-Ctarget-cpu=x86-64-v2", "-Ctarget-cpu=nehalem"),
         ("tools/xtask/src/setup/unity.sh", "|backup|", "|"),
     ] {
         let (before, _) = checkout.set_up();
