@@ -1,7 +1,7 @@
 //! Measurement of the time from a partial partition until a new write is acknowledged, for both engines.
 //!
 //! Each sample has a new, otherwise idle network, and the engines alternate. `QUIPU_PARTITION_ROUNDS` sets the number
-//! of samples, and `QUIPU_TEST_PROGRAMS` the folder of the node's executable.
+//! of samples, and `QUIPU_NODE_PROGRAM` the node's executable.
 
 use std::time::Duration;
 
