@@ -28,7 +28,7 @@ fn a_write_that_was_refused_until_the_deadline_ends_with_the_cause() {
     });
     site.start_all();
     // While the node starts, or if the machine stalls, the deadline can interrupt an attempt.
-    quipu_testkit::wait_until("the command names the full disk and the transaction", || {
+    wait_until("the command names the full disk and the transaction", || {
         let output = site.run("tx put key value --timeout 1s");
         output.code != Some(0) && output.error().0 == "disk_full" && output.err.contains("quipu tx show")
     });
