@@ -164,7 +164,7 @@ pub(crate) fn select(cargo: &mut Command, root: &Path, folder: &Path) -> anyhow:
     cargo.env("CARGO_BUILD_BUILD_DIR", folder.join("target"));
     // The release is built only once, and its users ran it without debug assertions.
     cargo.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1");
-    cargo.envs(["CARGO_PROFILE_DEV_DEBUG", "CARGO_PROFILE_DEV_DEBUG_ASSERTIONS"].map(|name| (name, "false")));
+    cargo.env("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false");
     // A release's check of the library would look for its own settings in the manifest, which now has today's.
     cargo.env("QUIPU_ROCKSDB_LIB_DIR", "");
     cargo.envs((!setup::rocksdb::is_same_version(root, &source)?).then_some(setup::rocksdb::COMPILE));
