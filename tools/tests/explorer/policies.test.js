@@ -263,7 +263,7 @@ test("a node that lacks the postings still shows the balance", async () => {
 test("the page of nodes shows engines and links, and keeps unknown apart from cut", async (t) => {
   await visit("/nodes");
   await page.getByText("All nodes reach each other.").waitFor();
-  assert.match(await main(), /Engineraft/);
+  assert.match(await main(), new RegExp(`Engine${process.env.QUIPU_TEST_ENGINE ?? "raft"}`));
   const hostile = '"><img src=x>';
   const nodes = [
     { name: hostile, role: "leader", engine: "paxos", reaches: ["old"] },

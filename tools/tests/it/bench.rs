@@ -276,6 +276,8 @@ mod full_tier {
         let key = network.quipu(&["key", "generate", file]).expect(0).json();
         network.ok(&format!("member add modest {} --role writer", text(&key["public"])));
         let leader = network.leader();
+        let log = || network.read_text("node1/node.log");
+        let logged_before = log().len();
         // The quick tier's nodes are not optimised, so less load is already several times what they can take.
         let rate = by_tier(20_000, 40_000);
         let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds 8");
@@ -288,7 +290,14 @@ mod full_tier {
         assert!(!line("committed").starts_with("committed  0 in"), "{report}");
         assert!(line("committed").contains(" 0 failed"), "{report}");
         assert!(line("rejected").ends_with(" busy"), "{report}");
-        assert_eq!(network.leader(), leader);
+        if quipu_testkit::is_bft() {
+            // By design, the lead rotates once a voter's writes have waited two seconds. No term may end as a failure.
+            let log = log();
+            let mut ends = log[logged_before..].lines().filter(|line| line.contains("the term has ended"));
+            assert_eq!(ends.find(|line| !line.contains("reason=\"rotation\"")), None);
+        } else {
+            assert_eq!(network.leader(), leader);
+        }
     }
 
     #[test]

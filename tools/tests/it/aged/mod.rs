@@ -76,8 +76,11 @@ mod full_tier {
                 assert!(aged.received < 100_000 && aged.sent < 50_000, "more than one membership: {aged:?}");
                 continue;
             }
+            // A change has a whole membership. On BFT it is sent again each time that the leader cannot propose yet, so the
+            // bytes sent depend on timing, and not on age.
+            let is_sent_again = quipu_testkit::is_bft() && young.sent > 50_000;
             let has_grown = aged.received > young.received + SLACK_BYTES
-                || aged.sent > young.sent + SLACK_BYTES
+                || (aged.sent > young.sent + SLACK_BYTES && !is_sent_again)
                 || aged.http_requests > young.http_requests + 1;
             let has_fetched_members = everyday::is_plain(what) && aged.received > 40_000;
             grown.extend((has_grown || has_fetched_members).then_some(*what));
