@@ -8,11 +8,13 @@
 //! [`cli_program`] and [`node_program`] find the programs under test, and [`find_program`] any other.
 //! [`S3Server`] is the S3 server that the tests of several crates start, and a [`Relay`] cuts an upload to it.
 //! [`PostgresServer`] is their SQL database. [`reserve_address`] gives a test a port that stays its own.
+//! A [`BackgroundWriter`] keeps a ledger busy.
 //! [`http`] is the HTTP client of tests and benchmarks, and [`files`] lists, copies and edits their files.
 #![allow(deprecated, reason = "tests build and inspect membership blocks")]
 #![forbid(unsafe_code)]
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
+mod background_writer;
 pub mod files;
 pub mod help;
 pub mod http;
@@ -34,6 +36,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+pub use background_writer::{BackgroundWrite, BackgroundWriter};
 pub use ports::{reserve_address, reserve_first};
 pub use postgres::PostgresServer;
 pub use process::{Process, deleted_below, print_logs_on_failure, wait_until_paused};

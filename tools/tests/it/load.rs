@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_client::linked::Ledger;
+use quipu_client::protocol::ResponseBody;
 use quipu_client::{Client, ClientSettings, KnownNetwork, Writer};
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_ledger::operation::Operation;
+use quipu_ledger::result::Outcome;
+use quipu_testkit::BackgroundWriter;
 
 use crate::fixture;
 
@@ -47,4 +50,29 @@ pub(crate) fn write_while(dir: &Path, key: &str, clients: usize, more: impl Fn(u
         join_all((0..clients).map(write)).await;
         client.close().await;
     });
+}
+
+/// Keeps the development network in `dir` busy with writes to keys of `namespace` that start with `background/`.
+pub(crate) fn keep_busy(dir: &Path, namespace: &'static str) -> BackgroundWriter {
+    let connect = || connect(&dir.join("genesis.toml"), &dir.join("client.key"));
+    keep_busy_with(connect, move |number| vec![put(namespace, &format!("background/{}", number % 100))])
+}
+
+/// Keeps a ledger busy with the transactions that `operations` gives for their numbers.
+pub(crate) fn keep_busy_with(
+    connect: impl FnOnce() -> (Client, Writer),
+    operations: impl Fn(u64) -> Vec<Operation> + Send + 'static,
+) -> BackgroundWriter {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let (client, writer) = runtime.block_on(async { connect() });
+    BackgroundWriter::start(move |write| {
+        let client = client.clone();
+        let transaction = writer.sign(operations(write.number)).unwrap();
+        runtime.spawn(async move {
+            let response = client.submit(&transaction, Duration::from_secs(30)).await;
+            if matches!(response, Ok(ResponseBody::Executed(status)) if status.outcome == Outcome::Applied) {
+                write.applied();
+            }
+        });
+    })
 }
