@@ -183,3 +183,9 @@ const fn fits_many_senders(capacity: Capacity) -> bool {
 
 /// The longest time that the node holds a long-polling request, one for which `RequestBody::waits` is true.
 pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a QUIC client's request for a proof of the latest state waits for its certificate. By default, a client
+/// fails over after one second without a response.
+pub(crate) const STATE_PROOF_WAIT: Duration = Duration::from_millis(800);
+/// The maximum number of requests that wait for the certificate of the latest state. Further ones get *not certified*.
+pub(crate) const MAX_WAITING_PROOFS: usize = 1_024;

@@ -204,7 +204,9 @@ pub enum RequestBody {
     ProveState {
         /// The key or range to prove.
         question: StateQuery,
-        /// Proves the state as it was after this block, instead of the latest state.
+        /// Proves the state as it was after this block. Without it, the node waits briefly for the first certified state
+        /// that includes all blocks executed when the request arrived. A node of release 0.5 or earlier does not wait,
+        /// so while writes continue it needs a height.
         at: Option<Height>,
         /// Starts the proof from the block at this height, which the verifier already trusts, instead of the genesis.
         since: Option<Height>,

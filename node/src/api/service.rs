@@ -45,7 +45,7 @@ pub(crate) use self::values::value_before;
 use crate::backup::BackupService;
 use crate::clock;
 use crate::inbox::LoopEvent;
-use crate::limits::LONG_POLL_TIMEOUT;
+use crate::limits::{LONG_POLL_TIMEOUT, STATE_PROOF_WAIT};
 use crate::membership::CurrentMembership;
 use crate::mempool::admission;
 use crate::mempool::ingress::IngressSender;
@@ -154,8 +154,12 @@ impl ClientService {
             RequestBody::Prove { id, newest, since } => {
                 self.serve_lookup(|| self.prove(id, ReceiptOptions { newest, since })).await
             }
-            RequestBody::ProveState { question, at, since, limit, consistency } => {
-                self.serve_read(consistency, || self.prove_state(question, at, since, limit)).await
+            RequestBody::ProveState { question, at: Some(at), since, limit, consistency } => {
+                self.serve_read(consistency, || self.prove_state_at(question, at, since, limit)).await
+            }
+            RequestBody::ProveState { question, at: None, since, limit, consistency } => {
+                // Boxed, so that other requests do not pay for this future's size.
+                Box::pin(self.prove_latest_state(question, since, limit, consistency, STATE_PROOF_WAIT)).await
             }
             RequestBody::Get { namespace, key, at, consistency } => {
                 self.confirm_and_serve(consistency, || self.get(&namespace, &key, at)).await

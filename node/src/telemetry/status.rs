@@ -14,12 +14,13 @@ use quipu_ledger::block::Block;
 use quipu_ledger::governance::Level;
 use quipu_ledger::members::{MemberRecords, Members};
 use quipu_ledger::result::{Outcome, TransactionResult};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::access_log::AccessLog;
 use super::archive::ArchiveStats;
 use crate::clock;
 use crate::diagnostics::slow_writes::SlowWriteLog;
+use crate::limits::MAX_WAITING_PROOFS;
 
 /// How the executor tells the rest of the node that an edit has changed the members in force.
 pub(crate) trait RecordsPublisher: std::fmt::Debug + Send + Sync {
@@ -43,6 +44,8 @@ pub struct SharedStatus {
     /// Recently executed blocks with their transactions' outcomes, oldest first.
     recent: Mutex<VecDeque<(Block, Vec<Outcome>)>>,
     certified: watch::Sender<Height>,
+    /// A request holds a permit while it waits for the certificate of the latest state.
+    pub(crate) waiting_proofs: Semaphore,
     started_at: Instant,
     /// When the event loop last ticked, in milliseconds since `started_at`.
     last_tick_ms: AtomicU64,
@@ -84,6 +87,7 @@ impl SharedStatus {
             executed,
             recent: Mutex::default(),
             certified,
+            waiting_proofs: Semaphore::new(MAX_WAITING_PROOFS),
             started_at: Instant::now(),
             last_tick_ms: AtomicU64::new(0),
             start_time_ms: AtomicU64::new(0),

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quipu_client::Reader;
 use quipu_client::linked::{Backoff, Ledger};
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
@@ -65,11 +66,16 @@ pub(crate) async fn request_certified(
 ) -> Result<ResponseBody, CliError> {
     let mut backoff = Backoff::new(timeout);
     let mut needs_state = matches!(request, RequestBody::ProveState { .. });
+    let mut fixed_height = None;
     loop {
         // The last attempt needs time too, or its error would blame the connection.
         let reader = session.client.reader(backoff.remaining().max(timeout.min(REFRESH_TIMEOUT)));
         match reader.call(request.clone()).await? {
             ResponseBody::NotCertified if backoff.wait().await => {
+                let reader = session.client.reader(backoff.remaining());
+                if let Some(proof) = prove_at_fixed_height(&reader, &request, &mut fixed_height).await {
+                    return Ok(proof);
+                }
                 if std::mem::take(&mut needs_state) {
                     extend_new_chain(session, backoff.remaining().div_f32(4.0).min(REFRESH_TIMEOUT)).await;
                 }
@@ -84,6 +90,25 @@ pub(crate) async fn request_certified(
             response => return Ok(response),
         }
     }
+}
+
+/// If `request` is for a proof of the latest state, asks once for the state at `height`, which the first call reads.
+///
+/// While writes continue, the latest state is never certified. A node of release 0.5 does not wait for a certificate, and
+/// later ones wait only briefly. The fixed height cannot replace the original request, because the last empty block of an
+/// idle chain may never be certified.
+async fn prove_at_fixed_height(
+    reader: &Reader,
+    request: &RequestBody,
+    height: &mut Option<Height>,
+) -> Option<ResponseBody> {
+    let mut request = request.clone();
+    let RequestBody::ProveState { at: at @ None, consistency, .. } = &mut request else { return None };
+    if height.is_none() {
+        *height = Some(reader.height(*consistency).await.ok()?);
+    }
+    *at = *height;
+    reader.call(request).await.ok().filter(|response| matches!(response, ResponseBody::StateProof { .. }))
 }
 
 /// Requests the receipt of the transaction `id`, or the proof for `MEMBERSHIP_PROOF`, like [`request_certified`].
@@ -140,11 +165,15 @@ pub(crate) async fn fetch_fresh<T>(
     // A sole voter timestamps the block with the requested time, so request a recent one.
     let recently = ago(Duration::from_millis(MAX_TIME_AHEAD_MS));
     let mut verdict = fetch(timeout).await?;
-    while let Err(StateProofError::Certification(ReceiptError::TooOld { not_before, .. })) = verdict
-        && can_refresh
-        && remaining() > REFRESH_INTERVAL
-    {
-        request_fresh_block(session, not_before.max(recently), remaining().min(REFRESH_TIMEOUT)).await;
+    while can_refresh && remaining() > REFRESH_INTERVAL {
+        match verdict {
+            Err(StateProofError::Certification(ReceiptError::TooOld { not_before, .. })) => {
+                request_fresh_block(session, not_before.max(recently), remaining().min(REFRESH_TIMEOUT)).await;
+            }
+            // The proof is from `prove_at_fixed_height`, and one of its keys has changed since then.
+            Err(StateProofError::Past(_)) => {}
+            _ => break,
+        }
         tokio::time::sleep(REFRESH_INTERVAL).await;
         verdict = match fetch(remaining()).await {
             Err(_) if remaining() <= REFRESH_INTERVAL => break,

@@ -34,6 +34,15 @@ pub enum AssembledProof {
     TooLongAgo,
 }
 
+/// The state that a proof is to show.
+#[derive(Clone, Copy)]
+enum WantedState {
+    /// The state after the block at this height.
+    At(Height),
+    /// The newest certified state, if it includes every transaction up to this height.
+    Covering(Height),
+}
+
 impl Store {
     /// Builds a proof for at most `limit` keys of a query, as of the block at `at` or, if that is `None`, the latest
     /// state. `since` is the height of a block that the verifier already trusts.
@@ -48,8 +57,39 @@ impl Store {
         limit: usize,
     ) -> Result<AssembledProof, StoreError> {
         let view = self.view()?;
+        let wanted = at.map_or(WantedState::Covering(view.height()), WantedState::At);
+        self.prove_wanted_state(view, query, wanted, since, limit)
+    }
+
+    /// Like [`Self::prove_state`], for the newest certified state, provided that it includes every transaction up to
+    /// the block at `height`.
+    ///
+    /// While writes continue, the latest state is never certified. A caller that repeats this call with one `height`
+    /// gets a proof as soon as the certificates have reached that block.
+    ///
+    /// # Errors
+    /// As for [`Self::prove_state`].
+    pub fn prove_state_covering(
+        &self,
+        query: StateQuery,
+        height: Height,
+        since: Option<Height>,
+        limit: usize,
+    ) -> Result<AssembledProof, StoreError> {
+        self.prove_wanted_state(self.view()?, query, WantedState::Covering(height), since, limit)
+    }
+
+    fn prove_wanted_state(
+        &self,
+        view: ReadView<'_>,
+        query: StateQuery,
+        wanted: WantedState,
+        since: Option<Height>,
+        limit: usize,
+    ) -> Result<AssembledProof, StoreError> {
         let executed = view.height();
-        if at.is_some_and(|at| at > executed) {
+        let (WantedState::At(needed) | WantedState::Covering(needed)) = wanted;
+        if needed > executed {
             return Ok(AssembledProof::NotExecuted(executed));
         }
         if view.journal_size()? == 0 {
@@ -61,15 +101,13 @@ impl Store {
         else {
             return Ok(AssembledProof::NotCertified);
         };
-        let is_covered = match at {
-            Some(at) => at <= header.same_state_to(),
-            None => !self.has_transactions_above(header.same_state_to(), executed)?,
+        let newest = header.same_state_to();
+        let height = match wanted {
+            WantedState::At(at) if at <= newest => at,
+            WantedState::Covering(last) if !self.has_transactions_above(newest, last)? => newest,
+            WantedState::At(_) | WantedState::Covering(_) => return Ok(AssembledProof::NotCertified),
         };
-        if !is_covered {
-            return Ok(AssembledProof::NotCertified);
-        }
         let root_height = header.executed.height;
-        let height = at.unwrap_or_else(|| header.same_state_to());
         let certification = self.certification(certified, certified, since)?;
         let trees = JournalTrees::at_height(self, root_height)?;
         let total = view.journal_size()?;

@@ -22,6 +22,8 @@ use crate::{Client, KnownNetwork};
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long only the usual node is asked. An idle network needs about 150 ms to certify a result.
 const FIRST_NODE_TIME: Duration = Duration::from_millis(400);
+/// How long a request for a record of the latest state waits before it also asks for a fixed height.
+const FIXED_HEIGHT_DELAY: Duration = Duration::from_millis(200);
 /// How many calls of [`Client::check_failure`] poll at once. All writes of an import can fail together.
 pub(super) const MAX_FAILURE_CHECKS: usize = 32;
 
@@ -160,8 +162,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Vec<u8>, ProofError> {
         let network = self.verifier().await?;
-        let request = key_proof_request(&network, key.clone(), at);
-        let query = StateQuery::Key(key);
+        let query = StateQuery::Key(key.clone());
         let verify = |response| {
             let ResponseBody::StateProof { proof } = response else {
                 return Ok(None);
@@ -174,7 +175,18 @@ impl Client {
                 _ => Err(invalid("it does not show the requested record")),
             }
         };
-        self.first_verified(request, timeout, verify).await
+        let prove_at = |height| self.first_verified(key_proof_request(&network, key.clone(), height), timeout, &verify);
+        // While writes continue, a node of release 0.5 proves only a fixed height. That cannot replace the first request,
+        // because the last empty block of an idle chain may never be certified.
+        let at_fixed_height = async {
+            sleep(FIXED_HEIGHT_DELAY).await;
+            let height = self.reader(timeout).height(Consistency::Linearizable).await.ok()?;
+            prove_at(Some(height)).await.ok()
+        };
+        tokio::select! {
+            record = Box::pin(prove_at(at)) => record,
+            Some(record) = Box::pin(at_fixed_height), if at.is_none() => Ok(record),
+        }
     }
 
     /// What the client verifies proofs with.

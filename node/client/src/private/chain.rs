@@ -281,7 +281,8 @@ async fn prove(
         tokio::time::sleep(delay).await;
         client.first_verified(request, *timeout, verify).await
     };
-    // On a busy chain the latest state is never certified yet. On an idle one, the last empty block may never be.
+    // On a busy chain, a node of release 0.5 proves only a fixed height. On an idle one, the last empty block may never
+    // be certified.
     let mut attempts = vec![Box::pin(attempt(at, Duration::ZERO))];
     if at.is_none() {
         attempts.push(Box::pin(attempt(Some(executed), FIXED_HEIGHT_DELAY)));

@@ -18,7 +18,7 @@ use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
+use quipu_ledger::proof::{StateProof, StateProofError, StateQuery, VerifiedState};
 use quipu_ledger::shard::{SHARD_PROOF_VERSION, ShardRecord};
 use quipu_ledger::system::system_key;
 use quipu_node::api::http::view::EntryView;
@@ -190,7 +190,7 @@ impl ProofArgs {
         let fetch = async |timeout| match certification::request_certified(session, request.clone(), timeout, &subject)
             .await?
         {
-            ResponseBody::StateProof { proof } => self.verify(session, proof.into_vec()),
+            ResponseBody::StateProof { proof } => self.verify(session, proof.into_vec(), at.is_none()),
             ResponseBody::NotFound { height } => Err(not_executed_error(&subject, height)),
             other => Err(unexpected_response(&other)),
         };
@@ -209,10 +209,29 @@ impl ProofArgs {
         ProvenRead { state, shard: None, file: self.out.clone(), bytes }
     }
 
-    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<ProofResult<(VerifiedState, Vec<u8>)>, CliError> {
-        let proof = StateProof::decode(&bytes)
+    /// Verifies a node's proof. `is_latest` says that the user has named no height.
+    fn verify(
+        &self,
+        session: &Session,
+        bytes: Vec<u8>,
+        is_latest: bool,
+    ) -> Result<ProofResult<(VerifiedState, Vec<u8>)>, CliError> {
+        let mut proof = StateProof::decode(&bytes)
             .map_err(|error| invalid_response(&format!("it is not a state proof: {error}")))?;
-        let verdict = proof.verify(&session.genesis.block(), &certification::verify_policy(self.trust, self.max_age));
+        let genesis = session.genesis.block();
+        let policy = certification::verify_policy(self.trust, self.max_age);
+        let verdict = proof.verify(&genesis, &policy);
+        // The proof may be of a fixed height, which --max-age refuses. It also holds for the newest height that its
+        // certificate covers, unless one of its keys has changed in between.
+        if is_latest
+            && matches!(verdict, Err(StateProofError::Past(_)))
+            && let Ok(certified) = proof.certification.verify(&genesis, self.trust)
+        {
+            proof.height = certified.same_state_to;
+            if let Ok(state) = proof.verify(&genesis, &policy) {
+                return Ok(Ok((state, proof.encode())));
+            }
+        }
         Ok(verdict.map(|state| (state, bytes)))
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Reads are linearizable unless the request has `consistency=local`.
 
+use std::time::Duration;
+
 use quipu_client::At;
 use quipu_client::protocol::{Consistency, Entry, ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
@@ -20,6 +22,10 @@ use crate::api::http::{Api, ApiResult, available, freshness, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Binary, Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
+
+/// How long a request for a proof of the latest state waits for its certificate. It is longer than the wait for a fixed
+/// height, because a repeated request starts again at a later height.
+const LATEST_PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A key of the world state with its value.
 #[derive(Debug, Serialize, ToSchema)]
@@ -192,14 +198,13 @@ pub(in crate::api::http) async fn proof(api: Api, memory: MemoryReservation, mut
         api.await_fresh_block(max_age).await?;
     }
     let at = api.height_at(at, Consistency::Linearizable).await?;
-    let request = RequestBody::ProveState {
-        question: StateQuery::Key(key),
-        at,
-        since: None,
-        limit: 1,
-        consistency: Consistency::Linearizable,
+    let question = StateQuery::Key(key);
+    let consistency = Consistency::Linearizable;
+    let response = match at {
+        Some(_) => api.prove(RequestBody::ProveState { question, at, since: None, limit: 1, consistency }).await?,
+        None => available(api.service.prove_latest_state(question, None, 1, consistency, LATEST_PROOF_TIMEOUT).await)?,
     };
-    match api.prove(request).await? {
+    match response {
         ResponseBody::StateProof { proof } => match at {
             Some(height) => memory.raw(proof.into_vec(), [("quipu-height", height.to_string())]),
             None => memory.raw(proof.into_vec(), []),

@@ -5,6 +5,7 @@ use std::fs;
 use quipu_testkit::files::paths;
 
 use super::*;
+use crate::load::keep_busy;
 use crate::provenance::prune_below;
 use crate::run::words;
 use crate::site::surroundings;
@@ -40,6 +41,8 @@ fn send_to_both(callers: [&Caller; 2], key: &str, request: &Request, status: u16
 fn two_gateways_give_a_request_one_outcome() {
     let network = bank(1);
     let [(gateway, one), (second, two)] = start_two(&network, "");
+    // The second gateway needs a proof of the first one's marker.
+    let _writer = keep_busy(network.dir(), "default");
     for (key, request) in [("put", puts(&["a"])), ("create", create("b")), ("pay", payment(5))] {
         send_to_both([&one, &two], key, &request, 200);
     }
