@@ -767,7 +767,7 @@ mod entry_points {
     impl LagMonitor {
         #[doc(hidden)]
         pub fn run(&self) {
-            self.watch(EngineKind::Raft, None, None);
+            self.watch(EngineKind::Raft, None, None, false);
         }
     }
 

@@ -29,7 +29,7 @@ use quipu_ledger::membership::Node;
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreError};
 
-use self::components::Components;
+use self::components::{Components, OpenedStore};
 use self::rollback_check::LoadedWatermark;
 use crate::api::admin::AdminServer;
 use crate::api::admin::health::Health;
@@ -362,10 +362,12 @@ async fn start_and_serve(
         node_identity = identity::find(prepared, &store) => node_identity?,
         () = &mut stop => return Ok(ExitReason::Stopped),
     };
+    let own_tip = store.tip();
     let store = tokio::select! {
         store = state_sync::run(prepared, &node_identity, store) => store?,
         () = &mut stop => return Ok(ExitReason::Stopped),
     };
+    let has_synced = store.tip() != own_tip;
     let workers = ExecutionPool::new(prepared.config.execution.threads).map_err(from_store)?;
     let executor = tokio::select! {
         executor = open_executor(store.clone(), workers) => executor.map_err(store_error)?,
@@ -392,7 +394,8 @@ async fn start_and_serve(
         let changes: Vec<_> = truncation.into_iter().chain([LogChange::Recover(startup.lacking)]).collect();
         store.write_log(&changes, true).map_err(from_store)?;
     }
-    let components = Components::start(prepared, &node_identity, store.clone(), executor, startup, watermark, clock)?;
+    let opened = OpenedStore { store: store.clone(), executor, has_synced };
+    let components = Components::start(prepared, &node_identity, opened, startup, watermark, clock)?;
     health.set_key(node_identity.keys.in_use().clone());
     health.set_running(components.handles());
     systemd.ready(&node_identity.node.name);

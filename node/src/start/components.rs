@@ -69,13 +69,20 @@ pub(super) struct Components {
     loop_exit: oneshot::Receiver<Result<ExitReason, String>>,
 }
 
+/// The store with which a node starts.
+pub(super) struct OpenedStore {
+    pub(super) store: Store,
+    pub(super) executor: Executor,
+    /// Whether this start has built the store from a snapshot.
+    pub(super) has_synced: bool,
+}
+
 impl Components {
     /// Spawns all threads and listeners. The node is active from then on.
     pub(super) fn start(
         prepared: &PreparedNode,
         identity: &NodeIdentity,
-        store: Store,
-        executor: Executor,
+        OpenedStore { store, executor, has_synced }: OpenedStore,
         startup: StartupState,
         watermark: LoadedWatermark,
         clock: MonotonicClock,
@@ -134,7 +141,7 @@ impl Components {
         shared.spawn_validation(validator.with_engine(engine), validation, &tip_updates, ingress, &events);
         let node_handles = shared.monitoring_handles(&network, &ingress_gauge, &events);
         shared.spawn_disk_monitors(prepared, &events);
-        shared.spawn_history_threads(prepared, identity, &events);
+        shared.spawn_history_threads(prepared, identity, &events, has_synced);
         let stages = Arc::clone(&shared.stages);
         let resources =
             WorkerResources { engine, clock, executor, watermark: watermark.file, evidence_files: evidence };
@@ -407,7 +414,13 @@ impl SharedHandles {
 
     /// Spawns the lag monitor and, if they are needed, the thread that prepares proofs, the backfiller, the archiver
     /// and the pruner.
-    fn spawn_history_threads(&self, prepared: &PreparedNode, identity: &NodeIdentity, events: &Sender<LoopEvent>) {
+    fn spawn_history_threads(
+        &self,
+        prepared: &PreparedNode,
+        identity: &NodeIdentity,
+        events: &Sender<LoopEvent>,
+        has_synced: bool,
+    ) {
         let slot = identity.node.slot;
         let key = identity.keys.in_use();
         let history = prepared.config.history;
@@ -428,7 +441,7 @@ impl SharedHandles {
             next_key_file: prepared.next_key_file.clone(),
             from_peers: identity.peer_membership.clone(),
         };
-        spawn_guarded("behind", move || monitor.watch(engine, Some(&status), Some(&rejoin)));
+        spawn_guarded("behind", move || monitor.watch(engine, Some(&status), Some(&rejoin), has_synced));
         // Every proof needs a certificate.
         if self.members.now().parameters.certificates {
             let store = self.store.clone();

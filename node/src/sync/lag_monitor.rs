@@ -91,13 +91,20 @@ struct Circumstances {
 
 impl LagMonitor {
     /// Monitors the tip until the process exits or a restart has been requested. Without a `status`, no leader counts
-    /// as known.
-    pub(crate) fn watch(&self, engine: EngineKind, status: Option<&SharedStatus>, rejoin: Option<&Rejoin>) {
+    /// as known. `has_synced` says that this start has installed a snapshot.
+    pub(crate) fn watch(
+        &self,
+        engine: EngineKind,
+        status: Option<&SharedStatus>,
+        rejoin: Option<&Rejoin>,
+        has_synced: bool,
+    ) {
         let tasks = self.store.tasks();
         let started = Instant::now();
         // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
-        // pruned.
-        let far = Some(self.far).filter(|far| *far > 0 && !self.mark.exists());
+        // pruned. The same holds after a successful one: the lag is then what has arrived during the download, and
+        // another download would end with the same lag.
+        let far = Some(self.far).filter(|far| *far > 0 && !self.mark.exists() && !has_synced);
         let mut sync_failure = tasks.statuses().remove(CATCH_UP_TASK).and_then(|task| task.error);
         let mut interval = Duration::ZERO;
         let mut checked_at = started;
