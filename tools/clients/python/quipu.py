@@ -76,6 +76,8 @@ _NOT_SHARDED = ["not_sharded", "no_route"]  # a node of release 0.1 lacks the ro
 _TRY_RULES = "/v1/rules/try"
 _EXHAUSTED = "the budget of steps is exhausted"  # part of the `error` of a rule
 _MOST_DECLARATIONS = 5  # how often one call signs its operations, if the keys that rules read keep changing
+_STATE_NOT_CERTIFIED = "that state is not certified yet"  # a node says this only after it has met `max_age`
+_MOST_PROOF_HEIGHTS = 20  # heights that `_LatestProof` tries in a row, if the key keeps changing
 _RULES_MAX_AGE = 60  # seconds after which the client may ask again which namespaces have rules that read
 # What parsing can raise if the data has an unexpected shape.
 _MALFORMED = ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError
@@ -1733,9 +1735,13 @@ class Client:
         is_transaction = body is not None and path != _TRY_RULES
         untrusted = set()
         failures: dict[str, str] = {}
+        is_latest_proof = raw and path.startswith("/v1/proof/") and query.get("at") is None
+        latest = _LatestProof(self, path, query) if is_latest_proof else None
         for node in self._rotation():
             attempts += 1
             try:
+                if latest:
+                    return latest.fetch(node)
                 with self._open_at(node, path, query, body, {"Accept": accept}) as answer:
                     content = read_answer(answer, raw)
                 if not raw:
@@ -1758,6 +1764,8 @@ class Client:
                 is_final = untrusted.issuperset(self.nodes) or is_refused or isinstance(error, TooLong)
                 # Silent nodes can use up the time. Every node still gets one attempt.
                 is_hurried = self._is_impatient and not (is_transaction and has_arrived)
+                if latest and latest.height is not None and _is_uncertified(error):
+                    is_hurried = False  # the caller's next attempt would wait for a later height
                 # An attempt that is still pending at the deadline would turn a refusal into an unknown outcome.
                 reserve = _RESEND_RESERVE if is_transaction and not has_arrived else 0
                 is_over = (is_hurried or time.monotonic() + reserve > deadline) and attempts >= len(self.nodes)
@@ -1812,6 +1820,68 @@ class Client:
     def next_node(self):
         first, *others = self.nodes.copy()
         self.nodes[:] = *others, first  # in one step, so that other threads always see every node
+
+
+class _LatestProof:
+    """One call's requests for a proof of the latest state.
+
+    A node of release 0.5 or older sends one only while no transaction follows its certified state, so never on a busy
+    chain. After its refusal, this fixes a height and asks for that. Each attempt still begins without a height, because
+    the last empty block of an idle chain may never be certified."""
+
+    def __init__(self, client: Client, path: str, query: dict[str, Any]) -> None:
+        self.client, self.path, self.query = client, path, query
+        self.needs_time = query.get("max_age") is not None
+        self.height: int | None = None
+
+    def fetch(self, node: str) -> bytes:
+        """Makes one attempt at one node."""
+        try:
+            return self._read(node, self.query)
+        except Busy as refusal:
+            # The code is the same if the node has no block that meets `max_age`. Then no height may stand in.
+            is_fresh = not self.needs_time or str(refusal).startswith(_STATE_NOT_CERTIFIED)
+            if _is_uncertified(refusal) and is_fresh and (proof := self._fetch_at_height(node)):
+                return proof
+            raise
+
+    def _fetch_at_height(self, node: str) -> bytes | None:
+        try:
+            if self.height is None:
+                # The read is linearizable, so its height covers all acknowledged writes, and the fresh block.
+                page = self.client._read_at(node, f"/v1/state/{in_url(_namespace_in(self.path))}", limit=1)
+                self.height = int(page["height"])
+            height = self.height
+            for _ in range(_MOST_PROOF_HEIGHTS):
+                data = self._read(node, self.query | {"at": height, "max_age": None})
+                proof = verify.decode(verify.StateProof, data, LONGEST_ANSWER)
+                # Only a proof of the newest height under its certificate has a time, which a maximum age demands.
+                # Entries that are still active under that certificate prove that height too.
+                height = _newest_height(proof)
+                if all(shown.held[0] == "still" for shown in proof.shown):
+                    return verify.encode(verify.StateProof, proof._replace(height=height))
+            return None if self.needs_time else data
+        except Busy:
+            raise
+        except (Refused, Wrong):
+            # A proxy may pass on only proofs, and a gateway answers for a sharded namespace with a shard proof.
+            self.height = None
+            return None
+
+    def _read(self, node: str, query: dict[str, Any]) -> bytes:
+        with self.client._open_at(node, self.path, query, None, {"Accept": "application/octet-stream"}) as answer:
+            return read_answer(answer, raw=True)
+
+
+def _is_uncertified(error: Exception) -> bool:
+    return isinstance(error, Busy) and error.code == "not_certified"
+
+
+def _newest_height(proof: Any) -> int:
+    """The greatest height whose state is the one that a proof's header commits to. The header is not verified."""
+    header = verify.read_header((proof.naming or proof.certified.footing).header).header
+    is_empty = header.kind != "transactions" or header.item_count == 0
+    return header.height if is_empty and header.height == header.executed.height + 1 else header.executed.height
 
 
 class _Watch:

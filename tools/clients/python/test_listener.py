@@ -1,4 +1,4 @@
-"""Watches, unknown namespaces, folders and the test ledger, with the programs in the folder QUIPU_PROGRAMS."""
+"""Watches, unknown namespaces, folders, busy ledgers and the test ledger, with the programs in QUIPU_PROGRAMS."""
 
 import asyncio
 import faulthandler
@@ -11,9 +11,13 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import unittest
-from contextlib import aclosing, closing
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing, closing, contextmanager, suppress
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -22,7 +26,7 @@ import quipu
 from quipu import put
 from quipu.assets import Asset
 from quipu.policies import OwnedKeys
-from quipu.shards import Shards
+from quipu.shards import Shards, verify_shard_proof
 from quipu.testing import CommandFailed, Ledger
 from test_gateway import Gateway, claim, refuse
 
@@ -277,6 +281,147 @@ class OneLedger(unittest.TestCase):
         self.assertRaisesRegex(quipu.InvalidValue, "quipu network up", quipu.Client.from_folder, "missing")
 
 
+@contextmanager
+def steady(client: quipu.Client, operations: Callable[[int], Any]) -> Iterator[None]:
+    """Sends a transaction every 20 ms, so that the leader never pauses to add an empty block."""
+    stop = threading.Event()
+
+    def write() -> None:
+        number = 0
+        while not stop.wait(0.02):
+            number += 1
+            with suppress(quipu.Failed):  # the response may have the outcome already
+                client.submit(operations(number), wait="none")
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write)
+        try:
+            yield
+        finally:
+            stop.set()
+        writer.result()
+
+
+def uncertified(detail: str = "that state is not certified yet") -> quipu.Busy:
+    return quipu.Busy(409, {"code": "not_certified", "detail": detail})
+
+
+def before_proofs(act: Callable[[Any], object]) -> Any:
+    """Calls `act` with the `at` of each request for a proof. It may raise the node's refusal."""
+    real = quipu.Client.open
+
+    def open(client: quipu.Client, path: str, query: dict[str, Any], *request: Any) -> Any:
+        if path.startswith("/v1/proof/"):
+            act(query.get("at"))
+        return real(client, path, query, *request)
+
+    return mock.patch.object(quipu.Client, "open", open)
+
+
+def refuse_latest(at: Any) -> None:
+    """Responds as a busy node of release 0.5 does."""
+    if at is None:
+        raise uncertified()
+
+
+class BusyLedger(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        rules = {
+            "bids": 'rule.open = { check = "time < 4102444800000", message = "Closed." }',
+            "cash": 'rule.grants = { on = ["allow"], check = "new.limit <= 50000", message = "Too generous." }',
+        }
+        namespaces = {"bids": {}, "cash": {"policy": "assets"}}
+        ledger = Ledger(members=["bob"], namespaces=namespaces, rules=rules, programs=PROGRAMS)
+        cls.ledger = cls.enterClassContext(ledger)
+        cls.client, cls.genesis = cls.ledger.client(), cls.ledger.folder / "genesis.toml"
+        cls.euro, cls.bob = (Asset(cls.ledger.client(name), "cash", "EUR") for name in ("client", "bob"))
+        cls.euro.define(decimals=2)
+        cls.bob.open()
+        cls.enterClassContext(steady(cls.ledger.client(), lambda number: put(f"load/{number}", "x")))
+
+    def test_a_proof_covers_the_last_write(self) -> None:
+        self.client.submit(put("last", "written"))
+        self.assertEqual(quipu.verify_proof(self.client.proof("last"), self.genesis, "last").value, "written")
+
+    def test_a_proof_at_a_fixed_height_has_a_time(self) -> None:
+        changes = [put("price", "2")]
+
+        def overtake(at: Any) -> None:
+            """Makes each requested height older than the newest certificate, and changes the key once."""
+            refuse_latest(at)
+            self.client.submit(changes.pop() if changes else put("other", ""), wait="certified")
+
+        self.client.submit(put("price", "1"))
+        with before_proofs(overtake):
+            for key, value in ("price", "2"), ("absent", None):
+                proof = self.client.proof(key, max_age=0)
+                self.assertEqual(quipu.verify_proof(proof, self.genesis, key, max_age=240).value, value)
+
+    def test_a_fixed_height_does_not_move_and_is_not_the_only_request(self) -> None:
+        asked = []
+
+        def never_certify_the_height(at: Any) -> None:
+            asked.append(at)
+            if len(asked) < 5:
+                raise uncertified()
+
+        with before_proofs(never_certify_the_height):
+            self.client.proof("k")
+        self.assertIsNotNone(asked[1])
+        self.assertEqual(asked[:5], [None, asked[1], None, asked[1], None])
+
+    def test_no_height_stands_in_for_a_fresh_block(self) -> None:
+        stale = mock.Mock(side_effect=uncertified("the network has certified no block in the last 0 s"))
+        with before_proofs(stale), mock.patch("quipu.PATIENCE", 0):
+            self.assertRaises(quipu.Busy, self.client.proof, "k", max_age=0)
+        stale.assert_called_once_with(None)
+
+    def test_a_precheck_and_a_balance_get_their_proofs(self) -> None:
+        height = self.euro.issue(3, payee="bob", id="proven")["height"]
+        with before_proofs(refuse_latest):
+            self.client.submit(put("bid", "12", "bids"), precheck=True)
+            for demand in {"at": height}, {"max_age": 240}:
+                proven = self.euro.proven_balance("bob", self.genesis, **demand)
+                self.assertEqual(proven.available, self.euro.balance("bob", proven.height)["available"])
+                self.assertGreaterEqual(proven.height, int(height))
+
+    def allow(self, limit: int, id: str, *, draws: tuple[int, ...] = ()) -> Any:
+        """Grants Bob `limit`. He gets one of his `draws` in before each of the owner's transactions."""
+        amounts, send = list(draws), self.euro.client.send
+
+        def overtaken(*arguments: Any) -> Any:
+            if amounts:
+                self.bob.draw(amounts.pop(0), payer="client", payee="bob", id=f"{id}-{len(amounts)}")
+            return send(*arguments)
+
+        with mock.patch.object(self.euro.client, "send", overtaken):
+            return self.euro.allow(limit, spender="bob", deadline=2**52, id=id)
+
+    def left(self) -> list[str]:
+        return [allowance["left"] for allowance in self.euro.allowances()]
+
+    def test_draws_during_a_grant_count_against_its_limit(self) -> None:
+        self.allow(400, "first")
+        self.assertRaisesRegex(quipu.Failed, "Too generous", self.allow, 501, "refused", draws=(1, 2))
+        self.assertEqual(self.left(), ["397.00"])
+        self.assertFalse(self.allow(50, "lower", draws=(10, 20))["repeated"])
+        self.assertTrue(self.allow(50, "lower")["repeated"])
+        self.assertEqual(self.left(), ["20.00"])
+        self.allow(5, "lowest", draws=(2, 3))
+        self.assertRaisesRegex(quipu.Failed, "now revoked", self.allow, 5, "lowest")
+        self.assertEqual(self.left(), [])
+
+    def test_an_allowance_is_lowered_while_the_spender_draws(self) -> None:
+        self.allow(400, "usage")
+        draw = self.bob.operations.draw
+        with steady(self.bob.client, lambda number: draw("0.01", payer="client", payee="bob", id=f"usage-{number}")):
+            for limit in range(59, 49, -1):
+                self.allow(limit, f"limit-{limit}")
+        self.assertTrue(0 < Decimal(*self.left()) <= 50)
+        self.euro.revoke("bob")
+
+
 class OwnLedgers(unittest.TestCase):
     def test_a_killed_test_leaves_nothing(self) -> None:
         start = f"it = quipu.testing.Ledger(programs={PROGRAMS!r})"
@@ -335,6 +480,27 @@ class OwnLedgers(unittest.TestCase):
                 [event] = take(quipu.Client.from_folder(folder), 1, since=1, namespace="default", prefix="seat/")
             self.assertIn("only one shard", logs.output[0])
             self.assertIn("free", [operation.get("value") for operation in event["operations"]])
+
+    @full_tier
+    def test_shards_keep_the_height_that_they_wait_for(self) -> None:
+        ledger = self.enterContext(Ledger(shards=2, programs=PROGRAMS))
+        shards, asked = Shards(ledger.client()), []
+        seats = {shards.shard_of(f"seat/{seat}").network: f"seat/{seat}" for seat in range(20)}
+
+        def certify_late(at: Any) -> None:
+            """Refuses each height once, while both shards grow."""
+            refuse_latest(at)
+            if at not in asked:
+                asked.append(at)
+                for key in seats.values():
+                    shards.put(f"{{{key}}}/note", "")
+                raise uncertified()
+
+        with before_proofs(certify_late):
+            shards.apply(put(key, "sold") for key in seats.values())
+            shard, proof = shards.proof("seat/0", max_age=0)
+        genesis = ledger.folder / shard.name / "genesis.toml"
+        self.assertIsNotNone(verify_shard_proof(proof, genesis, "seat/0").time)
 
     @full_tier
     def test_a_watch_works_through_a_gateway(self) -> None:

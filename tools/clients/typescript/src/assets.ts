@@ -21,6 +21,7 @@ import {
 } from "./asset-operations.js";
 import { type Client, Failed } from "./client.js";
 import { decode, expect, same } from "./encoding.js";
+import { submitGrant } from "./grants.js";
 import {
   ASSETS_POLICY,
   SYSTEM_NAMESPACE,
@@ -157,10 +158,13 @@ export class Asset {
 
   /**
    * Lets the spender draw up to `limit` from an account until the deadline. Only the account's owner can. It replaces
-   * the spender's allowance, and throws `Failed` if that has changed since it was read.
+   * the spender's allowance. What the spender draws during the call counts against `limit`; the call then revokes the
+   * allowance and grants the rest. With `replaces`, any change since that item was read throws `Failed` instead.
    */
-  allow(limit: Amount, options: AllowOptions & SubmitOptions): Promise<Applied> {
-    return this.#submit(this.operations.allow(limit, options), options);
+  async allow(limit: Amount, options: AllowOptions & SubmitOptions): Promise<Applied> {
+    const operations = await this.operations.allow(limit, options);
+    if (options.replaces === undefined) return submitGrant(this.client, operations, options);
+    return submitInstructions(this.client, operations, options);
   }
 
   /** Ends an allowance. Throws `UnknownRecord` if there is none, unless `id` shows that this is a repetition. */

@@ -9,6 +9,7 @@ import { SUBMIT_OPTIONS, checkMethods, checkOptions, checkedOptions, typeOf } fr
 import { Backoff } from "./backoff.js";
 import { Wrong, fromHex, joined, networkId, toHex } from "./encoding.js";
 import { readFolder } from "./folder.js";
+import { LatestProof } from "./latest-proof.js";
 import { type MembershipBlock, type Operation, encodeBody, hash, readGenesis } from "./ledger.js";
 import {
   bodyOf,
@@ -198,6 +199,7 @@ const KEEP_ALIVE_MS = 15_000;
 const PROBE_MS = 2_000;
 /** How long `fromFolder` waits for a node's status. */
 const STATUS_MS = 5_000;
+const BYTES = "application/octet-stream";
 const NO_KEY = "to sign, a client needs a key: new Client(url, { key })";
 
 const pause = () => new Promise((done) => setTimeout(done, PAUSE));
@@ -766,12 +768,18 @@ export class Client {
    */
   async proof(key: Data, options: Reading & { maxAgeMs?: number } = {}): Promise<Uint8Array> {
     if (isDropped(key)) throw new Error("`fetch` cannot ask for the proof of this key; run: quipu get KEY --proof");
-    const path = `/v1/proof/${namespaceInUrl(options.namespace ?? "default")}/${inUrl(key)}`;
+    const namespace = namespaceInUrl(options.namespace ?? "default");
+    const path = `/v1/proof/${namespace}/${inUrl(key)}`;
     const query = { at: atParameter(options.at), max_age: inSeconds(options.maxAgeMs) };
-    return this.#bytes(path, query, (proof, { headers }) => {
+    const decode = refusingWebPages((proof, { headers }) => {
       if (!headers.has("Content-Length")) expectWholeProof(proof);
       return proof;
     });
+    const prove = (node: string, query: Query) => this.#attempt(node, path, query, undefined, BYTES, decode);
+    if (query.at !== undefined) return this.#ask((node) => prove(node, query));
+    const scan = (node: string) => this.#readAt(node, `/v1/state/${namespace}`, { limit: "1" });
+    const latest = new LatestProof(query.max_age, prove, async (node) => (await scan(node)).height);
+    return this.#ask((node) => latest.fetch(node), { isPending: (error) => latest.isPending(error) });
   }
 
   /** The value of a key, now or at a height or a time; null if it has none. */
@@ -958,17 +966,29 @@ export class Client {
   async #json(path: string, query: Query = {}, body?: Uint8Array, hasArrived = false): Promise<any> {
     const route = `${body ? "POST" : "GET"} ${path.split("?")[0]}`;
     const decode: Decode<unknown> = (answer, { url }) => checkShape(decodeObject(answer), route, url);
-    const answer: any = await this.#ask(path, query, body, "application/json", decode, hasArrived);
+    const attempt = (node: string) => this.#attempt(node, path, query, body, "application/json", decode);
+    const answer: any = await this.#ask(attempt, { body: path === TRY_RULES ? undefined : body, hasArrived });
     const key = fragileKey(path);
     if (key !== undefined) checkKey(answer, key);
     return answer;
   }
 
   #bytes<T>(path: string, query: Query, decode: Decode<T>): Promise<T> {
-    return this.#ask(path, query, undefined, "application/octet-stream", (body, response) => {
-      if (response.headers.get("Content-Type")?.startsWith("text/html")) throw new Error("it is a web page");
-      return decode(body, response);
-    });
+    return this.#ask((node) => this.#attempt(node, path, query, undefined, BYTES, refusingWebPages(decode)));
+  }
+
+  async #attempt<T>(
+    node: string,
+    path: string,
+    query: Query,
+    body: Uint8Array | undefined,
+    accept: string,
+    decode: Decode<T>,
+  ): Promise<T> {
+    const response = await withExactKey(path, (target) =>
+      this.#open(node, target, query, body, { Accept: accept }, this.#timeoutMs),
+    );
+    return readAnswer(response, this.#timeoutMs, decode);
   }
 
   /**
@@ -978,25 +998,18 @@ export class Client {
    * Once a transaction, `body`, may have arrived, no error says that it did not: it ends as `Unsettled`.
    */
   async #ask<T>(
-    path: string,
-    query: Query,
-    body: Uint8Array | undefined,
-    accept: string,
-    decode: Decode<T>,
-    hasArrived = false,
+    attempt: (node: string) => Promise<T>,
+    { body, hasArrived = false, isPending }: Repeating = {},
   ): Promise<T> {
     let lacking = 0;
-    const isTransaction = body !== undefined && path !== TRY_RULES;
+    const isTransaction = body !== undefined;
     const untrusted = new Set<string>();
     const [rotation, failures] = [this.#rotation(), new Map<string, string>()];
     for (let attempts = 1, deadline = Date.now() + PATIENCE; ; attempts += 1) {
       let isLacking = false;
       const node = rotation.next().value;
       try {
-        const response = await withExactKey(path, (target) =>
-          this.#open(node, target, query, body, { Accept: accept }, this.#timeoutMs),
-        );
-        return await readAnswer(response, this.#timeoutMs, decode);
+        return await attempt(node);
       } catch (error) {
         hasArrived ||= mayHaveArrived(error) || (this[VERIFIER].isEnabled && isTlsAlert(error));
         failures.set(node, (error as Error).message);
@@ -1012,7 +1025,7 @@ export class Client {
           }
         }
         // Silent nodes can use up the time. Every node still gets one attempt.
-        const isHurried = this.#isImpatient && !(isTransaction && hasArrived);
+        const isHurried = this.#isImpatient && !(isTransaction && hasArrived) && !isPending?.(error);
         // An attempt that is still pending at the deadline would turn a refusal into an unknown outcome.
         const reserveMs = isTransaction && !hasArrived ? RESEND_RESERVE_MS : 0;
         const isOver = (isHurried || Date.now() + reserveMs > deadline) && attempts >= this.#nodes.length;
@@ -1087,6 +1100,21 @@ export class Client {
     }
     throw new Refused(response.status, problemOf(problem, node, response));
   }
+}
+
+interface Repeating {
+  /** The signed transaction, if the request sends one. */
+  body?: Uint8Array | undefined;
+  hasArrived?: boolean;
+  /** Whether even an impatient client goes on after this error, because a new call would lose the progress. */
+  isPending?: (error: unknown) => boolean;
+}
+
+function refusingWebPages<T>(decode: Decode<T>): Decode<T> {
+  return (body, response) => {
+    if (response.headers.get("Content-Type")?.startsWith("text/html")) throw new Error("it is a web page");
+    return decode(body, response);
+  };
 }
 
 function checkLifetime(lifetimeMs: number | undefined): void {

@@ -204,7 +204,10 @@ export class IntentRun {
     for (const party of this.#parties) {
       const found = await party.client.find<Progress>(`/v1/intents/${this.id}`);
       if (found === null) continue;
-      [party.status, party.height] = [found.status, found.height];
+      // A proof waits for the certificate of this height, so the height moves only for a new record.
+      const isNew = found.status !== party.status || (found.decision !== null && found.decision !== this.#decision);
+      if (isNew) party.height = found.height;
+      party.status = found.status;
       this.#decision ??= found.decision;
       this.#refusal ??= found.refusal;
       this.#rule ??= found.rule ?? null;

@@ -157,10 +157,8 @@ function verifyState(proof: StateProof, zero: MembershipBlock, question: Questio
   const isAsked = same(Question.write(proof.question), Question.write(question));
   expect(isAsked, "it is a proof for another key, prefix or namespace");
   const { naming, certified, signers, recoveries } = checkCertified(proof, zero, options.trust);
-  const { executed, height, kind, item_count: count, time } = naming.header;
-  // A block without transactions leaves the state as it was.
-  const isUnchanged = height === executed.height + 1n && (kind !== "transactions" || count === 0);
-  const newest = isUnchanged ? height : executed.height;
+  const { executed, time } = naming.header;
+  const newest = newestHeight(naming);
   expect(proof.height <= newest, "it shows a later state than the certified one");
   const root = journalRoot(proof.shown[0]!.entry, proof);
   const stateRoot = hash("state root", le64(proof.size), root, proof.bits);
@@ -170,6 +168,13 @@ function verifyState(proof: StateProof, zero: MembershipBlock, question: Questio
   const state: ProvenState = { height: proof.height, time: proof.height === newest ? time : null, ...signed };
   checkDemands(state, options);
   return { state, ...answer };
+}
+
+/** The greatest height whose state is the one that a header commits to. */
+export function newestHeight({ header: { executed, height, kind, item_count: count } }: Named): bigint {
+  // A block without transactions leaves the state as it was.
+  const isUnchanged = height === executed.height + 1n && (kind !== "transactions" || count === 0);
+  return isUnchanged ? height : executed.height;
 }
 
 function checkDemands({ height, time }: ProvenState, { at, maxAgeMs }: ProofOptions): void {

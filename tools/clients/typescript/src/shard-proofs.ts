@@ -37,7 +37,7 @@ import {
 } from "./proof.js";
 import type { Data } from "./responses.js";
 import { bucketOf, decodeBuckets, storedKey, tagOf } from "./ring.js";
-import { NoRoute } from "./routes.js";
+import { NoRoute, type Shard } from "./routes.js";
 import type { When } from "./time.js";
 
 const SYSTEM = "quipu.system";
@@ -96,8 +96,12 @@ export function serves(record: Data | null, key: Data): boolean {
   return record !== null && decodeBuckets(toHex(decode(ShardRecord, toBytes(record)).serving)).includes(bucketOf(key));
 }
 
-/** Fetches both state proofs from one ledger. Throws `wrong_shard` if the caller should ask another. */
+/**
+ * Fetches both state proofs from `shard`, the first through `client`, which may be impatient. Throws `wrong_shard` if
+ * the caller should ask another.
+ */
 export async function fetchShardProof(
+  shard: Shard,
   client: Client,
   key: Data,
   namespace: string,
@@ -106,7 +110,9 @@ export async function fetchShardProof(
   const read = (data: Uint8Array) => decode(StateProof, data, LONGEST_PROOF);
   // The key comes first, because only a proof of the latest state has a time.
   const keys = read(await client.proof(storedKey(key), { ...options, namespace }));
-  const ownership = read(await client.proof(`shard/${namespace}`, { namespace: SYSTEM, at: String(keys.height) }));
+  // Another node may lack that certificate yet. Wait for it, because a new attempt would begin at a later height.
+  const at = String(keys.height);
+  const ownership = read(await shard.client.proof(`shard/${namespace}`, { namespace: SYSTEM, at }));
   if (serves(ownership.shown.at(-1)!.value, key)) {
     return ShardProof.write({ version: SHARD_PROOF_VERSION, ownership, keys });
   }

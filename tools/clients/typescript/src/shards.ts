@@ -129,12 +129,14 @@ export class Shards {
     if (!Number.isFinite(options.maxAgeMs ?? 0)) throw new TypeError("maxAgeMs must be a number");
     if (isTime(options.at)) {
       const { shard, height } = await shardAt(this.#routes, this.namespace, key, options.at!);
-      return { shard, data: await fetchShardProof(shard.client, key, this.namespace, { ...options, at: height }) };
+      const data = await fetchShardProof(shard, shard.client, key, this.namespace, { ...options, at: height });
+      return { shard, data };
     }
     return this.#routes.retry(async ({ owners }) => {
       const network = owners[bucket]!;
-      const data = await fetchShardProof(await this.#routes.client(network), key, this.namespace, options);
-      return { shard: await this.#routes.shard(network), data };
+      const client = await this.#routes.client(network);
+      const shard = await this.#routes.shard(network);
+      return { shard, data: await fetchShardProof(shard, client, key, this.namespace, options) };
     });
   }
 

@@ -77,7 +77,8 @@ export async function submitInstructions(
     if (undone) throw new Failed({ ...result, detail: "id_used", detail_message: undone }, operations);
     if (earlier) return earlier;
     if (!isIdUsed && !detail && operation && decodePuts(operations).some((put) => isReplacedBy(operation, put))) {
-      throw explained("the allowance has changed since it was read; look at what is left before you replace it");
+      const advice = "look at what is left before you replace it, or revoke it first, which no draw can prevent";
+      throw explained(`the allowance has changed since it was read; ${advice}`);
     }
     if (!isIdUsed) throw error;
     // The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.

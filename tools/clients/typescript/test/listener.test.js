@@ -1,4 +1,4 @@
-/** Watches, unknown namespaces, folders and the test ledger, with the programs in the folder QUIPU_PROGRAMS. */
+/** Watches, unknown namespaces, folders, busy ledgers and the test ledger, with the programs in QUIPU_PROGRAMS. */
 
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
@@ -9,7 +9,7 @@ import { dirname } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { Asset, Client, Shards, put, remove, require } from "quipu-client";
+import { Asset, Client, Shards, put, remove, require, verifyProof, verifyShardProof } from "quipu-client";
 import { Ledger } from "quipu-client/testing";
 
 const programs = process.env.QUIPU_PROGRAMS;
@@ -375,4 +375,140 @@ test("a watch works through a gateway", fullTier, async (t) => {
   assert.ok(Number(event.height) < Number(later.height));
   const limited = new Client(url, { token: tokens.shop });
   await assert.rejects(first(limited, { namespace: "shop", after: "99999" }), { code: "unknown_cursor" });
+});
+
+/** Sends a transaction every 20 ms during `work`, so that the leader never pauses to add an empty block. */
+async function steadily(client, operations, work) {
+  let isDone = false;
+  const write = async () => {
+    for (let number = 0; !isDone; number += 1) {
+      // The response may have the outcome already.
+      await client.submit(await operations(number), { wait: "none" }).catch((error) => assert.ok(error.result, error));
+      await setTimeout(20);
+    }
+  };
+  await Promise.all([write(), work().finally(() => (isDone = true))]);
+}
+
+const uncertified = (detail = "that state is not certified yet") =>
+  Response.json({ code: "not_certified", detail }, { status: 409 });
+
+/** Calls `act` with the `at` of each request for a proof. It may return a response in place of the node's. */
+function beforeProofs(t, act) {
+  const real = fetch;
+  t.mock.method(globalThis, "fetch", async (url, init) => {
+    const scripted = url.includes("/v1/proof/") && (await act(new URL(url).searchParams.get("at")));
+    return scripted || real(url, init);
+  });
+}
+
+test("on a busy ledger", live, async (t) => {
+  const rules = {
+    bids: 'rule.open = { check = "time < 4102444800000", message = "Closed." }',
+    cash: 'rule.grants = { on = ["allow"], check = "new.limit <= 50000", message = "Too generous." }',
+  };
+  const ledger = await start(t, { members: ["bob"], namespaces: { bids: {}, cash: { policy: "assets" } }, rules });
+  const client = ledger.client();
+  const zero = await client.genesis();
+  const [euro, bob] = ["client", "bob"].map((name) => new Asset(ledger.client(name), "cash", "EUR"));
+  await euro.define({ decimals: 2 });
+  await bob.open();
+  const debit = (id) => ({ payer: "client", payee: "bob", id });
+  const left = async () => (await euro.allowances().next()).value?.left;
+
+  /** Grants Bob `limit`. He gets one of his `draws` in before each of the owner's transactions. */
+  async function allow(limit, id, draws = []) {
+    const send = euro.client.send.bind(euro.client);
+    const { mock } = t.mock.method(euro.client, "send", async (...given) => {
+      if (draws.length > 0) await bob.draw(draws.shift(), debit(`${id}-${draws.length}`));
+      return send(...given);
+    });
+    return euro.allow(limit, { spender: "bob", deadline: 2 ** 52, id }).finally(() => mock.restore());
+  }
+
+  const load = (number) => put(`load/${number}`, "x");
+  await steadily(ledger.client(), load, async () => {
+    await t.test("a proof covers the last write", async () => {
+      await client.submit(put("last", "written"));
+      assert.equal(verifyProof(await client.proof("last"), zero, "last").value, "written");
+    });
+
+    await t.test("a proof at a fixed height has a time", async (t) => {
+      await client.submit(put("price", "1"));
+      const changes = [put("price", "2")];
+      // Each requested height becomes older than the newest certificate, and the key changes once.
+      beforeProofs(t, async (at) => {
+        if (at === null) return uncertified();
+        await client.submit(changes.pop() ?? put("other", ""), { wait: "certified" });
+      });
+      for (const [key, value] of Object.entries({ price: "2", absent: null })) {
+        const proof = await client.proof(key, { maxAgeMs: 0 });
+        assert.equal(verifyProof(proof, zero, key, { maxAgeMs: 240_000 }).value, value);
+      }
+    });
+
+    await t.test("a fixed height does not move, and is not the only request", async (t) => {
+      const asked = [];
+      beforeProofs(t, (at) => asked.push(at) < 5 && uncertified());
+      await client.proof("k");
+      assert.notEqual(asked[1], null);
+      assert.deepEqual(asked.slice(0, 5), [null, asked[1], null, asked[1], null]);
+    });
+
+    await t.test("no height stands in for a fresh block", async (t) => {
+      const asked = [];
+      const stale = uncertified("the network has certified no block in the last 0 s");
+      beforeProofs(t, (at) => (asked.push(at) === 1 ? stale : refuse(403, "forbidden")()));
+      await assert.rejects(client.proof("k", { maxAgeMs: 0 }), { code: "forbidden" });
+      assert.deepEqual(asked, [null, null]);
+    });
+
+    await t.test("a precheck and a balance get their proofs", async (t) => {
+      const { height } = await euro.issue(3n, { payee: "bob", id: "proven" });
+      beforeProofs(t, (at) => at === null && uncertified());
+      await client.submit(put("bid", "12", "bids"), { precheck });
+      for (const demand of [{ at: height }, { maxAgeMs: 240_000 }]) {
+        assert.equal((await euro.provenBalance("bob", zero, demand)).available, "3.00");
+      }
+    });
+
+    await t.test("draws during a grant count against its limit", async () => {
+      await allow(400n, "first");
+      await assert.rejects(allow(501n, "refused", [1n, 2n]), /Too generous/);
+      assert.equal(await left(), "397.00");
+      assert.equal((await allow(50n, "lower", [10n, 20n])).repeated, false);
+      assert.equal((await allow(50n, "lower")).repeated, true);
+      assert.equal(await left(), "20.00");
+      await allow(5n, "lowest", [2n, 3n]);
+      await assert.rejects(allow(5n, "lowest"), /now revoked/);
+      assert.equal(await left(), undefined);
+    });
+
+    await t.test("an allowance is lowered while the spender draws", async () => {
+      await allow(400n, "usage");
+      const draw = (number) => bob.operations.draw("0.01", debit(`usage-${number}`));
+      await steadily(bob.client, draw, async () => {
+        for (let limit = 59n; limit >= 50n; limit -= 1n) await allow(limit, `limit-${limit}`);
+      });
+      assert.ok(Number(await left()) <= 50);
+    });
+  });
+});
+
+test("shards keep the height that they wait for", fullTier, async (t) => {
+  const shards = new Shards((await start(t, { shards: 2 })).client());
+  const seats = new Map();
+  for (let seat = 0; seat < 20; seat += 1) seats.set((await shards.shardOf(`seat/${seat}`)).network, `seat/${seat}`);
+  const asked = new Set();
+  // Each height is refused once, while both shards grow.
+  beforeProofs(t, async (at) => {
+    if (at === null) return uncertified();
+    if (asked.has(at)) return null;
+    asked.add(at);
+    for (const key of seats.values()) await shards.put(`{${key}}/note`, "");
+    return uncertified();
+  });
+  await shards.apply([...seats.values()].map((key) => put(key, "sold")));
+  const { shard, data } = await shards.proof("seat/0", { maxAgeMs: 0 });
+  assert.notEqual(verifyShardProof(data, await shard.client.genesis(), "seat/0").time, null);
 });

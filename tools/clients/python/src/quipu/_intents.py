@@ -175,7 +175,10 @@ class IntentRun:
         """Reads what has happened. The home ledger is read first, so no status is older than the decision."""
         for network in self._ledgers:
             if found := self._clients[network].find(f"/v1/intents/{self.id}"):
-                self._statuses[network], self._heights[network] = found["status"], found["height"]
+                # A proof waits for the certificate of this height, so the height moves only for a new record.
+                if found["status"] != self._statuses[network] or found["decision"] not in (None, self._decision):
+                    self._heights[network] = found["height"]
+                self._statuses[network] = found["status"]
                 self._decision, self._refusal = self._decision or found["decision"], self._refusal or found["refusal"]
                 self._rule = self._rule or found.get("rule")
 

@@ -10,7 +10,7 @@ from typing import Any
 import quipu
 from quipu import verify
 from quipu._ring import bucket_of, stored_key
-from quipu._routes import NoRoute
+from quipu._routes import NoRoute, Shard
 from quipu.responses import Data
 
 _VERSION = bytes([131])
@@ -55,13 +55,15 @@ def _check(data: bytes, zero: Any, trust: Any) -> Any:
 
 
 def fetch_shard_proof(
-    client: quipu.Client, key: Data, namespace: str, at: int | str | date | None, max_age: float | None
+    shard: Shard, client: quipu.Client, key: Data, namespace: str, at: int | str | date | None, max_age: float | None
 ) -> bytes:
-    """Fetches both state proofs from one ledger. Raises `wrong_shard` if the caller should ask another."""
+    """Fetches both state proofs from `shard`, the first through `client`, which may be impatient. Raises `wrong_shard`
+    if the caller should ask another."""
     # The key comes first, because only a proof of the latest state has a time.
     keys = client.proof(stored_key(key), namespace, at, max_age)
     height = verify.decode(verify.StateProof, keys, quipu.LONGEST_ANSWER).height
-    ownership = client.proof(f"shard/{namespace}", verify.SYSTEM_NAMESPACE, height)
+    # Another node may lack that certificate yet. Wait for it, because a new attempt would begin at a later height.
+    ownership = shard.client.proof(f"shard/{namespace}", verify.SYSTEM_NAMESPACE, height)
     record = verify.decode(verify.StateProof, ownership, quipu.LONGEST_ANSWER).shown[-1].value
     if record is not None and bucket_of(key) in verify.decode(verify.ShardRecord, record).serving:
         return _VERSION + ownership + keys

@@ -13,7 +13,10 @@ from quipu.responses import Applied, Operation, Result
 # The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
 _ID_USED = "the owner has already used this id; look up its instruction, because a new id could pay twice"
 _NEEDS_LEVEL = "this action needs protocol level {}; ask the administrators to run `quipu network upgrade`"
-_ALLOWANCE_CHANGED = "the allowance has changed since it was read; look at what is left before you replace it"
+_ALLOWANCE_CHANGED = (
+    "the allowance has changed since it was read; look at what is left before you replace it, "
+    "or revoke it first, which no draw can prevent"
+)
 # How often one call renews an issuer guard. Each renewal follows a take-over.
 _MOST_RENEWALS = 4
 

@@ -18,6 +18,7 @@ import quipu
 from quipu import verify
 from quipu._amounts import Amount, format_amount, parse_amount
 from quipu._asset_operations import AssetOperations, UnknownRecord, milliseconds
+from quipu._grants import submit_grant
 from quipu._instructions import (
     ASSETS_POLICY,
     SYSTEM_NAMESPACE,
@@ -134,11 +135,14 @@ class Asset:
     ) -> Applied:
         """Lets `spender` draw up to `limit` from an account until `deadline`. Only the account's owner can.
 
-        It replaces the spender's allowance, and raises `quipu.Failed` if that has changed since this call read it. If
-        the new limit depends on an item of `allowances`, pass that as `replaces`, to cover the time since then too."""
+        It replaces the spender's allowance. What the spender draws during the call counts against `limit`; the call
+        then revokes the allowance and grants the rest. If the new limit depends on an item of `allowances`, pass that
+        as `replaces`, and any change since then raises `quipu.Failed` instead."""
         operations = self.operations.allow(
             limit, spender=spender, deadline=deadline, id=id, account=account, replaces=replaces
         )
+        if replaces is None:
+            return submit_grant(self.client, operations, options)
         return submit(self.client, operations, **options)
 
     def revoke(

@@ -127,12 +127,13 @@ class Shards:
         `get`, and `max_age` as in `Client.proof`."""
         if at is not None and quipu._is_time(at):
             shard, height = shard_at(self._routes, self.namespace, bucket_of(key), at)
-            return ShardProof(shard, fetch_shard_proof(shard.client, key, self.namespace, height, max_age))
+            return ShardProof(shard, fetch_shard_proof(shard, shard.client, key, self.namespace, height, max_age))
 
         def attempt() -> ShardProof:
             network = self._routes.table()[1][bucket_of(key)]
-            data = fetch_shard_proof(self._routes.client(network), key, self.namespace, at, max_age)
-            return ShardProof(self._routes.shard(network), data)
+            client = self._routes.client(network)
+            shard = self._routes.shard(network)
+            return ShardProof(shard, fetch_shard_proof(shard, client, key, self.namespace, at, max_age))
 
         return self._routes.retry(attempt)
 
