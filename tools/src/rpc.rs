@@ -3,6 +3,7 @@
 pub(crate) mod at;
 pub(crate) mod block;
 pub(crate) mod certification;
+pub(crate) mod chain_end;
 pub(crate) mod chain_time;
 pub(crate) mod changes;
 pub(crate) mod claims;

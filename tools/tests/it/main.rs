@@ -32,6 +32,7 @@ mod audit_report;
 mod backup;
 mod bench;
 mod bft;
+mod busy;
 mod ceremony;
 mod cli_reference;
 mod clients;

@@ -127,7 +127,7 @@ impl ChainSource {
         self.last
     }
 
-    /// The number of committed blocks after [`Self::last`]. A copy has them if its node stopped before executing them.
+    /// The number of committed blocks after [`Self::last`]. A copy has them if its node had not executed them yet.
     pub(crate) fn not_executed(&self) -> u64 {
         match &self.reader {
             Origin::Store(store) => store.committed().since(self.last.height),

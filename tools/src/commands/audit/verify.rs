@@ -160,7 +160,7 @@ impl Verify {
         let witnessed = witnessed.transpose()?;
         let remote_access = || self.remote_access(&self.check, global);
         let archives = self.check.against.archives(&self.s3, &self.identity, global, output);
-        let location = ChainLocation::resolve(&self.copy, &genesis, archives)?;
+        let location = ChainLocation::resolve(&self.copy, &genesis, archives, output)?;
         if let (ChainLocation::Export(file), Some(_)) = (&location, &self.other)
             && !file.is_file()
         {
@@ -172,7 +172,7 @@ impl Verify {
         }
         // Compare first: it is quick, and an error then comes before the long verification.
         let comparison = self.other.as_deref().map(|other| {
-            let other = ChainLocation::resolve(other, &genesis, archives)?;
+            let other = ChainLocation::resolve(other, &genesis, archives, output)?;
             compare::compare(&location, &other, &remote_access, &genesis.block(), output)
         });
         let comparison = comparison.transpose()?;
@@ -316,7 +316,7 @@ impl Verify {
                     .hint("--against compares two copies of one ledger"));
             }
             let archives = check.against.archives(&self.s3, &self.identity, global, output);
-            let location = ChainLocation::resolve(copy, &genesis, archives)?;
+            let location = ChainLocation::resolve(copy, &genesis, archives, output)?;
             let mut activity = self.report.as_ref().map(|_| Activity::new(&genesis));
             let audit = self.audit(&check, &location, activity.as_mut(), global, output)?;
             let name = ledger_name(Some(&check.against.genesis), &genesis);

@@ -55,7 +55,7 @@ pub(crate) struct Watch {
     /// Exit after this many blocks (default: no limit).
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Exit when there are no more blocks to show, instead of waiting for new ones.
+    /// Exit after the block that is the newest when the command starts, instead of waiting for new ones.
     #[arg(long)]
     once: bool,
     /// In text output, add a line for each transaction below its block. JSON output always has every transaction.
@@ -109,16 +109,20 @@ impl Watch {
         let first = next;
         // The hash of the block before `next`, once it is known.
         let mut parent: Option<Hash> = None;
-        let end = self.limit.map(|limit| next.plus(limit));
-        while end.is_none_or(|end| next < end) {
-            let last = last_height(&session.client, retry_timeout).await?;
+        // With --once, this limits the wait for a node that has the next block.
+        let mut progress = Backoff::new(retry_timeout);
+        let ends = [self.limit.map(|limit| next.plus(limit)), self.once.then_some(last_at_start.next())];
+        let end = ends.into_iter().flatten().min();
+        loop {
             if !is_current && !has_warned {
                 output.warn("no node confirms that it has the newest block; see `quipu network status`");
             }
             has_warned = !is_current;
-            if last < next && self.once {
+            if end.is_some_and(|end| next >= end) {
                 break;
-            } else if last < next {
+            }
+            let last = if self.once { last_at_start } else { last_height(&session.client, retry_timeout).await? };
+            if last < next {
                 parent = check_parent(&session.client.reader(check_timeout), last, next, parent).await?;
                 is_current =
                     wait_for_block(&reader, next).await || session.client.find_current_node(check_timeout).await;
@@ -138,7 +142,13 @@ impl Watch {
                 }
                 let recorded = match retry(backoff, fetched, async || reader.block(next).await).await {
                     // After a failover, the responding node may lag.
-                    Err(ReadError::NotExecuted { executed, .. }) if self.once && executed < next => return Ok(()),
+                    Err(ReadError::NotExecuted { executed, .. }) if self.once => {
+                        if !progress.wait().await {
+                            return Err(lagging_nodes(executed, last_at_start));
+                        }
+                        session.client.find_current_node(check_timeout).await;
+                        break;
+                    }
                     Err(ReadError::NotExecuted { .. }) => break tokio::time::sleep(LAG_PAUSE).await,
                     fetched => fetched?,
                 };
@@ -154,6 +164,7 @@ impl Watch {
                 }
                 parent = Some(recorded.block().hash());
                 next = next.next();
+                progress = Backoff::new(retry_timeout);
             }
         }
         if let Some(key) = signer.filter(|_| !has_printed) {
@@ -255,6 +266,12 @@ async fn check_parent(
         return Err(chain_replaced(&format!("it ends at block {end}, and the next block to show is {next}")));
     }
     Ok(parent)
+}
+
+fn lagging_nodes(executed: Height, last: Height) -> CliError {
+    let text = format!("the chain had {last} blocks when the command started, but the responding node has {executed}");
+    CliError::new(ExitKind::Unavailable, "unavailable", text)
+        .hint("see `quipu network status`, and continue with --from once a node has caught up")
 }
 
 fn chain_replaced(cause: &str) -> CliError {

@@ -30,7 +30,7 @@ pub(super) fn open(
     output: Output,
 ) -> Result<ChainSource, CliError> {
     let path = Path::new(text);
-    let locator = Locator { args, global };
+    let locator = Locator { args, global, output };
     match SourceKind::of(text)? {
         SourceKind::Archive => ChainSource::of_archive(args.archives(global, output).open(text)?),
         SourceKind::Directory => {
@@ -45,6 +45,7 @@ pub(super) fn open(
 struct Locator<'a> {
     args: &'a SourceArgs,
     global: &'a GlobalArgs,
+    output: Output,
 }
 
 impl Locator<'_> {
@@ -126,6 +127,6 @@ impl Locator<'_> {
         let access = RemoteAccess::new(&self.args.identity, default_keys, self.global)?;
         let name = format!("node {}", endpoint.name);
         let node = access.reader(endpoint, genesis.map(Genesis::block).as_ref())?;
-        ChainSource::of_node(name, node)
+        ChainSource::of_node(name, node, self.output)
     }
 }

@@ -104,7 +104,8 @@ impl VerifyOptionArgs {
                 report.on_trust
             );
             return Err(CliError::verification("not_certified", text).hint(
-                "verify a later copy, or compare with another organisation's chain using --against or --expect",
+                "a copy that was taken during writes ends with such blocks; verify the running node or an export of it, or \
+                 compare with another organisation's chain using --against or --expect",
             ));
         }
         Ok(())

@@ -5,6 +5,7 @@
 //! A network failure is reported as an error, not as a finding against the node. The data is untrusted: the verifier
 //! checks all of it.
 
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 
 use futures_util::future::join_all;
@@ -17,6 +18,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use crate::error::CliError;
+use crate::output::Output;
+use crate::rpc::chain_end::ChainEnd;
 use crate::rpc::queried_node::RemoteAccess;
 use crate::session::runtime;
 
@@ -28,7 +31,21 @@ const PREFETCH_BATCHES: usize = 2;
 /// Consecutive blocks, or the error that ends the chain.
 type Batch = Result<Vec<RawBlock>, CliError>;
 
-/// The chain of a running node, at least up to the last block that it had executed when this was opened.
+/// A running node. Every read of its chain ends at the same block, so that a comparison and a verification concern the
+/// same blocks.
+pub(super) struct RemoteSource {
+    pub(super) endpoint: Endpoint,
+    end: OnceCell<ChainEnd>,
+    output: Output,
+}
+
+impl RemoteSource {
+    pub(super) const fn new(endpoint: Endpoint, output: Output) -> Self {
+        Self { endpoint, end: OnceCell::new(), output }
+    }
+}
+
+/// One read of the chain of a running node.
 pub(super) struct RemoteChain {
     runtime: Runtime,
     node: Reader,
@@ -41,18 +58,26 @@ pub(super) struct RemoteChain {
 impl RemoteChain {
     /// Starts fetching the data that verification at `level` needs.
     pub(super) fn open(
-        endpoint: Endpoint,
+        source: &RemoteSource,
         genesis: &Block,
         access: &RemoteAccess,
         level: Level,
     ) -> Result<Self, CliError> {
         let runtime = runtime()?;
-        let node = access.reader(endpoint, Some(genesis))?;
-        let last = runtime.block_on(node.status())?.executed.height;
+        let node = access.reader(source.endpoint.clone(), Some(genesis))?;
+        let executed = runtime.block_on(node.status())?.executed.height;
+        // If the node does not serve the blocks that the search needs, the verification will report that.
+        let find_end = || {
+            runtime
+                .block_on(ChainEnd::find(&node, source.output))
+                .unwrap_or(ChainEnd { height: executed, certificate: None })
+        };
+        let end = source.end.get_or_init(find_end).clone();
+        let last = end.height;
         let (sender, batches) = mpsc::channel(PREFETCH_BATCHES);
         let reader = node.clone();
         runtime.spawn(async move {
-            if let Err(error) = fetch(&reader, last, level, &sender).await {
+            if let Err(error) = fetch(&reader, &end, level, &sender).await {
                 let _closed = sender.send(Err(error)).await;
             }
         });
@@ -103,12 +128,13 @@ impl BlockSource for RemoteChain {
     }
 }
 
-/// Sends the blocks up to `last` to the channel, in order. Stops early at a block that the node does not serve, or if
+/// Sends the blocks up to `end` to the channel, in order. Stops early at a block that the node does not serve, or if
 /// the receiver is dropped.
-async fn fetch(node: &Reader, last: Height, level: Level, sender: &Sender<Batch>) -> Result<(), CliError> {
+async fn fetch(node: &Reader, end: &ChainEnd, level: Level, sender: &Sender<Batch>) -> Result<(), CliError> {
+    let last = end.height;
     let mut next = Height::ZERO;
     let mut fetched = if level == Level::Headers { node.headers(next).await? } else { None };
-    while let Some(batch) = fetched.filter(|batch| !batch.links.is_empty()) {
+    while let Some(batch) = fetched.and_then(|batch| cut_batch(batch, next, end)) {
         let first = next;
         next = first.plus(u64::try_from(batch.links.len()).unwrap_or(u64::MAX));
         // The node chooses where a batch ends, so only the next one can be requested ahead.
@@ -128,12 +154,24 @@ async fn fetch(node: &Reader, last: Height, level: Level, sender: &Sender<Batch>
         && !matches!(bytes, Err(ReadError::NotExecuted { .. }))
     {
         let invalid = |error| CliError::general("protocol", format!("the node sent an invalid block: {error}"));
-        let block = RawBlock::decode(&bytes?).map_err(invalid)?;
+        let mut block = RawBlock::decode(&bytes?).map_err(invalid)?;
+        block.certificate = end.certificate_of(next);
+        next = next.next();
         if sender.send(Ok(vec![block])).await.is_err() {
             break;
         }
     }
     Ok(())
+}
+
+/// Removes the headers after `end` from a batch that starts at `first`. Returns `None` if no certified header remains.
+fn cut_batch(mut batch: HeaderBatch, first: Height, end: &ChainEnd) -> Option<HeaderBatch> {
+    let count_up_to = |last: Height| usize::try_from(last.next().since(first)).unwrap_or(usize::MAX);
+    if batch.links.len() > count_up_to(end.height) {
+        batch.certificate = end.certificate.clone()?;
+        batch.links.truncate(count_up_to(batch.certificate.height));
+    }
+    (!batch.links.is_empty()).then_some(batch)
 }
 
 /// Converts a batch of headers that starts at `first`. The last block gets its certificate.

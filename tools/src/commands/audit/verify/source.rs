@@ -8,15 +8,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quipu_archive::{Archive, ArchiveError, ArchiveSource, Backend};
-use quipu_client::Endpoint;
 use quipu_genesis::Genesis;
 use quipu_ledger::block::Block;
 use quipu_ledger::verify::{AuditFinding, BlockSource, Level, OpenedCopy};
 
 use super::open_export;
-use super::remote::RemoteChain;
+use super::remote::{RemoteChain, RemoteSource};
 use crate::commands::audit::source::{SourceKind, find_node};
 use crate::error::CliError;
+use crate::output::Output;
 use crate::rpc::queried_node::RemoteAccess;
 use crate::session::archive::ArchiveAccess;
 
@@ -29,18 +29,23 @@ pub(super) enum ChainLocation {
     /// An archive in a directory or in S3.
     Archive(Arc<dyn Backend>),
     /// A running node.
-    Node(Endpoint),
+    Node(Box<RemoteSource>),
 }
 
 impl ChainLocation {
     /// Resolves `text` to an archive, a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that
     /// order.
-    pub(super) fn resolve(text: &str, genesis: &Genesis, archives: ArchiveAccess<'_>) -> Result<Self, CliError> {
+    pub(super) fn resolve(
+        text: &str,
+        genesis: &Genesis,
+        archives: ArchiveAccess<'_>,
+        output: Output,
+    ) -> Result<Self, CliError> {
         Ok(match SourceKind::of(text)? {
             SourceKind::Archive => Self::Archive(archives.connect(text)?),
             SourceKind::Directory => Self::Copy(text.into()),
             SourceKind::Export => Self::Export(text.into()),
-            SourceKind::Node => Self::Node(find_node(text, Some(genesis))?),
+            SourceKind::Node => Self::Node(Box::new(RemoteSource::new(find_node(text, Some(genesis))?, output))),
         })
     }
 
@@ -50,7 +55,7 @@ impl ChainLocation {
             Self::Copy(_) => format!("{self} (a node's stored data)"),
             Self::Export(_) => format!("{self} (an export)"),
             Self::Archive(_) => format!("{self} (an archive)"),
-            Self::Node(endpoint) => format!("{} (a running node)", endpoint.name),
+            Self::Node(node) => format!("{} (a running node)", node.endpoint.name),
         }
     }
 
@@ -85,8 +90,8 @@ impl ChainLocation {
                 blocks.close()?;
                 result
             }
-            Self::Node(endpoint) => {
-                let mut remote = RemoteChain::open(endpoint.clone(), genesis, &remote_access()?, level)?;
+            Self::Node(node) => {
+                let mut remote = RemoteChain::open(node, genesis, &remote_access()?, level)?;
                 let result = consume(&mut remote);
                 remote.close()?;
                 result
@@ -105,7 +110,7 @@ impl fmt::Display for ChainLocation {
         match self {
             Self::Copy(path) | Self::Export(path) => write!(f, "{}", path.display()),
             Self::Archive(backend) => backend.fmt(f),
-            Self::Node(endpoint) => write!(f, "node {}", endpoint.name),
+            Self::Node(node) => write!(f, "node {}", node.endpoint.name),
         }
     }
 }

@@ -205,7 +205,7 @@ impl Summary {
         if source.not_executed() > 0 {
             let count = source.not_executed();
             lines.push(format!(
-                "not executed  {count} newer block(s) have no outcomes: the node stopped before it executed them"
+                "not executed  {count} newer block(s) have no outcomes: the source has not executed them"
             ));
         }
         lines.join("\n")

@@ -134,7 +134,7 @@ fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value,
     }
     if not_executed > 0 {
         lines.push(format!(
-            "not executed  {not_executed} newer block(s) have no outcomes: the node stopped before it executed them"
+            "not executed  {not_executed} newer block(s) have no outcomes: the source has not executed them"
         ));
     }
     let remedy = if summary.is_shard || summary.has_ledger_columns {
