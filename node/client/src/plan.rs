@@ -34,6 +34,7 @@ mod id_scope;
 mod owners;
 mod prepared;
 mod refund;
+mod regrant;
 mod repeat;
 mod review;
 pub mod text;
@@ -318,11 +319,19 @@ impl Plan {
 
     /// Sends the operations with `writer`. A take-over states the amount issued, so any payment by the issuer outdates
     /// it. After a proven failure for that cause, it is signed again with the current amounts.
+    ///
+    /// If the only step replaces an allowance and a draw outdates it, the plan revokes the allowance, and then grants the
+    /// new limit less what has been drawn. It does not if the writer has a journal, which keeps one transaction.
     pub async fn send<E: From<PlanError> + From<SendError>>(&mut self, writer: &Writer) -> Result<Delivery, E> {
         let mut retries = 0..MAX_TAKE_OVER_RETRIES;
         loop {
             let draft = writer.draft(&self.operations()?).await?;
             let delivery = writer.send(draft.proving(&[Detail::IssuerMismatch])).await?;
+            if writer.journal.is_none()
+                && let Some(outdated) = self.outdated_grant(&delivery).await?
+            {
+                return Box::pin(self.revoke_and_grant(writer, &outdated)).await;
+            }
             if delivery.ending != Ending::Proven || retries.next().is_none() || !self.refresh_take_overs().await? {
                 return Ok(delivery);
             }

@@ -74,6 +74,12 @@ impl Review {
         }
     }
 
+    /// The review of an instruction that replaces `allowance`.
+    pub(super) fn replacing(allowance: Allowance, warning: Option<String>) -> Self {
+        let replaced = Some(Replaced::Allowance(Some(allowance)));
+        Self { replaced, warnings: Vec::from_iter(warning), ..Self::default() }
+    }
+
     /// Drops the findings about a record that a later instruction of the transaction replaces.
     pub(super) fn supersede(&mut self, record: &RecordKey) {
         self.remaining.retain(|(key, _)| key != record);

@@ -1,10 +1,14 @@
 //! Allowances, from the command line and over HTTP.
 
-use quipu_ledger::asset::Allowance;
+use quipu_ledger::asset::{Account, Allowance, Amount, AssetAction, Instruction, InstructionId, Payment};
 use quipu_ledger::codec;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Name, Owner};
+use quipu_testkit::wait_until;
 use serde_json::{Value, json};
 
 use super::Bank;
+use crate::load::{connect, keep_busy_with};
 use crate::run::{Rows as _, assert_has, text};
 
 const GRANT: &str = "asset allow 50 --spender bob --deadline 30d EUR! --key alice.key";
@@ -237,4 +241,36 @@ fn refusals_are_explained_and_an_organisation_draws_once() {
     bank.refuses("asset draw 1 --from alice --to mint EUR!", "unknown_owner", "alice is not in the network");
     bank.0.down();
     bank.ok("verify node1 --genesis genesis.toml");
+}
+
+#[test]
+fn an_owner_replaces_an_allowance_while_the_spender_draws() {
+    let bank = granted();
+    bank.ok("asset issue 500 --to alice EUR! --key mint.key");
+    let member = |name| Owner::Member(Name::new(name).unwrap());
+    let as_bob = || connect(&bank.0.path("genesis.toml"), &bank.0.path("bob.key"));
+    let writer = keep_busy_with(as_bob, move |number| {
+        let [from, to] = ["alice", "bob"].map(|name| Account { owner: member(name), label: None });
+        let action = AssetAction::Draw(Payment { from, to, amount: Amount::new(1).unwrap() });
+        let id = InstructionId { owner: member("bob"), id: Name::new(format!("draw-{number}")).unwrap() };
+        vec![Instruction { asset: Name::new("EUR").unwrap(), action }.to_put(&Namespace::new("cash").unwrap(), &id)]
+    });
+    let cents = |amount: &Value| text(amount).replace('.', "").parse::<i64>().unwrap();
+    // Draws do not change this, if the balance and the allowance are of one height.
+    let safe_from_bob = || {
+        let account = bank.ok("asset balance alice EUR!");
+        cents(&account["available"]) - cents(&account["allowances"][0]["left"])
+    };
+    wait_until("a draw comes between the read and the grant", || {
+        let before = safe_from_bob();
+        let made = bank.ok(GRANT);
+        let limit = cents(&made["instructions"][0]["amount"]);
+        assert_eq!(safe_from_bob(), before + cents(&made["previous_allowance"]["left"]) - limit, "{made}");
+        let drawn = 5000 - limit;
+        if drawn > 0 {
+            assert_has(&made["warnings"].to_string(), &format!("has drawn {}.{:02} EUR", drawn / 100, drawn % 100));
+        }
+        drawn > 0
+    });
+    writer.wait_for_writes(1);
 }

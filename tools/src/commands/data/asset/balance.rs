@@ -79,10 +79,10 @@ impl ShowBalance {
         let (balance, decimals, height) = found.ok_or_else(|| self.reading.no_account(context, asset, &account, at))?;
         let [available, held] = [balance.available, balance.held].map(|units| decimals.format(units));
         let view = AccountView::new(namespace, &account, asset, decimals, balance, &context.membership);
-        let status = context.assets(namespace).await?.status(&account, asset, at).await?;
+        let status = context.assets(namespace).await?.status(&account, asset, Some(height)).await?;
         let caveat = if proof.is_some() { " (not proven)" } else { "" };
         let json = without(view.with_status(status), &["owner", "label", "record_key", "version"]);
-        let allowances = self.allowances(session, context, &account, at).await?;
+        let allowances = self.allowances(session, context, &account, height).await?;
         if allowances.is_none() {
             output.warn("the nodes no longer know the allowances at this height");
         }
@@ -122,14 +122,14 @@ impl ShowBalance {
         session: &Session,
         context: &mut AssetContext,
         account: &Account,
-        at: Option<Height>,
+        height: Height,
     ) -> Result<Option<Vec<(Owner, Allowance)>>, CliError> {
         if session.client.governance(context.timeout).await?.level < Level::APPLICATIONS {
             return Ok(Some(Vec::new()));
         }
         let assets = context.assets(&self.reading.namespace).await?;
         let mut options = ReadOptions::default();
-        options.at = at;
+        options.at = Some(height);
         match assets.allowances(account, &self.asset, &options).await {
             Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => Ok(None),
             listing => Ok(Some(listing?.items)),

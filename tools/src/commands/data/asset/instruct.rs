@@ -88,8 +88,8 @@ pub(crate) enum InstructionCommand {
     /// Let a spender pay from an account, up to a limit and until a deadline, or revoke that.
     ///
     /// Only the account's owner can, in a namespace that has a rule on `allow`. A grant replaces the spender's earlier
-    /// allowance, and prints what was left of it. Exits with code 6 if the spender draws meanwhile. Needs protocol
-    /// level 6.
+    /// allowance, and prints what was left of it. What the spender draws meanwhile counts against the new limit. Needs
+    /// protocol level 6.
     Allow(Allow),
     /// Pay from another owner's account, under an allowance.
     ///

@@ -49,11 +49,11 @@ impl ReplacedView {
 
 /// The error for a precondition that has failed.
 pub(super) fn outdated_error(failure: CliError, refused: &Prepared) -> CliError {
-    let record = match refused.instruction.action {
-        AssetAction::Allow { .. } => "allowance",
-        _ => "account's status",
+    let (record, remedy) = match refused.instruction.action {
+        AssetAction::Allow { .. } => ("allowance", ", or revoke the allowance first, which no draw can prevent"),
+        _ => ("account's status", ""),
     };
     failure
         .with_message(format!("the {record} has changed since this command read it"))
-        .hint("`quipu asset balance` shows it; repeat the command if it still applies")
+        .hint(format!("`quipu asset balance` shows it; repeat the command if it still applies{remedy}"))
 }
