@@ -1,6 +1,6 @@
 //! The state of the whole ring: its peers, and the copies of every segment.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::{io, thread};
 
 use futures_util::{StreamExt as _, stream};
@@ -17,6 +17,8 @@ use crate::transport::CallError;
 
 /// The number of threads that check copies.
 const CHECK_THREADS: usize = 8;
+/// How often the check of a segment starts again because the segment has grown.
+const MAX_REPLACEMENTS: usize = 16;
 
 /// What [`Ring::status`] found.
 #[derive(Clone, Debug)]
@@ -72,9 +74,9 @@ impl Ring {
     /// Visits every peer, and spot-checks every copy. Damaged copies go to the callback of the settings.
     ///
     /// # Errors
-    /// If the ring cannot be reached.
+    /// If the ring cannot be reached, or a growing segment is always replaced before its check ends.
     pub fn status(&self) -> io::Result<RingStatus> {
-        let inventory = self.inventory()?;
+        let mut inventory = self.inventory()?;
         let peers = stream::iter(&inventory.peers).map(async |(contact, organisation, count)| {
             let described = async { Ok((count.clone()?, self.description(contact).await?)) };
             self.peer_status(contact, organisation, described.await)
@@ -90,11 +92,50 @@ impl Ring {
             let checked = threads.into_iter().map(thread::ScopedJoinHandle::join);
             checked.collect::<Result<Vec<_>, _>>()
         });
-        Ok(RingStatus {
+        let mut status = RingStatus {
             segment_length: self.segment_length()?,
             segments: segments.map_err(|_| io::Error::other("a check has panicked"))?.concat(),
-            peers,
-        })
+            peers: peers.clone(),
+        };
+        self.follow_replacements(&mut status, &mut inventory, &running)?;
+        Ok(status)
+    }
+
+    /// While the chain grows, a longer version replaces the last segment, and the version in `inventory` then seems lost.
+    /// So this checks each doubtful segment again, for as long as its peers claim new copies.
+    fn follow_replacements(
+        &self,
+        status: &mut RingStatus,
+        inventory: &mut Inventory,
+        running: &BTreeSet<&str>,
+    ) -> io::Result<()> {
+        let mut claimed = std::mem::take(&mut inventory.copies);
+        for _ in 0..MAX_REPLACEMENTS {
+            let mut has_changed = false;
+            for first in status.doubtful_segments(&claimed) {
+                let copies = self.copies(first)?;
+                let known = claimed.entry(first).or_default();
+                let is_known = |copy: &HeldCopy| known.iter().any(|old| old.peer == copy.peer && old.held == copy.held);
+                if copies.iter().all(is_known) {
+                    continue;
+                }
+                has_changed = true;
+                known.extend_from_slice(&copies);
+                inventory.copies = BTreeMap::from([(first, copies)]);
+                for held in self.segments(inventory)? {
+                    status.update(self.check(held, inventory, running));
+                }
+            }
+            if !has_changed {
+                return Ok(());
+            }
+        }
+        match status.missing().first() {
+            Some(SegmentName { first, .. }) => Err(io::Error::other(format!(
+                "the peers replace the segment with block {first} faster than it can be checked"
+            ))),
+            None => Ok(()),
+        }
     }
 
     async fn description(&self, peer: &PeerContact) -> Result<Description, CallError> {
@@ -144,6 +185,40 @@ impl Ring {
 }
 
 impl RingStatus {
+    /// The first heights of the segments that seem lost, or that lack copies and may have grown since they were `claimed`.
+    fn doubtful_segments(&self, claimed: &BTreeMap<Height, Vec<HeldCopy>>) -> BTreeSet<Height> {
+        let mut doubtful = BTreeSet::new();
+        for range in self.missing() {
+            doubtful.insert(self.segment_length.segment_of(range.first).first);
+        }
+        for (first, copies) in claimed {
+            let full = self.segment_length.segment_of(*first);
+            let checked = self.position(*first).ok().and_then(|position| self.segments.get(position));
+            if copies.iter().any(|copy| copy.name() != full) && checked.is_none_or(|it| it.is_under_replicated) {
+                doubtful.insert(*first);
+            }
+        }
+        doubtful
+    }
+
+    fn position(&self, first: Height) -> Result<usize, usize> {
+        self.segments.binary_search_by_key(&first, |segment| segment.name.first)
+    }
+
+    /// Takes in a later check of a segment, unless that was overtaken by a further replacement.
+    fn update(&mut self, later: SegmentStatus) {
+        match self.position(later.name.first) {
+            Err(position) => self.segments.insert(position, later),
+            Ok(position) => {
+                let earlier = self.segments.get_mut(position).expect("the search has found it");
+                let is_longer_and_sound = later.name.last > earlier.name.last && !later.copies.is_empty();
+                if is_longer_and_sound || later.copies.len() > earlier.copies.len() && later.name == earlier.name {
+                    *earlier = later;
+                }
+            }
+        }
+    }
+
     /// The ranges of blocks without a sound copy, up to the last block that a peer has.
     #[must_use]
     pub fn missing(&self) -> Vec<SegmentName> {

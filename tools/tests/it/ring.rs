@@ -4,4 +4,5 @@ mod consortium;
 mod development;
 mod forgery;
 mod full_tier;
+mod growing;
 mod guards;

@@ -31,7 +31,7 @@ fn client(consortium: &Consortium, key: &str) -> Ring {
 }
 
 /// For a client of the ring with this key file. It keeps the membership of the genesis.
-fn client_settings(consortium: &Consortium, key: &str) -> RingSettings {
+pub(super) fn client_settings(consortium: &Consortium, key: &str) -> RingSettings {
     let genesis = consortium.genesis("");
     let key = consortium.secret_key(key);
     let ledger = RemoteLedger::new(KnownNetwork::new(genesis.block()), genesis.block(), &key);
