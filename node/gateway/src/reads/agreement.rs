@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 
+use quipu_crypto::id::Height;
 use quipu_node::server::{MemoryReservation, Problem};
 use serde_json::Value;
 use tokio::time::sleep;
@@ -12,6 +13,61 @@ use super::target::Target;
 
 /// How often all nodes are asked for a value or a transaction, which may change between two answers.
 const STRICT_ROUNDS: usize = 4;
+
+/// The nodes that support each different answer.
+struct Tally {
+    /// No node knows the hasher's key, so none can choose a collision.
+    hasher: RandomState,
+    supporters: BTreeMap<u64, BTreeSet<usize>>,
+    /// The height of each node's first answer that names one.
+    heights: BTreeMap<usize, Height>,
+}
+
+impl Tally {
+    fn fingerprint(&self, answer: &Answer) -> u64 {
+        self.hasher.hash_one((answer.status, answer.content_headers(), content(answer)))
+    }
+
+    /// Counts an answer to the caller's own request, and returns its fingerprint.
+    fn add(&mut self, answer: &Answer) -> u64 {
+        let fingerprint = self.fingerprint(answer);
+        self.supporters.entry(fingerprint).or_default().insert(answer.node);
+        if let Some(height) = answer.height() {
+            self.heights.entry(answer.node).or_insert(height);
+        }
+        fingerprint
+    }
+
+    fn support(&self, fingerprint: u64) -> usize {
+        self.supporters.get(&fingerprint).map_or(0, BTreeSet::len)
+    }
+
+    /// Asks the nodes that have answered differently, and at a lower height, what they have at the height of `answer`:
+    /// the data may just have changed. A node that was already further does not count, or a liar could pass off a state
+    /// that was true once.
+    async fn ask_again(
+        &mut self,
+        nodes: &Nodes,
+        target: &Target,
+        memory: &mut MemoryReservation,
+        answer: &Answer,
+        needed: usize,
+    ) {
+        let Some(height) = answer.height() else { return };
+        let Some(target) = target.at_height(height) else { return };
+        let fingerprint = self.fingerprint(answer);
+        for (node, first_height) in self.heights.clone() {
+            let supporters = self.supporters.entry(fingerprint).or_default();
+            if first_height >= height || supporters.contains(&node) || supporters.len() >= needed {
+                continue;
+            }
+            let again = nodes.fetch_from(node, &target, memory).await;
+            if again.is_some_and(|again| self.fingerprint(&again) == fingerprint) {
+                self.supporters.entry(fingerprint).or_default().insert(node);
+            }
+        }
+    }
+}
 
 /// Returns an answer that `needed` nodes have given, starting with `first`. Without one, it marks the last answer as
 /// unconfirmed, or fails if the nodes contradict each other and the read `is_strict`.
@@ -25,16 +81,8 @@ pub(super) async fn confirm(
     needed: usize,
     is_strict: bool,
 ) -> Result<Answer, Problem> {
-    // No node knows the hasher's key, so none can choose a collision.
-    let hasher = RandomState::new();
-    let mut supporters = BTreeMap::<u64, BTreeSet<usize>>::new();
-    let mut is_agreed = |answer: &Answer| {
-        let same =
-            supporters.entry(hasher.hash_one((answer.status, answer.content_headers(), content(answer)))).or_default();
-        same.insert(answer.node);
-        (same.len() >= needed, supporters.len() > 1)
-    };
-    is_agreed(&first);
+    let mut tally = Tally { hasher: RandomState::new(), supporters: BTreeMap::new(), heights: BTreeMap::new() };
+    tally.add(&first);
     let rounds = if is_strict { STRICT_ROUNDS } else { 1 };
     // Each round begins with the first node, and ends with those that have failed, which may take long to fail again.
     let mut order = Vec::from_iter(0..nodes.len());
@@ -51,12 +99,14 @@ pub(super) async fn confirm(
             sleep(RETRY_PAUSE).await;
         }
         let Some(answer) = nodes.fetch_from(index, target, memory).await else { continue };
-        let has_enough;
-        (has_enough, is_contradicted) = is_agreed(&answer);
-        if has_enough {
-            return Ok(answer);
-        }
+        let fingerprint = tally.add(&answer);
         last = answer;
+        tally.ask_again(nodes, target, memory, &last, needed).await;
+        if tally.support(fingerprint) >= needed {
+            memory.resize(last.body.len())?;
+            return Ok(last);
+        }
+        is_contradicted = tally.supporters.len() > 1;
     }
     if is_strict && is_contradicted {
         return Err(unavailable(format!(

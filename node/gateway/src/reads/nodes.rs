@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use parking_lot::Mutex;
-use quipu_crypto::id::{NetworkId, Slot};
+use quipu_crypto::id::{Height, NetworkId, Slot};
 use quipu_node::server::{MemoryReservation, Problem, RequestIds};
 use reqwest::Client;
 use serde_json::Value;
@@ -262,6 +262,15 @@ impl Answer {
     pub(super) fn field(&self, name: &str) -> Value {
         let mut body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         body.get_mut(name).map(Value::take).unwrap_or_default()
+    }
+
+    /// The height of the state that a successful read has used.
+    pub(super) fn height(&self) -> Option<Height> {
+        let text = match self.headers.get("quipu-height") {
+            Some(header) => header.to_str().ok()?.to_owned(),
+            None => self.field("height").as_str()?.to_owned(),
+        };
+        text.parse().ok().map(Height).filter(|_| self.status.is_success())
     }
 
     pub(super) fn unconfirmed(self) -> Self {

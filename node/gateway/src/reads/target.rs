@@ -2,6 +2,7 @@
 
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use percent_encoding::percent_decode_str;
+use quipu_crypto::id::Height;
 use quipu_node::server::Problem;
 
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -68,6 +69,14 @@ impl Target {
     pub(super) fn set_parameter(&mut self, name: &str, value: &str) {
         self.remove_parameter(name);
         self.query.push(format!("{name}={value}"));
+    }
+
+    /// The same read at `height`, if this one is of the latest values or balances.
+    pub(super) fn at_height(&self, height: Height) -> Option<Self> {
+        let reads_state = ["/v1/state/", "/v1/assets/"].iter().any(|route| self.path.starts_with(route));
+        let mut target = (reads_state && !self.has_parameter("at")).then(|| self.clone())?;
+        target.set_parameter("at", &height.to_string());
+        Some(target)
     }
 
     pub(super) fn resume_after(&mut self, id: HeaderValue) {

@@ -8,7 +8,7 @@ use quipu_client::ClientError;
 use quipu_client::protocol::{CloseCode, Consistency, Entry, Rejection, RequestBody, ResponseBody, Unavailable};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
-use quipu_testkit::{ScriptedServer, wait_until};
+use quipu_testkit::{ScriptedServer, http, wait_until};
 use serde_json::json;
 
 use super::routing::{TIMEOUT, connect, executed, found, voters};
@@ -16,7 +16,7 @@ use crate::false_node::Request;
 use crate::gateway::Gateway;
 use crate::generated::names::version_at;
 use crate::run::network::Network;
-use crate::run::{assert_has, daemon, text};
+use crate::run::{assert_has, daemon, quipu, text, words};
 
 const NO_LEADER: ResponseBody = ResponseBody::Unavailable(Unavailable::NoLeader);
 /// The deadline of a request that is expected to reach it.
@@ -134,4 +134,28 @@ fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others
     assert_eq!(read_at(&[&own, &liar, &b, &c]), (200, json!("true"), false));
     assert_eq!(read_at(&[&own, &liar, &b]), (503, json!(null), false));
     assert_eq!(read_at(&[&b]), (200, json!("true"), true));
+
+    // Two nodes agree although the key changes between any two answers.
+    let changing = |address: &String| {
+        let address = address.trim_start_matches("http://").to_owned();
+        let folder = network.dir().to_owned();
+        ScriptedServer::start(move |_, head| {
+            let path = head.split(' ').nth(1)?;
+            if path == "/v1/state/default/key" {
+                quipu(&folder, &words("--network genesis.toml tx put key true --key a.key --timeout 60s")).expect(0);
+            }
+            Some(as_json(http::get(&address, path).json()))
+        })
+        .unwrap()
+    };
+    let [one, two] = [&b, &c].map(changing);
+    assert_eq!(read_at(&[&own, &one.endpoint, &two.endpoint]), (200, json!("true"), false));
+
+    // An honest node does not vouch for a height below that of its own answer.
+    let old = format!("/v1/state/default/key?at={}", text(&read["version"]["height"]));
+    let old = as_json(http::get(b.trim_start_matches("http://"), &old).json());
+    let status = as_json(json!({"network": network.genesis("").network_id().to_string(), "slot": "3"}));
+    let stale =
+        ScriptedServer::start(move |_, head| Some(if head.contains("/v1/status") { &status } else { &old }.clone()));
+    assert_eq!(read_at(&[&own, &b, &stale.unwrap().endpoint]), (503, json!(null), false));
 }
