@@ -249,7 +249,7 @@ impl Bench {
         self.check_options()?;
         unoptimised::warn(output, unoptimised::this_program());
         let membership = Membership::clone(current_members(&session)?.membership());
-        let mut plan = self.plan(presigner(&session, &membership, output))?;
+        let mut plan = self.plan(presigner(&session, &membership, output), &membership)?;
         // Check the transactions and --through before the network is changed.
         if self.workload == Workload::Put {
             plan.check_transaction_size()?;
@@ -298,6 +298,12 @@ impl Bench {
         if measured.ran_out_of_steps {
             output.warn("the run ended early because all prepared operations were sent");
         }
+        if let renewed @ 1.. = measured.queue.signing_stats()?.renewed {
+            output.warn(format_args!(
+                "{renewed} transactions were about to expire, and were signed again within the measured time; to avoid \
+                 that, shorten the run or raise the network's max_lifetime"
+            ));
+        }
         let transactions = measured.stats.executed();
         let puts = self.puts_in(transactions);
         let processes = resources::report(&before, &after, Executed { transactions, puts }, measured.elapsed);
@@ -332,6 +338,7 @@ impl Bench {
         let senders = Senders { global, identity, session, members, namespace };
         let (keys, names) = senders.ensure(self.senders, output)?;
         let signer = |key| presigner(&session.clone().signing_with(key), members.membership(), output);
+        plan.sender_keys = keys.iter().map(|key| key.public()).collect();
         plan.senders = keys.into_iter().map(signer).collect();
         if self.workload == Workload::Payments {
             let owners = names.into_iter().map(|name| Name::new(name).map(Owner::Member));
@@ -456,7 +463,7 @@ impl Bench {
         }
     }
 
-    fn plan(&self, signer: Writer) -> Result<BenchPlan, CliError> {
+    fn plan(&self, signer: Writer, membership: &Membership) -> Result<BenchPlan, CliError> {
         let keys = self.keys();
         let name = match &self.key_space {
             Some(name) => name.clone(),
@@ -476,6 +483,8 @@ impl Bench {
             seed: self.seed,
             signer,
             senders: Vec::new(),
+            sender_keys: Vec::new(),
+            min_lifetime_ms: membership.parameters.max_lifetime_ms / 4,
             count: self.operation_count(),
             memory: self.memory.saturating_mul(1024 * 1024),
         })

@@ -362,3 +362,12 @@ mod full_tier {
         network.run("bench --workload transfer --key-space shared").expect(2);
     }
 }
+
+#[test]
+fn a_run_that_outlasts_the_lifetime_of_a_transaction_loses_no_put() {
+    let network = Network::up(1);
+    network.ok("parameter set max_lifetime 10s");
+    let report = network.bench("--rate 5 --seconds 11");
+    assert_eq!(report["committed"], "55", "{report}");
+    assert_has(&report["warnings"].to_string(), "signed again");
+}

@@ -12,8 +12,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quipu_client::Writer;
+use quipu_crypto::id::TimeMs;
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::transaction::SignedTransaction;
+use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
+use quipu_node::clock;
 use rand::{Rng, RngExt, SeedableRng};
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 
@@ -72,6 +75,10 @@ pub(super) struct BenchPlan {
     pub(super) signer: Writer,
     /// The signers that take turns to sign puts, or that own the accounts. If there are none, `signer` signs all.
     pub(super) senders: Vec<Writer>,
+    /// The public keys of `senders`, in the same order.
+    pub(super) sender_keys: Vec<PublicKey>,
+    /// A transaction that expires within this many milliseconds is signed again before it is sent.
+    pub(super) min_lifetime_ms: u64,
     pub(super) count: u64,
     /// The memory limit for transactions that are signed but not yet sent, in bytes.
     pub(super) memory: u64,
@@ -180,6 +187,19 @@ impl BenchPlan {
         }
     }
 
+    /// Signs a step's transaction again if it expires before `time`. Returns whether it did.
+    fn renew(&self, step: &mut BenchStep, time: TimeMs) -> Result<bool, CliError> {
+        let (BenchStep::Put(signed) | BenchStep::Payment(signed, _)) = step else { return Ok(false) };
+        let TransactionBody { sender, expires_at, operations, .. } = signed.body();
+        if *expires_at >= time {
+            return Ok(false);
+        }
+        let position = self.sender_keys.iter().position(|key| key == sender);
+        let signer = position.and_then(|position| self.senders.get(position)).unwrap_or(&self.signer);
+        **signed = signer.sign(operations.clone())?;
+        Ok(true)
+    }
+
     fn sign_chunk(&self, chunk: u64) -> Result<Vec<BenchStep>, CliError> {
         let steps = self.generate_chunk(chunk).into_iter();
         steps.map(|unsigned| self.sign(unsigned)).collect()
@@ -199,6 +219,8 @@ pub(super) struct SigningStats {
     pub(super) duration: Duration,
     /// How often the queue ran empty while the remaining steps were being signed.
     pub(super) underruns: u64,
+    /// The number of transactions that were signed again, because they were about to expire.
+    pub(super) renewed: u64,
 }
 
 /// The result of taking a step from the queue.
@@ -219,6 +241,7 @@ struct StepQueueState {
     /// Whether the last attempt found nothing ready, so that one underrun is counted only once.
     in_underrun: bool,
     underruns: u64,
+    renewed: u64,
     failed: Option<CliError>,
 }
 
@@ -250,6 +273,7 @@ impl StepQueue {
                 background: None,
                 in_underrun: false,
                 underruns: 0,
+                renewed: 0,
                 failed: None,
             }),
             presigned: ahead,
@@ -272,6 +296,24 @@ impl StepQueue {
 
     /// Takes the next step, without waiting for one.
     pub(super) fn take(&self) -> NextStep {
+        let mut next = self.take_signed();
+        let NextStep::Step(step) = &mut next else { return next };
+        // In a run that is longer than a transaction's lifetime, the ones signed in advance expire before their turn.
+        match self.plan.renew(step, clock::wall().plus(self.plan.min_lifetime_ms)) {
+            Ok(false) => {}
+            Ok(true) => {
+                let mut state = self.state.lock();
+                state.renewed = state.renewed.saturating_add(1);
+            }
+            Err(error) => {
+                self.state.lock().failed = Some(error);
+                return NextStep::End;
+            }
+        }
+        next
+    }
+
+    fn take_signed(&self) -> NextStep {
         let mut state = self.state.lock();
         let state = &mut *state;
         loop {
@@ -309,9 +351,12 @@ impl StepQueue {
         let state = self.state.lock();
         match &state.failed {
             Some(error) => Err(error.clone()),
-            None => {
-                Ok(SigningStats { presigned: self.presigned, duration: self.signing_time, underruns: state.underruns })
-            }
+            None => Ok(SigningStats {
+                presigned: self.presigned,
+                duration: self.signing_time,
+                underruns: state.underruns,
+                renewed: state.renewed,
+            }),
         }
     }
 }
@@ -347,6 +392,8 @@ pub(super) mod tests {
             seed: 1,
             signer: crate::rpc::write::offline_writer(&SecretKey::from_seed([1; 32])),
             senders: Vec::new(),
+            sender_keys: Vec::new(),
+            min_lifetime_ms: 0,
             count,
             memory: DEFAULT_MEMORY_MIB * 1024 * 1024,
         }
