@@ -51,6 +51,39 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations: {summary: a is more than 1000 blocks behind}
+  # The ledger makes 100 blocks a second, and each node is scraped once a minute, at its own moment. "a" and "b" keep
+  # up, "stuck" stops after a minute, "slow" executes half as fast, and "late" stays 80 seconds behind.
+  - interval: 30s
+    input_series:
+      - series: 'quipu_executed_height{instance="a"}'
+        values: "9000 _ 15000 _ 21000 _ 27000 _ 33000 _ 39000 _ 45000 _ 51000 _ 57000"
+      - series: 'quipu_executed_height{instance="b"}'
+        values: "_ 12000 _ 18000 _ 24000 _ 30000 _ 36000 _ 42000 _ 48000 _ 54000 _"
+      - series: 'quipu_executed_height{instance="stuck"}'
+        values: "9000 _ 15000 _ 15000 _ 15000 _ 15000 _ 15000 _ 15000 _ 15000 _ 15000"
+      - series: 'quipu_executed_height{instance="slow"}'
+        values: "_ 10500 _ 13500 _ 16500 _ 19500 _ 22500 _ 25500 _ 28500 _ 31500 _"
+      - series: 'quipu_executed_height{instance="late"}'
+        values: "1000 _ 7000 _ 13000 _ 19000 _ 25000 _ 31000 _ 37000 _ 43000 _ 49000"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuipuFallsBehind
+        exp_alerts:
+          - exp_labels: {instance: stuck, severity: warning}
+            exp_annotations: {summary: stuck is more than 1000 blocks behind}
+          - exp_labels: {instance: slow, severity: warning}
+            exp_annotations: {summary: slow is more than 1000 blocks behind}
+          - exp_labels: {instance: late, severity: warning}
+            exp_annotations: {summary: late is more than 1000 blocks behind}
+  # Both nodes keep up with a job that makes 5,000 blocks every minute, always between their scrapes.
+  - interval: 30s
+    input_series:
+      - series: 'quipu_executed_height{instance="a"}'
+        values: "_ 0 _ 5000 _ 10000 _ 15000 _ 20000 _ 25000 _ 30000 _ 35000 _"
+      - series: 'quipu_executed_height{instance="b"}'
+        values: "0 _ 5000 _ 10000 _ 15000 _ 20000 _ 25000 _ 30000 _ 35000 _ 40000"
+    alert_rule_test:
+      - {eval_time: 8m, alertname: QuipuFallsBehind}
   # One disk fills at 1 GiB a day and has 2 GiB left above the minimum; the other has space for years.
   - interval: 5m
     input_series:

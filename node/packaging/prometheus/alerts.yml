@@ -27,8 +27,12 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "transactions are pending at {{ $labels.instance }} but no block is being executed"}
+      # The nodes are scraped at different moments. Subtracting `idelta` gives each node's previous sample, which is
+      # older than the latest sample of every node, whatever the scrape interval.
       - alert: QuipuFallsBehind
-        expr: quipu_executed_height < on () group_left () max(quipu_executed_height) - 1000
+        expr: >-
+          quipu_executed_height
+          < on () group_left () max(quipu_executed_height - idelta(quipu_executed_height[10m])) - 1000
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} is more than 1000 blocks behind"}
