@@ -1,16 +1,18 @@
-/** The page of transactions, with its filters. The address holds the filters and the cursor. */
+/** The page of transactions, whose address holds the filters and the cursor, and the live list of one member. */
 
-import { Refused, get, network } from "./api.js";
+import { Refused, get, network, watch } from "./api.js";
 import { pageLinks } from "./asset-tables.mjs";
 import { LOCAL, PAGE_ROWS } from "./assets-api.mjs";
 import { PLACED_TRANSACTIONS, placedTransactionRow } from "./blocks.js";
 import { el, number, table, visible } from "./dom.js";
+import { LivePart } from "./live.mjs";
 import { dayInput, timeFilter } from "./statement.mjs";
 
 /**
  * @typedef {Record<string, string>} Selection `status`, `namespace`, `member`, `before`, and the days `first` and
  *   `last`. Each may be empty.
- * @typedef {{transactions: {height: string}[], next: string | null, problem?: Refused}} Matches
+ * @typedef {{height: string, position: string}} Placed
+ * @typedef {{transactions: Placed[], next: string | null, problem?: Refused}} Matches
  * @typedef {{name: string}[]} Names
  */
 
@@ -44,17 +46,88 @@ export async function showTransactions(place, signal, ...parts) {
     (transactions.length > 0 || (next === null && !problem)) &&
       table(PLACED_TRANSACTIONS, transactions.map(placedTransactionRow), none, "stacked"),
     problem && el("p", { class: "alarm", role: "alert" }, visible(problemText(problem))),
-    isCutShort &&
-      el("p", { class: "empty" }, `Searched back to block ${number(next.split(".")[0])}. Older blocks may match.`),
+    isCutShort && el("p", { class: "empty" }, searchedText(next)),
     pageLinks(before, next, addressOf, ["Newest", isCutShort ? "Search further" : "Older"]),
   );
 }
 
 /**
- * Follows the node's cursors until the page is full. A bad filter or unreadable blocks end it with a `problem`.
- * @type {(filter: Selection, before: string, signal: AbortSignal) => Promise<Matches>}
+ * A member's latest transactions. It searches back from `height`, and follows the blocks above it.
+ * @param {string} member A name or a public key.
+ * @param {number} height
+ * @param {AbortSignal} signal
+ * @returns {HTMLElement}
  */
-async function findMatches({ first, last, ...others }, before, signal) {
+export function memberTransactions(member, height, signal) {
+  const part = new LivePart(signal);
+  const list = table(PLACED_TRANSACTIONS, [], undefined, "stacked");
+  const body = list.querySelector("tbody");
+  const footer = el("div");
+  part.content.append(list, footer);
+  /** @type {Placed[]} */
+  let shown = [];
+  /** @type {{next: string | null, text: string}} How the search stands. */
+  let search = { next: null, text: "Searching…" };
+
+  /** @type {(newer: Placed[], older: Placed[]) => void} */
+  const add = (newer, older) => {
+    shown = [...newer, ...shown, ...older].slice(0, PAGE_ROWS);
+    body.prepend(...newer.map(placedTransactionRow));
+    body.append(...older.map(placedTransactionRow));
+    while (body.childElementCount > PAGE_ROWS) body.lastElementChild.remove();
+    list.hidden = shown.length === 0;
+    const last = shown[PAGE_ROWS - 1];
+    const { next, text } = last ? { next: `${last.height}.${last.position}`, text: "" } : search;
+    const addressOf = (/** @type {string} */ before) => transactionsAddress({ member, before });
+    footer.replaceChildren(
+      el("p", { class: "quiet" }, visible(`${text} New transactions appear automatically.`.trim())),
+      pageLinks("", next, addressOf, ["Newest", last ? "Older" : "Search further"]) || "",
+    );
+  };
+  add([], []);
+
+  // Older rows do not move those above them, so they need not wait for the reader.
+  findMatches({ member }, `${height + 1}.0`, signal, (older) => add([], older))
+    .then(({ next, problem }) => ({ next, text: problem ? problemText(problem) : searchedText(next) }))
+    .catch((error) => ({ next: `${height + 1}.0`, text: `Older blocks could not be searched: ${error.message}` }))
+    .then((result) => {
+      search = result;
+      add([], []);
+    });
+
+  /** @type {Placed[]} */
+  let waiting = [];
+  let waitingCount = 0;
+  const draw = () => {
+    add(waiting, []);
+    waiting = [];
+    waitingCount = 0;
+  };
+  /** @type {(kind: string, transaction: Placed) => void} */
+  const take = (_, transaction) => {
+    waiting = [transaction, ...waiting].slice(0, PAGE_ROWS);
+    waitingCount += 1;
+    part.update(draw, waitingCount);
+  };
+  watch({ member, only: "transactions", from: height + 1 }, take, signal);
+  return part.element;
+}
+
+/** @type {(next: string | null) => string} */
+function searchedText(next) {
+  if (next === null) return "Searched all blocks.";
+  return `Searched back to block ${number(next.split(".")[0])}. Older blocks may match.`;
+}
+
+/**
+ * Follows the node's cursors until the page is full. A bad filter or unreadable blocks end it with a `problem`.
+ * @param {Selection} selection
+ * @param {string} before
+ * @param {AbortSignal} signal
+ * @param {(found: Placed[]) => void} [onFound] Gets the matches of each request.
+ * @returns {Promise<Matches>}
+ */
+async function findMatches({ first, last, ...others }, before, signal, onFound) {
   const deadline = performance.now() + SEARCH_MS;
   const transactions = [];
   let next = before;
@@ -64,6 +137,7 @@ async function findMatches({ first, last, ...others }, before, signal) {
       const query = queryOf({ ...filter, before: next, limit: String(PAGE_ROWS - transactions.length) });
       const page = await get(`/v1/activity?${LOCAL}&${query}`, signal);
       transactions.push(...page.transactions);
+      onFound?.(page.transactions);
       next = page.next;
     } while (next !== null && transactions.length < PAGE_ROWS && performance.now() < deadline);
     return { transactions, next };

@@ -67,46 +67,6 @@ export async function bytes(path, signal) {
   return new Uint8Array(await (await ask(path, signal, "application/octet-stream")).arrayBuffer());
 }
 
-/**
- * The first height from `first` on at which this node can start an event stream. A pruned node has only membership
- * blocks below some height.
- * @param {number} first
- * @param {number} latest
- * @param {AbortSignal} signal
- * @returns {Promise<number>}
- */
-export async function firstKept(first, latest, signal) {
-  try {
-    // Usually the first block decides. The ranges grow, so that a long run of membership blocks takes few requests.
-    for (let start = first, length = 1; start <= latest; start += length, length = Math.min(8 * length, 512)) {
-      const blocks = await blockRange(start, Math.min(start + length, latest + 1), signal);
-      if (blocks.some(({ kind }) => kind !== "membership")) break;
-    }
-    return first;
-  } catch (error) {
-    if (error.knownFrom === undefined) throw error;
-    return Number(error.knownFrom);
-  }
-}
-
-/**
- * The summaries of the blocks from `start` to just below `end`, newest first. It fails if the node has pruned one.
- * @param {number} start
- * @param {number} end
- * @param {AbortSignal} signal
- * @returns {Promise<{kind: string}[]>}
- */
-async function blockRange(start, end, signal) {
-  const found = [];
-  for (let before = end; before > start; ) {
-    const { blocks } = await get(`/v1/blocks?before=${before}&limit=${before - start}`, signal);
-    if (blocks.length === 0) break;
-    found.push(...blocks);
-    before -= blocks.length;
-  }
-  return found;
-}
-
 /** Null where there is nothing of that name. That this node does not have it is an error: others may. */
 export async function find(path, signal) {
   try {

@@ -4,7 +4,8 @@ import { get, networkSummary, now, to, watch } from "./api.js";
 import { LOCAL, unlessOlder } from "./assets-api.mjs";
 import { BLOCKS, blockRow, transactionTable } from "./blocks.js";
 import { data, el, hash, number, svg, table } from "./dom.js";
-import { NODES, every, nodeRows } from "./members.js";
+import { LivePart, every } from "./live.mjs";
+import { NODES, nodeRows } from "./members.js";
 
 const SECONDS = 120;
 const LIST = 8;
@@ -18,10 +19,10 @@ export async function showHome(place, signal) {
     networkSummary(),
     get(`/v1/blocks?limit=${TAKEN}`, signal),
   ]);
-  const view = new Overview(blocks, known);
+  const view = new Overview(blocks, known, signal);
   await Promise.all([view.askNodes(signal), view.askTransactions(signal)]);
-  place("", view.elements());
   view.draw();
+  place("", view.elements());
   const fit = new ResizeObserver(() => view.drawChart());
   fit.observe(view.plot);
   signal.addEventListener("abort", () => fit.disconnect());
@@ -46,51 +47,57 @@ class Overview {
   #transactions = [];
   #seen = -1;
   #nodes = [];
+  #earlierNodes = [];
   #own = {};
+  /** How many transactions the stream has announced, and how many it had when the list was last fetched and drawn. */
+  #counts = { announced: 0, fetched: 0, drawn: 0 };
+  #drawnHeight = 0;
   isNew = true;
 
-  figures = el("dl", { class: "figures" });
   connection = el("span", { class: "connection", role: "status" }, "Connecting");
   plot = el("div");
-  nodes = el("div");
-  blocks = el("div");
-  transactions = el("div");
+  columns = el("div", { class: "columns" });
 
-  constructor(blocks, known) {
+  constructor(blocks, known, signal) {
     this.#blocks = blocks;
     this.#known = known;
+    this.figures = new LivePart(signal);
+    this.transactions = new LivePart(signal, [this.columns]);
+    this.blocks = new LivePart(signal);
+    this.nodes = new LivePart(signal);
   }
 
   elements() {
     const part = (name, href, content) => el("section", {}, el("h2", {}, name, " ", el("a", { href }, "all")), content);
+    this.columns.append(
+      part("Latest blocks", "#/blocks", this.blocks.element),
+      part("Nodes", "#/nodes", this.nodes.element),
+    );
     return [
       el("h1", { class: "hidden" }, "Overview"),
-      this.figures,
+      this.figures.element,
       el(
         "figure",
         { class: "chart" },
         el("figcaption", {}, el("span", {}, "Transactions per second"), this.connection),
         this.plot,
       ),
-      part("Latest transactions", "#/transactions", this.transactions),
-      el(
-        "div",
-        { class: "columns" },
-        part("Latest blocks", "#/blocks", this.blocks),
-        part("Nodes", "#/nodes", this.nodes),
-      ),
+      part("Latest transactions", "#/transactions", this.transactions.element),
+      this.columns,
     ];
   }
 
   take(block) {
     this.#blocks.unshift(block);
+    this.#counts.announced += Number(block.count);
     const oldest = now() - 2 * SECONDS * 1000;
     while (this.#blocks.length > TAKEN && Number(this.#blocks.at(-1).time) < oldest) this.#blocks.pop();
     this.isNew = true;
   }
 
   async askNodes(signal) {
-    [this.#nodes, this.#own] = await Promise.all([
+    [this.#earlierNodes, this.#nodes, this.#own] = await Promise.all([
+      this.#nodes,
       get("/v1/nodes", signal).then(({ nodes }) => nodes),
       get("/v1/status", signal),
     ]);
@@ -118,13 +125,14 @@ class Overview {
     const full = this.#blocks.filter(({ count, height }) => Number(count) > 0 && Number(height) > this.#seen);
     if (full.length === 0) return;
     const newest = Number(full[0].height);
+    const { announced } = this.#counts;
     // If asked for more than these blocks have, the node would search the older ones too.
     const limit = Math.min(LIST, full.reduce((sum, { count }) => sum + Number(count), 0));
     const page = await unlessOlder(get(`/v1/activity?${LOCAL}&before=${newest + 1}.0&limit=${limit}`, signal), null);
     if (page === null) return;
-    // On a slow link, another call may have finished meanwhile.
     const found = page.transactions.filter(({ height }) => Number(height) > this.#seen);
-    this.#seen = Math.max(this.#seen, newest);
+    this.#seen = newest;
+    this.#counts.fetched = announced;
     this.#transactions = [...found, ...this.#transactions].slice(0, LIST);
     this.isNew = true;
   }
@@ -132,15 +140,25 @@ class Overview {
   draw() {
     this.isNew = false;
     this.drawChart();
-    this.nodes.replaceChildren(table(NODES, nodeRows(this.#nodes, this.#known)));
-    this.blocks.replaceChildren(
-      table(
-        SHORT,
-        this.#blocks.slice(0, LIST).map((block) => blockRow(block, SHORT)),
-      ),
-    );
+    this.nodes.update(() => this.#drawNodes());
+    this.blocks.update(() => this.#drawBlocks(), Number(this.#blocks[0].height) - this.#drawnHeight);
+    this.transactions.update(() => this.#drawTransactions(), this.#counts.announced - this.#counts.drawn);
+  }
+
+  #drawNodes() {
+    this.nodes.content.replaceChildren(table(NODES, nodeRows(this.#nodes, this.#known, this.#earlierNodes)));
+  }
+
+  #drawBlocks() {
+    const rows = this.#blocks.slice(0, LIST).map((block) => blockRow(block, SHORT));
+    this.blocks.content.replaceChildren(table(SHORT, rows));
+    this.#drawnHeight = Number(this.#blocks[0].height);
+  }
+
+  #drawTransactions() {
     const empty = "No transactions yet. New ones appear here automatically.";
-    this.transactions.replaceChildren(transactionTable(this.#transactions, empty));
+    this.transactions.content.replaceChildren(transactionTable(this.#transactions, empty));
+    this.#counts.drawn = this.#counts.fetched;
   }
 
   /** The rate in each `length` seconds, the latest last; null where not all blocks are known. */
@@ -158,7 +176,7 @@ class Overview {
 
   drawChart() {
     const rates = this.#rates(2);
-    this.#drawFigures(rates.slice(-6, -1).reduce((sum, rate) => sum + rate, 0) / 5);
+    this.figures.update(() => this.#drawFigures(rates.slice(-6, -1).reduce((sum, rate) => sum + rate, 0) / 5));
     const width = this.plot.clientWidth;
     this.plot.replaceChildren(
       chart(width < 500 ? this.#rates(4) : rates, width),
@@ -174,11 +192,19 @@ class Overview {
 
   #drawFigures(rate) {
     const [tip] = this.#blocks;
-    const { certified, term, leader } = this.#own;
-    const behind = certified ? Math.max(0, Number(tip.height) - Number(certified)) : null;
+    const { term, leader } = this.#own;
+    // The status is seconds older than the tip, so each certificate is compared with the height of its own source.
+    const included = this.#blocks.find(({ certificate }) => certificate)?.certificate;
+    const [height, certified] =
+      Number(included) > Number(this.#own.certified)
+        ? [tip.height, included]
+        : [this.#own.executed, this.#own.certified];
+    const behind = certified ? Math.max(0, Number(height) - Number(certified)) : null;
     const figure = (name, value, note) =>
       el("div", {}, el("dt", {}, name), el("dd", {}, value), el("dd", { class: "quiet" }, note));
-    this.figures.replaceChildren(
+    const figures = el(
+      "dl",
+      { class: "figures" },
       figure("Height", el("a", { href: to.block(tip.height) }, number(tip.height)), hash(tip.hash)),
       figure("Transactions per second", rate < 10 ? rate.toFixed(1) : number(Math.round(rate)), "10-second average"),
       figure("Leader", leader ? data(leader) : el("span", { class: "warn" }, "none"), `term ${number(term)}`),
@@ -188,6 +214,7 @@ class Overview {
         behind === null ? "no certificate yet" : behind === 0 ? "up to date" : `${number(behind)} behind`,
       ),
     );
+    this.figures.content.replaceChildren(figures);
   }
 }
 

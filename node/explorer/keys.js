@@ -105,12 +105,15 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
   key = storedAddress(namespace, key);
   const path = `${namespace}/${key}`;
   const interpreter = await Interpreter.load(signal);
-  const [owners, access, { entry: now, inDoubt, isElsewhere }, page] = await Promise.all([
+  const [owners, access, { entry: stored, inDoubt, isElsewhere }, page] = await Promise.all([
     ownerSection(interpreter, namespace, key, signal),
     interpreter.privateValues.accessSection(namespace, key),
     readKey(namespace, key, signal),
     isDropped(key) ? { entries: [], chain: [] } : readHistory(path, after, signal),
   ]);
+  // The key may be written between the two reads, so the value above the history is taken from that history.
+  const newest = after === "" && page.later === null && !isElsewhere ? page.entries[0] : undefined;
+  const now = newest?.value === null ? null : (newest ?? stored);
   const name = now?.key ?? page.entries[0]?.key ?? (isDropped(key) ? decodeURIComponent(key) : undefined);
   if (name === undefined && isElsewhere) {
     place("Not here", el("h1", {}, "This key is not on this shard"), shardNote([namespace]));

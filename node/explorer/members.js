@@ -1,12 +1,12 @@
 /** Who takes part: organisations with their members, single members with what they sent, and nodes. */
 
-import { transactionsAddress } from "./activity.mjs";
-import { firstKept, get, network, networkSummary, to, watch } from "./api.js";
+import { memberTransactions, transactionsAddress } from "./activity.mjs";
+import { get, network, networkSummary, to } from "./api.js";
 import { foundAccounts } from "./asset-tables.mjs";
 import { findByName, governance } from "./assets-api.mjs";
-import { PLACED_TRANSACTIONS, placedTransactionRow } from "./blocks.js";
 import { data, el, facts, hash, number, plural, section, table, wholeHash } from "./dom.js";
 import { linkMatrix } from "./links.mjs";
+import { LivePart, every } from "./live.mjs";
 import { rulesLink } from "./rules.mjs";
 
 const MEMBERS = [["Member"], ["Organisation"], ["Roles", "grow"], ["Key", "wide"]];
@@ -63,10 +63,6 @@ export async function showMembers(place, signal) {
   );
 }
 
-/** How many of the latest blocks are looked through for what a member has sent. */
-const BACK = 500;
-const LIST = 50;
-
 export async function showMember(place, signal, key) {
   const [{ members, revoked_members: revoked = [], nodes, organisations }, { height }] = await Promise.all([
     network(),
@@ -81,15 +77,7 @@ export async function showMember(place, signal, key) {
   const role = member ? standing : node ? "Node" : organisation ? "Organisation" : "Unknown key";
   const owner = (member ?? organisation) && `${member ? "member" : "organisation"}:${(member ?? organisation).name}`;
   const owned = owner && (await findByName(owner, signal));
-  const sent = table(PLACED_TRANSACTIONS, [], undefined, "stacked");
-  const note = el("p", { class: "quiet" });
-  const begin = await firstKept(Math.max(0, Number(height) - BACK), Number(height), signal);
-  const rows = sent.querySelector("tbody");
-  const say = () => {
-    sent.hidden = rows.childElementCount === 0;
-    note.textContent = `${sent.hidden ? "None" : "Sent"} since block ${number(begin)}. New ones appear automatically.`;
-  };
-  say();
+  const sent = !node && !organisation && memberTransactions(member?.name ?? key, Number(height), signal);
   const all = el("a", { href: transactionsAddress({ member: member?.name ?? key }) }, "all");
   place(
     known ? known.name : "Key",
@@ -106,18 +94,7 @@ export async function showMember(place, signal, key) {
       ["Replaces", member?.listed_key && member.key === key ? wholeHash(member.listed_key) : undefined],
     ),
     owned?.accounts.length > 0 && section("Accounts", foundAccounts(owned)),
-    !node && !organisation && section(["Transactions ", all], note, sent),
-  );
-  if (node || organisation) return;
-  watch(
-    { member: member?.name ?? key, from: begin },
-    (kind, transaction) => {
-      if (kind !== "transaction") return;
-      rows.prepend(placedTransactionRow(transaction));
-      if (rows.childElementCount > LIST) rows.lastElementChild.remove();
-      say();
-    },
-    signal,
+    sent && section(["Transactions ", all], sent),
   );
 }
 
@@ -130,12 +107,17 @@ export const NODES = [
   ["Organisation", "wide grow"],
 ];
 
-/** How far each is behind the highest one. */
-export function nodeRows(nodes, known) {
-  const heights = nodes.map(({ height }) => Number(height ?? 0));
-  const top = Math.max(...heights);
+/**
+ * How far each is behind the highest one in `earlier`, the previous answer, because the heights in one answer differ in
+ * age. At first, the second highest is used: only the answering node's height can be much newer than the others.
+ */
+export function nodeRows(nodes, known, earlier) {
+  const heightsOf = (nodes) => nodes.map(({ height }) => Number(height ?? 0));
+  const heights = heightsOf(nodes);
+  const [, second = 0] = [...heights].sort((a, b) => b - a);
+  const top = earlier.length > 0 ? Math.max(...heightsOf(earlier)) : second;
   return nodes.map((node, index) => {
-    const lag = top - heights[index];
+    const lag = Math.max(0, top - heights[index]);
     const { organisation } = known.find(({ name }) => name === node.name) ?? node;
     const behind =
       node.height === null || node.height === undefined
@@ -156,12 +138,20 @@ export function nodeRows(nodes, known) {
 
 export async function showNodes(place, signal) {
   const { nodes: known } = await networkSummary();
-  const [live, teller] = [el("div"), el("section")];
+  const [live, teller] = [new LivePart(signal), new LivePart(signal)];
+  const alarm = el("div");
+  let earlier = [];
   const draw = async () => {
     const [{ nodes }, own] = await Promise.all([get("/v1/nodes", signal), get("/v1/status", signal)]);
     const { level } = await governance(signal);
-    live.replaceChildren(...accusation(own), table(NODES, nodeRows(nodes, known)), ...linkMatrix(nodes));
-    teller.replaceChildren(el("h2", {}, "Reporting node: ", data(own.name)), ownFacts(own, level));
+    // An alarm does not wait for the reader.
+    const accused = el("div", {}, accusation(own));
+    if (accused.textContent !== alarm.textContent) alarm.replaceChildren(accused);
+    const rows = nodeRows(nodes, known, earlier);
+    earlier = nodes;
+    live.update(() => live.content.replaceChildren(table(NODES, rows), ...linkMatrix(nodes)));
+    const report = section(["Reporting node: ", data(own.name)], ownFacts(own, level));
+    teller.update(() => teller.content.replaceChildren(report));
   };
   await draw();
   const places = known.map(({ name, address, key, slot }) => [
@@ -171,7 +161,8 @@ export async function showNodes(place, signal) {
     hash(key, to.member(key)),
   ]);
   const columns = [["Node"], ["Slot", "number"], ["Address", "grow"], ["Key", "wide"]];
-  place("Nodes", el("h1", {}, "Nodes"), live, section("Addresses and keys", table(columns, places)), teller);
+  const addresses = section("Addresses and keys", table(columns, places));
+  place("Nodes", el("h1", {}, "Nodes"), alarm, live.element, addresses, teller.element);
   every(2000, draw, signal);
 }
 
@@ -191,10 +182,4 @@ function ownFacts({ executed, certified, waiting, version, tip, engine }, level)
     ["Protocol level", level],
     ["Last block", hash(tip, to.block(tip))],
   );
-}
-
-/** While the page is looked at. What fails is tried again the next time. */
-export function every(ms, work, signal) {
-  const timer = setInterval(() => document.hidden || work().catch(() => {}), ms);
-  signal.addEventListener("abort", () => clearInterval(timer));
 }

@@ -29,7 +29,7 @@ const DAY_MS = 86_400_000;
 const MAX_REFERENCE = 140;
 
 /**
- * @param {Account} account
+ * @param {Account & {height: string}} account The statement ends at its height, so that their balances agree.
  * @param {Selection} selection
  * @param {AddressOf} addressOf
  * @param {AbortSignal} signal
@@ -41,7 +41,8 @@ export async function statementSection(account, selection, addressOf, signal) {
     const { after, first, last } = selection;
     const isReverse = after === "" || after.startsWith(BEFORE);
     const [prefix, order, onward] = isReverse ? [BEFORE, "Newest", "Earlier"] : ["", "Oldest", "Later"];
-    const query = { ...timeFilter(selection), after: after.replace(BEFORE, ""), reverse: String(isReverse) };
+    const cursor = { after: after.replace(BEFORE, ""), reverse: String(isReverse), at: account.height };
+    const query = { ...timeFilter(selection), ...cursor };
     const { items, next, response } = await readPage(`${accountRoute(account)}/statement`, "postings", query, signal);
     const rows = items.map((posting) => postingRow(posting, account));
     const none = first || last ? "This account has no postings in this period." : "This account has no postings yet.";

@@ -93,6 +93,156 @@ test("the overview shows a new transaction without being asked", async () => {
   for (const name of ["node1", "node2", "node3", "leader"]) await see(name);
 });
 
+let touchPage;
+/** A page with a touch screen. It is reset after the test, which is much faster than opening another one. */
+async function openFor(t) {
+  touchPage ??= await open({ hasTouch: true });
+  t.after(async () => {
+    await touchPage.mouse.move(0, 0);
+    await visit("/nowhere", touchPage);
+    await touchPage.unrouteAll({ behavior: "ignoreErrors" });
+  });
+  return touchPage;
+}
+
+const read = async (route) => (await fetch(`${node}/v1/${route}`)).json();
+const linkTo = ({ id }, on) => on.locator(`a[href="#/transaction/${id}"]`);
+
+/** The table's first heading, which is not a link. */
+const CORNER = { position: { x: 5, y: 5 } };
+/** How a reader begins to use a part of a page, and how that ends. */
+const USES = {
+  pointer: [(part) => part.hover(CORNER), (page) => page.mouse.move(0, 0)],
+  touch: [(part) => part.tap(CORNER), (page) => page.locator("#source").tap(CORNER)],
+  focus: [(part) => part.evaluate((part) => part.querySelector("a").focus()), (page) => page.focus("#query")],
+  selection: [
+    (part) => part.evaluate((part) => getSelection().selectAllChildren(part.querySelector("a"))),
+    (page) => page.evaluate(() => getSelection().removeAllRanges()),
+  ],
+};
+
+for (const [name, path, uses] of [
+  ["the overview", "/", Object.keys(USES)],
+  ["a member's page", `/member/${publicKey(key)}`, ["pointer"]],
+]) {
+  test(`the list of ${name} holds still while it is in use, and counts the rows that wait`, async (t) => {
+    const page = await openFor(t);
+    let latest = await client.submit(put("held", "before"));
+    await visit(path, page);
+    const part = page.locator("section:has(.stacked) .live-part");
+    await linkTo(latest, page).waitFor();
+    for (const use of uses) {
+      const [begin, end] = USES[use];
+      await begin(part);
+      const top = await part.locator("tbody tr").first().elementHandle();
+      await client.submit(put("held", `first ${use}`));
+      latest = await client.submit(put("held", `second ${use}`));
+      await part.getByText("Paused: 2 new").waitFor();
+      assert(await top.evaluate((row) => row.isConnected && row.sectionRowIndex === 0), use);
+      await end(page);
+      await linkTo(latest, page).waitFor();
+      assert.equal(await part.locator(".paused").textContent(), "", use);
+    }
+  });
+}
+
+test("a list in use also holds the list above it, which would move it", async (t) => {
+  const page = await openFor(t);
+  await visit("/", page);
+  const [begin] = USES.focus;
+  await begin(page.locator(".columns .live-part").first());
+  const sent = await client.submit(put("held", "above"));
+  for (const section of ["Latest transactions", "Latest blocks"]) {
+    await page.locator("section", { hasText: section }).getByText(/^Paused: \d+ new$/).waitFor();
+  }
+  assert.equal(await linkTo(sent, page).count(), 0);
+});
+
+test("the overview's figures and the page of nodes keep the focus", async (t) => {
+  const page = await openFor(t);
+  for (const path of ["/", "/nodes"]) {
+    await visit(path, page);
+    const link = await page.evaluateHandle(() => {
+      const link = document.querySelector(".figures a, .facts a");
+      link.focus();
+      return link;
+    });
+    await see("Paused", page);
+    assert(await link.evaluate((link) => link === document.activeElement), path);
+  }
+});
+
+test("the overview compares a certificate with a height of the same moment", async (t) => {
+  const page = await openFor(t);
+  const status = { ...(await read("status")), height: "1001", executed: "1001", certified: "1000" };
+  const tip = { ...(await read("blocks?limit=1")).blocks[0], height: "1100", count: "0" };
+  await page.route("**/v1/status", (route) => route.fulfill({ json: status }));
+  await page.route("**/v1/blocks?limit=1000", (route) => route.fulfill({ json: { blocks: [tip] } }));
+  await page.route("**/v1/events?*", (route) => route.abort());
+  for (const [certificate, expected] of [
+    [null, ["1,000", "1 behind"]],
+    ["1098", ["1,098", "2 behind"]],
+  ]) {
+    tip.certificate = certificate;
+    await visit("/nowhere", page);
+    await visit("/", page);
+    assert.deepEqual(await page.locator(".figures > :last-child dd").allTextContents(), expected);
+  }
+});
+
+test("a node is not behind because its status is older than that of another", async (t) => {
+  const page = await openFor(t);
+  let heights = { answering: "1100", cached: "1000", stuck: "500" };
+  // Each answer is given once, so that the page keeps showing it.
+  await page.route("**/v1/nodes", (route) => {
+    if (!heights) return route.abort();
+    const nodes = Object.entries(heights).map(([name, height]) => ({ name, height }));
+    heights = null;
+    return route.fulfill({ json: { nodes } });
+  });
+  const lags = () => page.locator("table").first().locator("td:nth-child(5)").allTextContents();
+  await visit("/nodes", page);
+  assert.deepEqual(await lags(), ["–", "–", "500 blocks"]);
+  heights = { answering: "1280", cached: "1300", joined: "1300", stuck: "500" };
+  await see("1,300", page);
+  assert.deepEqual(await lags(), ["–", "–", "–", "600 blocks"]);
+});
+
+test("a member's page finds what was sent many blocks ago", async (t) => {
+  const page = await openFor(t);
+  const sent = await client.submit(put("long ago", "sent"));
+  const latest = { ...(await read("blocks/latest")), height: String(Number(sent.height) + 10_000) };
+  await page.route("**/v1/blocks/latest", (route) => route.fulfill({ json: latest }));
+  await visit(`/member/${publicKey(key)}`, page);
+  await linkTo(sent, page).waitFor();
+});
+
+test("a key's value is the newest one of its history, although it is written between the two reads", async (t) => {
+  const page = await openFor(t);
+  await client.submit(put("hot", "older"));
+  const older = await read("state/default/hot");
+  await client.submit(put("hot", "newer"));
+  await page.route("**/v1/state/default/hot", (route) => route.fulfill({ json: older }));
+  await visit("/key/default/hot", page);
+  assert.equal(await page.locator(".current").textContent(), "newer");
+  await client.submit(remove("hot"));
+  await visit("/key/default/hot/", page);
+  await see("No current value", page);
+});
+
+test("an account's statement ends at the height of its balance", async (t) => {
+  const page = await openFor(t);
+  const account = { namespace: "cash", asset: "EUR", account: "bob", owner: "bob", record_key: "00", height: "7" };
+  const lists = { holds: [], allowances: [], postings: [], next: null };
+  await page.route("**/v1/assets/**", (route) => {
+    const closing = new URL(route.request().url()).searchParams.get("at") === account.height ? "5" : "9";
+    const balances = { available: "5", held: "0", closing_balance: closing, version: { height: "6" } };
+    return route.fulfill({ json: { ...account, ...lists, ...balances } });
+  });
+  await visit("/account/cash/EUR/bob", page);
+  assert.match(await page.locator("main").textContent(), /Available5 EUR.*Closing balance5 EUR/);
+});
+
 test("a transaction is proven in the browser, and what is false is found", async () => {
   await visit(`/transaction/${crowded.id}`);
   await see("Checked in this browser");

@@ -261,6 +261,8 @@ test("a node that lacks the postings still shows the balance", async () => {
 });
 
 test("the page of nodes shows engines and links, and keeps unknown apart from cut", async (t) => {
+  // A table under the pointer would not be refreshed.
+  await page.mouse.move(0, 0);
   await visit("/nodes");
   await page.getByText("All nodes reach each other.").waitFor();
   assert.match(await main(), new RegExp(`Engine${process.env.QUIPU_TEST_ENGINE ?? "raft"}`));

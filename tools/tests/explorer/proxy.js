@@ -21,6 +21,8 @@ async function check(browser, url, transaction) {
   await page.goto(url);
   await page.getByLabel("Token").fill("secret");
   await page.getByRole("button", { name: "Log in" }).click();
+  // A list under the pointer would hold back the new transaction.
+  await page.mouse.move(0, 0);
   await page.getByText("Live").first().waitFor();
 
   const [cookie] = await page.context().cookies();

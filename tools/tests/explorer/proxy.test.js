@@ -50,12 +50,13 @@ test("every request and link stays under the sub-path", async (t) => {
   await page.waitForSelector('main[data-shown="#/assets"]');
   assert.equal(await page.textContent("h1"), "Assets");
 
-  // A pruned node cannot stream from the usual first block, so the page of a member starts at the first kept one.
+  // A pruned node cannot search its older blocks, but the page of a member still follows the new ones.
   const pruned = { status: 404, json: { code: "not_known_here", known_from: height } };
-  await page.route(/\/v1\/blocks\?before=/, (route) => route.fulfill(pruned));
+  await page.route(/\/v1\/activity/, (route) => route.fulfill(pruned));
   const events = page.waitForRequest(/\/v1\/events/);
   await page.goto(`${base}#/member/${publicKey(key)}`);
-  assert.equal(new URL((await events).url()).searchParams.get("from"), height);
+  await events;
+  await page.getByText("This node lacks the blocks before").waitFor();
 
   await page.click("#leave");
   await page.waitForSelector("#token");

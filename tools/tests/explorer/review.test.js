@@ -230,6 +230,8 @@ test("an organisation's edits of its members are marked, and name its administra
   await visit(`/member/${publicKey(listed)}`);
   assert.deepEqual(await texts("h1, .alarm"), ["cashier", "This key was replaced, and can no longer sign."]);
   const cashier = new Client(node, { key: readKey(readFileSync(keyFile, "utf8")), token: QUIPU_TOKEN });
+  // A list under the pointer would hold back the new transaction.
+  await page.mouse.move(0, 0);
   await cashier.submit(put("till", "v", "books"));
   await page.locator("tbody .sender", { hasText: "cashier of development" }).waitFor();
 
