@@ -36,6 +36,9 @@ const REQUEST_BUDGET: usize = 64 * 1024 * 1024;
 const RESPONSE_BUDGET: usize = 32 * 1024 * 1024;
 /// Maximum number of long-polling requests ([`RequestBody::waits`]) per connection.
 const MAX_LONG_POLLS: usize = 64;
+/// Maximum number of proofs of the latest state that a connection has in progress. Each holds its reservation while it
+/// waits for a certificate, and other reads must not queue behind them.
+const MAX_LATEST_PROOFS: usize = 4;
 /// Maximum size of a response that carries no value, page, proof or block, in bytes.
 const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
 /// Maximum size of the response to [`RequestBody::Measures`], with all histogram buckets and threads present.
@@ -44,6 +47,7 @@ const MAX_METRICS_RESPONSE_BYTES: usize = 128 * 1024;
 const RESPONSE_BATCH: usize = 512;
 
 const _: () = assert!(MAX_PENDING_REQUESTS * SMALL_RESPONSE_BYTES <= RESPONSE_BUDGET);
+const _: () = assert!(MAX_LATEST_PROOFS * MAX_PROOF_BYTES <= RESPONSE_BUDGET / 2);
 
 /// The resource limits of one connection.
 struct ConnectionBudget {
@@ -51,6 +55,7 @@ struct ConnectionBudget {
     request_bytes: Arc<Semaphore>,
     response_bytes: Arc<Semaphore>,
     long_polls: Arc<Semaphore>,
+    latest_proofs: Arc<Semaphore>,
     busy_responses: Arc<Semaphore>,
 }
 
@@ -68,6 +73,7 @@ impl ConnectionBudget {
             request_bytes: Arc::new(Semaphore::new(REQUEST_BUDGET)),
             response_bytes: Arc::new(Semaphore::new(RESPONSE_BUDGET)),
             long_polls: Arc::new(Semaphore::new(MAX_LONG_POLLS)),
+            latest_proofs: Arc::new(Semaphore::new(MAX_LATEST_PROOFS)),
             busy_responses: Arc::new(Semaphore::new(RESPONSE_BATCH)),
         }
     }
@@ -199,7 +205,13 @@ impl ClientConnection {
         let handler = Arc::clone(&self.handler);
         let response_budget = Arc::clone(&self.budget.response_bytes);
         let access = self.begin_access(&body);
+        let is_latest_proof = matches!(body, AnyRequestBody::Base(RequestBody::ProveState { at: None, .. }));
+        let latest_proofs = is_latest_proof.then(|| Arc::clone(&self.budget.latest_proofs));
         tasks.spawn(async move {
+            let _turn = match latest_proofs {
+                Some(turns) => turns.acquire_owned().await.ok(),
+                None => None,
+            };
             let Ok(mut reservation) = response_budget.acquire_many_owned(max_response_bytes(&body)).await else {
                 return;
             };

@@ -102,12 +102,14 @@ impl ClientService {
         ResponseBody::NotCertified
     }
 
-    /// Whether a certificate can be expected for the state after the block at `height`. None comes without a leader, or
-    /// on a new chain until a client asks for a block.
+    /// Whether a certificate can be expected for the state after the block at `height`. None comes if the network has
+    /// none, without a leader, or on a new chain until a client asks for a block.
     fn expects_certificate(&self, height: Height) -> bool {
         let is_new = |header: &Header| header.executed.height == Height::ZERO && !header.has_transactions();
         let header = self.read_store(|| self.store.header(height));
-        self.status.get().leader.is_some() && header.is_ok_and(|header| header.is_some_and(|header| !is_new(&header)))
+        self.members.now().parameters.certificates
+            && self.status.get().leader.is_some()
+            && header.is_ok_and(|header| header.is_some_and(|header| !is_new(&header)))
     }
 }
 
