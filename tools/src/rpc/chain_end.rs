@@ -16,8 +16,8 @@ use quipu_ledger::recorded::RecordedBlock;
 
 use crate::output::Output;
 
-/// How long a node may take to catch up with the leader. Without a leader, its chain is read as it is.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node without a leader may take to find one and catch up. Then its chain is read as it is.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last block to read from a node.
 #[derive(Clone)]
@@ -43,14 +43,14 @@ impl ChainEnd {
     /// The end includes every transaction that was acknowledged before this call, and the certificate that covers them,
     /// unless the network cannot make one within the node's timeout.
     pub(crate) async fn find(node: &Reader, output: Output) -> Result<Self, FetchError> {
-        node.status().await?;
-        // The read is linearizable, so the node answers once it has executed everything that any node has acknowledged.
-        let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, node.height(Consistency::Linearizable)).await;
-        if !matches!(caught_up, Ok(Ok(_))) {
-            output.warn("the node cannot confirm that it has the newest blocks; see `quipu network status`");
-        }
+        let is_current = catch_up(node).await?;
         let target = header(node, node.status().await?.executed.height).await?;
         let (covering, certified) = await_cover(node, &target).await?;
+        if !is_current {
+            output.warn("the node cannot confirm that it has the newest blocks; see `quipu network status`");
+        } else if covering.is_none() {
+            output.warn("no certificate has come for the node's newest blocks; see `quipu network status`");
+        }
         let certificate = match certified {
             Height::ZERO => None,
             first => node.headers(first).await?.map(|batch| batch.certificate),
@@ -67,6 +67,22 @@ impl ChainEnd {
     /// The certificate, if it is that of the block at `height`.
     pub(crate) fn certificate_of(&self, height: Height) -> Option<Certificate> {
         self.certificate.as_ref().filter(|certificate| certificate.height == height).cloned()
+    }
+}
+
+/// Waits until the node has executed everything that any node has acknowledged, and returns whether it has.
+async fn catch_up(node: &Reader) -> Result<bool, ReadError> {
+    let mut backoff = Backoff::new(node.timeout());
+    loop {
+        let has_leader = node.status().await?.leader.is_some();
+        let patience = if has_leader { backoff.remaining() } else { LEADERLESS_TIMEOUT };
+        // A node that is catching up refuses a linearizable read after a while.
+        if let Ok(Ok(_)) = tokio::time::timeout(patience, node.height(Consistency::Linearizable)).await {
+            return Ok(true);
+        }
+        if !has_leader || !backoff.wait().await {
+            return Ok(false);
+        }
     }
 }
 

@@ -104,7 +104,7 @@ impl VerifyOptionArgs {
                 report.on_trust
             );
             return Err(CliError::verification("not_certified", text).hint(
-                "a copy that was taken during writes ends with such blocks; verify the running node or an export of it, or \
+                "a copy that was taken during writes ends with such blocks; verify a running node that has a quorum, or \
                  compare with another organisation's chain using --against or --expect",
             ));
         }

@@ -9,6 +9,7 @@ use std::cell::OnceCell;
 use std::collections::VecDeque;
 
 use futures_util::future::join_all;
+use quipu_client::protocol::Unavailable;
 use quipu_client::{Endpoint, ReadError, Reader};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
@@ -65,14 +66,13 @@ impl RemoteChain {
     ) -> Result<Self, CliError> {
         let runtime = runtime()?;
         let node = access.reader(source.endpoint.clone(), Some(genesis))?;
-        let executed = runtime.block_on(node.status())?.executed.height;
-        // If the node does not serve the blocks that the search needs, the verification will report that.
-        let find_end = || {
-            runtime
-                .block_on(ChainEnd::find(&node, source.output))
-                .unwrap_or(ChainEnd { height: executed, certificate: None })
+        let end = match source.end.get() {
+            Some(end) => end.clone(),
+            None => {
+                let end = runtime.block_on(find_end(&node, source.output))?;
+                source.end.get_or_init(|| end).clone()
+            }
         };
-        let end = source.end.get_or_init(find_end).clone();
         let last = end.height;
         let (sender, batches) = mpsc::channel(PREFETCH_BATCHES);
         let reader = node.clone();
@@ -125,6 +125,18 @@ impl BlockSource for RemoteChain {
             detail: format!("the node does not serve this block, but reports that it has executed block {}", self.last),
         });
         finding.into_iter().collect()
+    }
+}
+
+async fn find_end(node: &Reader, output: Output) -> Result<ChainEnd, ReadError> {
+    let error = match ChainEnd::find(node, output).await {
+        Ok(end) => return Ok(end),
+        Err(failure) => failure.error,
+    };
+    match error {
+        ReadError::Client(_) | ReadError::Unavailable(Unavailable::Busy | Unavailable::Stopping) => Err(error),
+        // The node does not serve a block, or serves a wrong one. The verification will say which.
+        _ => Ok(ChainEnd { height: node.status().await?.executed.height, certificate: None }),
     }
 }
 

@@ -20,7 +20,7 @@ use crate::args::{GlobalArgs, IdentityArgs, path_parser};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::progress::Progress;
-use crate::rpc::chain_end::ChainEnd;
+use crate::rpc::chain_end::{ChainEnd, FetchError};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::shards::warn_of_one_shard;
 use crate::session::{ADMINISTRATOR_KEY_FILE, Session, unexpected_response};
@@ -56,7 +56,9 @@ impl Create {
                 let node = client.reader(session.read_timeout()).node(slot);
                 // The node copies what it has at that moment, so it must first have every acknowledged write and a
                 // certificate for it. A node in trouble needs a backup most, so a failure here does not prevent one.
-                let _best_effort = ChainEnd::find(&node, output).await;
+                if let Err(FetchError { error, .. }) = ChainEnd::find(&node, output).await {
+                    output.warn(format_args!("the backup may lack the newest blocks: {error}"));
+                }
                 await_backup(&node, output).await
             };
             let backup = backup.await;
