@@ -57,14 +57,21 @@ impl Plan {
         let revocation = self.with_new_id(outdated, None).await?;
         let present = outdated.require(&assets, Condition::Present);
         let operations = vec![present, outdated.prepared.to_put(), revocation.to_put()];
-        self.set_only_step(operations, outdated.prepared.clone(), outdated.seen);
+        self.set_only_step(operations.clone(), outdated.prepared.clone(), outdated.seen);
         let revoked = writer.send(writer.draft(&self.operations()?).await?).await?;
         if revoked.status.outcome != Outcome::Applied {
             return Ok(revoked);
         }
         let granted = self.grant_rest::<E>(writer, &assets, outdated, revoked).await;
         if !granted.as_ref().is_ok_and(|granted| granted.status.outcome == Outcome::Applied) {
-            tracing::warn!("the spender was drawing, so its allowance has been revoked; the new grant did not follow");
+            tracing::warn!(
+                "the spender was drawing, so its allowance has been revoked, and the new grant may not have followed; \
+                 read the statement before you grant again"
+            );
+        }
+        if granted.is_err() {
+            // A repetition must use the first id. With that of the rest, it would grant the whole limit.
+            self.set_only_step(operations, outdated.prepared.clone(), outdated.seen);
         }
         granted
     }

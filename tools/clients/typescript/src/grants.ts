@@ -37,15 +37,20 @@ export async function submitGrant(client: Client, operations: Operation[], optio
   // caller's id, so a repetition of the call grants nothing.
   const present = require(key, "present", namespace);
   const revoked = await submitInstructions(client, [present, grant, withGrant(instruction, null), guards], options);
-  const last = await allowanceBefore(client, record, revoked);
-  if (last === null) {
-    throw new BadResponse("the allowance is revoked, but the node does not say what was left; grant it again");
+  try {
+    const last = await allowanceBefore(client, record, revoked);
+    if (last === null) {
+      throw new BadResponse("the allowance is revoked, but the node does not say what was left; grant it again");
+    }
+    const { limit, deadline } = (instruction.action[1] as Allow).grant!;
+    const drawn = seen.left > last.left ? seen.left - last.left : 0n;
+    if (drawn >= limit) return revoked;
+    const rest = withGrant(instruction, { limit: limit - drawn, deadline });
+    return await submitInstructions(client, [require(key, "absent", namespace), rest, guards], options);
+  } catch (error) {
+    console.warn("the allowance has been revoked, and the new grant may not have followed");
+    throw error;
   }
-  const { limit, deadline } = (instruction.action[1] as Allow).grant!;
-  const drawn = seen.left > last.left ? seen.left - last.left : 0n;
-  if (drawn >= limit) return revoked;
-  const rest = withGrant(instruction, { limit: limit - drawn, deadline });
-  return submitInstructions(client, [require(key, "absent", namespace), rest, guards], options);
 }
 
 /** Whether draws explain how the allowance differs from `seen`. */

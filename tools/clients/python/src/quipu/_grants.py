@@ -33,13 +33,17 @@ def submit_grant(client: quipu.Client, operations: list[Operation], options: Opt
     # caller's id, so a repetition of the call grants nothing.
     present = quipu.require(key, "present", namespace)
     revoked = submit(client, present, grant, _with_limit(put, None), guards, **options)
-    last = _allowance_before(client, namespace, key, (int(revoked["height"]), int(revoked["position"])))
-    if last is None:
-        raise quipu.BadResponse("the allowance is revoked, but the node does not say what was left; grant it again")
-    rest = put.content.grant.limit - max(0, seen.left - last.left)
-    if rest <= 0:
-        return revoked
-    return submit(client, quipu.require(key, "absent", namespace), _with_limit(put, rest), guards, **options)
+    try:
+        last = _allowance_before(client, namespace, key, (int(revoked["height"]), int(revoked["position"])))
+        if last is None:
+            raise quipu.BadResponse("the allowance is revoked, but the node does not say what was left; grant it again")
+        rest = put.content.grant.limit - max(0, seen.left - last.left)
+        if rest <= 0:
+            return revoked
+        return submit(client, quipu.require(key, "absent", namespace), _with_limit(put, rest), guards, **options)
+    except Exception:
+        quipu._log.warning("the allowance has been revoked, and the new grant may not have followed")
+        raise
 
 
 def _is_drawn(client: quipu.Client, namespace: str, key: bytes, seen: Any) -> bool:
