@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use quipu_archive::{SegmentLength, SegmentName};
 use quipu_crypto::id::Height;
 
+use crate::choice::is_vouched_for;
 use crate::claims::HeldCopy;
 use crate::contact::PeerContact;
 use crate::inventory::{CONCURRENT_REQUESTS, Inventory};
@@ -110,31 +111,39 @@ impl Ring {
         running: &BTreeSet<&str>,
     ) -> io::Result<()> {
         let mut claimed = std::mem::take(&mut inventory.copies);
+        let organisations = inventory.organisations().len();
+        let mut growing = BTreeSet::new();
         for _ in 0..MAX_REPLACEMENTS {
-            let mut has_changed = false;
+            growing.clear();
             for first in status.doubtful_segments(&claimed) {
-                let copies = self.copies(first)?;
+                // If the peers cannot be asked again, the first result stands.
+                let copies = self.copies(first).unwrap_or_default();
                 let known = claimed.entry(first).or_default();
-                let is_known = |copy: &HeldCopy| known.iter().any(|old| old.peer == copy.peer && old.held == copy.held);
-                if copies.iter().all(is_known) {
+                let is_known =
+                    |copy: &&HeldCopy| known.iter().any(|old| old.peer == copy.peer && old.held == copy.held);
+                let new = Vec::from_iter(copies.iter().filter(|copy| !is_known(copy)).cloned());
+                if new.is_empty() {
                     continue;
                 }
-                has_changed = true;
-                known.extend_from_slice(&copies);
+                // One organisation's claims must not keep a loss from being reported.
+                if new.iter().any(|copy| is_vouched_for(copy.held, &copies, organisations)) {
+                    growing.insert(first);
+                }
+                known.extend(new);
                 inventory.copies = BTreeMap::from([(first, copies)]);
-                for held in self.segments(inventory)? {
+                for held in self.segments(inventory).unwrap_or_default() {
                     status.update(self.check(held, inventory, running));
                 }
             }
-            if !has_changed {
+            if growing.is_empty() {
                 return Ok(());
             }
         }
-        match status.missing().first() {
-            Some(SegmentName { first, .. }) => Err(io::Error::other(format!(
-                "the peers replace the segment with block {first} faster than it can be checked"
-            ))),
-            None => Ok(()),
+        match status.missing().as_slice() {
+            [only] if growing.contains(&status.segment_length.segment_of(only.first).first) => Err(io::Error::other(
+                format!("the peers replace the segment with block {} faster than it can be checked", only.first),
+            )),
+            _ => Ok(()),
         }
     }
 
@@ -191,7 +200,9 @@ impl RingStatus {
         for range in self.missing() {
             doubtful.insert(self.segment_length.segment_of(range.first).first);
         }
-        for (first, copies) in claimed {
+        // Claims beyond the next segment are not worth a lookup each: any peer can invent thousands.
+        let end = self.segments.last().map_or(Height::ZERO, |last| last.name.last.next());
+        for (first, copies) in claimed.range(..=end) {
             let full = self.segment_length.segment_of(*first);
             let checked = self.position(*first).ok().and_then(|position| self.segments.get(position));
             if copies.iter().any(|copy| copy.name() != full) && checked.is_none_or(|it| it.is_under_replicated) {

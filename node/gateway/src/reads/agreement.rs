@@ -32,7 +32,8 @@ impl Tally {
     fn add(&mut self, answer: &Answer) -> u64 {
         let fingerprint = self.fingerprint(answer);
         self.supporters.entry(fingerprint).or_default().insert(answer.node);
-        if let Some(height) = answer.height() {
+        // A read at a height does not show a lock, so a node that has reported one cannot vouch for an answer without it.
+        if let Some(height) = answer.height().filter(|_| !answer.is_in_doubt()) {
             self.heights.entry(answer.node).or_insert(height);
         }
         fingerprint

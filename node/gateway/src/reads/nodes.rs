@@ -273,6 +273,11 @@ impl Answer {
         text.parse().ok().map(Height).filter(|_| self.status.is_success())
     }
 
+    /// Whether it says that an intent has locked the data.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.headers.contains_key("quipu-in-doubt") || !self.field("in_doubt").is_null()
+    }
+
     pub(super) fn unconfirmed(self) -> Self {
         Self { is_unconfirmed: true, ..self }
     }
