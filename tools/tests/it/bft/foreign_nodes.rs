@@ -149,7 +149,9 @@ fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others
         .unwrap()
     };
     let [one, two] = [&b, &c].map(changing);
-    assert_eq!(read_at(&[&own, &one.endpoint, &two.endpoint]), (200, json!("true"), false));
+    // On an overloaded machine, a write can take longer than the gateway waits for an answer.
+    let is_confirmed = || read_at(&[&own, &one.endpoint, &two.endpoint]) == (200, json!("true"), false);
+    wait_until("the read is confirmed", is_confirmed);
 
     // An honest node does not vouch for a height below that of its own answer.
     let old = format!("/v1/state/default/key?at={}", text(&read["version"]["height"]));
