@@ -5,6 +5,7 @@ draw makes it fail. No draw can stop a revocation, so after such a failure the o
 limit less what has been drawn since the read.
 """
 
+import logging
 import secrets
 from contextlib import suppress
 from typing import Any
@@ -42,7 +43,7 @@ def submit_grant(client: quipu.Client, operations: list[Operation], options: Opt
             return revoked
         return submit(client, quipu.require(key, "absent", namespace), _with_limit(put, rest), guards, **options)
     except Exception:
-        quipu._log.warning("the allowance has been revoked, and the new grant may not have followed")
+        logging.getLogger("quipu").warning("the allowance has been revoked, and the new grant may not have followed")
         raise
 
 
