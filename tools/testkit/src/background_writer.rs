@@ -20,6 +20,7 @@ pub struct BackgroundWriter {
 }
 
 /// One write of a [`BackgroundWriter`].
+#[derive(Clone)]
 pub struct BackgroundWrite {
     /// How many writes were started before this one.
     pub number: u64,
@@ -35,8 +36,14 @@ impl BackgroundWrite {
 
 impl BackgroundWriter {
     /// Calls `send` for each write, and returns once the ledger has applied a few. `send` must not wait for the result.
-    pub fn start(mut send: impl FnMut(BackgroundWrite) + Send + 'static) -> Self {
-        let applied = Arc::new(AtomicU64::new(0));
+    pub fn start(send: impl FnMut(BackgroundWrite) + Send + 'static) -> Self {
+        let writer = Self::counting_in(Arc::default(), send);
+        writer.wait_for_writes(5);
+        writer
+    }
+
+    /// Like [`Self::start`], but returns at once, and counts the applied writes in `applied`.
+    pub fn counting_in(applied: Arc<AtomicU64>, mut send: impl FnMut(BackgroundWrite) + Send + 'static) -> Self {
         let (stop, stopped) = mpsc::channel();
         let counter = Arc::clone(&applied);
         let thread = thread::spawn(move || {
@@ -44,9 +51,7 @@ impl BackgroundWriter {
                 send(BackgroundWrite { number, applied: Arc::clone(&counter) });
             }
         });
-        let writer = Self { applied, stop, thread: Some(thread) };
-        writer.wait_for_writes(5);
-        writer
+        Self { applied, stop, thread: Some(thread) }
     }
 
     /// Waits until the ledger has applied `count` further writes. Call it at the end of a test, to show that the ledger

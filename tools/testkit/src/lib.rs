@@ -8,13 +8,14 @@
 //! [`cli_program`] and [`node_program`] find the programs under test, and [`find_program`] any other.
 //! [`S3Server`] is the S3 server that the tests of several crates start, and a [`Relay`] cuts an upload to it.
 //! [`PostgresServer`] is their SQL database. [`reserve_address`] gives a test a port that stays its own.
-//! A [`BackgroundWriter`] keeps a ledger busy.
+//! A [`BackgroundWriter`] keeps a ledger busy, and [`beside_writes`] gives one to each ledger of a test.
 //! [`http`] is the HTTP client of tests and benchmarks, and [`files`] lists, copies and edits their files.
 #![allow(deprecated, reason = "tests build and inspect membership blocks")]
 #![forbid(unsafe_code)]
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
 mod background_writer;
+mod busy;
 pub mod files;
 pub mod help;
 pub mod http;
@@ -37,6 +38,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 pub use background_writer::{BackgroundWrite, BackgroundWriter};
+pub use busy::{BUSY, BesideWrites, background_writes, beside_writes, needs_quiet};
 pub use ports::{reserve_address, reserve_first};
 pub use postgres::PostgresServer;
 pub use process::{Process, deleted_below, print_logs_on_failure, wait_until_paused};

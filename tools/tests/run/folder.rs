@@ -7,19 +7,24 @@ use std::process::Command;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::{Genesis, ceremony};
+use quipu_testkit::BackgroundWriter;
 
-use super::{CommandOutput, said, words};
+use super::{CommandOutput, background, said, words};
 
 /// A temporary folder, which is removed on drop. File names are relative to it.
-pub(crate) struct Folder(tempfile::TempDir);
+pub(crate) struct Folder {
+    _writer: Option<BackgroundWriter>,
+    dir: tempfile::TempDir,
+}
 
 impl Folder {
     pub(crate) fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
+        let dir = tempfile::tempdir().unwrap();
+        Self { _writer: background::start(dir.path()), dir }
     }
 
     pub(crate) fn dir(&self) -> &Path {
-        self.0.path()
+        self.dir.path()
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -9,6 +9,7 @@
 )]
 
 pub(crate) mod agent;
+mod background;
 pub(crate) mod daemon;
 pub(crate) mod folder;
 pub(crate) mod founding;
