@@ -11,6 +11,7 @@ mod agent;
 mod archive;
 mod bft;
 mod bft_upgrade;
+mod busy;
 mod cli;
 mod clients;
 mod differential;
