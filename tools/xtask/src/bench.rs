@@ -16,6 +16,7 @@ mod members;
 mod mirror;
 mod network;
 mod nodes;
+mod proofs;
 mod random_puts;
 pub(crate) mod ratios;
 mod report;
@@ -56,6 +57,8 @@ enum Benchmark {
     Latency(interleaved::LatencyOptions),
     /// Writes, bulk reads and snapshots with a delay and loss on every link, in round trips and relative to loopback.
     Links(links::LinksOptions),
+    /// The time for a proof of the latest state beside steady writes, relative to a certified put.
+    Proofs(proofs::ProofsOptions),
     /// The CPU time and the bytes written for a put as one store grows, without a network.
     Throughput {
         /// Number of puts.
@@ -121,6 +124,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::Ratios(options)) => ratios::run(root, options),
         Some(Benchmark::Latency(options)) => interleaved::run(root, options),
         Some(Benchmark::Links(options)) => links::run(root, options),
+        Some(Benchmark::Proofs(options)) => proofs::run(root, options),
         Some(Benchmark::Throughput { puts, keys, memory, threads }) => {
             run_in_process(root, &format!("throughput {puts} {keys} {memory} {threads}"))
         }
