@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use quipu_client::protocol::ChangeRejection;
 use quipu_consensus::engine::{AllowedChange, PeerStatus, Role};
-use quipu_consensus::input::Tick;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::membership::{Membership, Node, SignedRequest};
@@ -19,7 +18,7 @@ use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::rules::NoAncestors;
 
 use super::{Output, Replica, StepContext};
-use crate::limits::PROMOTION_MS;
+use crate::limits::{ENGINE_SETTINGS, PROMOTION_LAG_MS, PROMOTION_MS};
 use crate::membership::{MembershipAt, addresses};
 
 impl Replica {
@@ -53,7 +52,7 @@ impl Replica {
         tip.check_stored(block.block()).map_err(|invalid| ChangeRejection::Invalid(invalid.to_string()))?;
         addresses::check_distinct(tip.membership(), &requested)
             .map_err(|duplicate| ChangeRejection::Invalid(duplicate.to_string()))?;
-        self.check_liveness(context.now, tip.membership(), &requested)?;
+        self.check_liveness(context, tip.membership(), &requested)?;
         // The engine allows a change only once a block of this term and the previous change are committed.
         if proposal.change != AllowedChange::Joint {
             return Err(ChangeRejection::NotYet);
@@ -78,7 +77,7 @@ impl Replica {
         let invalid = |error: &dyn std::error::Error| ChangeRejection::Invalid(error.to_string());
         addresses::check_distinct(tip.membership(), &request.request.membership).map_err(|error| invalid(&error))?;
         // An honest leader waits for a learner to catch up, or for voters to respond. It then says so itself.
-        let is_possible = self.check_liveness(context.now, tip.membership(), &request.request.membership).is_ok();
+        let is_possible = self.check_liveness(context, tip.membership(), &request.request.membership).is_ok();
         // The validity rules apply to blocks, so build an unsigned block just to check the request.
         let body = Body { items: Items::Membership(Box::new(tip.begin_change(request))), certificate: None };
         let parent = tip.header();
@@ -92,9 +91,31 @@ impl Replica {
     }
 
     /// Checks that, as this node sees its peers, the chain would go on during and after the change.
-    fn check_liveness(&self, now: Tick, current: &Membership, requested: &Membership) -> Result<(), ChangeRejection> {
+    fn check_liveness(
+        &self,
+        context: &StepContext<'_>,
+        current: &Membership,
+        requested: &Membership,
+    ) -> Result<(), ChangeRejection> {
         let peers = self.engine.peers();
-        PeerLiveness { own: self.slot, peers: &peers, now, rule: self.quorum_rule() }.check_change(current, requested)
+        let is_voter = |slot: Slot| current.voters().any(|voter| voter.slot == slot);
+        let is_caught_up = |slot: Slot| peers.get(&slot).is_some_and(|peer| self.is_caught_up(context, peer));
+        if let Some(lagging) = requested.voters().find(|node| !is_voter(node.slot) && !is_caught_up(node.slot)) {
+            let node = lagging.name.clone();
+            return Err(ChangeRejection::Behind { node });
+        }
+        let liveness = PeerLiveness { own: self.slot, peers: &peers, rule: self.quorum_rule() };
+        liveness.check_quorum(current)?;
+        liveness.check_quorum(requested)
+    }
+
+    /// Whether a learner may become a voter.
+    fn is_caught_up(&self, context: &StepContext<'_>, learner: &PeerStatus) -> bool {
+        if self.chain.tip().id().height.since(learner.matched) <= ENGINE_SETTINGS.near_blocks {
+            return learner.near_since.is_some_and(|since| context.now.since(since) >= PROMOTION_MS);
+        }
+        let first_missing = self.engine.block(learner.matched.next()).map(|block| block.block().header().time);
+        learner.active && first_missing.is_some_and(|time| self.block_time(context) <= time.plus(PROMOTION_LAG_MS))
     }
 
     /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader
@@ -142,27 +163,11 @@ impl Replica {
 struct PeerLiveness<'a> {
     own: Slot,
     peers: &'a BTreeMap<Slot, PeerStatus>,
-    now: Tick,
     rule: QuorumRule,
 }
 
 impl PeerLiveness<'_> {
-    /// Checks that every new voter has caught up, and that the responsive voters form a quorum in both memberships.
-    fn check_change(&self, current: &Membership, requested: &Membership) -> Result<(), ChangeRejection> {
-        let is_voter = |slot: Slot| current.voters().any(|voter| voter.slot == slot);
-        if let Some(lagging) = requested.voters().find(|node| !is_voter(node.slot) && !self.is_caught_up(node.slot)) {
-            let node = lagging.name.clone();
-            return Err(ChangeRejection::Behind { node });
-        }
-        self.check_quorum(current)?;
-        self.check_quorum(requested)
-    }
-
-    fn is_caught_up(&self, slot: Slot) -> bool {
-        let caught_up_since = self.peers.get(&slot).and_then(|peer| peer.near_since);
-        caught_up_since.is_some_and(|since| self.now.since(since) >= PROMOTION_MS)
-    }
-
+    /// Checks that the responsive voters of `membership` form a quorum.
     fn check_quorum(&self, membership: &Membership) -> Result<(), ChangeRejection> {
         let is_responsive =
             |node: &&Node| node.slot == self.own || self.peers.get(&node.slot).is_some_and(|peer| peer.active);

@@ -5,15 +5,16 @@
 
 use std::sync::Arc;
 
-use crate::limits::{EXECUTION_WAIT_MS, UNEXECUTED_BLOCKS};
+use crate::limits::{ENGINE_SETTINGS, EXECUTION_WAIT_MS, PROMOTION_LAG_MS, UNEXECUTED_BLOCKS};
 use crate::protocol::block::{ChainBlock, to_wire};
 use crate::validation::signature_cache::SignatureCache;
 use crate::validation::{MessageValidator, TipUpdate, ValidatedBlock};
-use quipu_client::protocol::Rejection;
+use quipu_client::protocol::{ChangeRejection, Rejection};
 use quipu_consensus::message::{Message, VoteResponse, VoteSignature};
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
 use quipu_fixtures::fixture::votes_of;
 use quipu_ledger::block::ExecutionCommitment;
+use quipu_ledger::membership::NodeRole;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::rules::{ChainTip, NoAncestors};
 
@@ -357,4 +358,26 @@ fn a_node_that_removed_itself_and_alone_can_win_hands_over_to_those_who_stay() {
     let ticket = cluster.put(stays, "key", "value");
     cluster.run(500);
     assert_eq!(cluster.receipt(stays, ticket).outcome, Outcome::Applied);
+}
+
+/// Regression: on a busy chain, a distant learner was never within 100 blocks of the tip.
+#[test]
+fn a_learner_that_lacks_many_blocks_is_promoted_only_if_they_are_new() {
+    for (age, is_promoted) in [(100, true), (PROMOTION_LAG_MS + 100, false)] {
+        let mut cluster = Cluster::of(Founding::with_learner(3));
+        let leader = cluster.run_until_leader();
+        cluster.stall_disk(3);
+        let before = cluster.tip(leader);
+        while cluster.tip(leader).since(before) <= ENGINE_SETTINGS.near_blocks {
+            cluster.put(leader, "key", "value");
+        }
+        cluster.run(age);
+        cluster.ask_to_change(leader, |membership| membership.nodes[3].role = NodeRole::Voter);
+        match cluster.change_outcome.take().unwrap() {
+            Ok(_) => assert!(is_promoted),
+            Err(rejection) => {
+                assert!(!is_promoted && matches!(rejection, ChangeRejection::Behind { .. }), "{rejection}")
+            }
+        }
+    }
 }
