@@ -75,13 +75,16 @@ tests:
             exp_annotations: {summary: slow is more than 1000 blocks behind}
           - exp_labels: {instance: late, severity: warning}
             exp_annotations: {summary: late is more than 1000 blocks behind}
-  # Both nodes keep up with a job that makes 5,000 blocks every minute, always between their scrapes.
+  # Both nodes keep up with a job that makes 5,000 blocks every minute, always between their scrapes. "c" is a node
+  # of another ledger.
   - interval: 30s
     input_series:
       - series: 'quipu_executed_height{instance="a"}'
         values: "_ 0 _ 5000 _ 10000 _ 15000 _ 20000 _ 25000 _ 30000 _ 35000 _"
       - series: 'quipu_executed_height{instance="b"}'
         values: "0 _ 5000 _ 10000 _ 15000 _ 20000 _ 25000 _ 30000 _ 35000 _ 40000"
+      - series: 'quipu_executed_height{instance="c", ledger="idle"}'
+        values: "7+0x16"
     alert_rule_test:
       - {eval_time: 8m, alertname: QuipuFallsBehind}
   # One disk fills at 1 GiB a day and has 2 GiB left above the minimum; the other has space for years.

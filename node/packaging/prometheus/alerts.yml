@@ -32,7 +32,7 @@ groups:
       - alert: QuipuFallsBehind
         expr: >-
           quipu_executed_height
-          < on () group_left () max(quipu_executed_height - idelta(quipu_executed_height[10m])) - 1000
+          < on (ledger) group_left () max by (ledger) (quipu_executed_height - idelta(quipu_executed_height[10m])) - 1000
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} is more than 1000 blocks behind"}
