@@ -326,12 +326,13 @@ impl Plan {
         let mut retries = 0..MAX_TAKE_OVER_RETRIES;
         loop {
             let draft = writer.draft(&self.operations()?).await?;
-            let delivery = writer.send(draft.proving(&[Detail::IssuerMismatch])).await?;
+            let sent = writer.send(draft.proving(&[Detail::IssuerMismatch])).await;
             if writer.journal.is_none()
-                && let Some(outdated) = self.outdated_grant(&delivery).await?
+                && let Some(outdated) = self.outdated_grant(&sent).await?
             {
                 return Box::pin(self.revoke_and_grant(writer, &outdated)).await;
             }
+            let delivery = sent?;
             if delivery.ending != Ending::Proven || retries.next().is_none() || !self.refresh_take_overs().await? {
                 return Ok(delivery);
             }

@@ -8,11 +8,12 @@ use quipu_ledger::asset::{self, Account, Allowance, Amount, AssetAction, Grant, 
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::policy::Owner;
-use quipu_ledger::result::Outcome;
+use quipu_ledger::result::{Outcome, Reason};
 
 use super::review::Review;
 use super::{Plan, PlanError, PlannedStep, Prepared, Replaced};
-use crate::{Assets, Delivery, ReadError, ReadOptions, SendError, Writer};
+use crate::rules::RulesError;
+use crate::{Assets, Delivery, ReadError, ReadOptions, SendError, WriteError, Writer};
 
 /// A grant that has failed because the spender has drawn since the plan read the allowance.
 pub(super) struct OutdatedGrant {
@@ -25,8 +26,11 @@ pub(super) struct OutdatedGrant {
 }
 
 impl Plan {
-    /// Returns the plan's grant if that is its only step, and draws explain why `delivery` has failed.
-    pub(super) async fn outdated_grant(&mut self, delivery: &Delivery) -> Result<Option<OutdatedGrant>, PlanError> {
+    /// Returns the plan's grant if that is its only step, and draws explain why it has failed or would fail.
+    pub(super) async fn outdated_grant(
+        &mut self,
+        sent: &Result<Delivery, SendError>,
+    ) -> Result<Option<OutdatedGrant>, PlanError> {
         let [PlannedStep { operations, instruction: Some(prepared), review }] = self.steps.as_slice() else {
             return Ok(None);
         };
@@ -36,7 +40,14 @@ impl Plan {
         let ([unchanged, _], Some(Replaced::Allowance(Some(seen)))) = (operations.as_slice(), review.replaced) else {
             return Ok(None);
         };
-        if delivery.failed_operation() != Some(unchanged) || delivery.detail.is_some() {
+        let has_changed = match sent {
+            Ok(delivery) => delivery.failed_operation() == Some(unchanged) && delivery.detail.is_none(),
+            Err(SendError::Unsent(WriteError::Rules(RulesError::WouldFail { reason, detail: None, .. }))) => {
+                *reason == Reason::RequirementFailed { operation: 0 }
+            }
+            Err(_) => false,
+        };
+        if !has_changed {
             return Ok(None);
         }
         let assets = self.context.assets(&prepared.namespace).await?;

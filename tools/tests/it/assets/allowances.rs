@@ -261,9 +261,9 @@ fn an_owner_replaces_an_allowance_while_the_spender_draws() {
         let account = bank.ok("asset balance alice EUR!");
         cents(&account["available"]) - cents(&account["allowances"][0]["left"])
     };
-    wait_until("a draw comes between the read and the grant", || {
+    let meets_a_draw = |grant: &str| {
         let before = safe_from_bob();
-        let made = bank.ok(GRANT);
+        let made = bank.ok(grant);
         let limit = cents(&made["instructions"][0]["amount"]);
         assert_eq!(safe_from_bob(), before + cents(&made["previous_allowance"]["left"]) - limit, "{made}");
         let drawn = 5000 - limit;
@@ -271,6 +271,11 @@ fn an_owner_replaces_an_allowance_while_the_spender_draws() {
             assert_has(&made["warnings"].to_string(), &format!("has drawn {}.{:02} EUR", drawn / 100, drawn % 100));
         }
         drawn > 0
+    };
+    wait_until("a draw comes between the read and the grant", || meets_a_draw(GRANT));
+    let prechecked = format!("{GRANT} --precheck");
+    wait_until("a draw comes between the read and the precheck", || {
+        (0..3).filter(|_| meets_a_draw(&prechecked)).count() > 0
     });
     writer.wait_for_writes(1);
 }
