@@ -6,6 +6,7 @@
 
 mod create;
 mod restore;
+mod tail;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -24,9 +24,9 @@ use crate::backend::SegmentUpload;
 use crate::error::{ArchiveError, at_block};
 use crate::name::SegmentName;
 use crate::reader::{SegmentReader, check_neighbours};
-use crate::seal::{MAX_SEAL_BLOCKS, Seal};
+use crate::seal::{FollowingBlock, MAX_SEAL_BLOCKS, Seal};
 use crate::segment::format::{self, FrameEntry, TITLE};
-use crate::segment::to_u64;
+use crate::segment::{Segment, to_u64};
 
 /// The least time between two updates of the manifest after full segments. Some object stores allow only one write a
 /// second to each object.
@@ -230,10 +230,36 @@ impl ArchiveWriter {
     /// Like [`Self::push`].
     pub fn flush(&mut self) -> Result<(), ArchiveError> {
         match (self.covered(), self.stored) {
-            (Some(last), stored) if Some(last) > stored => self.store(last),
+            (Some(last), stored) if Some(last) > stored => self.store(last, self.seal_after(last)),
             (_, Some(stored)) if self.archive.manifest.last() < Some(stored) => self.count_stored(stored),
             _ => Ok(()),
         }
+    }
+
+    /// Like [`Self::flush`], but also stores the blocks that only the seal of `source` covers. That is the segment of
+    /// another archive which ends with the last block that was pushed; any other segment is ignored. On a busy chain, a
+    /// seal has headers after that block, and its certificate is for the last of those.
+    ///
+    /// # Errors
+    /// Like [`Self::push`].
+    pub fn flush_with_seal_of(&mut self, source: &Segment) -> Result<(), ArchiveError> {
+        let end = source.name().last;
+        while self.next_height() == end.next()
+            && self.stored < Some(end)
+            && let Some(full) = self.drafts.front().map(|draft| draft.full.last)
+        {
+            let last = full.min(end);
+            let mut seal = source.index.seal.clone();
+            seal.following.splice(..0, self.following(last, end));
+            if seal.following.len() > MAX_SEAL_BLOCKS {
+                break;
+            }
+            self.store(last, seal)?;
+            if last == full {
+                self.drafts.pop_front();
+            }
+        }
+        self.flush()
     }
 
     fn add(&mut self, recorded: &RecordedBlock, frame: &[u8], entry: FrameEntry) -> Result<(), ArchiveError> {
@@ -275,14 +301,26 @@ impl ArchiveWriter {
             && self.certified.as_ref().is_some_and(|(certified, _)| *certified >= last)
             && self.covered() == Some(last)
         {
-            self.store(last)?;
+            self.store(last, self.seal_after(last))?;
             self.drafts.pop_front();
         }
         Ok(())
     }
 
+    /// The pushed blocks after `last` and up to `end`, as a seal has them.
+    fn following(&self, last: Height, end: Height) -> impl Iterator<Item = FollowingBlock> {
+        let blocks = self.drafts.iter().flat_map(|draft| &draft.blocks);
+        blocks.filter(move |block| (last.next()..=end).contains(&block.context.height())).map(DraftBlock::to_following)
+    }
+
+    /// The seal that the newest certificate gives to a segment that ends with `last`.
+    fn seal_after(&self, last: Height) -> Seal {
+        let (certified, certificate) = self.certified.clone().expect("a certificate covers `last`");
+        Seal { following: self.following(last, certified).collect(), certificate }
+    }
+
     /// Stores the first draft up to `last`, unless another writer has stored at least as much of it.
-    fn store(&mut self, last: Height) -> Result<(), ArchiveError> {
+    fn store(&mut self, last: Height, seal: Seal) -> Result<(), ArchiveError> {
         let first = self.archive.segment_length().segment_of(last).first;
         let name = SegmentName { first, last };
         let versions = self.archive.versions_of(name)?;
@@ -293,7 +331,7 @@ impl ArchiveWriter {
         }
         if longest < Some(name) {
             self.check_closes_gap(last)?;
-            self.upload(name)?;
+            self.upload(name, seal)?;
         }
         let bytes = self.read_back(last)?;
         if longest < Some(name) {
@@ -327,12 +365,8 @@ impl ArchiveWriter {
         check_neighbours(end, name, start).map_err(ArchiveError::Refused)
     }
 
-    fn upload(&self, name: SegmentName) -> Result<(), ArchiveError> {
-        let (draft, (certified, certificate)) = Option::zip(self.drafts.front(), self.certified.clone())
-            .expect("only blocks of the first draft that a certificate covers are stored");
-        let blocks = self.drafts.iter().flat_map(|draft| &draft.blocks);
-        let following = blocks.filter(|block| (name.last.next()..=certified).contains(&block.context.height()));
-        let seal = Seal { following: following.map(DraftBlock::to_following).collect(), certificate };
+    fn upload(&self, name: SegmentName, seal: Seal) -> Result<(), ArchiveError> {
+        let draft = self.drafts.front().expect("only blocks of the first draft are stored");
         let index = draft.index(name.last, seal).map_err(ArchiveError::Refused)?;
         let too_large = || ArchiveError::Scratch(io::Error::other("its index would be too large"));
         let tail = index.encode_with_trailer().ok_or_else(too_large)?;

@@ -13,6 +13,7 @@ use quipu_ledger::atomic_file::sync_dir_if_possible;
 use quipu_ledger::backup::{self, BackupError, BackupManifest, BackupProgress, STORE_DIR};
 use quipu_ledger::store::{Store, StoreError};
 
+use super::tail::extend_to_certificate;
 use crate::config::NodeSettings;
 use crate::storage::disk_monitor;
 use crate::storage::disk_monitor::DiskSpace;
@@ -103,7 +104,8 @@ fn write_backup(
         // RocksDB renames the complete copy to `data`, and then fsyncs that directory. `seal` repeats the fsync, and
         // tells an I/O error from a file system that does not support it.
         Err(_) if refuses_fsync() => {}
-        copied => copied?,
+        Err(error) => return Err(error.into()),
+        Ok(()) => extend_to_certificate(store, &data)?,
     }
     if let Some(settings) = settings {
         settings.write_to_backup(temp_dir)?;

@@ -12,7 +12,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use clap::Args;
-use quipu_archive::{Archive, ArchiveError, ArchiveReader, SegmentReader};
+use quipu_archive::{Archive, ArchiveError, ArchiveReader, Segment, SegmentReader};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId};
 use quipu_ledger::block::Block;
@@ -58,7 +58,8 @@ enum Origin {
     Node(Box<NodeSource>),
     /// A copy, or the temporary store of an export.
     Store(Box<ExportSource>),
-    Archive(Archive),
+    /// An archive, and its last segment.
+    Archive(Archive, Box<Segment>),
 }
 
 /// A block of a source.
@@ -110,12 +111,22 @@ impl ChainSource {
             let gap = listing.gaps.into_iter().next();
             return Err(gap.map_or_else(empty, |gap| ArchiveError::Damaged(gap).into()));
         };
+        // A node may have replaced the listed segment with a longer one.
+        let segment = archive.segment(last)?;
         Ok(Self {
             name: archive.to_string(),
             network: archive.network(),
-            last: archive.segment(last)?.block(last)?.block().id(),
-            reader: Origin::Archive(archive),
+            last: segment.block(segment.name().last)?.block().id(),
+            reader: Origin::Archive(archive, Box::new(segment)),
         })
+    }
+
+    /// The segment that ends with [`Self::last`], if the source is an archive.
+    pub(crate) fn last_segment(&self) -> Option<&Segment> {
+        match &self.reader {
+            Origin::Archive(_, segment) => Some(segment),
+            Origin::Node(_) | Origin::Store(_) => None,
+        }
     }
 
     pub(crate) const fn network(&self) -> NetworkId {
@@ -131,7 +142,7 @@ impl ChainSource {
     pub(crate) fn not_executed(&self) -> u64 {
         match &self.reader {
             Origin::Store(store) => store.committed().since(self.last.height),
-            Origin::Node(_) | Origin::Archive(_) => 0,
+            Origin::Node(_) | Origin::Archive(..) => 0,
         }
     }
 
@@ -144,7 +155,7 @@ impl ChainSource {
             _ if from > self.last.height => Box::new(std::iter::empty()),
             Origin::Node(node) => Box::new(node.blocks(from)),
             Origin::Store(store) => Box::new(copy::blocks(store, from)),
-            Origin::Archive(archive) => archive_blocks(archive, from, self.last.height)?,
+            Origin::Archive(archive, _) => archive_blocks(archive, from, self.last.height)?,
         };
         let mut expected: (Height, Option<Hash>) = (from, None);
         Ok(blocks.map(move |block| {

@@ -97,6 +97,13 @@ impl AuditedLedger {
     }
 }
 
+/// A ledger of `--linked` that is still to be verified.
+struct LinkedSource {
+    check: VerifyOptionArgs,
+    genesis: Genesis,
+    location: ChainLocation,
+}
+
 /// A verification that has run to its end.
 struct Verification {
     /// The first source, and then those of `--linked`.
@@ -170,6 +177,13 @@ impl Verify {
         if let Some(dir) = &self.evidence {
             std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
         }
+        let linked = self.linked_sources(genesis.network_id(), global, output)?;
+        if !linked.is_empty() {
+            // Otherwise a running ledger would end later than the one before it by the time of that one's replay, and
+            // the intents of that time would seem to be open.
+            self.fix_end(&self.check, &genesis, &location, global)?;
+            linked.iter().try_for_each(|it| self.fix_end(&it.check, &it.genesis, &it.location, global))?;
+        }
         // Compare first: it is quick, and an error then comes before the long verification.
         let comparison = self.other.as_deref().map(|other| {
             let other = ChainLocation::resolve(other, &genesis, archives, output)?;
@@ -181,7 +195,8 @@ impl Verify {
             Some(witnessed) => self.audit_witnessed(witnessed, &location, activity.as_mut(), global, output)?,
             None => self.audit(&self.check, &location, activity.as_mut(), global, output)?,
         };
-        let mut ledgers = self.audit_linked(genesis.network_id(), global, output)?;
+        let ledgers = linked.into_iter().map(|source| self.audit_linked(source, global, output));
+        let mut ledgers = ledgers.collect::<Result<Vec<_>, _>>()?;
         let comparison = comparison.map(|comparison| {
             ComparisonReport::new(comparison, &audit.report, &genesis.block(), self.evidence.as_deref())
         });
@@ -296,14 +311,14 @@ impl Verify {
         Ok(audit)
     }
 
-    /// Verifies the copies of `--linked`.
-    fn audit_linked(
+    /// Finds the copies of `--linked`.
+    fn linked_sources(
         &self,
         first: NetworkId,
         global: &GlobalArgs,
         output: Output,
-    ) -> Result<Vec<AuditedLedger>, CliError> {
-        let mut audits: Vec<AuditedLedger> = Vec::new();
+    ) -> Result<Vec<LinkedSource>, CliError> {
+        let mut sources: Vec<LinkedSource> = Vec::new();
         for [copy, file] in self.linked.as_chunks().0 {
             let mut check = self.check.clone();
             check.against.genesis = file.into();
@@ -311,18 +326,40 @@ impl Verify {
             check.scratch = None;
             let genesis = read_genesis(&check.against.genesis)?;
             let network = genesis.network_id();
-            if network == first || audits.iter().any(|other| other.network() == network) {
+            if network == first || sources.iter().any(|other| other.genesis.network_id() == network) {
                 return Err(CliError::usage(format!("{file}: this ledger is given twice"))
                     .hint("--against compares two copies of one ledger"));
             }
             let archives = check.against.archives(&self.s3, &self.identity, global, output);
             let location = ChainLocation::resolve(copy, &genesis, archives, output)?;
-            let mut activity = self.report.as_ref().map(|_| Activity::new(&genesis));
-            let audit = self.audit(&check, &location, activity.as_mut(), global, output)?;
-            let name = ledger_name(Some(&check.against.genesis), &genesis);
-            audits.push(AuditedLedger { name, genesis, location, audit, activity });
+            sources.push(LinkedSource { check, genesis, location });
         }
-        Ok(audits)
+        Ok(sources)
+    }
+
+    /// If `location` is a running node, chooses its last block.
+    fn fix_end(
+        &self,
+        check: &VerifyOptionArgs,
+        genesis: &Genesis,
+        location: &ChainLocation,
+        global: &GlobalArgs,
+    ) -> Result<(), CliError> {
+        let ChainLocation::Node(node) = location else { return Ok(()) };
+        node.fix_end(&genesis.block(), &self.remote_access(check, global)?)
+    }
+
+    fn audit_linked(
+        &self,
+        source: LinkedSource,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<AuditedLedger, CliError> {
+        let LinkedSource { check, genesis, location } = source;
+        let mut activity = self.report.as_ref().map(|_| Activity::new(&genesis));
+        let audit = self.audit(&check, &location, activity.as_mut(), global, output)?;
+        let name = ledger_name(Some(&check.against.genesis), &genesis);
+        Ok(AuditedLedger { name, genesis, location, audit, activity })
     }
 
     /// The settings for querying running nodes. Uses `--key`, or else the `client.key` next to the genesis file.

@@ -29,6 +29,10 @@ use crate::output::{self, Output};
 use crate::session::ledgers::shard_dirs;
 use crate::session::read_genesis;
 
+/// The warning for an archive that was written on a busy chain.
+const LACKS_SEAL: &str = "only the archive's seal certifies its last blocks, and an export has no place for a seal; for \
+                          `verify --certified`, give the archive itself or export a running node";
+
 /// Export a whole chain to one file, or as Parquet tables.
 #[derive(Args, Debug)]
 pub(crate) struct Export {
@@ -91,10 +95,21 @@ impl Export {
                 .hint("give a node, its directory, a backup, an archive, or an export in the format `blocks`"),
             _ => error,
         })?;
-        let convert = |SourceBlock { recorded, certificate }| {
+        let mut certified = None;
+        let mut last_with_transactions = Height::ZERO;
+        let mut convert = |SourceBlock { recorded, certificate }| {
+            let newest = certificate.as_ref().or(recorded.block().body().certificate.as_ref());
+            certified = certified.max(newest.map(|newest| newest.height));
+            if recorded.block().header().has_transactions() {
+                last_with_transactions = recorded.height();
+            }
+            let is_end_of_archive = source.last_segment().is_some() && recorded.height() == source.last().height;
+            if is_end_of_archive && certified.is_some_and(|certified| certified < last_with_transactions) {
+                output.warn(LACKS_SEAL);
+            }
             (recorded.block().clone(), recorded.outcomes().to_vec(), certificate)
         };
-        let blocks = source.blocks(Height::ZERO)?.map(|read| read.map(convert));
+        let blocks = source.blocks(Height::ZERO)?.map(|read| read.map(&mut convert));
         self.write(blocks, source.last(), sink, output)
     }
 

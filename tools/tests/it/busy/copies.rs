@@ -1,18 +1,19 @@
 //! Copies and checks of a chain that grows meanwhile. Each includes the writes that were acknowledged before it began.
 
-use std::io::{BufRead as _, BufReader};
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quipu_client::{Client, ClientSettings, Endpoint};
-use quipu_testkit::{BackgroundWriter, wait_until};
+use quipu_testkit::{BackgroundWriter, wait_for, wait_until};
 use serde_json::Value;
 
 use crate::fixture;
 use crate::load::{connect, keep_busy, keep_busy_with};
 use crate::run::network::Network;
-use crate::run::{number, words};
+use crate::run::{CommandOutput, Rows as _, daemon, number, text, words};
 use crate::site::Site;
 use crate::site::link::{Links, Quality};
 use crate::slow_links::{fill, init_behind};
@@ -45,8 +46,8 @@ fn a_running_node_is_verified_copied_and_listed_up_to_a_fixed_block() {
     assert!(number(&report["certified"]) > marked, "{report}");
 
     let marked = mark();
-    let backup = network.ok("backup create --timeout 60s");
-    assert!(number(&backup["executed"]) > marked, "{backup}");
+    network.ok(&format!("archive create {second} --to first --timeout 60s"));
+    assert!(number(&network.ok("verify first --genesis genesis.toml --certified")["certified"]) >= marked);
 
     watch_once_ends_although_its_reader_is_slow(&network, &writer, mark());
     writer.wait_for_writes(1);
@@ -64,6 +65,79 @@ fn watch_once_ends_although_its_reader_is_slow(network: &Network, writer: &Backg
     let last: Value = serde_json::from_str(&lines.last().unwrap().unwrap()).unwrap();
     assert!((marked..later).contains(&number(&last["height"])), "{last}");
     assert!(watch.wait().unwrap().success());
+}
+
+/// Three writers leave the last blocks of nearly every checkpoint without a certificate.
+#[test]
+fn a_backup_ends_at_a_certified_block() {
+    let network = Network::up(3);
+    let writers = [(); 3].map(|()| keep_busy(network.dir(), "default"));
+    let back_up = |node: &str| {
+        let marked = number(&network.ok("tx put mark value")["height"]);
+        let backup = network.ok(&format!("backup create --node {node} --timeout 60s"));
+        assert!(number(&backup["executed"]) > marked, "{backup}");
+        (backup["certified"] == backup["height"]).then(|| text(&backup["backup"])).ok_or(backup)
+    };
+    // On an overloaded machine, a certificate can take longer than the node waits for it.
+    let backups = wait_for("three backups in a row are certified", || {
+        ["node1", "node2", "node3"].into_iter().map(back_up).collect::<Result<Vec<_>, _>>()
+    });
+    writers[0].wait_for_writes(1);
+    drop(writers);
+    for backup in &backups {
+        network.ok(&format!("backup verify {backup} --genesis genesis.toml --certified"));
+    }
+    network.ok(&format!("export {} --out chain.export", backups[0]));
+    network.ok("verify chain.export --genesis genesis.toml --certified");
+
+    let address = daemon::free_address();
+    network.ok(&format!("backup restore {} spare --genesis genesis.toml --name spare --address {address}", backups[0]));
+    network.ok("node add spare/node.pub.toml --timeout 60s");
+    let _spare = daemon::start(network.dir(), "spare");
+    let last = network.ok("tx put last value");
+    wait_until("the restored node has caught up", || {
+        let executed = network.ok("network status")["nodes"].row("name", "spare")["executed"].clone();
+        executed.is_string() && number(&executed) >= number(&last["height"])
+    });
+}
+
+/// The seal of the last segment then has headers that no block of the archive has.
+#[test]
+fn a_copy_of_an_archive_has_all_its_blocks() {
+    let network = Network::up(1);
+    let writer = keep_busy(network.dir(), "default");
+    let node = network.genesis("").membership().nodes[0].clone();
+    let first = wait_for("the archive ends before its certificate", || {
+        let made = network.ok(&format!("archive create {}@{} --to first --timeout 60s", node.key, node.address));
+        (made["waiting"] != "0").then(|| made.clone()).ok_or(made)
+    });
+    drop(writer);
+    // The seal must also serve for a full segment, and for one before the last.
+    for (copy, blocks) in [("long", 1024), ("single", 1), ("pairs", 2)] {
+        let made = network.ok(&format!("archive create first --to {copy} --segment-blocks {blocks}"));
+        assert!(made["height"] == first["height"] && made["waiting"] == "0", "{made}");
+        network.ok(&format!("verify {copy} --genesis genesis.toml --certified"));
+    }
+}
+
+/// The first ledger is an export in a pipe, so the test decides how long its replay takes.
+#[test]
+fn linked_ledgers_end_at_the_start_of_their_verification() {
+    let network = Network::ledgers(&["east", "west"]);
+    network.ok("--network west network up --detach");
+    network.ok_all(&["--network east network up --detach", "--network east network down"]);
+    network.ok("export east/node1 --out east.export");
+    network.tool("mkfifo", "pipe").expect(0);
+    let node = network.genesis("west").membership().nodes[0].clone();
+    let line =
+        format!("verify pipe --genesis east/genesis.toml --linked {}@{} west/genesis.toml", node.key, node.address);
+    let verify = network.command(&words(&line)).stdout(Stdio::piped()).spawn().unwrap();
+    let mut pipe = File::options().write(true).open(network.path("pipe")).unwrap();
+    let later = network.ok("--network west tx put later value");
+    pipe.write_all(&network.read("east.export")).unwrap();
+    drop(pipe);
+    let report = CommandOutput::from(verify.wait_with_output().unwrap()).expect(0).json();
+    assert!(number(&report["linked"][0]["height"]) < number(&later["height"]), "{report}");
 }
 
 /// More blocks arrive during the download than `snapshot_blocks`, and their replication outlasts the lag monitor's first

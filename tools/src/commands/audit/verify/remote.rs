@@ -44,6 +44,23 @@ impl RemoteSource {
     pub(super) const fn new(endpoint: Endpoint, output: Output) -> Self {
         Self { endpoint, end: OnceCell::new(), output }
     }
+
+    /// Chooses the last block now, instead of at the first read.
+    pub(super) fn fix_end(&self, genesis: &Block, access: &RemoteAccess) -> Result<(), CliError> {
+        let runtime = runtime()?;
+        let node = access.reader(self.endpoint.clone(), Some(genesis))?;
+        self.end(&runtime, &node)?;
+        runtime.block_on(node.client().close());
+        Ok(())
+    }
+
+    fn end(&self, runtime: &Runtime, node: &Reader) -> Result<ChainEnd, CliError> {
+        if let Some(end) = self.end.get() {
+            return Ok(end.clone());
+        }
+        let end = runtime.block_on(find_end(node, self.output))?;
+        Ok(self.end.get_or_init(|| end).clone())
+    }
 }
 
 /// One read of the chain of a running node.
@@ -66,13 +83,7 @@ impl RemoteChain {
     ) -> Result<Self, CliError> {
         let runtime = runtime()?;
         let node = access.reader(source.endpoint.clone(), Some(genesis))?;
-        let end = match source.end.get() {
-            Some(end) => end.clone(),
-            None => {
-                let end = runtime.block_on(find_end(&node, source.output))?;
-                source.end.get_or_init(|| end).clone()
-            }
-        };
+        let end = source.end(&runtime, &node)?;
         let last = end.height;
         let (sender, batches) = mpsc::channel(PREFETCH_BATCHES);
         let reader = node.clone();

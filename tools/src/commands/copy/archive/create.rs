@@ -140,7 +140,10 @@ fn append(
             return Ok(false);
         }
     }
-    writer.flush()?;
+    match source.last_segment() {
+        Some(segment) => writer.flush_with_seal_of(segment)?,
+        None => writer.flush()?,
+    }
     Ok(true)
 }
 
