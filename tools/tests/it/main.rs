@@ -16,6 +16,7 @@ mod false_node;
 mod lie;
 mod load;
 mod organisations;
+mod proxy;
 #[path = "../run/mod.rs"]
 mod run;
 mod site;

@@ -99,24 +99,43 @@ impl Feeder {
         self.has_leader
     }
 
-    /// Runs one round: brings the witness at least to the block that the node has certified now.
+    /// Runs one round: brings the witness to a block that includes every write acknowledged before this call.
     ///
     /// # Errors
     /// [`FeedError`]. If the node cannot show that it follows the network, the witness still gets the node's blocks,
     /// and the round then fails with [`FeedError::Node`].
     pub async fn feed(&mut self) -> Result<(), FeedError> {
         self.send_certified().await?;
-        self.confirm_node().await
+        let acknowledged = self.confirm_node().await?;
+        if self.head < Some(acknowledged) {
+            self.wait_until_certified(acknowledged).await?;
+            self.send_certified().await?;
+        }
+        Ok(())
     }
 
     /// Tells an idle ledger from a node that is cut off or stuck: only the former can serve a linearizable read.
-    async fn confirm_node(&self) -> Result<(), FeedError> {
+    /// Returns the height of that read.
+    async fn confirm_node(&self) -> Result<Height, FeedError> {
         let mut backoff = Backoff::new(self.timeout);
-        while let Err(error) = self.reader().height(Consistency::Linearizable).await {
+        loop {
+            let error = match self.reader().height(Consistency::Linearizable).await {
+                Ok(height) => return Ok(height),
+                Err(error) => error,
+            };
             if !backoff.wait().await {
                 return Err(node_error(format!(
                     "the witness has the node's blocks, but the node may lack newer ones: {error}"
                 )));
+            }
+        }
+    }
+
+    async fn wait_until_certified(&self, height: Height) -> Result<(), FeedError> {
+        let mut backoff = Backoff::new(self.timeout);
+        while self.status().await?.certified < height {
+            if !backoff.wait().await {
+                return Err(node_error(format!("it has no certificate for block {height}")));
             }
         }
         Ok(())

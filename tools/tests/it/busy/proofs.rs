@@ -11,11 +11,12 @@ use quipu_ledger::proof::{StateProof, StateQuery};
 use quipu_ledger::state::StateKey;
 use quipu_testkit::{http, wait_for};
 
-use crate::false_node::{self, Request, Respond};
+use crate::false_node::Request;
 use crate::gateway::once::bank;
 use crate::load::{connect, keep_busy, keep_busy_with, put};
+use crate::proxy::Proxy;
 use crate::run::network::Network;
-use crate::run::{daemon, number, text};
+use crate::run::{number, text};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -86,34 +87,22 @@ fn clients_fix_a_height_if_the_node_does_not_wait_for_a_certificate() {
     let network = bank(1);
     let files = || connect(&network.path("genesis.toml"), &network.path("client.key"));
     let writer = keep_busy_with(files, |_| vec![put("default", "hot")]);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (node, _) = runtime.block_on(async { files() });
     let refused = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&refused);
-    let proxy = Respond(move |request| {
-        let node = node.clone();
-        let count = Arc::clone(&count);
-        async move {
-            match request {
-                Request::Call(RequestBody::ProveState { at: None, .. }) => {
-                    count.fetch_add(1, Ordering::Relaxed);
-                    ResponseBody::NotCertified
-                }
-                Request::Call(request) => node.call(request, TIMEOUT).await.unwrap(),
-                Request::Extended(request) => node.call_extended(request, None, TIMEOUT).await.unwrap(),
-                Request::Submit(transaction) => node.submit(&transaction, TIMEOUT).await.unwrap(),
-            }
+    let proxy = Proxy::start(&network, "node1", "client.key", move |request, forward| match request {
+        Request::Call(RequestBody::ProveState { at: None, .. }) => {
+            count.fetch_add(1, Ordering::Relaxed);
+            ResponseBody::NotCertified
         }
+        request => forward(request),
     });
-    let address = daemon::free_address();
-    let _proxy = runtime.block_on(async { false_node::start(&network.path("node1"), Some(&address), &[], proxy) });
-    let contact = format!("{}@{address}", network.genesis("").membership().nodes[0].key);
+    let contact = proxy.contact.clone();
 
     the_command_line_gets_proofs(&network, &format!(" --contact {contact}"));
     assert!(refused.swap(0, Ordering::Relaxed) >= 6);
 
     let key = StateKey::new(&Namespace::new("default").unwrap(), b"closing");
-    let record = runtime.block_on(async {
+    let record = quipu_client::transport::runtime().unwrap().block_on(async {
         let known = KnownNetwork::new(network.genesis("").block()).with_contacts(&[contact.try_into().unwrap()]);
         let client = Client::for_network(known, &network.secret_key("client.key"), ClientSettings::default()).unwrap();
         client.proven_record(key, None, TIMEOUT).await

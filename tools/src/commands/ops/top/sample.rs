@@ -28,6 +28,9 @@ pub(super) const RATE_HISTORY_LEN: usize = 240;
 pub(super) struct TopView {
     pub(super) network: String,
     pub(super) nodes: Vec<TopNodeView>,
+    /// The highest executed height of the previous poll, which a node is behind if it has not reached it. The nodes
+    /// answer one poll at different moments, so on a busy ledger its heights are not comparable.
+    pub(super) reference_height: u64,
     /// Transactions executed per second, one value per poll, newest last.
     pub(super) rates: VecDeque<u64>,
     /// The leader's pipeline stages, in the order in which a transaction passes through them.
@@ -72,6 +75,8 @@ pub(super) struct NodeSampler {
     timeout: Duration,
     membership: Membership,
     previous: HashMap<Slot, (Instant, NodeMetrics)>,
+    /// The highest executed height of the last poll.
+    highest: u64,
     rates: VecDeque<u64>,
 }
 
@@ -85,6 +90,7 @@ impl NodeSampler {
             timeout,
             membership,
             previous: HashMap::new(),
+            highest: 0,
             rates: VecDeque::new(),
         })
     }
@@ -124,8 +130,10 @@ impl NodeSampler {
             self.rates.pop_front();
         }
         let reports = probed.map(|(node, probe)| (node.slot, node.name.as_str(), probe.links.as_ref()));
+        let heights = nodes.iter().filter_map(|node| Some(node.status.as_ref()?.executed.height.get()));
         Ok(TopView {
             network: self.network.clone(),
+            reference_height: std::mem::replace(&mut self.highest, heights.max().unwrap_or(0)),
             connectivity: Connectivity::new(&Vec::from_iter(reports)),
             nodes,
             rates: self.rates.clone(),
@@ -170,14 +178,8 @@ fn stages_between(then: &NodeMetrics, now: &NodeMetrics) -> Vec<StageView> {
 }
 
 impl TopView {
-    /// The highest height that any node has executed.
-    pub(super) fn max_executed_height(&self) -> u64 {
-        let heights = self.nodes.iter().filter_map(|node| node.status.as_ref());
-        heights.map(|status| status.executed.height.get()).max().unwrap_or(0)
-    }
-
     pub(super) fn json(&self) -> Value {
-        let highest = self.max_executed_height();
+        let highest = self.reference_height;
         let nodes = self.nodes.iter().map(|node| {
             let status = node.status.as_ref();
             let of = |field: fn(&NodeStatus) -> String| status.map(field);

@@ -44,7 +44,7 @@ pub(super) fn draw(view: &TopView, area: Rect, buffer: &mut Buffer) {
     ];
     let [head, table, _, chart, _, stages] = Layout::vertical(parts).areas(area);
     Text::from(vec![title(view), engines_and_links(view)]).render(head, buffer);
-    let highest = view.max_executed_height();
+    let highest = view.reference_height;
     columns(&NODE_COLUMNS, view.nodes.iter().map(|node| row(node, highest))).render(table, buffer);
     let skipped = view.rates.len().saturating_sub(usize::from(chart.width));
     let rates: Vec<u64> = view.rates.iter().copied().skip(skipped).collect();
@@ -172,6 +172,7 @@ mod tests {
         let view = TopView {
             network: "0123456789abcdef0123".to_owned(),
             nodes: vec![node(1, "follower", 90), node(2, "leader", 100), silent],
+            reference_height: 100,
             rates: [0, 600, 1_200].into(),
             stages: vec![stage],
             connectivity: network(3, OrderingEngine::Paxos, |low, _| low == 1),

@@ -1,0 +1,57 @@
+//! Commands that read two values at different moments. A proxy moves those moments apart.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
+use quipu_crypto::id::Height;
+use quipu_testkit::wait_for;
+
+use crate::false_node::Request;
+use crate::load::keep_busy;
+use crate::proxy::Proxy;
+use crate::run::network::Network;
+use crate::run::{Rows as _, number};
+
+#[test]
+fn top_does_not_take_a_late_answer_for_a_lag_of_the_other_nodes() {
+    let network = Network::up(3);
+    let writer = keep_busy(network.dir(), "default");
+    let distant = Proxy::start(&network, "node1", "client.key", |request, forward| {
+        thread::sleep(Duration::from_millis(300));
+        forward(request)
+    });
+    wait_for("no node is behind", || {
+        let nodes = network.ok(&format!("top --once --timeout 60s --contact {}", distant.contact))["nodes"].take();
+        let heights = Vec::from_iter(nodes.rows().iter().map(|node| number(&node["executed"])));
+        (heights[0] > heights[1] && nodes.column("behind") == ["0"; 3]).then_some(()).ok_or(nodes)
+    });
+    writer.wait_for_writes(1);
+}
+
+#[test]
+fn one_round_of_the_feeder_covers_the_acknowledged_writes() {
+    let network = Network::created(1);
+    network.ok_all(&["network up --detach --witnesses 1", "network stop feeder --kill"]);
+    let writer = keep_busy(network.dir(), "default");
+    // The node seems to have no certificate until it has caught up for a linearizable read.
+    let has_caught_up = AtomicBool::new(false);
+    let lagging = Proxy::start(&network, "node1", "client.key", move |request, forward| {
+        if let Request::Call(RequestBody::Get { key, consistency: Consistency::Linearizable, .. }) = &request {
+            has_caught_up.fetch_or(key == b"-", Ordering::Relaxed);
+        }
+        let mut response = forward(request);
+        if let ResponseBody::Status(status) = &mut response
+            && !has_caught_up.load(Ordering::Relaxed)
+        {
+            status.certified = Height::ZERO;
+        }
+        response
+    });
+    let written = network.ok("tx put key value");
+    let fed = network
+        .ok(&format!("witness feed --witnesses witnesses.toml --once --timeout 60s --contact {}", lagging.contact));
+    assert!(number(&fed["height"]) >= number(&written["height"]), "{fed}");
+    writer.wait_for_writes(1);
+}
