@@ -83,6 +83,7 @@ use quipu_ledger::transaction::SignedTransaction;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::agreement::Checked;
 use self::agreement::Routed;
 pub use self::assets::{Asset, Assets, Found};
 pub use self::block_reader::BlockReader;
@@ -272,11 +273,13 @@ struct RoutedRequest<'a> {
     returns_busy: bool,
     /// Whether *pruned* is returned without waiting for the nodes that are down.
     returns_pruned: bool,
+    /// Whether the caller has another way to read data that changes between the voters' responses.
+    has_fallback: bool,
 }
 
 impl<'a> RoutedRequest<'a> {
     const fn new(body: &'a AnyRequestBody, only: Option<Slot>) -> Self {
-        Self { body, only, transaction: None, returns_busy: false, returns_pruned: false }
+        Self { body, only, transaction: None, returns_busy: false, returns_pruned: false, has_fallback: false }
     }
 }
 
@@ -566,12 +569,24 @@ impl Client {
 
     /// Runs a request other than a submission, and checks the answer if it needs that.
     async fn run_request(&self, request: RoutedRequest<'_>, timeout: Duration) -> Result<ResponseBody, ClientError> {
+        match self.run_checked(request, timeout).await? {
+            Checked::Accepted(response) => Ok(response),
+            Checked::Differing(_) => unreachable!("only a request with a fallback ends without agreement"),
+        }
+    }
+
+    async fn run_checked(
+        &self,
+        request: RoutedRequest<'_>,
+        timeout: Duration,
+    ) -> Result<Checked<ResponseBody>, ClientError> {
         let charge = self.read_budget().map(|budget| budget.charge(self.kind_of(&request), timeout));
         let deadline = instant_after(charge.as_ref().map_or(timeout, |charge| charge.timeout));
         let body = request.body;
+        let has_fallback = request.has_fallback;
         let result = match self.route(request, deadline).await {
-            Ok(Routed { response, foreign: None }) => Ok(response),
-            Ok(routed) => Box::pin(self.check_read(body, routed, deadline)).await,
+            Ok(Routed { response, foreign: None }) => Ok(Checked::Accepted(response)),
+            Ok(routed) => Box::pin(self.check_read(body, has_fallback, routed, deadline)).await,
             Err(error) => Err(error),
         };
         match charge {

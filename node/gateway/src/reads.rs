@@ -4,6 +4,7 @@
 //! Only the routes in [`ROUTES`] are forwarded: a route that a later node adds stays closed until it is listed there.
 
 mod agreement;
+mod claim;
 mod events;
 mod nodes;
 mod past;

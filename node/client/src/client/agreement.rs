@@ -40,12 +40,22 @@ pub(super) struct Routed {
     pub(super) foreign: Option<(Arc<RequestRouter>, usize)>,
 }
 
+/// The response to a read.
+pub(crate) enum Checked<T> {
+    /// It needed no check, or has passed it.
+    Accepted(T),
+    /// The voters' responses differ, and the request has a fallback. This is the first node's, which may be false.
+    Differing(T),
+}
+
 /// How the check of an answer has ended.
 enum Verdict {
     /// `f + 1` voters support this response, which may be another than the first.
     Agreed(ResponseBody),
     /// Too few voters can be asked, and none contradicts the answer.
     Unchecked,
+    /// The voters differ, and the caller has a fallback.
+    Differing,
     /// The deadline has passed.
     Disputed,
 }
@@ -194,6 +204,7 @@ async fn seek_agreement(
         match result {
             Ok(Some(agreed)) => return Verdict::Agreed(agreed),
             _ if Instant::now() >= deadline => return Verdict::Disputed,
+            _ if is_contradicted && question.has_fallback => return Verdict::Differing,
             Ok(None) if !is_contradicted && round.lacks_voters() => return Verdict::Unchecked,
             Ok(None) => sleep(RETRY_PAUSE).await,
             Err(_) => round_timeout = round_timeout.saturating_mul(2),
@@ -216,25 +227,28 @@ impl Client {
     pub(super) async fn check_read(
         &self,
         request: &AnyRequestBody,
+        has_fallback: bool,
         routed: Routed,
         deadline: Instant,
-    ) -> Result<ResponseBody, ClientError> {
+    ) -> Result<Checked<ResponseBody>, ClientError> {
         let Routed { response, foreign } = routed;
         let Some(((router, node), question)) = foreign.and_then(|foreign| Some((foreign, Question::of(request)?)))
         else {
-            return Ok(response);
+            return Ok(Checked::Accepted(response));
         };
+        let question = Question { has_fallback, ..question };
         let is_shortcut = request.is_shortcut();
         let deadline = if is_shortcut { deadline.min(instant_after(SHORTCUT_TIMEOUT)) } else { deadline };
         match Box::pin(self.check(&router, &question, node, &response, deadline)).await {
-            Verdict::Agreed(agreed) => Ok(agreed),
+            Verdict::Agreed(agreed) => Ok(Checked::Accepted(agreed)),
+            Verdict::Differing => Ok(Checked::Differing(response)),
             // The other voters may be too old to confirm it. They can confirm the requests that it replaces.
             _ if is_shortcut => {
                 Err(ClientError::Protocol { node: "another voter".to_owned(), detail: dispute(&router, node) })
             }
             Verdict::Unchecked => {
                 self.warn_of_unchecked(&router, node);
-                Ok(response)
+                Ok(Checked::Accepted(response))
             }
             Verdict::Disputed => Err(ClientError::Unreachable { tried: vec![dispute(&router, node)] }),
         }
@@ -263,7 +277,7 @@ impl Client {
                     self.warn_of_unchecked(&router, node);
                     Ok(response)
                 }
-                Verdict::Disputed => Err(unresolved(None)),
+                Verdict::Differing | Verdict::Disputed => Err(unresolved(None)),
             };
         };
         let agreement = async {
@@ -274,7 +288,7 @@ impl Client {
                     Verdict::Agreed(agreed @ ResponseBody::Executed(_)) => return Ok(agreed),
                     // That is not final, because the first node may be right, and the voter may lag.
                     Verdict::Agreed(ResponseBody::Rejected(agreed)) => rejection = Some(Box::new(agreed)),
-                    Verdict::Agreed(_) | Verdict::Unchecked | Verdict::Disputed => {}
+                    Verdict::Agreed(_) | Verdict::Unchecked | Verdict::Differing | Verdict::Disputed => {}
                 }
             }
             sleep_until(deadline).await;

@@ -14,6 +14,8 @@ pub(super) struct Question {
     pub(super) request: AnyRequestBody,
     /// Whether the response must include every acknowledged write.
     pub(super) must_be_fresh: bool,
+    /// Whether the check ends after one round in which the voters differ, because the caller has another way.
+    pub(super) has_fallback: bool,
 }
 
 impl Question {
@@ -24,12 +26,13 @@ impl Question {
             AnyRequestBody::Base(body) => prepare(body)?,
             AnyRequestBody::Extended(body) => consistency_of(body)?,
         };
-        Some(Self { request, must_be_fresh: consistency == Consistency::Linearizable })
+        Some(Self { request, must_be_fresh: consistency == Consistency::Linearizable, has_fallback: false })
     }
 
     /// Asks for the outcome of a transaction, without sending it.
     pub(super) const fn about_outcome(id: TransactionId) -> Self {
-        Self { request: AnyRequestBody::Base(RequestBody::Lookup { id, expires_at: None }), must_be_fresh: true }
+        let request = AnyRequestBody::Base(RequestBody::Lookup { id, expires_at: None });
+        Self { request, must_be_fresh: true, has_fallback: false }
     }
 
     /// The same question about the state after the block at `height`, if it can be asked.
@@ -156,7 +159,18 @@ impl Claim {
 
     /// Whether a node that says `other` has reached this claim's height, and says the same.
     pub(super) fn is_confirmed_by(&self, other: &Self) -> bool {
-        other.height >= self.height && other.content == self.content
+        other.height >= self.height && (other.content == self.content || self.is_continued_by(other))
+    }
+
+    /// Whether this is the last page of a key's history, and `other` differs only in versions of later blocks.
+    fn is_continued_by(&self, other: &Self) -> bool {
+        let (ResponseBody::Versions { versions, next: None, .. }, ResponseBody::Versions { versions: longer, .. }) =
+            (&self.content, &other.content)
+        else {
+            return false;
+        };
+        let first_added = longer.strip_prefix(versions.as_slice()).and_then(<[_]>::first);
+        first_added.is_some_and(|added| added.version.height > self.height)
     }
 
     pub(super) fn has_same_content(&self, other: &Self) -> bool {

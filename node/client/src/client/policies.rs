@@ -11,12 +11,19 @@ use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::rule_list::DetailText;
 
-use super::RoutedRequest;
+use super::{Checked, RoutedRequest};
 use crate::protocol::{
     AnyRequestBody, ChainGovernance, Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, NodeLevels,
     ResponseBody, TransactionStatus,
 };
 use crate::{Client, ClientError, ReadError};
+
+fn extended(response: ResponseBody) -> Result<ExtendedResponseBody, ReadError> {
+    match response {
+        ResponseBody::Unavailable(cause) => Err(cause.into()),
+        response => ExtendedResponseBody::from_response(&response).ok_or(ReadError::Mismatch),
+    }
+}
 
 impl Client {
     /// Reads the chain's protocol level and its policies. The read is linearizable.
@@ -158,9 +165,27 @@ impl Client {
         only: Option<Slot>,
         timeout: Duration,
     ) -> Result<ExtendedResponseBody, ReadError> {
-        match self.call_extended(body, only, timeout).await? {
-            ResponseBody::Unavailable(cause) => Err(cause.into()),
-            response => ExtendedResponseBody::from_response(&response).ok_or(ReadError::Mismatch),
+        extended(self.call_extended(body, only, timeout).await?)
+    }
+
+    /// Like [`Self::read_extended`], for a response that names no height, so that only equal ones agree. If its data
+    /// changes often, no two voters give the same one, and further rounds would not help.
+    pub(crate) async fn read_changing(
+        &self,
+        body: ExtendedRequestBody,
+        timeout: Duration,
+    ) -> Result<Checked<ExtendedResponseBody>, ReadError> {
+        let body = AnyRequestBody::Extended(body);
+        let request = RoutedRequest { has_fallback: true, ..RoutedRequest::new(&body, None) };
+        match self.run_checked(request, timeout).await? {
+            Checked::Accepted(response) => extended(response).map(Checked::Accepted),
+            Checked::Differing(response) => match extended(response) {
+                Ok(response) => Ok(Checked::Differing(response)),
+                // One node's refusal must not end the read.
+                Err(_) => {
+                    extended(self.run_request(RoutedRequest::new(&body, None), timeout).await?).map(Checked::Accepted)
+                }
+            },
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::Checked;
 use super::RoutedRequest;
 use crate::protocol::{AnyRequestBody, RequestBody, ResponseBody, Unavailable};
 use crate::{Client, ClientError};
@@ -125,14 +126,19 @@ impl ReadBudget {
 
 impl Charge<'_> {
     /// Ends the request, and returns its result for the caller.
-    pub(super) fn finish(self, result: Result<ResponseBody, ClientError>) -> Result<ResponseBody, ClientError> {
+    pub(super) fn finish(
+        self,
+        result: Result<Checked<ResponseBody>, ClientError>,
+    ) -> Result<Checked<ResponseBody>, ClientError> {
         let is_answer = match &result {
             // The nodes are not to blame.
             Err(ClientError::Unreachable { .. }) if self.is_exhausted => {
                 let tried = vec!["no node again, because earlier reads have used up the timeout".to_owned()];
                 return Err(ClientError::Unreachable { tried });
             }
-            Ok(ResponseBody::Unavailable(cause)) => matches!(cause, Unavailable::NotKnownHere { .. }),
+            Ok(Checked::Accepted(ResponseBody::Unavailable(cause))) => {
+                matches!(cause, Unavailable::NotKnownHere { .. })
+            }
             other => other.is_ok(),
         };
         if is_answer && self.budget.is_renewed_by_answers {
@@ -229,7 +235,7 @@ mod tests {
     fn only_an_answer_renews_the_budget_of_a_listing_and_none_that_of_another_command() {
         let renews = |budget: ReadBudget, result| {
             exhaust(&budget);
-            let _result = budget.charge(RequestKind::Read, LIMIT).finish(result);
+            let _result = budget.charge(RequestKind::Read, LIMIT).finish(Result::map(result, Checked::Accepted));
             !is_exhausted(&budget)
         };
         let listing = || ReadBudget::new(LIMIT).renewed_by_answers();

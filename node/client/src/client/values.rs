@@ -11,7 +11,8 @@ use quipu_ledger::state::StateKey;
 use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
 
-use crate::protocol::{ExtendedRequestBody, ExtendedResponseBody, MAX_REQUEST_BYTES, MAX_VALUE_KEYS};
+use super::Checked;
+use crate::protocol::{Consistency, ExtendedRequestBody, ExtendedResponseBody, MAX_REQUEST_BYTES, MAX_VALUE_KEYS};
 use crate::{Client, ClientError, ReadError};
 
 /// Keys with their values; `None` for an absent key.
@@ -72,7 +73,7 @@ impl Client {
     pub(super) async fn read_values(
         &self,
         mut wanted: BTreeSet<StateKey>,
-        before: Option<Version>,
+        mut before: Option<Version>,
         timeout: Duration,
     ) -> Result<Values, ReadError> {
         wanted.retain(|key| (1..=MAX_KEY_BYTES).contains(&key.key().len()));
@@ -85,7 +86,18 @@ impl Client {
             }));
             let asked = keys.len();
             let request = ExtendedRequestBody::Values { keys, before };
-            match self.read_extended(request, None, timeout).await? {
+            let response = match before {
+                Some(_) => self.read_extended(request, None, timeout).await?,
+                None => match self.read_changing(request, timeout).await? {
+                    Checked::Accepted(response) => response,
+                    Checked::Differing(_) => {
+                        let height = self.reader(timeout).height(Consistency::Linearizable).await?;
+                        before = Some(Version { height: height.next(), position: 0 });
+                        continue;
+                    }
+                },
+            };
+            match response {
                 ExtendedResponseBody::Values(page)
                     if (1..=asked).contains(&page.len())
                         && page.iter().flatten().all(|value| value.len() <= MAX_TRANSACTION_BYTES) =>

@@ -12,10 +12,14 @@ use quipu_ledger::state::StateKey;
 use quipu_ledger::system::{system_key, system_namespace};
 
 use super::{Ledger, LinkedError, Shards};
+use crate::client::Checked;
 use crate::protocol::{
     Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, MAX_PAGE_ENTRIES, ShardPage, VersionEntry,
 };
 use crate::{ReadError, ReadOptions};
+
+/// Limits the pages of a count that the voters have not confirmed, so that a liar cannot prolong it for ever.
+const MAX_UNCONFIRMED_PAGES: usize = 10_000;
 
 /// Entries from all shards, in key order.
 #[derive(Clone, Debug, Default)]
@@ -123,14 +127,19 @@ impl Shards {
             let read = |(network, buckets): (NetworkId, BucketSet)| async move {
                 let request = ExtendedRequestBody::ScanShard {
                     range: range.clone(),
-                    buckets,
+                    buckets: buckets.clone(),
                     after: after.map(|after| after.to_vec().into()),
                     limit,
                     consistency,
                 };
                 let ledger = self.ledgers.get(network).await?;
-                match ledger.client.read_extended(request, None, ledger.timeout).await {
-                    Ok(ExtendedResponseBody::ShardPage(page)) => Ok((network, page)),
+                match ledger.client.read_changing(request, ledger.timeout).await {
+                    Ok(Checked::Accepted(ExtendedResponseBody::ShardPage(page))) => Ok((network, page)),
+                    Ok(Checked::Differing(_)) => {
+                        let page =
+                            Box::pin(self.scan_at_one_height(ledger, &buckets, range, after, limit, consistency));
+                        Ok((network, page.await?))
+                    }
                     other => Err(ledger.error(other.err().unwrap_or(ReadError::Mismatch))),
                 }
             };
@@ -219,18 +228,29 @@ impl Shards {
         self.on_shard(bucket, prove).await.map(Some)
     }
 
-    /// The number of the namespace's keys that `ledger` holds.
+    /// The number of the namespace's keys that `ledger` holds. Nodes count only their latest state, so on a busy BFT
+    /// ledger the voters may not confirm the count of another organisation's node. That is logged as a warning.
     ///
     /// # Errors
     /// [`LinkedError::Read`].
     pub async fn count_keys(&self, ledger: &Ledger) -> Result<u64, LinkedError> {
         let mut total = 0_u64;
         let mut after = None;
+        let mut unconfirmed_pages = 0..MAX_UNCONFIRMED_PAGES;
         loop {
             let namespace = self.namespace.clone();
             let request = ExtendedRequestBody::CountKeys { namespace, after };
-            let (count, next) = match ledger.client.read_extended(request, None, ledger.timeout).await {
-                Ok(ExtendedResponseBody::KeyCount(count, next)) => (count, next),
+            let (count, next) = match ledger.client.read_changing(request, ledger.timeout).await {
+                Ok(Checked::Accepted(ExtendedResponseBody::KeyCount(count, next))) => (count, next),
+                Ok(Checked::Differing(ExtendedResponseBody::KeyCount(count, next)))
+                    if unconfirmed_pages.next().is_some() =>
+                {
+                    let name = &ledger.name;
+                    tracing::warn!(
+                        "the number of keys of {name} is one node's word, because the voters' counts differ"
+                    );
+                    (count, next)
+                }
                 other => return Err(ledger.error(other.err().unwrap_or(ReadError::Mismatch))),
             };
             total = total.saturating_add(count);

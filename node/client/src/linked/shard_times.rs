@@ -94,14 +94,43 @@ impl Shards {
         let reader = ledger.reader();
         let last = reader.height(consistency).await.map_err(|error| ledger.error(error))?;
         let height = reader.height_before_up_to(time, last).await.map_err(|error| ledger.error(error))?;
-        let system = system_namespace();
-        let key = ShardRecord::key(&self.namespace);
-        let read = reader.get_at(&system, &key, Some(height), consistency).await;
-        let buckets = match read.map_err(|error| ledger.error(error))?.0 {
-            Some(entry) => ShardRecord::decode(&entry.value).map_err(|_| ledger.error(ReadError::Mismatch))?.serving,
-            None => BucketSet::default(),
-        };
+        let (buckets, _) = self.served_at(&ledger, Some(height), consistency).await?;
         Ok(PastShard { ledger, height, is_final: height < last, buckets })
+    }
+
+    /// The buckets that `ledger` served after the block `at` or serves now, and the height of that state.
+    async fn served_at(
+        &self,
+        ledger: &Ledger,
+        at: Option<Height>,
+        consistency: Consistency,
+    ) -> Result<(BucketSet, Height), LinkedError> {
+        let key = ShardRecord::key(&self.namespace);
+        let read = ledger.reader().get_at(&system_namespace(), &key, at, consistency).await;
+        let (entry, height) = read.map_err(|error| ledger.error(error))?;
+        let record = entry.map(|entry| ShardRecord::decode(&entry.value)).transpose();
+        let record = record.map_err(|_| ledger.error(ReadError::Mismatch))?;
+        Ok((record.map(|record| record.serving).unwrap_or_default(), height))
+    }
+
+    /// One page of those of `buckets` that `ledger` serves now. It is read at a fixed height, at which the voters of a
+    /// BFT ledger can confirm it although the keys change.
+    pub(super) async fn scan_at_one_height(
+        &self,
+        ledger: Ledger,
+        buckets: &BucketSet,
+        range: &KeyRange,
+        after: Option<&[u8]>,
+        limit: u32,
+        consistency: Consistency,
+    ) -> Result<ShardPage, LinkedError> {
+        let (served, height) = self.served_at(&ledger, None, consistency).await?;
+        let buckets: BucketSet = buckets.iter().filter(|bucket| served.contains(*bucket)).collect();
+        let shard = PastShard { ledger, height, is_final: true, buckets: buckets.clone() };
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let listing = PastShard::scan(&[shard], range, after, limit, consistency).await?;
+        let entries = listing.items.into_iter().map(|(_, entry)| entry).collect();
+        Ok(ShardPage { buckets, entries, next: listing.next.map(ByteBuf::from) })
     }
 }
 

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 
 use quipu_crypto::id::Height;
+use quipu_ledger::block::Block;
 use quipu_node::server::{MemoryReservation, Problem};
-use serde_json::Value;
 use tokio::time::sleep;
 
+use super::claim::Claim;
 use super::nodes::{Answer, Nodes, RETRY_PAUSE, unavailable};
 use super::target::Target;
 
@@ -15,7 +16,10 @@ use super::target::Target;
 const STRICT_ROUNDS: usize = 4;
 
 /// The nodes that support each different answer.
-struct Tally {
+struct Tally<'a> {
+    genesis: &'a Block,
+    /// The caller's own request.
+    target: &'a Target,
     /// No node knows the hasher's key, so none can choose a collision.
     hasher: RandomState,
     supporters: BTreeMap<u64, BTreeSet<usize>>,
@@ -23,47 +27,47 @@ struct Tally {
     heights: BTreeMap<usize, Height>,
 }
 
-impl Tally {
-    fn fingerprint(&self, answer: &Answer) -> u64 {
-        self.hasher.hash_one((answer.status, answer.content_headers(), content(answer)))
+impl Tally<'_> {
+    /// The fingerprint of what an answer claims, and the height of its state.
+    fn fingerprint(&self, answer: &Answer) -> (u64, Option<Height>) {
+        let Claim { content, height } = Claim::of(answer, self.target, self.genesis);
+        (self.hasher.hash_one((answer.status, answer.content_headers(), content)), height)
     }
 
-    /// Counts an answer to the caller's own request, and returns its fingerprint.
-    fn add(&mut self, answer: &Answer) -> u64 {
-        let fingerprint = self.fingerprint(answer);
+    /// Counts an answer to the caller's own request, and returns its fingerprint and height.
+    fn add(&mut self, answer: &Answer) -> (u64, Option<Height>) {
+        let (fingerprint, height) = self.fingerprint(answer);
         self.supporters.entry(fingerprint).or_default().insert(answer.node);
         // A read at a height does not show a lock, so a node that has reported one cannot vouch for an answer without it.
-        if let Some(height) = answer.height().filter(|_| !answer.is_in_doubt()) {
+        if let Some(height) = height.filter(|_| !answer.is_in_doubt()) {
             self.heights.entry(answer.node).or_insert(height);
         }
-        fingerprint
+        (fingerprint, height)
     }
 
     fn support(&self, fingerprint: u64) -> usize {
         self.supporters.get(&fingerprint).map_or(0, BTreeSet::len)
     }
 
-    /// Asks the nodes that have answered differently, and at a lower height, what they have at the height of `answer`:
+    /// Asks the nodes that have answered differently, and at a lower height, what they have at an answer's `height`:
     /// the data may just have changed. A node that was already further does not count, or a liar could pass off a state
     /// that was true once.
     async fn ask_again(
         &mut self,
         nodes: &Nodes,
-        target: &Target,
         memory: &mut MemoryReservation,
-        answer: &Answer,
+        fingerprint: u64,
+        height: Height,
         needed: usize,
     ) {
-        let Some(height) = answer.height() else { return };
-        let Some(target) = target.at_height(height) else { return };
-        let fingerprint = self.fingerprint(answer);
+        let Some(target) = self.target.at_height(height) else { return };
         for (node, first_height) in self.heights.clone() {
             let supporters = self.supporters.entry(fingerprint).or_default();
             if first_height >= height || supporters.contains(&node) || supporters.len() >= needed {
                 continue;
             }
             let again = nodes.fetch_from(node, &target, memory).await;
-            if again.is_some_and(|again| self.fingerprint(&again) == fingerprint) {
+            if again.is_some_and(|again| self.fingerprint(&again).0 == fingerprint) {
                 self.supporters.entry(fingerprint).or_default().insert(node);
             }
         }
@@ -76,13 +80,15 @@ impl Tally {
 /// Only one body is kept at a time, because `memory` accounts for one.
 pub(super) async fn confirm(
     nodes: &Nodes,
+    genesis: &Block,
     target: &Target,
     memory: &mut MemoryReservation,
     first: Answer,
     needed: usize,
     is_strict: bool,
 ) -> Result<Answer, Problem> {
-    let mut tally = Tally { hasher: RandomState::new(), supporters: BTreeMap::new(), heights: BTreeMap::new() };
+    let mut tally =
+        Tally { genesis, target, hasher: RandomState::new(), supporters: BTreeMap::new(), heights: BTreeMap::new() };
     tally.add(&first);
     let rounds = if is_strict { STRICT_ROUNDS } else { 1 };
     // Each round begins with the first node, and ends with those that have failed, which may take long to fail again.
@@ -100,9 +106,11 @@ pub(super) async fn confirm(
             sleep(RETRY_PAUSE).await;
         }
         let Some(answer) = nodes.fetch_from(index, target, memory).await else { continue };
-        let fingerprint = tally.add(&answer);
+        let (fingerprint, height) = tally.add(&answer);
         last = answer;
-        tally.ask_again(nodes, target, memory, &last, needed).await;
+        if let Some(height) = height {
+            tally.ask_again(nodes, memory, fingerprint, height, needed).await;
+        }
         if tally.support(fingerprint) >= needed {
             memory.resize(last.body.len())?;
             return Ok(last);
@@ -116,16 +124,4 @@ pub(super) async fn confirm(
     }
     memory.resize(last.body.len())?;
     Ok(last.unconfirmed())
-}
-
-/// The part of an answer on which nodes at different heights agree. A problem may name its node, so only its code counts.
-fn content(answer: &Answer) -> Vec<u8> {
-    match serde_json::from_slice(&answer.body) {
-        _ if !answer.status.is_success() => answer.field("code").to_string().into_bytes(),
-        Ok(Value::Object(mut fields)) if answer.is_json() => {
-            fields.remove("height");
-            Value::Object(fields).to_string().into_bytes()
-        }
-        _ => answer.body.clone(),
-    }
 }

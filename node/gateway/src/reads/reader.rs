@@ -60,7 +60,8 @@ impl Reader {
         if answer.stream.is_some() {
             return Ok(answer.unconfirmed());
         }
-        Box::pin(confirm(&self.nodes, target, &mut self.memory, answer, needed, is_strict)).await
+        Box::pin(confirm(&self.nodes, &ledger.genesis.block(), target, &mut self.memory, answer, needed, is_strict))
+            .await
     }
 
     /// The client for `namespace`, if that is sharded. The lookup needs a leader, but a local read must work without

@@ -71,10 +71,18 @@ impl Target {
         self.query.push(format!("{name}={value}"));
     }
 
-    /// The same read at `height`, if this one is of the latest values or balances.
+    /// Whether the route has the parameter `at`.
+    pub(super) fn takes_height(&self) -> bool {
+        const ROUTES: [&str; 6] =
+            ["/v1/state/", "/v1/assets/", "/v1/history/", "/v1/proof/", "/v1/owners/", "/v1/rules/"];
+        ROUTES.iter().any(|route| self.path.starts_with(route))
+    }
+
+    /// The same read at `height`, if this one is of the latest state.
     pub(super) fn at_height(&self, height: Height) -> Option<Self> {
-        let reads_state = ["/v1/state/", "/v1/assets/"].iter().any(|route| self.path.starts_with(route));
-        let mut target = (reads_state && !self.has_parameter("at")).then(|| self.clone())?;
+        let mut target = (self.takes_height() && !self.has_parameter("at")).then(|| self.clone())?;
+        // It applies only to the latest state.
+        target.remove_parameter("max_age");
         target.set_parameter("at", &height.to_string());
         Some(target)
     }

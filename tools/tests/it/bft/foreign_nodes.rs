@@ -1,11 +1,13 @@
 //! A client takes the answer of another organisation's node only if a second voter of four agrees.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quipu_client::ClientError;
-use quipu_client::protocol::{CloseCode, Consistency, Entry, Rejection, RequestBody, ResponseBody, Unavailable};
+use quipu_client::protocol::{
+    CloseCode, Consistency, Entry, ExtendedRequestBody, Rejection, RequestBody, ResponseBody, Unavailable,
+};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
 use quipu_testkit::{ScriptedServer, http, wait_until};
@@ -15,12 +17,17 @@ use super::routing::{TIMEOUT, connect, executed, found, voters};
 use crate::false_node::Request;
 use crate::gateway::Gateway;
 use crate::generated::names::version_at;
+use crate::load::{self, keep_busy_with, put};
+use crate::proxy::Proxy;
 use crate::run::network::Network;
-use crate::run::{assert_has, daemon, quipu, text, words};
+use crate::run::{Rows as _, assert_has, daemon, quipu, text, words};
 
 const NO_LEADER: ResponseBody = ResponseBody::Unavailable(Unavailable::NoLeader);
 /// The deadline of a request that is expected to reach it.
 const SHORT: Duration = Duration::from_millis(700);
+
+/// Reads whose answers change with each write of `key`. The scan has a further page.
+const CHANGING: [&str; 3] = ["/v1/state/default/key", "/v1/history/default/key", "/v1/state/default?limit=1"];
 
 /// The answer of a node at `height` whose key was last written in block `written`.
 fn value(written: u64, height: u64) -> ResponseBody {
@@ -97,6 +104,50 @@ async fn with_only_a_foreign_node_a_read_carries_a_warning_and_a_write_needs_a_r
     assert!(matches!(write, Err(ClientError::Unresolved { .. })), "{write:?}");
 }
 
+/// These responses cannot be asked for at a height. Here their data changes before each of them.
+#[test]
+fn histories_prechecks_and_shards_are_read_although_no_two_voters_say_the_same() {
+    let network = Network::none();
+    found(&network);
+    let _nodes = ["b1", "c1", "d1"].map(|node| daemon::start(network.dir(), node));
+    let options = "--network genesis.toml --timeout 60s";
+    network
+        .ok(&format!("{options} namespace add spread --writers everyone --administrator b.administrator --key b.key"));
+    network.ok(&format!("{options} shard init --namespace spread --administrator b.administrator --key b.key"));
+    let writes = Arc::new(Mutex::new(0));
+    let proxies = ["b", "c", "d"].map(|organisation| {
+        let folder = network.dir().to_owned();
+        let writes = Arc::clone(&writes);
+        Proxy::start(&network, &format!("{organisation}1"), &format!("{organisation}.key"), move |request, forward| {
+            let put: fn(u64) -> String = match request {
+                Request::Call(RequestBody::History { .. })
+                | Request::Extended(ExtendedRequestBody::Values { before: None, .. }) => |count| format!("hot {count}"),
+                Request::Extended(ExtendedRequestBody::ScanShard { .. } | ExtendedRequestBody::CountKeys { .. }) => {
+                    |count| format!("key/{count} new --namespace spread")
+                }
+                _ => return forward(request),
+            };
+            let mut count = writes.lock().unwrap();
+            *count += 1;
+            quipu(&folder, &words(&format!("{options} tx put {} --key b.key", put(*count)))).expect(0);
+            forward(request)
+        })
+    });
+    let contacts = proxies.each_ref().map(|proxy| proxy.contact.as_str()).join(",");
+    let run = |line: &str| {
+        let before = *writes.lock().unwrap();
+        let output = network.ok(&format!("{options} {line} --key e.key --contact {contacts}"));
+        assert!(*writes.lock().unwrap() >= before + 2, "{line} has not met a change");
+        output
+    };
+    for read in ["history hot", "tx put hot checked --if-present --precheck", "scan key/ --namespace spread"] {
+        let output = run(read);
+        assert!(output["warnings"].is_null(), "{output}");
+    }
+    assert!(run("scan key/ --namespace spread")["entries"].rows().len() >= 4);
+    assert_has(&run("shard list --namespace spread")["warnings"].to_string(), "one node's word");
+}
+
 #[test]
 fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others() {
     let network = Network::none();
@@ -120,15 +171,18 @@ fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others
         format!("http://{}", config["http"]["listen"].as_str().unwrap())
     };
     let [own, b, c] = ["a1", "b1", "c1"].map(url);
-    let add = "gateway token add app --dir gateway --key a.key --namespace default --access read";
+    let add = "gateway token add app --dir gateway --key a.key --namespace * --access read";
     let token = text(&network.ok(&format!("--network genesis.toml {add}"))["token"]);
     let settings = network.read_text("gateway/gateway.toml");
-    let read_at = |urls: &[&String]| {
+    let start_at = |urls: &[&String]| {
         network.write("gateway/gateway.toml", format!("{settings}\n[reads]\nurls = {}\n", json!(urls)));
         let mut gateway = Gateway::start(&network.path("genesis.toml"), &network.path("gateway"), &[]);
         gateway.token.clone_from(&token);
         wait_until("the gateway is ready", || gateway.get("/readyz").status == 200);
-        let response = gateway.get("/v1/state/default/key");
+        gateway
+    };
+    let read_at = |urls: &[&String]| {
+        let response = start_at(urls).get("/v1/state/default/key");
         (response.status, response.json()["value"].clone(), response.header("quipu-warning").is_some())
     };
     assert_eq!(read_at(&[&own, &liar, &b, &c]), (200, json!("true"), false));
@@ -141,7 +195,7 @@ fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others
         let folder = network.dir().to_owned();
         ScriptedServer::start(move |_, head| {
             let path = head.split(' ').nth(1)?;
-            if path == "/v1/state/default/key" {
+            if CHANGING.contains(&path) {
                 quipu(&folder, &words("--network genesis.toml tx put key true --key a.key --timeout 60s")).expect(0);
             }
             Some(as_json(http::get(&address, path).json()))
@@ -152,6 +206,26 @@ fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others
     // On an overloaded machine, a write can take longer than the gateway waits for an answer.
     let is_confirmed = || read_at(&[&own, &one.endpoint, &two.endpoint]) == (200, json!("true"), false);
     wait_until("the read is confirmed", is_confirmed);
+    let is_confirmed = |gateway: &Gateway, path: &str| {
+        let response = gateway.get(path);
+        response.status == 200 && response.header("quipu-warning").is_none()
+    };
+    let gateway = start_at(&[&own, &one.endpoint, &two.endpoint]);
+    run("tx put other value");
+    for path in CHANGING {
+        wait_until(path, || is_confirmed(&gateway, path));
+    }
+    drop(gateway);
+
+    // Each node proves against another certificate.
+    let files = || load::connect(&network.path("genesis.toml"), &network.path("b.key"));
+    let writer = keep_busy_with(files, |_| vec![put("default", "other")]);
+    let gateway = start_at(&[&own, &b, &c]);
+    let receipt = format!("/v1/transactions/{}/receipt?newest=true", text(&run("tx put paid true")["id"]));
+    for path in ["/v1/proof/default/key", "/v1/proof/default/other", &receipt] {
+        wait_until(path, || (0..5).all(|_| is_confirmed(&gateway, path)));
+    }
+    drop((gateway, writer));
 
     // An honest node does not vouch for a height below that of its own answer.
     let old = format!("/v1/state/default/key?at={}", text(&read["version"]["height"]));
