@@ -65,7 +65,7 @@ pub const CERTIFY_AGAIN_MS: u64 = 3_000;
 /// How long a learner must stay caught up before it can be promoted to voter, in milliseconds.
 pub const PROMOTION_MS: u64 = 2_000;
 
-/// A learner can also be promoted if the blocks that it lacks are at most this old, in milliseconds. On a busy chain, a
+/// A learner also counts as caught up if the blocks that it lacks are at most this old, in milliseconds. On a busy chain, a
 /// distant learner always lacks many blocks, although it keeps up.
 pub(crate) const PROMOTION_LAG_MS: u64 = 1_000;
 /// How long the leader keeps an upgrade while a node is not connected, in milliseconds. A node that has just started

@@ -181,6 +181,8 @@ pub struct Replica {
     stopping: bool,
     /// Why a leadership transfer was last asked for.
     transfer_cause: Option<TransferCause>,
+    /// Since when each learner has kept up without a break.
+    keeping_up_since: BTreeMap<Slot, Tick>,
     /// Only `compat.rs` uses this, for the locks that a released `Action` cannot carry.
     pub(crate) released_locks: Vec<(PersistSeq, QuorumCertificate)>,
 }
@@ -239,6 +241,7 @@ impl Replica {
             padding: Padding::default(),
             stopping: false,
             transfer_cause: None,
+            keeping_up_since: BTreeMap::new(),
             released_locks: Vec::new(),
         }
         .with_governance(governance)
@@ -454,6 +457,7 @@ impl Replica {
             self.shun_padding_leader(context, out);
         }
         self.step_engine(context, EngineInput::Tick, out);
+        self.track_learners(context);
         self.serve_suffix_requests(context, out);
         self.certify_tip(context, out);
         // The engine abandons a transfer that times out, so a node that is shutting down keeps asking.

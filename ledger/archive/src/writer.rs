@@ -237,7 +237,7 @@ impl ArchiveWriter {
     }
 
     /// Like [`Self::flush`], but also stores the blocks that only the seal of `source` covers. That is the segment of
-    /// another archive which ends with the last block that was pushed; any other segment is ignored. On a busy chain, a
+    /// another archive which ends with the last block that was pushed; one that ends elsewhere is ignored. On a busy chain, a
     /// seal has headers after that block, and its certificate is for the last of those.
     ///
     /// # Errors

@@ -105,7 +105,7 @@ fn write_backup(
         // tells an I/O error from a file system that does not support it.
         Err(_) if refuses_fsync() => {}
         Err(error) => return Err(error.into()),
-        Ok(()) => extend_to_certificate(store, &data)?,
+        Ok(()) => extend_to_certificate(store, &data),
     }
     if let Some(settings) = settings {
         settings.write_to_backup(temp_dir)?;

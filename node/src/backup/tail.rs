@@ -13,24 +13,60 @@ use quipu_ledger::backup::{BackupError, read_store_summary};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::store::{LogChange, OpenError, Store, StoreError, StoreSummary};
 
-/// How long the node waits for the certificate. Without a quorum it gets none, and the backup keeps its tail.
+/// How long the node waits for the certificate. Without a quorum it gets none.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The most bytes of blocks that are appended. They are held in memory, and written at once.
+const MAX_APPENDED_BYTES: usize = 64 * 1024 * 1024;
 
-/// Extends the checkpoint of `store` in `data` to a certified block, if it needs that and the network makes one.
-pub(super) fn extend_to_certificate(store: &Store, data: &Path) -> Result<(), BackupError> {
-    let checkpoint = read_store_summary(data)?;
-    let extend = || -> Result<(), OpenError> {
-        if has_uncertified_transactions(store, &checkpoint)?
-            && let Some(certificate) = await_certificate(store, checkpoint.tip.height)?
-            // The checkpoint's last blocks need not have been committed.
-            && store.block_id(checkpoint.tip.height)? == Some(checkpoint.tip)
-        {
-            append(store, &Store::open(data)?, certificate)?;
-        }
-        Ok(())
-    };
-    Ok(extend()?)
+/// Why a checkpoint keeps its uncertified blocks.
+#[derive(Debug, thiserror::Error)]
+enum ExtendError {
+    #[error("no certificate came for them within {CERTIFICATE_TIMEOUT:?}")]
+    NoCertificate,
+    #[error("the leader changed before they were certified")]
+    NewLeader,
+    #[error("the blocks up to their certificate have more than {MAX_APPENDED_BYTES} bytes")]
+    TooLarge,
+    #[error(transparent)]
+    Read(#[from] BackupError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Extends the checkpoint of `store` in `data` to a certified block, if it needs that. The extension is one atomic write,
+/// so after a failure the checkpoint is still a sound backup.
+pub(super) fn extend_to_certificate(store: &Store, data: &Path) {
+    if let Err(error) = extend(store, data) {
+        tracing::warn!(%error, "the backup's last blocks may have no certificate");
+    }
+}
+
+fn extend(store: &Store, data: &Path) -> Result<(), ExtendError> {
+    let summary = read_store_summary(data)?;
+    if !has_uncertified_transactions(store, &summary)? {
+        return Ok(());
+    }
+    let certificate = await_certificate(store, summary.tip.height)?;
+    // The checkpoint's last blocks need not have been committed.
+    if store.block_id(summary.tip.height)? != Some(summary.tip) {
+        return Err(ExtendError::NewLeader);
+    }
+    let mut changes = Vec::new();
+    let mut room = MAX_APPENDED_BYTES;
+    for height in summary.tip.height.next().get()..=certificate.height.get() {
+        // A log must have no block of a later term than its vote.
+        let block = store.block(Height(height))?.filter(|block| block.header().term == summary.tip.term);
+        let block = block.ok_or(ExtendError::NewLeader)?;
+        room = room.checked_sub(block.body_bytes().len()).ok_or(ExtendError::TooLarge)?;
+        changes.push(LogChange::Append(block));
+    }
+    changes.extend([LogChange::CommitHint(certificate.height), LogChange::Certify(certificate)]);
+    let checkpoint = Store::open(data)?;
+    checkpoint.write_log(&changes, true)?;
+    Ok(checkpoint.close()?)
 }
 
 fn has_uncertified_transactions(store: &Store, checkpoint: &StoreSummary) -> Result<bool, StoreError> {
@@ -46,35 +82,20 @@ fn has_uncertified_transactions(store: &Store, checkpoint: &StoreSummary) -> Res
     Ok(false)
 }
 
-/// Waits for the certificate of a block at or above `height`, and until the node has executed that block.
-fn await_certificate(store: &Store, height: Height) -> Result<Option<Certificate>, StoreError> {
+/// Waits for the first certificate of an executed block at or above `first`. The newest one would not do: a checkpoint
+/// on another disk takes minutes, in which the chain goes on.
+fn await_certificate(store: &Store, first: Height) -> Result<Certificate, ExtendError> {
     let started = Instant::now();
-    let mut first: Option<Certificate> = None;
     while started.elapsed() < CERTIFICATE_TIMEOUT {
-        // The newest certificate may stay ahead of the execution, so the first one that suffices is kept.
-        first = first.or(store.newest_certificate()?.filter(|newest| newest.height >= height));
         let executed = store.view()?.height();
-        if let Some(certificate) = first.take_if(|first| first.height <= executed) {
-            let is_of_chain = store.block_id(certificate.height)?.is_some_and(|id| id.hash == certificate.hash);
-            return Ok(is_of_chain.then_some(certificate));
+        for height in (first.get()..=executed.get()).map(Height) {
+            if let Some(certificate) = store.certificate(height)?
+                && store.block_id(height)?.is_some_and(|id| id.hash == certificate.hash)
+            {
+                return Ok(certificate);
+            }
         }
         thread::sleep(POLL_INTERVAL);
     }
-    Ok(None)
-}
-
-/// Copies the blocks up to `certificate` from `store` to `checkpoint`, and closes that.
-fn append(store: &Store, checkpoint: &Store, certificate: Certificate) -> Result<(), StoreError> {
-    let term = checkpoint.vote()?.term;
-    let mut changes = Vec::new();
-    for height in checkpoint.tip().height.next().get()..=certificate.height.get() {
-        match store.block(Height(height))? {
-            // A log must have no block of a later term than its vote.
-            Some(block) if block.header().term <= term => changes.push(LogChange::Append(block)),
-            _ => return checkpoint.close(),
-        }
-    }
-    changes.extend([LogChange::CommitHint(certificate.height), LogChange::Certify(certificate)]);
-    checkpoint.write_log(&changes, true)?;
-    checkpoint.close()
+    Err(ExtendError::NoCertificate)
 }

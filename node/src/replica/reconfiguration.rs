@@ -11,15 +11,17 @@ use std::sync::Arc;
 
 use quipu_client::protocol::ChangeRejection;
 use quipu_consensus::engine::{AllowedChange, PeerStatus, Role};
+use quipu_consensus::input::Tick;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::{Block, Body, Items};
-use quipu_ledger::membership::{Membership, Node, SignedRequest};
+use quipu_ledger::membership::{Membership, Node, NodeRole, SignedRequest};
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::rules::NoAncestors;
 
 use super::{Output, Replica, StepContext};
-use crate::limits::{ENGINE_SETTINGS, PROMOTION_LAG_MS, PROMOTION_MS};
+use crate::limits::{PROMOTION_LAG_MS, PROMOTION_MS};
 use crate::membership::{MembershipAt, addresses};
+use crate::protocol::block::ChainBlock;
 
 impl Replica {
     /// Starts the requested membership change. Returns the height of its joint membership block.
@@ -52,7 +54,7 @@ impl Replica {
         tip.check_stored(block.block()).map_err(|invalid| ChangeRejection::Invalid(invalid.to_string()))?;
         addresses::check_distinct(tip.membership(), &requested)
             .map_err(|duplicate| ChangeRejection::Invalid(duplicate.to_string()))?;
-        self.check_liveness(context, tip.membership(), &requested)?;
+        self.check_liveness(context.now, tip.membership(), &requested)?;
         // The engine allows a change only once a block of this term and the previous change are committed.
         if proposal.change != AllowedChange::Joint {
             return Err(ChangeRejection::NotYet);
@@ -77,7 +79,7 @@ impl Replica {
         let invalid = |error: &dyn std::error::Error| ChangeRejection::Invalid(error.to_string());
         addresses::check_distinct(tip.membership(), &request.request.membership).map_err(|error| invalid(&error))?;
         // An honest leader waits for a learner to catch up, or for voters to respond. It then says so itself.
-        let is_possible = self.check_liveness(context, tip.membership(), &request.request.membership).is_ok();
+        let is_possible = self.check_liveness(context.now, tip.membership(), &request.request.membership).is_ok();
         // The validity rules apply to blocks, so build an unsigned block just to check the request.
         let body = Body { items: Items::Membership(Box::new(tip.begin_change(request))), certificate: None };
         let parent = tip.header();
@@ -91,15 +93,13 @@ impl Replica {
     }
 
     /// Checks that, as this node sees its peers, the chain would go on during and after the change.
-    fn check_liveness(
-        &self,
-        context: &StepContext<'_>,
-        current: &Membership,
-        requested: &Membership,
-    ) -> Result<(), ChangeRejection> {
+    fn check_liveness(&self, now: Tick, current: &Membership, requested: &Membership) -> Result<(), ChangeRejection> {
         let peers = self.engine.peers();
         let is_voter = |slot: Slot| current.voters().any(|voter| voter.slot == slot);
-        let is_caught_up = |slot: Slot| peers.get(&slot).is_some_and(|peer| self.is_caught_up(context, peer));
+        let is_caught_up = |slot: Slot| {
+            let near_since = peers.get(&slot).and_then(|peer| peer.near_since);
+            near_since.iter().chain(self.keeping_up_since.get(&slot)).any(|since| now.since(*since) >= PROMOTION_MS)
+        };
         if let Some(lagging) = requested.voters().find(|node| !is_voter(node.slot) && !is_caught_up(node.slot)) {
             let node = lagging.name.clone();
             return Err(ChangeRejection::Behind { node });
@@ -109,13 +109,23 @@ impl Replica {
         liveness.check_quorum(requested)
     }
 
-    /// Whether a learner may become a voter.
-    fn is_caught_up(&self, context: &StepContext<'_>, learner: &PeerStatus) -> bool {
-        if self.chain.tip().id().height.since(learner.matched) <= ENGINE_SETTINGS.near_blocks {
-            return learner.near_since.is_some_and(|since| context.now.since(since) >= PROMOTION_MS);
+    /// Notes since when each learner has kept up. On a busy chain, a distant one always lacks more blocks than the engine
+    /// allows, so the age of the first block that it lacks counts too.
+    pub(super) fn track_learners(&mut self, context: &StepContext<'_>) {
+        let nodes = &self.chain.tip().membership().nodes;
+        let learners = nodes.iter().filter(|node| node.role == NodeRole::Learner).map(|node| node.slot);
+        let mut learners = learners.peekable();
+        if learners.peek().is_none() {
+            return self.keeping_up_since.clear();
         }
-        let first_missing = self.engine.block(learner.matched.next()).map(|block| block.block().header().time);
-        learner.active && first_missing.is_some_and(|time| self.block_time(context) <= time.plus(PROMOTION_LAG_MS))
+        let peers = self.engine.peers();
+        let is_new =
+            |block: &ChainBlock| self.block_time(context) <= block.block().header().time.plus(PROMOTION_LAG_MS);
+        let keeps_up = |peer: &PeerStatus| {
+            peer.active && (peer.near_since.is_some() || self.engine.block(peer.matched.next()).is_some_and(is_new))
+        };
+        let since = |slot| (slot, self.keeping_up_since.get(&slot).copied().unwrap_or(context.now));
+        self.keeping_up_since = learners.filter(|slot| peers.get(slot).is_some_and(keeps_up)).map(since).collect();
     }
 
     /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader

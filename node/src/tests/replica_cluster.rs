@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::limits::{ENGINE_SETTINGS, EXECUTION_WAIT_MS, PROMOTION_LAG_MS, UNEXECUTED_BLOCKS};
+use crate::limits::{ENGINE_SETTINGS, EXECUTION_WAIT_MS, PROMOTION_LAG_MS, PROMOTION_MS, UNEXECUTED_BLOCKS};
 use crate::protocol::block::{ChainBlock, to_wire};
 use crate::validation::signature_cache::SignatureCache;
 use crate::validation::{MessageValidator, TipUpdate, ValidatedBlock};
@@ -366,6 +366,7 @@ fn a_learner_that_lacks_many_blocks_is_promoted_only_if_they_are_new() {
     for (age, is_promoted) in [(100, true), (PROMOTION_LAG_MS + 100, false)] {
         let mut cluster = Cluster::of(Founding::with_learner(3));
         let leader = cluster.run_until_leader();
+        cluster.run(PROMOTION_MS + 100);
         cluster.stall_disk(3);
         let before = cluster.tip(leader);
         while cluster.tip(leader).since(before) <= ENGINE_SETTINGS.near_blocks {

@@ -19,6 +19,14 @@ impl ScriptedServer {
     /// # Errors
     /// If no port is free.
     pub fn start(answer: impl Fn(usize, &str) -> Option<String> + Send + 'static) -> io::Result<Self> {
+        Self::start_binary(move |number, head| answer(number, head).map(String::into_bytes))
+    }
+
+    /// Like [`Self::start`], for answers that are not text.
+    ///
+    /// # Errors
+    /// If no port is free.
+    pub fn start_binary(answer: impl Fn(usize, &str) -> Option<Vec<u8>> + Send + 'static) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let endpoint = format!("http://{}", listener.local_addr()?);
         let requests = Arc::<Mutex<Vec<String>>>::default();
@@ -28,7 +36,7 @@ impl ScriptedServer {
                 let head = read_request(&stream);
                 log.lock().unwrap_or_else(PoisonError::into_inner).push(head.clone());
                 let _client_may_leave = match answer(number, &head) {
-                    Some(text) => stream.write_all(text.as_bytes()),
+                    Some(bytes) => stream.write_all(&bytes),
                     None => io::copy(&mut stream, &mut io::sink()).map(drop),
                 };
             }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::run::daemon::{self, free_address};
 use crate::run::network::{Network, listed};
-use crate::run::{self, CommandOutput, number, said, text};
+use crate::run::{self, CommandOutput, assert_has, number, said, text};
 use crate::site::{replace_file, surroundings};
 
 const MANIFEST: &str = "quipu-archive.txt";
@@ -212,7 +212,8 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
         verify(&network, place).expect(0);
     }
 
-    // An archive can end with a transaction whose certificate is in a seal. Its copy then has to wait for a block with one.
+    // An archive can end with a transaction whose certificate is in a seal. A copy keeps that seal. An export cannot, so
+    // an archive of the export has to wait for a block with a certificate.
     network.ok("archive create sound --to single --segment-blocks 1");
     for height in number(&last["height"]) + 1..=number(&copy["height"]) {
         fs::remove_file(file("single", &format!("{height:012}-{height:012}.qseg"))).unwrap();
@@ -220,10 +221,12 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     fs::remove_file(file("single", MANIFEST)).unwrap();
     network.ok("archive create short --to single");
     assert_eq!(verify(&network, "single --certified").expect(0).json()["certified"], last["height"]);
-    let partial = create(&network, "single", "partial");
+    assert_eq!(create(&network, "single", "whole")["height"], last["height"]);
+    assert_has(&network.ok("export single --out single.export")["warnings"].to_string(), "no place for a seal");
+    let partial = create(&network, "single.export", "partial");
     let missing = number(&last["height"]) - number(&partial["height"]);
     assert!(missing > 0 && number(&partial["waiting"]) == missing, "{partial}");
-    let again = network.run_text("archive create single --to partial").expect(0).out;
+    let again = network.run_text("archive create single.export --to partial").expect(0).out;
     assert!(again.contains("waiting") && !again.contains("up to date"), "{again}");
 
     // An archive inside a node's directory does not stand in for the node's store.

@@ -34,6 +34,9 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the first round waits for a silent voter. It doubles with each round that takes so long.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A fallback costs many requests, so data that changes only now and then gets this many rounds first.
+const ROUNDS_BEFORE_FALLBACK: u8 = 3;
+
 /// A response, and the node that gave it if that is not of the client's organisation.
 pub(super) struct Routed {
     pub(super) response: ResponseBody,
@@ -197,6 +200,7 @@ async fn seek_agreement(
     let mut round = Round::start(router, question, Some(node), deadline);
     round.add(node, response.clone());
     let mut is_contradicted = false;
+    let mut further_rounds = 1..ROUNDS_BEFORE_FALLBACK;
     loop {
         let result = timeout_at(deadline.min(instant_after(round_timeout)), round.run()).await;
         is_contradicted |=
@@ -204,7 +208,9 @@ async fn seek_agreement(
         match result {
             Ok(Some(agreed)) => return Verdict::Agreed(agreed),
             _ if Instant::now() >= deadline => return Verdict::Disputed,
-            _ if is_contradicted && question.has_fallback => return Verdict::Differing,
+            _ if is_contradicted && question.has_fallback && further_rounds.next().is_none() => {
+                return Verdict::Differing;
+            }
             Ok(None) if !is_contradicted && round.lacks_voters() => return Verdict::Unchecked,
             Ok(None) => sleep(RETRY_PAUSE).await,
             Err(_) => round_timeout = round_timeout.saturating_mul(2),

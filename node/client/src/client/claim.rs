@@ -14,7 +14,7 @@ pub(super) struct Question {
     pub(super) request: AnyRequestBody,
     /// Whether the response must include every acknowledged write.
     pub(super) must_be_fresh: bool,
-    /// Whether the check ends after one round in which the voters differ, because the caller has another way.
+    /// Whether the check ends after a few rounds in which the voters differ, because the caller has another way.
     pub(super) has_fallback: bool,
 }
 

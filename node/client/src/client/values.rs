@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_TRANSACTION_BYTES};
 use quipu_ledger::operation::Version;
@@ -12,8 +14,12 @@ use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
 
 use super::Checked;
+use super::claims::CONCURRENT_READS;
 use crate::protocol::{Consistency, ExtendedRequestBody, ExtendedResponseBody, MAX_REQUEST_BYTES, MAX_VALUE_KEYS};
 use crate::{Client, ClientError, ReadError};
+
+/// How many values of an earlier state a node returns in one response.
+const PAST_VALUES_PER_REQUEST: usize = 4;
 
 /// Keys with their values; `None` for an absent key.
 pub(super) type Values = BTreeMap<StateKey, Option<Vec<u8>>>;
@@ -73,7 +79,7 @@ impl Client {
     pub(super) async fn read_values(
         &self,
         mut wanted: BTreeSet<StateKey>,
-        mut before: Option<Version>,
+        before: Option<Version>,
         timeout: Duration,
     ) -> Result<Values, ReadError> {
         wanted.retain(|key| (1..=MAX_KEY_BYTES).contains(&key.key().len()));
@@ -90,11 +96,7 @@ impl Client {
                 Some(_) => self.read_extended(request, None, timeout).await?,
                 None => match self.read_changing(request, timeout).await? {
                     Checked::Accepted(response) => response,
-                    Checked::Differing(_) => {
-                        let height = self.reader(timeout).height(Consistency::Linearizable).await?;
-                        before = Some(Version { height: height.next(), position: 0 });
-                        continue;
-                    }
+                    Checked::Differing(_) => return self.read_values_at_one_height(wanted, timeout).await,
                 },
             };
             match response {
@@ -108,5 +110,22 @@ impl Client {
             }
         }
         Ok(wanted.into_iter().zip(values).collect())
+    }
+
+    /// Reads current values at a fixed height, at which the voters of a BFT chain can confirm them although they change.
+    fn read_values_at_one_height(
+        &self,
+        wanted: BTreeSet<StateKey>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Values, ReadError>> {
+        Box::pin(async move {
+            let height = self.reader(timeout).height(Consistency::Linearizable).await?;
+            let before = Some(Version { height: height.next(), position: 0 });
+            let wanted = Vec::from_iter(wanted);
+            let chunks = wanted.chunks(PAST_VALUES_PER_REQUEST);
+            let reads =
+                Vec::from_iter(chunks.map(|keys| self.read_values(keys.iter().cloned().collect(), before, timeout)));
+            stream::iter(reads).buffer_unordered(CONCURRENT_READS).try_concat().await
+        })
     }
 }

@@ -236,19 +236,16 @@ impl Shards {
     pub async fn count_keys(&self, ledger: &Ledger) -> Result<u64, LinkedError> {
         let mut total = 0_u64;
         let mut after = None;
-        let mut unconfirmed_pages = 0..MAX_UNCONFIRMED_PAGES;
+        let mut unconfirmed_pages = 0;
         loop {
             let namespace = self.namespace.clone();
             let request = ExtendedRequestBody::CountKeys { namespace, after };
             let (count, next) = match ledger.client.read_changing(request, ledger.timeout).await {
                 Ok(Checked::Accepted(ExtendedResponseBody::KeyCount(count, next))) => (count, next),
                 Ok(Checked::Differing(ExtendedResponseBody::KeyCount(count, next)))
-                    if unconfirmed_pages.next().is_some() =>
+                    if unconfirmed_pages < MAX_UNCONFIRMED_PAGES =>
                 {
-                    let name = &ledger.name;
-                    tracing::warn!(
-                        "the number of keys of {name} is one node's word, because the voters' counts differ"
-                    );
+                    unconfirmed_pages = unconfirmed_pages.saturating_add(1);
                     (count, next)
                 }
                 other => return Err(ledger.error(other.err().unwrap_or(ReadError::Mismatch))),
@@ -256,9 +253,14 @@ impl Shards {
             total = total.saturating_add(count);
             after = next;
             if after.is_none() {
-                return Ok(total);
+                break;
             }
         }
+        if unconfirmed_pages > 0 {
+            let name = &ledger.name;
+            tracing::warn!("the number of keys of {name} is one node's word, because the voters' counts differ");
+        }
+        Ok(total)
     }
 }
 

@@ -124,7 +124,8 @@ impl Shards {
         limit: u32,
         consistency: Consistency,
     ) -> Result<ShardPage, LinkedError> {
-        let (served, height) = self.served_at(&ledger, None, consistency).await?;
+        // Voters confirm a local read at any old height that a liar names.
+        let (served, height) = self.served_at(&ledger, None, Consistency::Linearizable).await?;
         let buckets: BucketSet = buckets.iter().filter(|bucket| served.contains(*bucket)).collect();
         let shard = PastShard { ledger, height, is_final: true, buckets: buckets.clone() };
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);

@@ -106,9 +106,9 @@ impl Feeder {
     /// and the round then fails with [`FeedError::Node`].
     pub async fn feed(&mut self) -> Result<(), FeedError> {
         self.send_certified().await?;
-        let acknowledged = self.confirm_node().await?;
-        if self.head < Some(acknowledged) {
-            self.wait_until_certified(acknowledged).await?;
+        let target = self.confirm_node().await?;
+        if self.head < Some(target) {
+            self.wait_until_certified(target).await?;
             self.send_certified().await?;
         }
         Ok(())

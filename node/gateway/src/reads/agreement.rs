@@ -1,6 +1,6 @@
 //! On a BFT chain, checks the HTTP answer of a node that may be another organisation's against the other nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 use quipu_crypto::id::Height;
@@ -22,34 +22,37 @@ struct Tally<'a> {
     target: &'a Target,
     /// No node knows the hasher's key, so none can choose a collision.
     hasher: RandomState,
-    supporters: BTreeMap<u64, BTreeSet<usize>>,
+    /// For each fingerprint, the nodes with the lowest [`Claim::certified`] that each has sent.
+    supporters: BTreeMap<u64, BTreeMap<usize, Height>>,
     /// The height of each node's first answer that names one.
     heights: BTreeMap<usize, Height>,
 }
 
 impl Tally<'_> {
-    /// The fingerprint of what an answer claims, and the height of its state.
-    fn fingerprint(&self, answer: &Answer) -> (u64, Option<Height>) {
-        let Claim { content, height } = Claim::of(answer, self.target, self.genesis);
-        (self.hasher.hash_one((answer.status, answer.content_headers(), content)), height)
+    fn fingerprint(&self, answer: &Answer, claim: &Claim) -> u64 {
+        self.hasher.hash_one((answer.status, answer.content_headers(), &claim.content))
     }
 
-    /// Counts an answer to the caller's own request, and returns its fingerprint and height.
-    fn add(&mut self, answer: &Answer) -> (u64, Option<Height>) {
-        let (fingerprint, height) = self.fingerprint(answer);
-        self.supporters.entry(fingerprint).or_default().insert(answer.node);
+    /// Counts an answer to the caller's own request, and returns its fingerprint and its claim.
+    fn add(&mut self, answer: &Answer) -> (u64, Claim) {
+        let claim = Claim::of(answer, self.target, None, self.genesis);
+        let fingerprint = self.fingerprint(answer, &claim);
+        let certified = self.supporters.entry(fingerprint).or_default().entry(answer.node).or_insert(claim.certified);
+        *certified = claim.certified.min(*certified);
         // A read at a height does not show a lock, so a node that has reported one cannot vouch for an answer without it.
-        if let Some(height) = height.filter(|_| !answer.is_in_doubt()) {
+        if let Some(height) = claim.height.filter(|_| !answer.is_in_doubt()) {
             self.heights.entry(answer.node).or_insert(height);
         }
-        (fingerprint, height)
+        (fingerprint, claim)
     }
 
-    fn support(&self, fingerprint: u64) -> usize {
-        self.supporters.get(&fingerprint).map_or(0, BTreeSet::len)
+    /// A node does not support a proof or a receipt that is older than its own, or a liar could pass off an old one.
+    fn support(&self, fingerprint: u64, claim: &Claim) -> usize {
+        let supporters = self.supporters.get(&fingerprint).into_iter().flat_map(BTreeMap::values);
+        supporters.filter(|certified| **certified <= claim.certified).count()
     }
 
-    /// Asks the nodes that have answered differently, and at a lower height, what they have at an answer's `height`:
+    /// Asks the nodes that have answered differently, and at a lower height, what they have at the height of `claim`:
     /// the data may just have changed. A node that was already further does not count, or a liar could pass off a state
     /// that was true once.
     async fn ask_again(
@@ -57,18 +60,19 @@ impl Tally<'_> {
         nodes: &Nodes,
         memory: &mut MemoryReservation,
         fingerprint: u64,
-        height: Height,
+        claim: &Claim,
         needed: usize,
     ) {
+        let Some(height) = claim.height else { return };
         let Some(target) = self.target.at_height(height) else { return };
         for (node, first_height) in self.heights.clone() {
-            let supporters = self.supporters.entry(fingerprint).or_default();
-            if first_height >= height || supporters.contains(&node) || supporters.len() >= needed {
+            let is_supporter = self.supporters.get(&fingerprint).is_some_and(|nodes| nodes.contains_key(&node));
+            if first_height >= height || is_supporter || self.support(fingerprint, claim) >= needed {
                 continue;
             }
-            let again = nodes.fetch_from(node, &target, memory).await;
-            if again.is_some_and(|again| self.fingerprint(&again).0 == fingerprint) {
-                self.supporters.entry(fingerprint).or_default().insert(node);
+            let Some(again) = nodes.fetch_from(node, &target, memory).await else { continue };
+            if self.fingerprint(&again, &Claim::of(&again, self.target, Some(height), self.genesis)) == fingerprint {
+                self.supporters.entry(fingerprint).or_default().insert(node, Height::ZERO);
             }
         }
     }
@@ -106,16 +110,15 @@ pub(super) async fn confirm(
             sleep(RETRY_PAUSE).await;
         }
         let Some(answer) = nodes.fetch_from(index, target, memory).await else { continue };
-        let (fingerprint, height) = tally.add(&answer);
+        let (fingerprint, claim) = tally.add(&answer);
         last = answer;
-        if let Some(height) = height {
-            tally.ask_again(nodes, memory, fingerprint, height, needed).await;
-        }
-        if tally.support(fingerprint) >= needed {
+        tally.ask_again(nodes, memory, fingerprint, &claim, needed).await;
+        if tally.support(fingerprint, &claim) >= needed {
             memory.resize(last.body.len())?;
             return Ok(last);
         }
-        is_contradicted = tally.supporters.len() > 1;
+        // An older proof of the same does not contradict, but a further round can confirm a newer one.
+        is_contradicted = tally.supporters.len() > 1 || tally.supporters.values().any(|nodes| nodes.len() >= needed);
     }
     if is_strict && is_contradicted {
         return Err(unavailable(format!(

@@ -10,58 +10,66 @@ use super::nodes::Answer;
 use super::target::Target;
 
 pub(super) struct Claim {
-    /// The part on which nodes at different heights agree, unless the data has changed.
-    pub(super) content: Vec<u8>,
+    pub(super) content: Content,
     /// The height of the state that was read, if the answer names it.
     pub(super) height: Option<Height>,
+    /// The height of the certified block of a valid proof or receipt, or else zero.
+    pub(super) certified: Height,
+}
+
+/// The part of an answer on which nodes at different heights agree, unless the data has changed.
+#[derive(Hash)]
+pub(super) enum Content {
+    /// The code of a problem. The rest may name its node.
+    Problem(String),
+    /// A JSON object without its height.
+    Object(String),
+    /// What a valid proof or receipt shows. Each node proves against its own newest certificate, so the bytes differ.
+    Proven(String),
+    Bytes(Vec<u8>),
 }
 
 impl Claim {
-    /// `target` is the caller's own request, also if `answer` is to the same read at a fixed height.
-    pub(super) fn of(answer: &Answer, target: &Target, genesis: &Block) -> Self {
-        if !answer.status.is_success() {
-            // A problem may name its node, so only its code counts.
-            return Self { content: answer.field("code").to_string().into_bytes(), height: None };
-        }
-        let claim = match &target.path {
-            _ if answer.is_json() => Self::of_json(answer, target),
-            path if path.starts_with("/v1/proof/") => Self::of_proof(answer, target, genesis),
-            path if path.starts_with("/v1/transactions/") && path.ends_with("/receipt") => {
-                Self::of_receipt(answer, genesis)
-            }
-            _ => None,
+    /// `target` is the caller's own request. `added_height` is the `at` that the gateway has added to it, if any.
+    pub(super) fn of(answer: &Answer, target: &Target, added_height: Option<Height>, genesis: &Block) -> Self {
+        let unproven = |content| Self { content, height: answer.height(), certified: Height::ZERO };
+        let path = &target.path;
+        let claim = if !answer.status.is_success() {
+            Some(unproven(Content::Problem(answer.field("code").to_string())))
+        } else if answer.is_json() {
+            object(answer, added_height).map(unproven)
+        } else if path.starts_with("/v1/proof/") {
+            Self::of_proof(answer, target, genesis)
+        } else if path.starts_with("/v1/transactions/") && path.ends_with("/receipt") {
+            Self::of_receipt(answer, genesis)
+        } else {
+            None
         };
-        claim.unwrap_or_else(|| Self { content: answer.body.clone(), height: answer.height() })
+        claim.unwrap_or_else(|| unproven(Content::Bytes(answer.body.clone())))
     }
 
-    fn of_json(answer: &Answer, target: &Target) -> Option<Self> {
-        let Value::Object(mut fields) = serde_json::from_slice(&answer.body).ok()? else {
-            return None;
-        };
-        let height = answer.height();
-        fields.remove("height");
-        // The next page is read at this page's height, so the nodes must agree on that too. A read with `at` leaves it
-        // out of the cursor.
-        if let (Some(Value::String(next)), Some(height)) = (fields.get_mut("next"), height)
-            && target.takes_height()
-            && !next.contains('-')
-        {
-            *next += &format!("-{height}");
-        }
-        Some(Self { content: Value::Object(fields).to_string().into_bytes(), height })
-    }
-
-    /// Each node proves against its newest certificate, so only what a valid proof shows is compared.
     fn of_proof(answer: &Answer, target: &Target, genesis: &Block) -> Option<Self> {
         let state = StateProof::decode(&answer.body).ok()?.verify(genesis, &VerifyPolicy::default()).ok()?;
         let chosen_height = target.has_parameter("at").then_some(state.height);
-        let content = format!("{:?}", (state.question, state.entries, chosen_height));
-        Some(Self { content: content.into_bytes(), height: Some(state.height) })
+        let content = Content::Proven(format!("{:?}", (state.question, state.entries, chosen_height)));
+        Some(Self { content, height: Some(state.height), certified: state.certified.block.height })
     }
 
     fn of_receipt(answer: &Answer, genesis: &Block) -> Option<Self> {
         let receipt = Receipt::decode(&answer.body).ok()?.verify(genesis, &VerifyPolicy::default()).ok()?;
-        let content = format!("{:?}", (receipt.transaction.id(), receipt.version, receipt.outcome));
-        Some(Self { content: content.into_bytes(), height: None })
+        let content = Content::Proven(format!("{:?}", (receipt.transaction.id(), receipt.version, receipt.outcome)));
+        Some(Self { content, height: None, certified: receipt.certified.block.height })
     }
+}
+
+fn object(answer: &Answer, added_height: Option<Height>) -> Option<Content> {
+    let Value::Object(mut fields) = serde_json::from_slice(&answer.body).ok()? else {
+        return None;
+    };
+    fields.remove("height");
+    // A cursor ends with the height at which the next page is read, unless the request has `at`.
+    if let (Some(Value::String(next)), Some(height)) = (fields.get_mut("next"), added_height) {
+        *next += &format!("-{height}");
+    }
+    Some(Content::Object(Value::Object(fields).to_string()))
 }

@@ -71,16 +71,13 @@ impl Target {
         self.query.push(format!("{name}={value}"));
     }
 
-    /// Whether the route has the parameter `at`.
-    pub(super) fn takes_height(&self) -> bool {
+    /// The same read at `height`, if this one is of the latest state. A later page has its height in `after`.
+    pub(super) fn at_height(&self, height: Height) -> Option<Self> {
         const ROUTES: [&str; 6] =
             ["/v1/state/", "/v1/assets/", "/v1/history/", "/v1/proof/", "/v1/owners/", "/v1/rules/"];
-        ROUTES.iter().any(|route| self.path.starts_with(route))
-    }
-
-    /// The same read at `height`, if this one is of the latest state.
-    pub(super) fn at_height(&self, height: Height) -> Option<Self> {
-        let mut target = (self.takes_height() && !self.has_parameter("at")).then(|| self.clone())?;
+        let takes_height = ROUTES.iter().any(|route| self.path.starts_with(route));
+        let has_height = self.has_parameter("at") || self.has_parameter("after");
+        let mut target = (takes_height && !has_height).then(|| self.clone())?;
         // It applies only to the latest state.
         target.remove_parameter("max_age");
         target.set_parameter("at", &height.to_string());

@@ -540,7 +540,8 @@ impl Cluster {
                     self.refusals.insert(ticket, reason);
                 }
                 ResponseBody::Refused(rejection) => {
-                    assert!(self.genesis.is_bft(), "the change does not begin: {rejection:?}");
+                    let is_expected = self.genesis.is_bft() || matches!(rejection, ChangeRejection::Behind { .. });
+                    assert!(is_expected, "the change does not begin: {rejection:?}");
                     self.change_outcome = Some(Err(rejection));
                 }
                 ResponseBody::Changing { begun } => self.change_outcome = Some(Ok(begun)),

@@ -10,7 +10,7 @@ use quipu_client::protocol::{
 };
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
-use quipu_testkit::{ScriptedServer, http, wait_until};
+use quipu_testkit::{ScriptedServer, http, wait_for, wait_until};
 use serde_json::json;
 
 use super::routing::{TIMEOUT, connect, executed, found, voters};
@@ -109,13 +109,13 @@ async fn with_only_a_foreign_node_a_read_carries_a_warning_and_a_write_needs_a_r
 fn histories_prechecks_and_shards_are_read_although_no_two_voters_say_the_same() {
     let network = Network::none();
     found(&network);
-    let _nodes = ["b1", "c1", "d1"].map(|node| daemon::start(network.dir(), node));
+    let _nodes = ["a1", "b1", "c1", "d1"].map(|node| daemon::start(network.dir(), node));
     let options = "--network genesis.toml --timeout 60s";
     network
         .ok(&format!("{options} namespace add spread --writers everyone --administrator b.administrator --key b.key"));
     network.ok(&format!("{options} shard init --namespace spread --administrator b.administrator --key b.key"));
     let writes = Arc::new(Mutex::new(0));
-    let proxies = ["b", "c", "d"].map(|organisation| {
+    let proxies = ["a", "b", "c", "d"].map(|organisation| {
         let folder = network.dir().to_owned();
         let writes = Arc::clone(&writes);
         Proxy::start(&network, &format!("{organisation}1"), &format!("{organisation}.key"), move |request, forward| {
@@ -140,11 +140,12 @@ fn histories_prechecks_and_shards_are_read_although_no_two_voters_say_the_same()
         assert!(*writes.lock().unwrap() >= before + 2, "{line} has not met a change");
         output
     };
-    for read in ["history hot", "tx put hot checked --if-present --precheck", "scan key/ --namespace spread"] {
+    for read in ["history hot", "tx put hot checked --if-present --precheck"] {
         let output = run(read);
         assert!(output["warnings"].is_null(), "{output}");
     }
-    assert!(run("scan key/ --namespace spread")["entries"].rows().len() >= 4);
+    let scan = run("scan key/ --namespace spread");
+    assert!(scan["entries"].rows().len() >= 2 && scan["warnings"].is_null(), "{scan}");
     assert_has(&run("shard list --namespace spread")["warnings"].to_string(), "one node's word");
 }
 
@@ -225,7 +226,28 @@ fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others
     for path in ["/v1/proof/default/key", "/v1/proof/default/other", &receipt] {
         wait_until(path, || (0..5).all(|_| is_confirmed(&gateway, path)));
     }
-    drop((gateway, writer));
+    drop(gateway);
+
+    // A liar's valid proof or receipt of the same facts does not count if it is older than the honest node's.
+    for path in ["/v1/proof/default/key", &receipt] {
+        let old = wait_for(path, || {
+            let response = http::get(b.trim_start_matches("http://"), path);
+            (response.status == 200).then_some(response.body).ok_or(response.status)
+        });
+        writer.wait_for_writes(10);
+        let status = as_json(json!({"network": network.genesis("").network_id().to_string(), "slot": "3"}));
+        let head = format!(
+            "HTTP/1.1 200 X\r\nContent-Type: application/octet-stream\r\nContent-Length: {}\r\n\r\n",
+            old.len()
+        );
+        let lie = [head.as_bytes(), &old].concat();
+        let liar = ScriptedServer::start_binary(move |_, head| {
+            Some(if head.contains("/v1/status") { status.clone().into_bytes() } else { lie.clone() })
+        });
+        let response = start_at(&[&own, &b, &liar.unwrap().endpoint, &c]).get(path);
+        assert!(response.body != old || response.header("quipu-warning").is_some(), "{path}");
+    }
+    drop(writer);
 
     // An honest node does not vouch for a height below that of its own answer.
     let old = format!("/v1/state/default/key?at={}", text(&read["version"]["height"]));

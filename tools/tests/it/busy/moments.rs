@@ -22,10 +22,19 @@ fn top_does_not_take_a_late_answer_for_a_lag_of_the_other_nodes() {
         thread::sleep(Duration::from_millis(300));
         forward(request)
     });
-    wait_for("no node is behind", || {
-        let nodes = network.ok(&format!("top --once --timeout 60s --contact {}", distant.contact))["nodes"].take();
+    let stuck = Proxy::start(&network, "node3", "client.key", |request, forward| {
+        let mut response = forward(request);
+        if let ResponseBody::Status(status) = &mut response {
+            status.executed.height = Height(1);
+        }
+        response
+    });
+    let contacts = format!("{},{}", distant.contact, stuck.contact);
+    wait_for("only the stuck node is behind", || {
+        let nodes = network.ok(&format!("top --once --timeout 60s --contact {contacts}"))["nodes"].take();
         let heights = Vec::from_iter(nodes.rows().iter().map(|node| number(&node["executed"])));
-        (heights[0] > heights[1] && nodes.column("behind") == ["0"; 3]).then_some(()).ok_or(nodes)
+        let is_behind = Vec::from_iter(nodes.column("behind").iter().map(|behind| behind != "0"));
+        (heights[0] > heights[1] && is_behind == [false, false, true]).then_some(()).ok_or(nodes)
     });
     writer.wait_for_writes(1);
 }
