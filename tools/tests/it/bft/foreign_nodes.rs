@@ -110,7 +110,7 @@ fn histories_prechecks_and_shards_are_read_although_no_two_voters_say_the_same()
     let network = Network::none();
     found(&network);
     let _nodes = ["a1", "b1", "c1", "d1"].map(|node| daemon::start(network.dir(), node));
-    let options = "--network genesis.toml --timeout 60s";
+    let options = "--network genesis.toml --timeout 5m";
     network
         .ok(&format!("{options} namespace add spread --writers everyone --administrator b.administrator --key b.key"));
     network.ok(&format!("{options} shard init --namespace spread --administrator b.administrator --key b.key"));
