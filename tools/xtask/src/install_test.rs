@@ -26,6 +26,9 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
     shell.env("CARGO_INSTALL_ROOT", prefix.path()).env("CARGO_TERM_COLOR", "never");
     // Optimisation takes most of the time, and changes neither what is compiled nor what the programs need.
     shell.envs([("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"), ("CXXFLAGS", "-O0")]);
+    // `cargo install` ignores the checkout's CPU flags, for which the shared RocksDB was built, so the ledger would refuse
+    // that library as ours. These programs run only here, and link it as they would the user's own.
+    shell.env_remove(setup::rocksdb::OWN_LIBRARY_FOLDER);
     let (installed, lines) = command::run_captured(shell.env_remove("CARGO_TARGET_DIR"))?;
     ensure!(installed, "the install command failed; see above");
     let twice = compiled_twice(&lines);

@@ -17,6 +17,8 @@ use crate::command;
 pub(crate) const COMPILE: (&str, &str) = ("ROCKSDB_COMPILE", "1");
 
 const LIBRARY_FOLDER: &str = "ROCKSDB_LIB_DIR";
+/// The variable by which our build scripts know that the library in that folder is the set-up's.
+pub(crate) const OWN_LIBRARY_FOLDER: &str = "QUIPU_ROCKSDB_LIB_DIR";
 const SET_UP: &str = "cargo xtask setup";
 const CRATE: &str = "librocksdb-sys";
 const LIBRARY: &str = "librocksdb.a";
@@ -144,7 +146,7 @@ impl Library {
         // Any value counts. This one differs from a user's own `1`, which xtask must pass on.
         variables.insert("ROCKSDB_STATIC".to_owned(), "prebuilt".to_owned());
         // Our build scripts tell by this that the library is not one of the user's own.
-        variables.insert("QUIPU_ROCKSDB_LIB_DIR".to_owned(), folder.clone());
+        variables.insert(OWN_LIBRARY_FOLDER.to_owned(), folder.clone());
         let library = command::shell_quote(&format!("-DQUIPU_ROCKSDB_LIBRARY=\"{folder}/{LIBRARY}\""));
         let arguments = variables.entry(libclang::EXTRA_ARGUMENTS.to_owned()).or_default();
         *arguments = format!("{arguments} {library} -include {}", header(root)).trim_start().to_owned();
