@@ -377,7 +377,7 @@ fn a_learner_that_lacks_many_blocks_is_promoted_only_if_they_are_new() {
         match cluster.change_outcome.take().unwrap() {
             Ok(_) => assert!(is_promoted),
             Err(rejection) => {
-                assert!(!is_promoted && matches!(rejection, ChangeRejection::Behind { .. }), "{rejection}")
+                assert!(!is_promoted && matches!(rejection, ChangeRejection::Behind { .. }), "{rejection}");
             }
         }
     }

@@ -109,7 +109,7 @@ impl Ledger {
             match client.submit(&transaction, TIMEOUT).await {
                 Ok(ResponseBody::Executed(status)) if status.outcome == Outcome::Applied => write.applied(),
                 Ok(ResponseBody::Executed(_) | ResponseBody::Rejected(_)) => {
-                    refuses_puts.store(true, Ordering::Relaxed)
+                    refuses_puts.store(true, Ordering::Relaxed);
                 }
                 _ => {}
             }
