@@ -25,14 +25,14 @@ for value in "abcde":
 #[ignore = "full tier: needs the released programs"]
 fn released_clients_get_proofs_from_a_busy_node() {
     let _writes = beside_writes();
-    get_proofs(&Network::up(3), Version::Released, source("tools/clients/python/src"));
+    get_proofs(&Network::up(3), Version::Released, source("tools/clients/python"));
 }
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
 fn clients_get_proofs_from_a_busy_released_node() {
     let _writes = beside_writes();
-    let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python/src");
+    let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python");
     get_proofs(&start_released_network(2, &["default"]), Version::Current, python);
 }
 
