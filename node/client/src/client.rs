@@ -106,8 +106,10 @@ pub use self::submit::SendError;
 #[cfg(feature = "private")]
 pub(crate) use self::verified::invalid as invalid_proof;
 pub use self::verified::{FailureCheck, ProofError};
+#[cfg(feature = "plan")]
+pub(crate) use self::writer::draw_on_same_account;
 pub use self::writer::{Applied, Delivery, Draft, Ending, Note, WriteError, Writer};
-pub(crate) use self::writer::{decision, draw_on_same_account, run_signer, wall_time};
+pub(crate) use self::writer::{decision, run_signer, wall_time};
 use crate::protocol::{AnyRequestBody, CloseCode, Rejection, RequestBody, ResponseBody};
 use crate::transport::resolve::first_answer;
 use crate::transport::tls::TlsIdentity;
