@@ -15,6 +15,13 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
                       response_headers_conformance,response_schema_conformance,unsupported_method,\
                       allow_header_conformance,negative_data_rejection";
 
+/// The statuses that count as the rejection of invalid data: Schemathesis's defaults, and 413. The node refuses a body
+/// above its limit before it reads the fields.
+const REJECTIONS: &str = r#"
+[checks.negative_data_rejection]
+expected-statuses = [400, 401, 403, 404, 405, 406, 409, 413, 415, 422, 428, 429, "5xx"]
+"#;
+
 /// The names that exist, for the routes that need a policy or have filters.
 const NAMES_BY_ROUTE: &str = r#"
 [[operations]]
@@ -79,7 +86,7 @@ fn every_answer_is_one_that_the_description_has() {
     let mut runs = vec![(patience.clone(), all.as_slice())];
     runs.extend(by_tier(false, true).then(|| (patience + &names, there.as_slice())));
     for (config, phases) in runs {
-        std::fs::write(folder.path().join("config.toml"), config).unwrap();
+        std::fs::write(folder.path().join("config.toml"), config + REJECTIONS).unwrap();
         let url = format!("http://{}/openapi.json", served.address);
         let mut words = vec!["--config-file", "config.toml", "run", &url, "--checks", CHECKS];
         // A stream does not end.
