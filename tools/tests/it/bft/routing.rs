@@ -100,6 +100,8 @@ async fn a_client_without_a_node_of_its_own_passes_a_silent_and_a_busy_voter() {
     let _voters = voters(&network, |name, request| match (name, request) {
         ("a", Request::Submit(_)) => None,
         ("c" | "d", Request::Submit(transaction)) => Some(executed(&transaction, 1)),
+        // The client asks for a receipt meanwhile. If all voters were busy for that, it would keep changing its node.
+        ("c" | "d", Request::Call(RequestBody::Prove { .. })) => Some(ResponseBody::NotCertified),
         (_, Request::Call(RequestBody::Lookup { .. })) => Some(ResponseBody::NotFound { height: Height::ZERO }),
         _ => Some(BUSY),
     });
