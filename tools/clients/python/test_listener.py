@@ -344,6 +344,18 @@ class BusyLedger(unittest.TestCase):
         self.client.submit(put("last", "written"))
         self.assertEqual(quipu.verify_proof(self.client.proof("last"), self.genesis, "last").value, "written")
 
+    def test_a_listener_that_restarts_after_each_event_gets_each_once(self) -> None:
+        orders = [self.client.submit(put(f"order/{number}", "new")) for number in range(5)]
+        seen = []
+        last = None
+        while len(seen) < len(orders):
+            with closing(self.client.watch(1, after=last, prefix="order/", status="applied")) as events:
+                kind, event = next(events)
+            last = event["checkpoint"]
+            if kind == "transaction":
+                seen.append(event["id"])
+        self.assertEqual(seen, [order["id"] for order in orders])
+
     def test_a_proof_at_a_fixed_height_has_a_time(self) -> None:
         changes = [put("price", "2")]
 

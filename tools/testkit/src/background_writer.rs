@@ -43,7 +43,7 @@ impl BackgroundWriter {
     }
 
     /// Like [`Self::start`], but returns at once, and counts the applied writes in `applied`.
-    pub fn counting_in(applied: Arc<AtomicU64>, mut send: impl FnMut(BackgroundWrite) + Send + 'static) -> Self {
+    pub(crate) fn counting_in(applied: Arc<AtomicU64>, mut send: impl FnMut(BackgroundWrite) + Send + 'static) -> Self {
         let (stop, stopped) = mpsc::channel();
         let counter = Arc::clone(&applied);
         let thread = thread::spawn(move || {

@@ -1,11 +1,13 @@
-//! Decides whether a test's ledgers get a [`BackgroundWriter`](crate::BackgroundWriter) without the test starting one.
+//! Decides whether a test's ledgers get a [`BackgroundWriter`] without the test starting one.
 //!
-//! The choice belongs to the test's thread, so a test makes it before it creates a folder.
+//! The choice belongs to the test's thread, so a test makes it before it creates a folder or a network.
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{env, thread};
+
+use crate::{BackgroundWrite, BackgroundWriter};
 
 /// Environment variable that gives every ledger of the end-to-end tests a background writer, if it is `1`.
 pub const BUSY: &str = "QUIPU_TEST_BUSY";
@@ -16,6 +18,8 @@ const MIN_WRITES: u64 = 5;
 thread_local! {
     /// Counts the background writes of this test. `None` if it has none.
     static WRITES: RefCell<Option<Arc<AtomicU64>>> = RefCell::new(is_requested().then(Arc::default));
+    /// Whether this test has called [`needs_quiet`].
+    static IS_QUIET: Arc<AtomicBool> = Arc::default();
 }
 
 fn is_requested() -> bool {
@@ -23,15 +27,27 @@ fn is_requested() -> bool {
     env::var_os(BUSY).inspect(check).is_some()
 }
 
-/// The counter for the background writes of the calling test, if it is to have any.
-pub fn background_writes() -> Option<Arc<AtomicU64>> {
-    WRITES.with_borrow(Clone::clone)
+/// For fixtures: starts a writer if the calling test is to have one. `connect` returns the function that sends a write.
+pub fn writer_of_test<F>(connect: impl FnOnce() -> F) -> Option<BackgroundWriter>
+where
+    F: FnMut(BackgroundWrite) + Send + 'static,
+{
+    let applied = WRITES.with_borrow(Clone::clone)?;
+    let is_quiet = IS_QUIET.with(Arc::clone);
+    let mut send = connect();
+    Some(BackgroundWriter::counting_in(applied, move |write| {
+        if !is_quiet.load(Ordering::Relaxed) {
+            send(write);
+        }
+    }))
 }
 
-/// Keeps the ledgers of the calling test quiet, even if [`BUSY`] is set.
+/// Keeps the ledgers of the calling test quiet from now on, even if [`BUSY`] is set. Call it as late as possible.
+/// Writes that have been sent may still be applied.
 pub fn needs_quiet(reason: &str) {
     if WRITES.take().is_some() {
-        println!("no background writes: {reason}");
+        println!("no further background writes: {reason}");
+        IS_QUIET.with(|is_quiet| is_quiet.store(true, Ordering::Relaxed));
     }
 }
 

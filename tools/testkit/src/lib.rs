@@ -38,7 +38,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 pub use background_writer::{BackgroundWrite, BackgroundWriter};
-pub use busy::{BUSY, BesideWrites, background_writes, beside_writes, needs_quiet};
+pub use busy::{BUSY, BesideWrites, beside_writes, needs_quiet, writer_of_test};
 pub use ports::{reserve_address, reserve_first};
 pub use postgres::PostgresServer;
 pub use process::{Process, deleted_below, print_logs_on_failure, wait_until_paused};

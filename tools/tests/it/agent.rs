@@ -118,7 +118,9 @@ fn a_witness_is_fed(net: &AgentNetwork) {
 
 #[test]
 fn agent_keys_write_across_shards_and_sign_intents() {
-    let Some(net) = AgentNetwork::new() else { return };
+    let Some(agent) = quipu_testkit::SshAgent::start() else { return };
+    let _writes = quipu_testkit::beside_writes();
+    let net = AgentNetwork::with_agent(agent);
     crate::run::network::prepare_shards(net.network.dir(), 2, 1);
     net.network.ok("network up --shards 2 --nodes 1 --detach");
     net.network.ok("member add ann ann.pub --role writer");

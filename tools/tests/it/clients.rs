@@ -89,6 +89,7 @@ const EDIT_MEMBERS: &str = "
 /// The languages share one network, and each has its own assets and keys.
 #[test]
 fn every_client_and_example_works_with_policies_and_assets() {
+    let _writes = quipu_testkit::beside_writes();
     let python = python_is_there();
     let node_js = node_js_is_there(TYPESCRIPT);
     let network = run::network::Network::up(1);

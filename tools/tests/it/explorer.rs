@@ -13,7 +13,7 @@ use crate::run::web::{Web, compile_client, node_js_is_there};
 const TYPESCRIPT: &str = "clients/typescript";
 const TESTS: &str = "tests/explorer";
 /// The quick tier leaves out provenance, governance, filters, policies, payments, private values and linked ledgers.
-const QUICK_FILES: &str = "explorer.test.js proxy.test.js values.test.js";
+const QUICK_FILES: &str = "explorer.test.js values.test.js";
 
 #[test]
 fn a_browser_finds_and_proves_what_is_in_the_ledger() {
@@ -38,4 +38,17 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
     let files = by_tier(QUICK_FILES, "");
     let command = format!("node --test --test-concurrency=1 {files}");
     web.run(TESTS, &Vec::from_iter(command.split_whitespace()), &variables);
+}
+
+#[test]
+fn a_browser_reads_a_busy_ledger_through_a_proxy() {
+    let Some(chromium) = quipu_testkit::chromium() else {
+        return quipu_testkit::skip("no chromium");
+    };
+    if !node_js_is_there(TYPESCRIPT) || !node_js_is_there(TESTS) {
+        return;
+    }
+    compile_client();
+    let _writes = quipu_testkit::beside_writes();
+    Web::up().run(TESTS, &["node", "--test", "proxy.test.js"], &[("QUIPU_CHROMIUM", &chromium)]);
 }

@@ -214,6 +214,7 @@ impl Network {
 
 #[test]
 fn changes_take_effect_at_once_and_mistakes_are_refused() {
+    let _writes = quipu_testkit::beside_writes();
     let network = Network::up(1);
     expect_mistakes_refused(&network);
     add_members_from_a_file(&network);

@@ -35,6 +35,7 @@ fn owner(network: &Network, key: &str) -> String {
 
 #[test]
 fn policies_are_added_enforced_and_explained() {
+    let _writes = quipu_testkit::beside_writes();
     let network = Network::up(1);
     for name in ["alice", "bob", "eve"] {
         network.ok(&format!("key generate {name}.key"));

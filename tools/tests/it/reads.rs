@@ -97,6 +97,7 @@ fn a_long_scan_under_writes_is_of_one_height_without_state_proofs() {
 
 #[test]
 fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
+    let _writes = quipu_testkit::beside_writes();
     let network = Network::up(1);
     let keys: [&[u8]; 7] = [b"\0", b"\x1b\n", b"$x \"y\"", b"-a", b"hex:ff", b"it's", b"\xff\xfe"];
     let numbers: Vec<String> = (0..keys.len()).map(|number| number.to_string()).collect();

@@ -13,6 +13,7 @@ fn a_browser_without_a_network_confirms_only_what_was_recorded() {
     if !web::node_js_is_there("tests/explorer") {
         return;
     }
+    let _writes = quipu_testkit::beside_writes();
     let network = Network::created(1);
     network.ok("network up --detach --witnesses 1");
     let variables = [

@@ -123,6 +123,7 @@ fn the_short_recipes_need_no_change_for_a_second_namespace() {
 
 #[test]
 fn a_copy_of_the_coins_cannot_mint_unnoticed() {
+    let _writes = quipu_testkit::beside_writes();
     let network = network_with(&["gold"]);
     let coins = parts("coins").concat();
     assert_caught(&network, "gold", &coins, "writes only 'gold'");
@@ -167,6 +168,7 @@ fn a_copy_of_the_auction_has_its_own_bids() {
 
 #[test]
 fn one_delivery_releases_one_hold() {
+    let _writes = quipu_testkit::beside_writes();
     let network = network_with(&["deliveries", "parcels", "cash --policy assets", "bank --policy assets"]);
     let rules = parts("cash")[..2].concat();
     install(&network, "bank", &rules);

@@ -20,6 +20,7 @@ fn state(network: &Network) -> String {
 
 #[test]
 fn transactions_are_built_signed_and_explained() {
+    let _writes = quipu_testkit::beside_writes();
     let network = Network::up(1);
     // The first two need an empty state.
     deletes_and_lists_of_operations_are_atomic_and_name_what_failed(&network);

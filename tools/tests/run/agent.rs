@@ -22,12 +22,15 @@ pub(crate) struct AgentNetwork {
 impl AgentNetwork {
     /// Starts only the agent. Returns `None` if the test must be skipped.
     pub(crate) fn new() -> Option<Self> {
+        SshAgent::start().map(Self::with_agent)
+    }
+
+    pub(crate) fn with_agent(agent: SshAgent) -> Self {
         let network = Network::none();
-        let agent = SshAgent::start()?;
         for file in KEYS {
             agent.add_key(&network.path(file), "ed25519");
         }
-        Some(Self { network, agent })
+        Self { network, agent }
     }
 
     pub(crate) fn command(&self, line: &str) -> Command {

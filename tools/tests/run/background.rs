@@ -26,6 +26,8 @@ const SEARCH_INTERVAL: u64 = 3;
 const SEARCH_DEPTH: u8 = 3;
 /// Writes to a stopped ledger must not pile up.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// Every network allows this lifetime of a transaction.
+const LIFETIME: Duration = Duration::from_secs(5);
 
 struct Ledger {
     client: Client,
@@ -36,12 +38,16 @@ struct Ledger {
 
 /// Starts the writes in `dir`, if the calling test is to have any.
 pub(crate) fn start(dir: &Path) -> Option<BackgroundWriter> {
-    let counter = quipu_testkit::background_writes()?;
+    quipu_testkit::writer_of_test(|| sender(dir))
+}
+
+/// Returns the function that sends one write to each ledger in `dir`.
+fn sender(dir: &Path) -> impl FnMut(BackgroundWrite) + use<> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let dir = dir.to_owned();
     let mut ledgers = BTreeMap::new();
     let mut nodes = Vec::new();
-    Some(BackgroundWriter::counting_in(counter, move |write| {
+    move |write| {
         let _context = runtime.enter();
         if write.number % SEARCH_INTERVAL == 0 {
             for node in started_nodes(&dir, SEARCH_DEPTH) {
@@ -52,7 +58,7 @@ pub(crate) fn start(dir: &Path) -> Option<BackgroundWriter> {
             }
         }
         ledgers.values().for_each(|ledger| ledger.send(&runtime, write.clone()));
-    }))
+    }
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
@@ -84,8 +90,10 @@ impl Ledger {
         let mut keys = files.iter().filter_map(|file| key_file::read(file, None).ok());
         let key = keys.find(|key| membership.members.iter().any(|member| member.key == key.public()))?;
         let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
-        let writer = client.writer(&key, genesis.network_id(), TIMEOUT);
-        ledgers.insert(genesis.network_id(), Self { client, writer, refuses_puts: Arc::default() });
+        let writer = client.writer(&key, genesis.network_id(), TIMEOUT).with_lifetime(LIFETIME);
+        // A namespace that has been written cannot become sharded, and `network up` does that after the nodes' start.
+        let is_shard = node.parent()?.file_name()?.to_str()?.starts_with("shard");
+        ledgers.insert(genesis.network_id(), Self { client, writer, refuses_puts: Arc::new(is_shard.into()) });
         Some(())
     }
 

@@ -325,6 +325,7 @@ impl Lab {
     pub(crate) fn finish(&mut self, looker: &Client) {
         let client = looker.clone();
         let slots = self.processes.founders();
+        self.processes.pause_writes();
         self.aside(async move { converged(&slots, &client).await });
         self.processes.stop_all_alike();
     }

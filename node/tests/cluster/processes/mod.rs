@@ -1,8 +1,10 @@
 //! Fixture: real `quipu-node` processes on loopback, created by the genesis ceremony and stopped with the test.
 
+mod background;
 pub(crate) mod copies;
 pub(crate) mod faketime;
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -23,7 +25,7 @@ use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::config::node_dir;
 use quipu_node::config::node_dir::InitOptions;
 use quipu_node::{clock, config};
-use quipu_testkit::{Process, reserve_address, wait_for_async, wait_until};
+use quipu_testkit::{BackgroundWriter, Process, reserve_address, wait_for_async, wait_until};
 use rustix::process::Signal;
 
 /// The shortest transaction lifetime that a network allows.
@@ -44,6 +46,7 @@ pub(crate) struct Processes {
     pub(crate) lies: bool,
     /// Begins the command line of a node.
     command: Program,
+    writer: RefCell<Option<BackgroundWriter>>,
 }
 
 #[derive(Default)]
@@ -136,6 +139,7 @@ impl Processes {
             ahead_ms: 0,
             lies: false,
             command,
+            writer: RefCell::default(),
         }
     }
 
@@ -194,6 +198,7 @@ impl Processes {
         let log = self.root.path().join(format!("node{}.log", node + 1));
         self.nodes[node] =
             Node { log_start: self.logged(node).len(), process: Some(Process::spawn(command, &log)), is_running: true };
+        self.resume_writes();
     }
 
     /// The latest process of a node.
@@ -237,6 +242,7 @@ impl Processes {
 
     /// SIGTERM to all, and waits.
     pub(crate) fn stop_all(&mut self) {
+        self.pause_writes();
         (0..self.count()).for_each(|node| self.stop(node));
     }
 
@@ -372,12 +378,18 @@ impl Processes {
         self.genesis.membership().nodes.iter().map(|node| node.slot).collect()
     }
 
-    /// Like [`converged`], for the nodes in the genesis.
+    /// Like [`Self::converged_among`], for the nodes in the genesis.
     pub(crate) async fn converged(&self, client: &Client) -> Vec<NodeStatus> {
-        let slots = self.founders();
+        self.converged_among(&self.founders(), client).await
+    }
+
+    /// Like [`converged`], but fails at once if a node exits. Only an idle ledger converges, so it pauses the
+    /// background writes.
+    pub(crate) async fn converged_among(&self, slots: &[Slot], client: &Client) -> Vec<NodeStatus> {
+        self.pause_writes();
         wait_for_async("the nodes converge", async || {
             self.assert_running();
-            final_statuses(&slots, client).await
+            final_statuses(slots, client).await
         })
         .await
     }

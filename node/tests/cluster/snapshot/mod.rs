@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 
 use self::deceiver::Lie;
 use crate::change_request;
-use crate::processes::{Processes, SHORT_LIFETIME_MS, body, converged, copies, fetch_block};
+use crate::processes::{Processes, SHORT_LIFETIME_MS, body, copies, fetch_block};
 
 const EAGER_BLOCKS: u64 = 50;
 const WAIT: Duration = Duration::from_secs(10);
@@ -79,12 +79,12 @@ async fn write(client: &Client, key: &SecretKey, network: NetworkId, now: TimeMs
 
 /// Adds `count` blocks, and waits until `slots` have executed them. Returns the height.
 pub(crate) async fn grow(network: &Processes, client: &Client, slots: &[Slot], count: u64) -> Height {
-    converged(slots, client).await;
+    network.converged_among(slots, client).await;
     let id = network.genesis.network_id();
     for number in 0..count {
         write(client, &network.client_key, id, network.now(), number).await;
     }
-    converged(slots, client).await[0].tip.height
+    network.converged_among(slots, client).await[0].tip.height
 }
 
 /// Adds a node to the membership as a learner, and returns its slot.
@@ -208,7 +208,7 @@ async fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_en
     let endpoints = founders.chain([endpoint(slot, &file)]).collect();
     let all = Client::new(endpoints, &network.client_key, ClientSettings::default()).unwrap();
     slots.push(slot);
-    converged(&slots, &all).await;
+    network.converged_among(&slots, &all).await;
     newcomer.close().await;
     client.close().await;
     network.stop_all_alike();
@@ -243,7 +243,7 @@ async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot()
     std::os::unix::fs::symlink(volume.path().join("data"), &data).unwrap();
     (0..3).for_each(|node| network.launch(node));
     network.wait_for_log(2, "node started");
-    converged(&slots[..2], &client).await;
+    network.converged_among(&slots[..2], &client).await;
     let load = Load::begin(&network);
     // SIGHUP must not kill the node, not even at the moment when it replaces its own process.
     poll_every_millisecond(&network, 2, || {

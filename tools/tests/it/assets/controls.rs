@@ -207,6 +207,7 @@ fn check_revoked_member(bank: &Bank) {
 
 #[test]
 fn accounts_are_frozen_refunded_and_closed_and_the_issuer_changes() {
+    let _writes = quipu_testkit::beside_writes();
     let bank = Bank::open();
     check_consent(&bank);
     check_freezes(&bank);

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::fixture;
 use crate::load::{connect, keep_busy, keep_busy_with};
 use crate::run::network::Network;
-use crate::run::{CommandOutput, Rows as _, daemon, number, text, words};
+use crate::run::{CommandOutput, Rows as _, assert_has, daemon, number, text, words};
 use crate::site::Site;
 use crate::site::link::{Links, Quality};
 use crate::slow_links::{fill, init_behind};
@@ -47,7 +47,10 @@ fn a_running_node_is_verified_copied_and_listed_up_to_a_fixed_block() {
 
     let marked = mark();
     network.ok(&format!("archive create {second} --to first --timeout 60s"));
-    assert!(number(&network.ok("verify first --genesis genesis.toml --certified")["certified"]) >= marked);
+    let verified = network.ok("verify first --genesis genesis.toml --certified --report page.html");
+    assert!(number(&verified["certified"]) >= marked);
+    assert_has(&network.read_text("page.html"), "Voting nodes\">3<");
+    assert_eq!(network.ok("audit first --genesis genesis.toml")["height"], verified["height"]);
 
     watch_once_ends_although_its_reader_is_slow(&network, &writer, mark());
     writer.wait_for_writes(1);

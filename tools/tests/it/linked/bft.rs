@@ -29,6 +29,7 @@ fn link_below_level_7(network: &Network) {
 
 #[test]
 fn either_ledger_decides_an_intent_once_the_raft_ledger_has_level_7() {
+    let _writes = quipu_testkit::beside_writes();
     let network = Network::none();
     let on = |ledger: &str, line: &str| network.run(&format!("--network {ledger} {line}"));
     let ok = |ledger: &str, line: &str| on(ledger, line).expect(0).json();

@@ -13,6 +13,7 @@ fn first_line(output: &CommandOutput) -> Value {
 
 #[test]
 fn a_swap_commits_or_aborts_on_both_ledgers() {
+    let _writes = quipu_testkit::beside_writes();
     let market = Market::unlinked(1);
     let send = |name: &str| market.run("cash", &format!("intent send {name}.intent --key bob.key --ledger bonds"));
 
@@ -78,6 +79,7 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
 
 #[test]
 fn intents_work_without_a_link_and_end_without_their_home() {
+    let _writes = quipu_testkit::beside_writes();
     let market = Market::unlinked(1);
     two_owners_swap_on_one_ledger_without_a_link(&market);
     market.ok("bonds", "link add cash --both");

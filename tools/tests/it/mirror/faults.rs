@@ -123,6 +123,7 @@ fn kill_mirrors(kills: usize) {
 
 #[test]
 fn a_few_kills_and_a_database_crash_leave_each_block_once() {
+    let _writes = quipu_testkit::beside_writes();
     kill_mirrors(6);
 }
 

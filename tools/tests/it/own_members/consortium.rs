@@ -68,6 +68,7 @@ fn one_administrator_locks_a_key_out_on_paxos() {
     if is_bft() {
         return;
     }
+    let _writes = quipu_testkit::beside_writes();
     let names = ["acme", "bank", "city"];
     let mut network = Network::prepare(&names, &[]);
     for name in names {
@@ -79,6 +80,7 @@ fn one_administrator_locks_a_key_out_on_paxos() {
 
 #[test]
 fn one_administrator_locks_a_key_out_on_bft() {
+    let _writes = quipu_testkit::beside_writes();
     let network = Network::found_with(&["acme", "bank", "city", "dune"], &["--engine", "bft"]);
     assert_one_administrator_locks_a_key_out(network);
 }

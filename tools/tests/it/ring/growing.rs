@@ -47,6 +47,7 @@ impl Ledger for PausingLedger {
 
 #[test]
 fn a_segment_that_a_longer_one_replaces_during_the_check_is_not_missing() {
+    let _writes = quipu_testkit::beside_writes();
     let mut consortium = Consortium::found(&["acme", "bank"]);
     consortium.start("acme-0", ROOMY);
     consortium.wait_for_status("acme-0", |_| true);

@@ -95,7 +95,7 @@ async fn a_node_with_a_wrong_state_halts_while_it_catches_up() {
     raw::put_record(&store, Family::Meta, EXECUTED, codec::encode(&executed));
     drop(store);
     write(&network, &client, "later", 20).await;
-    crate::processes::converged(&network.founders()[..3], &client).await;
+    network.converged_among(&network.founders()[..3], &client).await;
 
     for _ in 0..2 {
         let log = network.refused(3);

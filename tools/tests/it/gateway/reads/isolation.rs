@@ -7,6 +7,7 @@ use crate::run::text;
 
 #[test]
 fn a_token_reads_only_its_namespaces() {
+    let _writes = quipu_testkit::beside_writes();
     let (network, gateway, paid) = populated();
     network.write("rules.toml", "[rule.secret]\nprefix = 'no'\ncheck = 'false'\nmessage = 'secret'");
     network.ok_all(&[
@@ -42,7 +43,7 @@ fn a_token_reads_only_its_namespaces() {
             assert!(!seen.contains(hidden), "{hidden}: {seen}");
         }
     }
-    let mut open = api.watch("only=transactions", &text(&last["height"]));
+    let mut open = api.watch("only=transactions&namespace=cash", &text(&last["height"]));
     network.ok("gateway token revoke limited --dir gateway");
     assert_eq!(open.next(), None);
 }
