@@ -402,7 +402,8 @@ impl<E: Environment> ReplicaLoop<E> {
         assert!(self.outputs.is_empty(), "every output is carried out");
         assert!(self.barrier.is_empty() || self.replica.writes_in_flight() > 0, "a held message waits for a write");
         assert!(self.readers.len() <= self.replica.pending_reads(), "the replica knows of every waiting reader");
-        assert!(self.submitters.is_empty() || self.replica.waiting() > 0, "the replica knows of the waiting writers");
+        let has_work = self.replica.waiting() > 0 || self.replica.holds_change();
+        assert!(self.submitters.is_empty() || has_work, "the replica knows of the waiting writers");
     }
 }
 

@@ -73,6 +73,11 @@ pub(crate) const PROMOTION_LAG_MS: u64 = 1_000;
 pub(crate) const UPGRADE_WAIT_MS: u64 = 600;
 /// The maximum number of upgrades that the leader keeps meanwhile.
 pub(crate) const MAX_HELD_UPGRADES: usize = 16;
+/// How long the leader holds a membership request while it has no room for a block, in milliseconds. This is shorter
+/// than the second after which a client sends its request again.
+pub(crate) const CHANGE_WAIT_MS: u64 = 600;
+/// The maximum number of membership requests that the leader holds meanwhile.
+pub(crate) const MAX_HELD_CHANGES: usize = 16;
 /// A block with fewer bytes of transactions than this waits until all earlier blocks are committed, or for
 /// `SMALL_BLOCK_INTERVAL_MS` after the last one.
 pub const SMALL_BLOCK_BYTES: usize = 32 * 1024;

@@ -183,6 +183,8 @@ pub struct Replica {
     transfer_cause: Option<TransferCause>,
     /// Since when each learner has kept up without a break.
     keeping_up_since: BTreeMap<Slot, Tick>,
+    /// The membership requests that wait for room in the leader's log, oldest first.
+    held_changes: VecDeque<reconfiguration::HeldChange>,
     /// Only `compat.rs` uses this, for the locks that a released `Action` cannot carry.
     pub(crate) released_locks: Vec<(PersistSeq, QuorumCertificate)>,
 }
@@ -242,6 +244,7 @@ impl Replica {
             stopping: false,
             transfer_cause: None,
             keeping_up_since: BTreeMap::new(),
+            held_changes: VecDeque::new(),
             released_locks: Vec::new(),
         }
         .with_governance(governance)
@@ -357,10 +360,7 @@ impl Replica {
             Event::Busy { from, session, transactions, retry_after_ms } => {
                 self.on_leader_busy(from, session, &transactions, retry_after_ms, out);
             }
-            Event::Change { ticket, request } => {
-                let outcome = self.begin_change(context, *request, out);
-                out.push(Output::Changed { ticket, outcome });
-            }
+            Event::Change { ticket, request } => self.on_change_request(context, ticket, *request, out),
             Event::Transfer { to } => self.transfer_leadership(context, TransferCause::Requested(to), out),
             Event::Read { ticket } => self.on_read(context, ticket, out),
             Event::ReadIndex { from, session, number } => {
@@ -430,6 +430,8 @@ impl Replica {
         // The leader's own signature may complete the certificate that `finish_change` is waiting for.
         self.count_own_signature(context, out);
         self.finish_change(context, out);
+        // This must precede `propose_due_blocks`, which leaves no room for another block on a busy chain.
+        self.answer_held_changes(context, out);
         // This may return an upgrade to the mempool, in time for the blocks that are built next.
         self.review_held_upgrades(context.now, out);
         if self.is_bft() && self.leads() {

@@ -16,16 +16,71 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::membership::{Membership, Node, NodeRole, SignedRequest};
 use quipu_ledger::quorum::QuorumRule;
-use quipu_ledger::rules::NoAncestors;
+use quipu_ledger::rules::{ChainTip, NoAncestors};
 
-use super::{Output, Replica, StepContext};
-use crate::limits::{PROMOTION_LAG_MS, PROMOTION_MS};
+use super::{Output, Replica, StepContext, Ticket};
+use crate::limits::{CHANGE_WAIT_MS, MAX_HELD_CHANGES, PROMOTION_LAG_MS, PROMOTION_MS};
 use crate::membership::{MembershipAt, addresses};
 use crate::protocol::block::ChainBlock;
 
+/// A request that the leader has not answered, because the engine had no room for another block.
+#[derive(Debug)]
+pub(super) struct HeldChange {
+    ticket: Ticket,
+    request: SignedRequest,
+    since: Tick,
+}
+
 impl Replica {
+    /// Starts or refuses the change. If the leader has no room for another uncommitted block, it holds a valid request.
+    /// Steady writes fill that room as soon as a block commits, so a client that retries would never find any.
+    pub(super) fn on_change_request(
+        &mut self,
+        context: &mut StepContext<'_>,
+        ticket: Ticket,
+        request: SignedRequest,
+        out: &mut Vec<Output>,
+    ) {
+        self.answer_held_changes(context, out);
+        let tip = self.chain.tip();
+        // A leader without a block of its own term may lack the membership that the request replaces.
+        let can_hold = tip.id().term == self.engine.status().term && self.held_changes.len() < MAX_HELD_CHANGES;
+        let outcome = if can_hold && self.lacks_room_for_change() {
+            match self.check_request(context, tip, request.clone()) {
+                Ok(()) => return self.held_changes.push_back(HeldChange { ticket, request, since: context.now }),
+                Err(invalid) => Err(invalid),
+            }
+        } else {
+            self.begin_change(context, request, out)
+        };
+        out.push(Output::Changed { ticket, outcome });
+    }
+
+    #[cfg(test)]
+    pub(crate) fn holds_change(&self) -> bool {
+        !self.held_changes.is_empty()
+    }
+
+    /// Answers the held requests that can now be decided, or have waited too long.
+    pub(super) fn answer_held_changes(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
+        while let Some(oldest) = self.held_changes.front()
+            && (!self.lacks_room_for_change() || context.now.since(oldest.since) >= CHANGE_WAIT_MS)
+            && let Some(HeldChange { ticket, request, .. }) = self.held_changes.pop_front()
+        {
+            let outcome = self.begin_change(context, request, out);
+            out.push(Output::Changed { ticket, outcome });
+        }
+    }
+
+    fn lacks_room_for_change(&self) -> bool {
+        self.role == Role::Leader
+            && !self.stopping
+            && self.chain.tip().pending_change().is_none()
+            && self.engine.proposal().is_none()
+    }
+
     /// Starts the requested membership change. Returns the height of its joint membership block.
-    pub(super) fn begin_change(
+    fn begin_change(
         &mut self,
         context: &mut StepContext<'_>,
         request: SignedRequest,
@@ -76,20 +131,30 @@ impl Replica {
         if is_behind || self.leader.is_none() || tip.pending_change().is_some() {
             return Ok(());
         }
+        let requested = request.request.membership.clone();
+        self.check_request(context, tip, request)?;
+        // An honest leader waits for a learner to catch up, or for voters to respond. It then says so itself.
+        if self.check_liveness(context.now, tip.membership(), &requested).is_ok() {
+            self.await_change(context.now);
+        }
+        Ok(())
+    }
+
+    /// Checks that a joint membership block with `request` would be valid after `tip`.
+    fn check_request(
+        &self,
+        context: &StepContext<'_>,
+        tip: &ChainTip,
+        request: SignedRequest,
+    ) -> Result<(), ChangeRejection> {
         let invalid = |error: &dyn std::error::Error| ChangeRejection::Invalid(error.to_string());
         addresses::check_distinct(tip.membership(), &request.request.membership).map_err(|error| invalid(&error))?;
-        // An honest leader waits for a learner to catch up, or for voters to respond. It then says so itself.
-        let is_possible = self.check_liveness(context.now, tip.membership(), &request.request.membership).is_ok();
         // The validity rules apply to blocks, so build an unsigned block just to check the request.
         let body = Body { items: Items::Membership(Box::new(tip.begin_change(request))), certificate: None };
         let parent = tip.header();
         let header = tip.next(parent.term, self.block_time(context), parent.proposer, parent.executed, &body);
         let block = Block::new(header, None, body).map_err(|error| invalid(&error))?;
-        tip.check_except_signature(&block, &NoAncestors).map_err(|error| invalid(&error))?;
-        if is_possible {
-            self.await_change(context.now);
-        }
-        Ok(())
+        tip.check_except_signature(&block, &NoAncestors).map(drop).map_err(|error| invalid(&error))
     }
 
     /// Checks that, as this node sees its peers, the chain would go on during and after the change.

@@ -93,7 +93,7 @@ pub enum ChangeRejection {
     /// Only the leader can start a change.
     #[error("this node is not the leader")]
     NotLeader,
-    /// The leader was just elected, or is waiting for the previous change to commit. Retry shortly.
+    /// The leader was just elected, or is waiting for earlier blocks or the previous change to commit. Retry shortly.
     #[error("the leader is not ready for a change of membership; try again in a moment")]
     NotYet,
     /// Another change is in progress. Only one can run at a time.

@@ -140,7 +140,10 @@ async fn await_outcome(
             _ if height > before => return Err(overtaken_error(height)),
             _ => match send(remaining).await {
                 Ok(temporary) => last_rejection = temporary,
-                Err(_) if is_cut_short(&last_rejection) => {}
+                // A leader that was not ready may be holding this request until it is.
+                Err(_) if is_cut_short(&last_rejection) => {
+                    last_rejection = last_rejection.filter(|it| it.code != "not_yet")
+                }
                 // An earlier send can take effect between the read and this send, which is then refused as stale.
                 Err(failure) => match read(remaining).await {
                     Ok((height, _)) if height <= before => return Err(failure),
@@ -210,5 +213,21 @@ mod tests {
         let until = Instant::now().checked_add(Duration::from_secs(1)).unwrap();
         let followed = crate::session::block_on(await_outcome(Height(0), Hash::ZERO, until, read, send));
         assert_eq!(followed.unwrap_err().code, "behind");
+    }
+
+    #[test]
+    fn a_request_that_a_busy_leader_may_still_hold_is_not_reported_as_refused() {
+        let mut sends = 0..;
+        let send = async |left| {
+            if sends.next() == Some(0) {
+                return Ok(Some(CliError::general("not_yet", "no room")));
+            }
+            sleep(left).await;
+            Err(CliError::general("unreachable", "too late"))
+        };
+        let read = async |_| Ok((Height(0), None));
+        let until = Instant::now().checked_add(Duration::from_secs(5)).unwrap();
+        let followed = crate::session::block_on(await_outcome(Height(0), Hash::ZERO, until, read, send));
+        assert_eq!(followed.unwrap_err().code, "unresolved");
     }
 }
