@@ -136,6 +136,7 @@ fn both_verifiers_name_a_later_member_and_a_key_from_an_edit_in_the_same_words()
     if !python_is_there() {
         return;
     }
+    let _writes = quipu_testkit::beside_writes();
     let network = Network::up(1);
     let expect_named = |file: &str, words: &str| {
         let id = text(&network.ok(&format!("tx put plate 17 --key {file}.key"))["id"]);

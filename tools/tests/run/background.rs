@@ -99,14 +99,10 @@ impl Ledger {
 
     fn send(&self, runtime: &Runtime, write: BackgroundWrite) {
         let key = b"background".to_vec();
+        let namespace = Namespace::new("default").unwrap();
         let operations = if self.refuses_puts.load(Ordering::Relaxed) {
-            vec![Operation::Require {
-                namespace: Namespace::new("background").unwrap(),
-                key,
-                condition: Condition::Absent,
-            }]
+            vec![Operation::Require { namespace, key, condition: Condition::Absent }]
         } else {
-            let namespace = Namespace::new("default").unwrap();
             let put = Operation::Put { namespace: namespace.clone(), key: key.clone(), value: Vec::new() };
             vec![put, Operation::Delete { namespace, key }]
         };
@@ -116,6 +112,8 @@ impl Ledger {
         runtime.spawn(async move {
             match client.submit(&transaction, TIMEOUT).await {
                 Ok(ResponseBody::Executed(status)) if status.outcome == Outcome::Applied => write.applied(),
+                // A shard fails even a condition on another shard's key, but the transaction has kept it busy.
+                Ok(ResponseBody::Executed(_)) if refuses_puts.load(Ordering::Relaxed) => write.applied(),
                 Ok(ResponseBody::Executed(_) | ResponseBody::Rejected(_)) => {
                     refuses_puts.store(true, Ordering::Relaxed);
                 }

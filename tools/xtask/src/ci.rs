@@ -5,6 +5,7 @@
 //! last line counts the tests and checks.
 
 mod bft;
+mod busy;
 pub(crate) mod changed;
 mod count;
 mod part;
@@ -135,6 +136,10 @@ impl<'a> Suite<'a> {
             Part::Bft => {
                 self.prepare_pkcs11();
                 self.bft()?;
+            }
+            Part::Busy => {
+                self.prepare_pkcs11();
+                self.busy()?;
             }
             Part::Spark => self.spark()?,
             Part::Benchmarks => {

@@ -15,6 +15,7 @@ use crate::run::{assert_has, text};
 #[test]
 fn only_readers_get_a_value_until_it_is_erased_on_s3() {
     let Some(server) = S3Server::start() else { return };
+    let _writes = quipu_testkit::beside_writes();
     let mut test = Consortium::up();
     test.s3 = Some(server);
     check_lifecycle(&test);

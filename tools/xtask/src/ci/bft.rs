@@ -19,7 +19,7 @@ const PAGES: &[&str] = &[
 ];
 
 /// The tests of `tools/tests/it` that cannot run on a BFT chain, by a part of their name, and why.
-const SKIPPED: &[(&str, &str)] = &[
+pub(super) const SKIPPED: &[(&str, &str)] = &[
     ("engines::", "they switch between Raft and Paxos"),
     ("bft::", "they choose their own engines"),
     ("every_operation_works_in_any_order", "they choose their own engines"),
@@ -27,7 +27,7 @@ const SKIPPED: &[(&str, &str)] = &[
 ];
 
 /// The same for `node/tests/cluster`.
-const SKIPPED_OF_NODE: &[(&str, &str)] = &[
+pub(super) const SKIPPED_OF_NODE: &[(&str, &str)] = &[
     ("bft::", "they have already run on BFT"),
     ("client_histories_are", "they choose their engines"),
     ("partial_partitions::", "they choose their engines"),

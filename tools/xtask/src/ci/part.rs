@@ -15,6 +15,8 @@ pub(crate) enum Part {
     LongTests,
     /// The end-to-end tests and pages of the manual, on BFT chains.
     Bft,
+    /// The end-to-end tests beside background writes, on Raft and on BFT.
+    Busy,
     /// The example and the tests on a Spark cluster.
     Spark,
     /// A short run of the benchmarks, which shows that they work.
