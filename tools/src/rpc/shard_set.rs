@@ -142,6 +142,22 @@ impl ShardSet {
 
     /// The number of a namespace's buckets that no responding shard serves or has frozen.
     pub(crate) fn unheld_buckets(&self, namespace: &Namespace) -> usize {
+        self.unheld(namespace).len()
+    }
+
+    /// The buckets that two responding shards serve, or that none has.
+    pub(crate) fn disputed_buckets(&self) -> BTreeSet<(Namespace, Bucket)> {
+        let mut disputed = BTreeSet::new();
+        for namespace in self.rings.keys() {
+            let records = Vec::from_iter(self.responding().filter_map(|shard| Some(&shard.parts.get(namespace)?.1)));
+            let owners = |bucket| records.iter().filter(|record| record.serving.contains(bucket)).count();
+            let buckets = Bucket::all().filter(|bucket| owners(*bucket) > 1).chain(self.unheld(namespace));
+            disputed.extend(buckets.map(|bucket| (namespace.clone(), bucket)));
+        }
+        disputed
+    }
+
+    fn unheld(&self, namespace: &Namespace) -> BTreeSet<Bucket> {
         let mut unheld = BTreeSet::from_iter(Bucket::all());
         for (_, record) in self.responding().filter_map(|shard| shard.parts.get(namespace)) {
             let frozen = record.outgoing.iter().flat_map(|outgoing| &outgoing.buckets);
@@ -149,7 +165,7 @@ impl ShardSet {
                 unheld.remove(&bucket);
             }
         }
-        unheld.len()
+        unheld
     }
 
     /// The ledgers to read next, if any: the current ones and then, if they lack buckets, the one that is leaving.

@@ -30,6 +30,7 @@ pub(crate) use self::error::require_no_findings;
 use self::options::LevelArg;
 pub(crate) use self::options::{TrustArgs, VerifyOptionArgs, raise_open_file_limit, with_progress};
 use self::page::{Activity, ReportPage};
+use self::shards::Disputed;
 use self::source::ChainLocation;
 pub(crate) use self::view::{finding_json, report_json, report_text};
 use super::sharded_source::{linked_hint, require_one_ledger};
@@ -114,6 +115,8 @@ struct Verification {
     compared: Option<(String, Height)>,
     /// Whether the intents or shards of `ledgers` involve further ledgers.
     lacks_ledgers: bool,
+    /// The buckets that have two owners in `ledgers`, or none.
+    disputed: Disputed,
     json: Value,
     text: String,
     /// The first failed check.
@@ -134,7 +137,7 @@ impl Verification {
 impl Verify {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let page = self.report.as_deref().map(|path| ReportPage::begin(path, self)).transpose()?;
-        let result = self.verify(global, output);
+        let result = self.verify(None, global, output).and_then(|done| self.confirm_buckets(done, global, output));
         let written = page.map_or(Ok(()), |page| page.finish(result.as_ref()));
         let mut done = result?;
         match (&self.report, &written) {
@@ -153,7 +156,29 @@ impl Verify {
         [&self.copy].into_iter().chain(&self.other).chain(self.linked.iter().step_by(2))
     }
 
-    fn verify(&self, global: &GlobalArgs, output: Output) -> Result<Verification, CliError> {
+    /// Verifies running shards again if they disagree about a bucket. Their ends are chosen one after another, and a move
+    /// may have handed the bucket over in between. A real fault is still there the second time.
+    fn confirm_buckets(
+        &self,
+        first: Verification,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<Verification, CliError> {
+        let is_running = |ledger: &AuditedLedger| matches!(ledger.location, ChainLocation::Node(_));
+        let is_sound = |ledger: &AuditedLedger| ledger.audit.report.ok();
+        if first.disputed.is_empty() || !first.ledgers.iter().all(|it| is_running(it) && is_sound(it)) {
+            return Ok(first);
+        }
+        self.verify(Some(&first.disputed), global, output)
+    }
+
+    /// With `earlier`, a bucket with two owners or none is a fault only if it is in that set.
+    fn verify(
+        &self,
+        earlier: Option<&Disputed>,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<Verification, CliError> {
         if !self.linked.is_empty() && (self.check.partial || !matches!(self.check.level, LevelArg::Replay)) {
             return Err(CliError::usage("--linked compares the ledgers' states, so it needs a replay of whole chains")
                 .hint("omit --level and --partial"));
@@ -208,7 +233,8 @@ impl Verify {
             done.add("intents", intents.json(), &intents.text(), intents.check());
             done.lacks_ledgers |= intents.lacks_ledgers();
         }
-        if let Some(shards) = shards::ShardReport::of(&ledgers) {
+        if let Some(shards) = shards::ShardReport::of(&ledgers, earlier) {
+            done.disputed = shards.disputed();
             done.add("shards", shards.json(), &shards.text(), shards.check());
             done.lacks_ledgers |= shards.lacks_ledgers();
         }
@@ -232,6 +258,7 @@ impl Verify {
             witnessed: witnessed.as_ref().map(|witnessed| witnessed.block().0),
             compared: comparison.and_then(ComparisonReport::common),
             lacks_ledgers: false,
+            disputed: Disputed::new(),
             json: report_json(audit),
             text: report_text(audit),
             verdict: self.check.check_report(&audit.report).and(linked_verdict),

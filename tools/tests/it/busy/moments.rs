@@ -1,6 +1,7 @@
 //! Commands that read two values at different moments. A proxy moves those moments apart.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Once};
 use std::thread;
 use std::time::Duration;
 
@@ -63,4 +64,32 @@ fn one_round_of_the_feeder_covers_the_acknowledged_writes() {
         .ok(&format!("witness feed --witnesses witnesses.toml --once --timeout 60s --contact {}", lagging.contact));
     assert!(number(&fed["height"]) >= number(&written["height"]), "{fed}");
     writer.wait_for_writes(1);
+}
+
+#[test]
+fn buckets_that_move_between_the_reads_of_two_shards_are_no_fault() {
+    let network = Network::sharded(2);
+    let removal = Arc::new(Once::new());
+    let has_removed = Arc::clone(&removal);
+    let command = Mutex::new(network.command(&["shard", "remove", "shard2", "--timeout", "120s"]));
+    let late = Proxy::start(&network, "shard1/node1", "client.key", move |request, forward| {
+        removal.call_once(|| assert!(command.lock().unwrap().output().unwrap().status.success()));
+        forward(request)
+    });
+    let second = "node1 --genesis shard2/genesis.toml --key client.key --timeout 120s";
+    let verified = network.ok(&format!("verify {second} --linked {} genesis.toml", late.contact));
+    assert!(has_removed.is_completed());
+    assert_eq!(verified["shards"][0]["served"], "4096");
+}
+
+#[test]
+fn doctor_finds_no_fault_in_buckets_while_they_move() {
+    let network = Network::sharded(2);
+    thread::scope(|scope| {
+        let mover = scope.spawn(|| network.ok("shard remove shard2 --timeout 120s"));
+        while !mover.is_finished() {
+            let found = network.run("doctor .");
+            assert!(found.out.contains("\"shards\"") && !found.out.contains("buckets of default"), "{}", found.out);
+        }
+    });
 }

@@ -1,7 +1,10 @@
 //! The part of a verification report that compares the buckets of several shards.
 
+use std::collections::BTreeSet;
+
 use quipu_crypto::id::NetworkId;
-use quipu_ledger::shard::{BUCKETS, BucketSet};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::shard::{BUCKETS, Bucket, BucketSet};
 use quipu_ledger::verify::ShardAudit;
 use serde::Serialize;
 use serde_json::Value;
@@ -13,6 +16,9 @@ use crate::output::format::to_json;
 
 const CAUSES: &str = "a shard may have lost blocks, as after a restore from an older backup, but an old copy of a \
                       sound shard looks the same";
+
+/// Buckets that have two owners, or none.
+pub(super) type Disputed = BTreeSet<(Namespace, Bucket)>;
 
 pub(super) struct ShardReport<'a> {
     audits: Vec<ShardAudit>,
@@ -37,11 +43,24 @@ struct ConflictView {
 }
 
 impl<'a> ShardReport<'a> {
-    /// `None` if no ledger is a shard.
-    pub(super) fn of(ledgers: &'a [AuditedLedger]) -> Option<Self> {
+    /// `None` if no ledger is a shard. If `earlier` has the result of an earlier comparison, a bucket that was in order
+    /// then counts as moving instead of disputed.
+    pub(super) fn of(ledgers: &'a [AuditedLedger], earlier: Option<&Disputed>) -> Option<Self> {
         let records = ledgers.iter().map(|ledger| (ledger.network(), &ledger.audit.shards));
-        let audits = ShardAudit::of(&records.collect());
+        let mut audits = ShardAudit::of(&records.collect());
+        if let Some(earlier) = earlier {
+            audits.iter_mut().for_each(|audit| keep_only_earlier_disputes(audit, earlier));
+        }
         (!audits.is_empty()).then_some(Self { audits, ledgers })
+    }
+
+    pub(super) fn disputed(&self) -> Disputed {
+        let mut disputed = Disputed::new();
+        for audit in &self.audits {
+            let sets = audit.conflicts.iter().map(|(.., buckets)| buckets).chain([&audit.unowned]);
+            disputed.extend(sets.flat_map(BucketSet::iter).map(|bucket| (audit.namespace.clone(), bucket)));
+        }
+        disputed
     }
 
     /// Whether a shard was not given.
@@ -122,4 +141,17 @@ impl<'a> ShardReport<'a> {
         let name = given_name(self.ledgers, network).or_else(|| linked.next().map(ToString::to_string));
         name.unwrap_or_else(|| network.to_string())
     }
+}
+
+/// Counts each disputed bucket that is not in `earlier` as moving.
+fn keep_only_earlier_disputes(audit: &mut ShardAudit, earlier: &Disputed) {
+    let sets = audit.conflicts.iter_mut().map(|(.., buckets)| buckets).chain([&mut audit.unowned]);
+    for buckets in sets {
+        for bucket in buckets.clone().iter().filter(|bucket| !earlier.contains(&(audit.namespace.clone(), *bucket))) {
+            buckets.set(bucket, false);
+            audit.served.set(bucket, false);
+            audit.moving.set(bucket, true);
+        }
+    }
+    audit.conflicts.retain(|(.., buckets)| !buckets.is_empty());
 }

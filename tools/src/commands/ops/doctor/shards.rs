@@ -91,6 +91,24 @@ async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError>
     Ok(lines)
 }
 
+/// The shards are read one after another, so a move may hand a bucket over between two reads. A real fault is still
+/// there when they are read again.
+async fn confirmed_bucket_faults(
+    shards: &ShardSet,
+    session: &Session,
+    keys: &[SharedKey],
+) -> Result<Vec<String>, CliError> {
+    let faults = agreement::buckets(shards);
+    if faults.is_empty() {
+        return Ok(faults);
+    }
+    let again = ShardSet::read(session, keys, session.read_timeout()).await?;
+    let is_over = |again: ShardSet| {
+        again.missing.len() <= shards.missing.len() && again.disputed_buckets().is_disjoint(&shards.disputed_buckets())
+    };
+    Ok(if again.is_some_and(is_over) { Vec::new() } else { faults })
+}
+
 async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>, CliError> {
     use super::DiagnosisStatus::{Failed, Warning};
 
@@ -108,9 +126,9 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
         (Failed, agreement::rings(&shards), "run `quipu shard move` for that namespace, which names the next command"),
         (
             Failed,
-            agreement::buckets(&shards),
-            "unless buckets are moving now, a shard was restored from before a move; rebuild it from a newer copy, \
-             or end a double claim with `quipu shard give-up`",
+            confirmed_bucket_faults(&shards, session, keys).await?,
+            "a shard was restored from before a move; rebuild it from a newer copy, or end a double claim with \
+             `quipu shard give-up`",
         ),
         (Warning, unfinished_discards(&shards).await?, "repeat `quipu shard give-up`"),
         (Warning, agreement::administration(&shards), "unless this is intended, repeat the governance command"),
