@@ -50,6 +50,18 @@ fn clients_and_new_nodes_follow_the_rotation_of_every_key() {
 }
 
 #[test]
+fn doctor_reaches_the_peers_of_a_stopped_node_before_and_after_its_next_key_is_registered() {
+    let mut site = Site::of(&["a", "b", "c"]);
+    site.start_all();
+    site.put("key");
+    site.kill("c");
+    daemon(site.dir(), &["rotate", "--dir", "c"]).expect(0);
+    site.run("doctor c --timeout 10s").expect(0);
+    site.ok("node rotate c c/node.next.pub.toml --timeout 60s");
+    site.run("doctor c --timeout 10s").expect(0);
+}
+
+#[test]
 fn a_client_remembers_a_rotation_and_no_longer_believes_the_old_key() {
     let mut site = Site::of(&["a"]);
     site.start_all();

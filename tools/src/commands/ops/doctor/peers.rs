@@ -9,13 +9,14 @@ use futures_util::future::{join_all, maybe_done};
 use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus, SyncPhase};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, ReadError};
 use quipu_crypto::id::TimeMs;
+use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use quipu_ledger::quorum::QuorumRule;
 use quipu_node::api::admin::health::CHAIN_AHEAD_WARNING_MS;
 use quipu_node::api::admin::signers::Signers;
 use quipu_node::clock;
-use quipu_node::config::KEY_FILE;
+use quipu_node::config::{KEY_FILE, NEXT_KEY_FILE};
 use quipu_node::start::PreparedNode;
 
 use super::{Diagnosis, links, shards};
@@ -50,10 +51,13 @@ pub(super) fn run_checks(
     global: &GlobalArgs,
     identity: &IdentityArgs,
 ) -> Result<Vec<Diagnosis>, CliError> {
-    let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let contacts = &prepared.config.contacts;
     let settings = ClientSettings::default;
     let timeout = global.timeout.unwrap_or(REQUEST_TIMEOUT);
+    let key = match registered_next_key(prepared, passphrase, timeout) {
+        Some(key) => key,
+        None => key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?,
+    };
     let rule = QuorumRule::of(prepared.genesis.format());
     let (probes, chain_time, membership) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
@@ -113,6 +117,21 @@ pub(super) fn run_checks(
         diagnoses.extend(shards::check_node(&prepared.dir, &prepared.genesis, key, contacts, global, identity)?);
     }
     Ok(diagnoses)
+}
+
+/// The node's next key, if the network has registered it. The peers then refuse the old key, although the node replaces
+/// that only when it has executed the change.
+fn registered_next_key(prepared: &PreparedNode, passphrase: Option<&str>, timeout: Duration) -> Option<SecretKey> {
+    let key = key_file::read(&prepared.dir.join(NEXT_KEY_FILE), passphrase).ok()?;
+    let read = block_on(async {
+        let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(&prepared.config.contacts);
+        let client = Client::for_network(network, &key, ClientSettings::default())?;
+        client.resolve_names().await;
+        let read = FetchedMembership::read(&client, timeout).await;
+        client.close().await;
+        read
+    });
+    read.ok()?.membership.node_by_key(&key.public()).is_some().then_some(key)
 }
 
 /// The result of `first` if it succeeds, and otherwise that of `second`, which runs meanwhile.
