@@ -219,14 +219,14 @@ impl<'m> Follower<'m> {
         let verified = self.writer.verified().tip().id();
         let follows = self.mirror.options.follow;
         self.writer.set_source(node.name());
-        // If there is a further block, its link shows whether the chains are the same.
-        if head.height == verified.height
-            && let Some(last) = node.next_block(&mut node.blocks(head.height..=head.height)).await?
+        let goal = head.goal(follows);
+        // If a further block is fetched, its link shows whether the chains are the same.
+        if (goal..=head.height).contains(&verified.height)
+            && let Some(last) = node.next_block(&mut node.blocks(verified.height..=verified.height)).await?
             && last.block().id() != verified
         {
             return Err(self.other_chain(node));
         }
-        let goal = head.goal(follows);
         let mut turn = self.fetch(node, goal).await?;
         let started = Instant::now();
         let mut last_verified = verified.height;

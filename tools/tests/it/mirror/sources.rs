@@ -3,8 +3,9 @@
 use std::fs;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use quipu_client::protocol::ResponseBody;
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::export::ExportReader;
 use quipu_ledger::result::{Outcome, Reason};
@@ -14,8 +15,10 @@ use rustix::process::Signal;
 
 use super::database::Database;
 use super::{compare, put, put_and_read_back, wait_for_metric};
+use crate::false_node::Request;
 use crate::lying_node::gateway;
 use crate::organisations;
+use crate::proxy::Proxy;
 use crate::run::network::{Network, signal};
 use crate::run::{daemon, number, said, text, words};
 use crate::site::{replace_file, surroundings};
@@ -40,6 +43,9 @@ fn marked(response: &mut ResponseBody) -> Option<(&mut u8, &mut Outcome)> {
 
 #[test]
 fn a_block_with_a_false_outcome_or_a_changed_value_is_not_written() {
+    quipu_testkit::needs_quiet(
+        "the false node handles only requests for single blocks, and a longer chain is read in ranges",
+    );
     let network = Network::created(1);
     let script = Arc::default();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -211,6 +217,9 @@ fn following_outlasts_an_upgrade_and_all_founding_nodes_but_not_its_revocation()
 
 #[test]
 fn a_mirror_stops_before_an_unknown_level_and_shows_progress_while_a_block_is_withheld() {
+    quipu_testkit::needs_quiet(
+        "the false node handles only requests for single blocks, and a longer chain is read in ranges",
+    );
     let network = Network::up(1);
     let script = Arc::default();
     put(&network, "before");
@@ -282,6 +291,21 @@ fn a_forced_recovery_stops_only_the_mirrors_that_have_abandoned_blocks() {
             assert_eq!(mirror.wait_for_exit().code(), Some(3));
             assert_eq!(database.count("state WHERE namespace = 'default'"), 11);
         }
+    }
+    // A busy chain can also outgrow the abandoned one while the mirror runs.
+    for database in &ahead {
+        let is_first = AtomicBool::new(true);
+        let growing = Proxy::start(&network, "node1", "client.key", move |request, forward| {
+            let is_current =
+                matches!(request, Request::Call(RequestBody::Get { consistency: Consistency::Linearizable, .. }));
+            match forward(request) {
+                ResponseBody::Value { entry, .. } if is_current && is_first.swap(false, Ordering::Relaxed) => {
+                    ResponseBody::Value { entry, height: Height(1) }
+                }
+                response => response,
+            }
+        });
+        database.run(&network, &format!("--contact {}", growing.contact)).fails(3, "other_chain");
     }
     for database in &behind {
         database.catch_up(&network, "");
