@@ -59,6 +59,7 @@ fn flip_byte(network: &Network, file: &str, position: usize) {
 
 #[test]
 fn every_kind_of_source_gives_the_same_segments() {
+    quipu_testkit::needs_quiet("it expects copies from different moments to be equal");
     let network = Network::up(1);
     write(&network, 9);
     network.run("tx put --if-absent key0 other").expect(6);
@@ -97,6 +98,7 @@ fn every_kind_of_source_gives_the_same_segments() {
 
 #[test]
 fn a_repeated_run_adds_what_is_new_and_an_imported_archive_becomes_a_node() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up(3);
     write(&network, 5);
     let first = create(&network, "node1", "archive");
@@ -139,6 +141,7 @@ fn a_repeated_run_adds_what_is_new_and_an_imported_archive_becomes_a_node() {
 
 #[test]
 fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
+    quipu_testkit::needs_quiet("it expects copies from different moments to be equal");
     let network = Network::up(1);
     let last = write(&network, 12);
     create(&network, "node1", "sound");
@@ -352,6 +355,7 @@ fn a_network_without_certificates_is_archived() {
 
 #[test]
 fn an_archive_in_s3_survives_a_killed_writer() {
+    quipu_testkit::needs_quiet("it expects copies from different moments to be equal");
     let Some(server) = S3Server::start() else { return };
     let network = Network::up(1);
     let last = write(&network, 10);

@@ -171,6 +171,7 @@ fn neither_a_member_nor_a_node_can_invent_a_change() {
 
 #[test]
 fn blocks_have_the_words_of_their_request_even_after_pruning() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up(1);
     network.ok("namespace add deeds --policy owned --writers everyone --sign request");
     let requested = network.ok("request show request")["changes"].take();

@@ -84,6 +84,7 @@ fn account(label: &str) -> Account {
 
 #[test]
 fn each_workload_counts_what_the_ledger_has() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up(1);
     let page = network.path("report.html");
     let html = page.to_str().unwrap();

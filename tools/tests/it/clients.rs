@@ -26,6 +26,7 @@ const NEEDS_A_NETWORK: &str = r"'QUIPU_\(NODES\|POLICIES_NODE\|RULES_NODE\|SHARD
 
 #[test]
 fn the_python_client_signs_reads_watches_and_verifies() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     if python_is_there() {
         run_client_tests("clients/python", "python3 -B -m unittest -v", "test_*.py");
     }
@@ -33,6 +34,7 @@ fn the_python_client_signs_reads_watches_and_verifies() {
 
 #[test]
 fn the_typescript_client_signs_reads_watches_and_verifies() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     if node_js_is_there(TYPESCRIPT) {
         compile_client();
         run_client_tests(TYPESCRIPT, "node --test --test-concurrency=1", "test/*.test.js");

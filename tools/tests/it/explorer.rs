@@ -17,6 +17,7 @@ const QUICK_FILES: &str = "explorer.test.js values.test.js";
 
 #[test]
 fn a_browser_finds_and_proves_what_is_in_the_ledger() {
+    quipu_testkit::needs_quiet("it looks for its own transactions among the newest few");
     let Some(chromium) = quipu_testkit::chromium() else {
         return quipu_testkit::skip("no chromium");
     };

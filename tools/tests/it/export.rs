@@ -11,6 +11,7 @@ use crate::run::{CommandOutput, said, text};
 
 #[test]
 fn a_chain_is_exported_verified_and_imported() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let network = Network::up(3);
     network.ok("tx put colour red");
     network.run("tx put --if-absent colour blue").expect(6);

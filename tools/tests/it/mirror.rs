@@ -43,6 +43,7 @@ fn put_and_read_back(network: &Network, databases: &[Database], key: &str) {
 
 #[test]
 fn both_databases_give_the_answers_of_a_real_node() {
+    quipu_testkit::needs_quiet("it expects a second run to find nothing new");
     let network = Network::up(1);
     let other = Network::up(1);
     let databases = Database::both(&network, INJECTION);

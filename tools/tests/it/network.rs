@@ -60,6 +60,7 @@ fn nodes_that_something_else_runs_are_shown_as_they_stand(network: &Network) {
 
 #[test]
 fn one_transaction_from_put_to_history() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up(3);
     let put = network.ok("tx put colour red --memo first");
     assert_eq!((text(&put["status"]), put["reason"].is_null()), ("applied".to_owned(), true));
@@ -209,6 +210,7 @@ fn without_detach_the_nodes_stop_with_the_program() {
 
 #[test]
 fn an_import_survives_the_death_of_the_leader() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up(3);
     let keys = by_tier(80, 400);
     let repeats = 20;

@@ -33,6 +33,7 @@ pub(crate) fn apply(network: &Network, code: i32, key: &str, operations: &Value)
 
 #[test]
 fn duckdb_gives_the_answers_of_a_real_node_from_every_kind_of_source() {
+    quipu_testkit::needs_quiet("it expects copies from different moments to be equal");
     let network = Network::up(1);
     let export = |source: &str, out: &str| run(&network, 0, &format!("export {source} --format parquet --out {out}"));
     export("node1", "tables");

@@ -159,6 +159,7 @@ pub(crate) fn prune_below(network: &Network, height: Height) {
 
 #[test]
 fn transactions_are_found_and_described() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let node = Node::up();
     transactions_are_found_by_prefix_and_blocks_name_their_signers(&node);
     operations_are_listed_and_the_failed_one_is_named(&node);
@@ -316,6 +317,7 @@ fn signed_by(network: &Network, key: &str) -> Value {
 
 #[test]
 fn edits_are_described_and_the_keys_that_they_gave_are_named_after_their_revocation() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let node = Node::up();
     let network = &node.network;
     network.ok_all(&[

@@ -227,6 +227,7 @@ fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_t
 
 #[test]
 fn a_quiet_network_certifies_a_fresh_block_on_request_and_only_then() {
+    quipu_testkit::needs_quiet("it expects two answers to have the same height");
     let network = Network::up(3);
     let node = &network.status()[0];
     let written = network.run("tx put k v --wait certified");

@@ -198,6 +198,7 @@ fn sigterm_ends_a_node_at_any_moment_of_its_own_restart() {
 
 #[test]
 fn after_a_restore_the_errors_name_the_saved_membership() {
+    quipu_testkit::needs_quiet("it needs the restored chain to stay shorter than the lost one");
     let mut site = Site::of(&["a"]);
     site.start_all();
     site.put("key");

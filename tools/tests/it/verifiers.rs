@@ -55,6 +55,7 @@ fn expect_state_proofs_true(network: &Network) {
 
 #[test]
 fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     if !python_is_there() {
         return;
     }

@@ -42,6 +42,7 @@ fn height(report: &Value) -> u64 {
 
 #[test]
 fn running_nodes_and_copies_are_verified_and_compared() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up();
     (0..3).for_each(|value| network.put(&value.to_string()));
     the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it(&network);

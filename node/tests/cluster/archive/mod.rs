@@ -127,6 +127,7 @@ fn assert_old_reads_fail(network: &Network, node: usize, first: &TransactionStat
 
 #[test]
 fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archive() {
+    quipu_testkit::needs_quiet("it waits until the archive has the last block");
     let mut network = Network::start(1, &archive_in("old"));
     let place = network.processes.dir(0).join("old");
     let written = write_old_key(&network);

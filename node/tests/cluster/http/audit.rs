@@ -41,6 +41,7 @@ fn listed(bank: &Bank, query: &str) -> Vec<String> {
 
 #[test]
 fn filters_follow_a_member_through_rotation_and_revocation() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let mut bank = Bank::start(|_| {}).open();
     let refused = row(&bank.send(pay("too much", "a", "b", 9999)), "id");
     let client = bank.governor.key.clone();

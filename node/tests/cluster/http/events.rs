@@ -79,6 +79,7 @@ fn follow(served: &Served, reader: &mut Reader, count: usize) -> (Vec<String>, V
 
 #[test]
 fn nothing_is_missed_and_nothing_comes_twice_however_often_the_line_breaks() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let served = Served::start(1, |_| {});
     let mut reader = Reader::open(served.address, "");
     // The stream has begun once it says how far it is.
@@ -124,6 +125,7 @@ fn expect_foreign_ids_to_be_refused(address: SocketAddr) {
 
 #[test]
 fn a_subscriber_hears_only_of_what_it_wants_and_how_far_that_is() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let served = Served::start(1, |_| {});
     let mut nothing = Reader::open(served.address, "from=0&namespace=elsewhere");
     let mut member = Reader::open(served.address, "member=client&namespace=default");

@@ -100,6 +100,7 @@ fn next_instruction(stream: &mut Connection) -> (String, String) {
 
 #[test]
 fn a_stream_follows_an_account_and_resumes() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let bank = Bank::start(|_| {}).open();
     let address = bank.served.address;
     let filters: [(&str, &[&str]); 6] = [

@@ -57,6 +57,7 @@ fn submit(served: &Served, mut line: Connection, key: &str) -> String {
 
 #[test]
 fn events_logins_and_keys_work_with_the_defaults_of_nginx() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let served = Served::start(1, |http| http.tokens = vec![token("secret")]);
     let Some(nginx) = Nginx::start(DEFAULTS, served.address) else {
         return;
@@ -156,6 +157,7 @@ fn one_client_behind_a_trusted_proxy_cannot_take_all_connections() {
 
 #[test]
 fn a_browser_logs_in_to_the_explorer_and_sees_new_transactions() {
+    quipu_testkit::needs_quiet("it looks for its own transactions among the newest few");
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/tests/explorer");
     let Some(chromium) = quipu_testkit::chromium().filter(|_| tests.join("node_modules").is_dir()) else {
         return quipu_testkit::skip("no chromium, or no npm packages in tools/tests/explorer");

@@ -65,6 +65,7 @@ fn a_transaction_is_submitted_found_and_proven() {
 
 #[test]
 fn the_state_is_read_by_key_by_page_and_as_it_was() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let served = Served::start(1, |_| {});
     let first = served.submit(&served.put("a/b c", "1"));
     served.submit(&served.put("a/b c", "2"));

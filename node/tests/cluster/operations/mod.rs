@@ -105,6 +105,7 @@ fn a_silent_peer_is_unreachable_long_before_its_connection_times_out() {
 
 #[test]
 fn every_metric_is_there_and_says_what_happened() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (mut network, addresses) = watched(3);
     (0..3).for_each(|node| network.launch(node));

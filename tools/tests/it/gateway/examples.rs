@@ -209,6 +209,7 @@ fn check(program: &[&str]) {
 
 #[test]
 fn curl_retries_and_resumes() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     if find_program("curl").is_none() {
         return skip("curl is not installed");
     }
@@ -221,6 +222,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: needs a JDK"]
     fn java_retries_and_resumes() {
+        quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
         if find_program("javac").is_none() {
             return skip("no JDK is installed");
         }
@@ -230,6 +232,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: needs Go"]
     fn go_retries_and_resumes() {
+        quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
         if find_program("go").is_none() {
             return skip("Go is not installed");
         }

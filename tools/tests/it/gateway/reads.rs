@@ -154,6 +154,7 @@ fn fill(route: &str, namespace: &str, outcome: &Value) -> String {
 
 #[test]
 fn every_read_has_the_nodes_answer() {
+    quipu_testkit::needs_quiet("it expects two answers to have the same height");
     let (network, gateway, paid) = populated();
     let api = Api::of(&gateway);
     let node = Api::node(&network.status()[0]);

@@ -75,6 +75,7 @@ impl Deceived {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_command_line_signs_once_and_reports_only_a_verified_receipt_as_certified() {
+    quipu_testkit::needs_quiet("the lying node counts all submissions, and lies about the first");
     let test = Deceived::start(Network::created(1), &["node1"]);
     let other = test.ledger.writer().apply(&[put("default", "other")]).await.unwrap().id.unwrap();
     for (answer, proof, options, exit) in [
@@ -102,6 +103,7 @@ async fn the_command_line_signs_once_and_reports_only_a_verified_receipt_as_cert
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_refused_payment_is_not_certified_as_a_repetition() {
+    quipu_testkit::needs_quiet("the lying node counts all submissions, and lies about the first");
     let network = Network::up(1);
     network.ok("namespace add cash --policy assets --writers everyone");
     network.down();
@@ -153,6 +155,7 @@ async fn overtaken_import(network: Network, nodes: &[&str]) -> Deceived {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_resumed_import_does_not_sign_an_applied_record_again_for_a_false_wrong_shard() {
+    quipu_testkit::needs_quiet("the lying node counts all submissions, and lies about the first");
     let test = overtaken_import(two_shards(), &SHARD_NODES).await;
     let signed = test.submitted();
     let path = test.network.path("row.saved");
@@ -166,6 +169,7 @@ async fn a_resumed_import_does_not_sign_an_applied_record_again_for_a_false_wron
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_resumed_import_signs_no_second_successor_for_a_false_lock() {
+    quipu_testkit::needs_quiet("the lying node counts all submissions, and lies about the first");
     let test = overtaken_import(Network::up(1), &["node1"]).await;
     let signed = test.submitted();
     // The node claims a lock at that read, and then one at the put, which the receipt disproves.
@@ -179,6 +183,7 @@ async fn a_resumed_import_signs_no_second_successor_for_a_false_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_rust_client_signs_once_unless_it_lacks_the_genesis() {
+    quipu_testkit::needs_quiet("the lying node counts all submissions, and lies about the first");
     let test = Deceived::start(Network::created(1), &["node1"]);
     let Ledger { client, genesis, key, .. } = &test.ledger;
     let write = [put("default", "key")];
@@ -212,6 +217,7 @@ async fn the_rust_client_signs_once_unless_it_lacks_the_genesis() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_shard_cannot_have_a_write_or_an_intent_signed_again() {
+    quipu_testkit::needs_quiet("the lying node counts all submissions, and lies about the first");
     let network = two_shards();
     network.ok("network down");
     let test = Deceived::start(network, &SHARD_NODES);

@@ -24,6 +24,7 @@ impl Deceived {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_repeat_finds_the_transaction_that_a_node_has_denied() {
+    quipu_testkit::needs_quiet("the lying node counts all submissions, and lies about the first");
     let test = Deceived::start(Network::created(1), &["node1"]);
     let (mut gateway, caller) = start(&test.network, "gateway", &[]);
     caller.send("first", &puts(&["first"])).expect(200);
@@ -45,6 +46,7 @@ async fn a_repeat_finds_the_transaction_that_a_node_has_denied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_repeat_finishes_the_write_that_a_shard_has_denied() {
+    quipu_testkit::needs_quiet("the lying node counts all submissions, and lies about the first");
     let network = two_shards();
     network.ok("network down");
     let test = Deceived::start(network, &SHARD_NODES);

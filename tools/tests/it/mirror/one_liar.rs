@@ -114,6 +114,9 @@ async fn a_low_height_does_not_hide_that_the_other_nodes_have_pruned() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_node_that_claims_the_most_blocks_and_sends_them_slowly_is_left() {
+    quipu_testkit::needs_quiet(
+        "the false node handles only requests for single blocks, and a longer chain is read in ranges",
+    );
     let cluster = Cluster::start(60);
     let highest = Arc::new(AtomicU64::new(0));
     let asked = Arc::clone(&highest);

@@ -69,6 +69,7 @@ fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
 
 #[test]
 fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
+    quipu_testkit::needs_quiet("it counts the archive's segments");
     let network = Network::up(1);
     assert!(network.run("archive status").expect(2).error().1.contains("no ring"));
     load::write_while(network.dir(), "client.key", 1, |count| count < 200);

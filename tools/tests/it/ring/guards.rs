@@ -191,6 +191,7 @@ fn one_organisations_claim_counts_only_if_it_is_readable_and_committed() {
 
 #[test]
 fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let mut consortium = with_archived_chain();
     let archive = consortium.path("archive");
     consortium.start("acme-0", ROOMY);

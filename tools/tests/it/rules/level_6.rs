@@ -14,6 +14,7 @@ fn set(network: &Network, namespace: &str, check: &str, rest: &str) -> CommandOu
 
 #[test]
 fn the_tools_use_the_level_that_the_ledger_uses() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up(1);
     network.ok("namespace add cash --policy assets --writers everyone");
     network.ok("namespace add land --policy owned --writers everyone");

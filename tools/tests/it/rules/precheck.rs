@@ -27,6 +27,7 @@ pub(super) fn held_back(network: &Network, line: &str) -> CommandOutput {
 
 #[test]
 fn rules_conditions_and_policies_are_foreseen() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up(1);
     network.write("rules.toml", PARENT_RULE);
     network.ok("rules set rules.toml --namespace default");

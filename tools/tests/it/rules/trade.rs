@@ -13,6 +13,7 @@ const SET: &str = "rules set trade.toml --namespace trade";
 
 #[test]
 fn rules_are_installed_and_every_writing_command_follows_them() {
+    quipu_testkit::needs_quiet("it counts the ledger's transactions");
     let network = Network::up(1);
     for (name, role) in [("ann", "shipper"), ("bob", "carrier"), ("cy", "consignee")] {
         network.ok(&format!("key generate {name}.key"));

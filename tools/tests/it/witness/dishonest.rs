@@ -115,6 +115,7 @@ fn one_lying_or_silent_witness_hinders_no_other() {
 
 #[test]
 fn the_feeder_sends_only_what_its_node_has_executed() {
+    quipu_testkit::needs_quiet("the node's false height would soon pass the feeder's target");
     let net = &Network::created(1);
     let runtime = quipu_client::transport::runtime().unwrap();
     let _context = runtime.enter();

@@ -64,6 +64,7 @@ fn assert_a_revoked_key_is_locked_out(engine: &str) {
 
 #[test]
 fn a_revoked_key_is_locked_out_if_the_gateway_connects_with_another() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let network = Network::up(1);
     network.ok_all(&[
         "key generate clerk.key",
@@ -89,16 +90,19 @@ fn a_revoked_key_is_locked_out_if_the_gateway_connects_with_another() {
 
 #[test]
 fn a_revoked_key_is_locked_out_on_raft() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     assert_a_revoked_key_is_locked_out("raft");
 }
 
 #[test]
 fn a_revoked_key_is_locked_out_on_paxos() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     assert_a_revoked_key_is_locked_out("paxos");
 }
 
 #[test]
 fn a_revoked_key_is_locked_out_on_bft() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     assert_a_revoked_key_is_locked_out("bft");
 }
 
@@ -141,6 +145,7 @@ console.log(JSON.stringify({ keys: [publicKey], tokens }));";
 
 #[test]
 fn a_stream_ends_when_its_oidc_token_expires_and_resumes_with_the_next() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let Some(node) = quipu_testkit::find_program("node") else {
         return quipu_testkit::skip("no Node.js");
     };

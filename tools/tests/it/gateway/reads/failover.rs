@@ -10,6 +10,7 @@ use crate::run::text;
 
 #[test]
 fn reads_and_streams_outlive_their_node() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let network = Network::up(3);
     let gateway = start(&network, "");
     let nodes = network.status();
@@ -48,6 +49,7 @@ fn scripted(network: &str, answer: String) -> ScriptedServer {
 
 #[test]
 fn configured_nodes_are_tried_with_the_gateways_own_token() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let network = Network::created(1);
     let openssl = |line| network.tool("openssl", line).expect(0);
     openssl(
@@ -142,6 +144,7 @@ fn unusable_settings_are_refused_at_the_start() {
 
 #[test]
 fn reads_and_streams_leave_a_frozen_node() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let network = Network::up(3);
     let gateway = start(&network, "");
     let api = Api::of(&gateway);
