@@ -113,7 +113,9 @@ impl Load {
         let balance = network.ok("asset balance acme/savings --asset EUR --namespace cash");
         assert_eq!(balance["available"], payments.to_string());
 
-        let watched = watched_puts(network, height);
+        let mut watched = watched_puts(network, height);
+        // The background writer, if there is one, deletes its key again.
+        watched.remove("background");
         let state = scan(network, height);
         let keys = self.progress.keys.lock();
         for key in keys.iter() {
