@@ -142,7 +142,7 @@ async fn await_outcome(
                 Ok(temporary) => last_rejection = temporary,
                 // A leader that was not ready may be holding this request until it is.
                 Err(_) if is_cut_short(&last_rejection) => {
-                    last_rejection = last_rejection.filter(|it| it.code != "not_yet")
+                    last_rejection = last_rejection.filter(|it| it.code != "not_yet");
                 }
                 // An earlier send can take effect between the read and this send, which is then refused as stale.
                 Err(failure) => match read(remaining).await {
