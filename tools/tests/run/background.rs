@@ -91,8 +91,9 @@ impl Ledger {
         let key = keys.find(|key| membership.members.iter().any(|member| member.key == key.public()))?;
         let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
         let writer = client.writer(&key, genesis.network_id(), TIMEOUT).with_lifetime(LIFETIME);
-        // A namespace that has been written cannot become sharded, and `network up` does that after the nodes' start.
-        let is_shard = node.parent()?.file_name()?.to_str()?.starts_with("shard");
+        // A namespace that has been written cannot become sharded. `network up` shards it after the nodes' start, and a
+        // ledger beside shards may join them.
+        let is_shard = node.parent()?.with_file_name("shard1").exists();
         ledgers.insert(genesis.network_id(), Self { client, writer, refuses_puts: Arc::new(is_shard.into()) });
         Some(())
     }
