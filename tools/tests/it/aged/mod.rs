@@ -36,6 +36,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: searches a large amount of data"]
     fn everyday_commands_and_clients_cost_no_more_on_an_aged_network() {
+        quipu_testkit::needs_quiet("it compares the traffic of commands, and background writes would add theirs");
         let mut network = Counted::start();
         add_staff(&network);
         network.ok("member revoke staff-1");

@@ -182,6 +182,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: no room in CI"]
     fn killed_imports_write_each_record_once_across_moves_and_old_copies_fail_verification() {
+        quipu_testkit::needs_quiet("it counts the ledger's transactions");
         let net = three_ledgers();
         net.ok("--network north shard init east");
         write_records(&net, KEYS);

@@ -62,6 +62,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: no room in CI"]
     fn the_time_of_the_chain_decides_also_if_it_is_idle_or_the_local_clock_is_fast() {
+        quipu_testkit::needs_quiet("it counts the ledger's transactions");
         let network = Network::up(1);
         let rules = r#"
             rule.late = { prefix = "reveal", check = "time >= get('default', 'closes')", message = "Too early." }

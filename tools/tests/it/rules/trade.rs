@@ -217,6 +217,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: no room in CI"]
     fn a_read_that_is_always_wrong_is_declared_five_times() {
+        quipu_testkit::needs_quiet("it counts the ledger's transactions");
         let network = &Network::up(1);
         network.ok("namespace add trade --writers everyone");
         network.write("trade.toml", "[rule.r]\ncheck = 'raw(\"default\", string(time)) == null'\nmessage = 'm'");

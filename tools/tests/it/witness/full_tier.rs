@@ -89,6 +89,7 @@ fn a_feeder_reports_that_its_node_was_removed() {
 #[test]
 #[ignore = "full tier: no room in CI"]
 fn the_heads_show_which_witnesses_will_follow_a_forced_recovery() {
+    quipu_testkit::needs_quiet("the receipt must not be above the forked witness, which would then only be behind");
     let net = &Network::created(2);
     start_witnesses(net, 4);
     put(net);
