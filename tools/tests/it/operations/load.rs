@@ -113,9 +113,7 @@ impl Load {
         let balance = network.ok("asset balance acme/savings --asset EUR --namespace cash");
         assert_eq!(balance["available"], payments.to_string());
 
-        let mut watched = watched_puts(network, height);
-        // The background writer, if there is one, deletes its key again.
-        watched.remove("background");
+        let watched = watched_puts(network, height);
         let state = scan(network, height);
         let keys = self.progress.keys.lock();
         for key in keys.iter() {

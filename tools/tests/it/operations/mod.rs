@@ -164,6 +164,7 @@ fn run_seed(engine: &str, seed: u64) {
 }
 
 fn run(engine: &str) {
+    quipu_testkit::needs_quiet("it has writers of its own, and expects only their keys in each stream");
     let first = number("QUIPU_CHAOS_SEED", first_seed());
     let seeds = if std::env::var_os("QUIPU_CHAOS_SEED").is_some() { 1 } else { by_tier(1, 2) };
     (0..seeds).for_each(|offset| run_seed(engine, first.wrapping_add(offset)));
