@@ -145,13 +145,14 @@ impl ShardSet {
         self.unheld(namespace).len()
     }
 
-    /// The buckets that two responding shards serve, or that none has.
+    /// The buckets that two responding shards serve, and if all have responded, those that none has.
     pub(crate) fn disputed_buckets(&self) -> BTreeSet<(Namespace, Bucket)> {
         let mut disputed = BTreeSet::new();
         for namespace in self.rings.keys() {
             let records = Vec::from_iter(self.responding().filter_map(|shard| Some(&shard.parts.get(namespace)?.1)));
             let owners = |bucket| records.iter().filter(|record| record.serving.contains(bucket)).count();
-            let buckets = Bucket::all().filter(|bucket| owners(*bucket) > 1).chain(self.unheld(namespace));
+            let unheld = self.unheld(namespace).into_iter().filter(|_| self.missing.is_empty());
+            let buckets = Bucket::all().filter(|bucket| owners(*bucket) > 1).chain(unheld);
             disputed.extend(buckets.map(|bucket| (namespace.clone(), bucket)));
         }
         disputed

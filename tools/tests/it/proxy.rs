@@ -57,7 +57,8 @@ impl Proxy {
             async move { tokio::task::spawn_blocking(move || respond(request)).await.unwrap() }
         });
         let address = daemon::free_address();
-        let server = false_node::start(&folder.path(node), Some(&address), &[], handler);
+        // `doctor` connects with the node's own key.
+        let server = false_node::start(&folder.path(node), Some(&address), &[public.key], handler);
         Self { contact: format!("{}@{address}", public.key), _server: server, _runtime: runtime }
     }
 }

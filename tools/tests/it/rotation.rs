@@ -59,6 +59,14 @@ fn doctor_reaches_the_peers_of_a_stopped_node_before_and_after_its_next_key_is_r
     site.run("doctor c --timeout 10s").expect(0);
     site.ok("node rotate c c/node.next.pub.toml --timeout 60s");
     site.run("doctor c --timeout 10s").expect(0);
+
+    // Without a quorum, only a certificate shows that the key is registered.
+    site.ok("tx put key value --wait certified --timeout 60s");
+    site.kill("b");
+    wait_until("a accepts the key of c", || {
+        let found = site.run("doctor c --timeout 2s").out;
+        found.contains("\"trust\"") && !found.contains("refuses this node")
+    });
 }
 
 #[test]

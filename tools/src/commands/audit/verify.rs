@@ -115,7 +115,8 @@ struct Verification {
     compared: Option<(String, Height)>,
     /// Whether the intents or shards of `ledgers` involve further ledgers.
     lacks_ledgers: bool,
-    /// The buckets that have two owners in `ledgers`, or none.
+    /// The buckets that have two owners in `ledgers`, or none. It stays empty if another check has failed, because a
+    /// second verification must not undo that failure.
     disputed: Disputed,
     json: Value,
     text: String,
@@ -165,8 +166,7 @@ impl Verify {
         output: Output,
     ) -> Result<Verification, CliError> {
         let is_running = |ledger: &AuditedLedger| matches!(ledger.location, ChainLocation::Node(_));
-        let is_sound = |ledger: &AuditedLedger| ledger.audit.report.ok();
-        if first.disputed.is_empty() || !first.ledgers.iter().all(|it| is_running(it) && is_sound(it)) {
+        if first.disputed.is_empty() || !first.ledgers.iter().all(is_running) {
             return Ok(first);
         }
         self.verify(Some(&first.disputed), global, output)
@@ -233,8 +233,16 @@ impl Verify {
             done.add("intents", intents.json(), &intents.text(), intents.check());
             done.lacks_ledgers |= intents.lacks_ledgers();
         }
-        if let Some(shards) = shards::ShardReport::of(&ledgers, earlier) {
-            done.disputed = shards.disputed();
+        if let Some(mut shards) = shards::ShardReport::of(&ledgers) {
+            if let Some(count @ 1..) = earlier.map(|earlier| shards.keep_only_disputes(earlier)) {
+                output.warn(format_args!(
+                    "{count} buckets changed hands between the reads of the shards, and count as moving; verify again \
+                     when no move is running"
+                ));
+            }
+            if done.verdict.is_ok() {
+                done.disputed = shards.disputed();
+            }
             done.add("shards", shards.json(), &shards.text(), shards.check());
             done.lacks_ledgers |= shards.lacks_ledgers();
         }

@@ -155,10 +155,11 @@ impl Doctor {
         diagnoses.push(owners::run_check(&self.dir, prepared.as_ref().ok(), running));
         diagnoses.extend(host::run_checks(prepared.as_ref().ok(), &self.dir.join(start::LOCK_FILE)));
         if let Ok(prepared) = &prepared {
-            diagnoses.extend(archive::run_check(prepared, passphrase, running));
+            let key = peers::node_key(prepared, passphrase, global)?;
+            diagnoses.extend(archive::run_check(prepared, &key, running));
             diagnoses.extend(running.then(|| tasks::run_checks(prepared)).into_iter().flatten());
             diagnoses.extend(disk::run_checks(prepared, running));
-            diagnoses.extend(peers::run_checks(prepared, passphrase, running, global, &self.identity)?);
+            diagnoses.extend(peers::run_checks(prepared, key, running, global, &self.identity)?);
         }
         Ok(diagnoses)
     }

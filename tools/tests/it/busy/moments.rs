@@ -2,18 +2,20 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Once};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
+use quipu_ledger::rule_list::RULES_PREFIX;
 use quipu_testkit::wait_for;
 
 use crate::false_node::Request;
+use crate::linked::one_network::with_a_restored_shard;
 use crate::load::keep_busy;
 use crate::proxy::Proxy;
 use crate::run::network::Network;
-use crate::run::{Rows as _, number};
+use crate::run::{Rows as _, assert_has, number};
 
 #[test]
 fn top_does_not_take_a_late_answer_for_a_lag_of_the_other_nodes() {
@@ -66,30 +68,73 @@ fn one_round_of_the_feeder_covers_the_acknowledged_writes() {
     writer.wait_for_writes(1);
 }
 
-#[test]
-fn buckets_that_move_between_the_reads_of_two_shards_are_no_fault() {
-    let network = Network::sharded(2);
+/// Stands in for the node of `shard1`, and removes `shard2` before it passes on the first request that `is_due`.
+fn removing_shard2(network: &Network, is_due: fn(&Request) -> bool) -> (Proxy, Arc<Once>) {
     let removal = Arc::new(Once::new());
     let has_removed = Arc::clone(&removal);
     let command = Mutex::new(network.command(&["shard", "remove", "shard2", "--timeout", "120s"]));
-    let late = Proxy::start(&network, "shard1/node1", "client.key", move |request, forward| {
-        removal.call_once(|| assert!(command.lock().unwrap().output().unwrap().status.success()));
+    let proxy = Proxy::start(network, "shard1/node1", "client.key", move |request, forward| {
+        if is_due(&request) {
+            removal.call_once(|| assert!(command.lock().unwrap().output().unwrap().status.success()));
+        }
         forward(request)
     });
-    let second = "node1 --genesis shard2/genesis.toml --key client.key --timeout 120s";
-    let verified = network.ok(&format!("verify {second} --linked {} genesis.toml", late.contact));
-    assert!(has_removed.is_completed());
+    (proxy, has_removed)
+}
+
+const VERIFY_SHARD2: &str = "verify node1 --genesis shard2/genesis.toml --key client.key --timeout 120s";
+
+#[test]
+fn buckets_that_move_between_the_reads_of_two_shards_are_no_fault() {
+    let network = Network::sharded(2);
+    let (late, removal) = removing_shard2(&network, |_| true);
+    let verified = network.ok(&format!("{VERIFY_SHARD2} --linked {} genesis.toml", late.contact));
+    assert!(removal.is_completed());
     assert_eq!(verified["shards"][0]["served"], "4096");
 }
 
+/// The other side of the fork could hide it from a second verification.
 #[test]
-fn doctor_finds_no_fault_in_buckets_while_they_move() {
+fn a_verification_that_finds_a_fork_is_not_repeated_for_moving_buckets() {
     let network = Network::sharded(2);
-    thread::scope(|scope| {
-        let mover = scope.spawn(|| network.ok("shard remove shard2 --timeout 120s"));
-        while !mover.is_finished() {
-            let found = network.run("doctor .");
-            assert!(found.out.contains("\"shards\"") && !found.out.contains("buckets of default"), "{}", found.out);
-        }
-    });
+    let write_and_stop = || {
+        network.ok("network up --dir shard2 --detach");
+        (0..100).find(|key| network.ok(&format!("tx put {key} v --wait certified"))["shard"] == "shard2").unwrap();
+        network.ok("network down --dir shard2");
+    };
+    network.ok("network down --dir shard2");
+    network.copy("shard2", ".earlier");
+    write_and_stop();
+    network.ok("export shard2/node1 --out lost.export");
+    fs::remove_dir_all(network.path("shard2")).unwrap();
+    fs::rename(network.path(".earlier"), network.path("shard2")).unwrap();
+    write_and_stop();
+    network.ok("network up --dir shard2 --detach");
+
+    let (late, _) = removing_shard2(&network, |_| true);
+    let line = format!("{VERIFY_SHARD2} --against lost.export --linked {} genesis.toml", late.contact);
+    let first = network.run(&line).expect(3).json();
+    assert_eq!(first["shards"][0]["conflicts"].rows().len(), 1, "{first}");
+}
+
+#[test]
+fn doctor_finds_no_fault_in_buckets_that_move_between_its_reads() {
+    let network = Network::sharded(2);
+    // The command reads a shard's rules after its buckets, and before the next shard.
+    let (late, removal) = removing_shard2(
+        &network,
+        |request| matches!(request, Request::Call(RequestBody::Scan { prefix, .. }) if prefix == RULES_PREFIX.as_bytes()),
+    );
+    network.configure("shard1/node1", |config| format!("contacts = [{:?}]\n{config}", late.contact));
+    let found = network.run("doctor shard1/node1 --key client.key --timeout 120s").out;
+    assert!(removal.is_completed());
+    assert!(found.contains("\"shards\"") && !found.contains("buckets of default"), "{found}");
+}
+
+#[test]
+fn a_restored_shard_is_still_a_fault_when_it_is_read_again() {
+    let (network, _) = with_a_restored_shard();
+    assert_has(&network.run("doctor .").expect(1).out, "served by both shard1 and south");
+    let others = "--linked node1 shard1/genesis.toml --linked node1 south/genesis.toml";
+    assert_eq!(network.run(&format!("{VERIFY_SHARD2} {others}")).expect(3).error().0, "two_owners");
 }

@@ -130,3 +130,18 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     network.ok("network up --detach");
     wait_for_copies(&network, 5, last);
 }
+
+#[test]
+fn doctor_reads_the_ring_with_the_next_key_of_a_stopped_node() {
+    let network = Network::created(3);
+    network.reserve_peer_ports(&[1]);
+    network.ok_all(&["network up --archive-peers 1 --detach", "tx put key value", "network stop node3"]);
+    let has_blocks = || network.run("doctor node3").out.contains("has blocks 0 to");
+    wait_until("the peer has a segment", has_blocks);
+    daemon(network.dir(), &["rotate", "--dir", "node3"]).expect(0);
+    network.ok("node rotate node3 node3/node.next.pub.toml --timeout 60s");
+    wait_until("the ring is read with the next key", || {
+        network.run("archive status --key node3/node.next.key").out.contains("\"segments\"")
+    });
+    assert!(has_blocks());
+}

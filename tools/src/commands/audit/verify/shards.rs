@@ -43,15 +43,26 @@ struct ConflictView {
 }
 
 impl<'a> ShardReport<'a> {
-    /// `None` if no ledger is a shard. If `earlier` has the result of an earlier comparison, a bucket that was in order
-    /// then counts as moving instead of disputed.
-    pub(super) fn of(ledgers: &'a [AuditedLedger], earlier: Option<&Disputed>) -> Option<Self> {
+    /// `None` if no ledger is a shard.
+    pub(super) fn of(ledgers: &'a [AuditedLedger]) -> Option<Self> {
         let records = ledgers.iter().map(|ledger| (ledger.network(), &ledger.audit.shards));
-        let mut audits = ShardAudit::of(&records.collect());
-        if let Some(earlier) = earlier {
-            audits.iter_mut().for_each(|audit| keep_only_earlier_disputes(audit, earlier));
-        }
+        let audits = ShardAudit::of(&records.collect());
         (!audits.is_empty()).then_some(Self { audits, ledgers })
+    }
+
+    /// Counts each disputed bucket that is not in `earlier` as moving, and returns their number.
+    pub(super) fn keep_only_disputes(&mut self, earlier: &Disputed) -> usize {
+        let new = &self.disputed() - earlier;
+        for audit in &mut self.audits {
+            for (_, bucket) in new.iter().filter(|(namespace, _)| *namespace == audit.namespace) {
+                audit.conflicts.iter_mut().for_each(|(.., buckets)| buckets.set(*bucket, false));
+                audit.unowned.set(*bucket, false);
+                audit.served.set(*bucket, false);
+                audit.moving.set(*bucket, true);
+            }
+            audit.conflicts.retain(|(.., buckets)| !buckets.is_empty());
+        }
+        new.len()
     }
 
     pub(super) fn disputed(&self) -> Disputed {
@@ -141,17 +152,4 @@ impl<'a> ShardReport<'a> {
         let name = given_name(self.ledgers, network).or_else(|| linked.next().map(ToString::to_string));
         name.unwrap_or_else(|| network.to_string())
     }
-}
-
-/// Counts each disputed bucket that is not in `earlier` as moving.
-fn keep_only_earlier_disputes(audit: &mut ShardAudit, earlier: &Disputed) {
-    let sets = audit.conflicts.iter_mut().map(|(.., buckets)| buckets).chain([&mut audit.unowned]);
-    for buckets in sets {
-        for bucket in buckets.clone().iter().filter(|bucket| !earlier.contains(&(audit.namespace.clone(), *bucket))) {
-            buckets.set(bucket, false);
-            audit.served.set(bucket, false);
-            audit.moving.set(bucket, true);
-        }
-    }
-    audit.conflicts.retain(|(.., buckets)| !buckets.is_empty());
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use quipu_archive::{Archive, ArchiveError, Backend};
 use quipu_client::KnownNetwork;
 use quipu_crypto::id::Height;
-use quipu_crypto::key_file;
+use quipu_crypto::key::SecretKey;
 use quipu_ledger::store::Store;
-use quipu_node::config::{ArchiveConfig, DATA_DIR, KEY_FILE};
+use quipu_node::config::{ArchiveConfig, DATA_DIR};
 use quipu_node::start::PreparedNode;
 use quipu_ring::{RemoteLedger, Ring, RingSettings};
 use serde_json::Value;
@@ -27,13 +27,13 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ANSWER_BYTES: u64 = 64 * 1024;
 
 /// Returns `None` if the node has no archive.
-pub(super) fn run_check(prepared: &PreparedNode, passphrase: Option<&str>, running: bool) -> Option<Diagnosis> {
+pub(super) fn run_check(prepared: &PreparedNode, key: &SecretKey, running: bool) -> Option<Diagnosis> {
     let config = prepared.extra.archive.as_ref()?;
     let readiness = running.then(|| readiness(prepared)).flatten();
     if let Some(error) = readiness.as_ref().and_then(archive_warning) {
         return Some(Diagnosis::failed(CHECK, format!("the node reports: {error}"), ADVICE));
     }
-    let last = connect(prepared, config, passphrase).and_then(|backend| Ok(last_block(prepared, config, backend)?));
+    let last = connect(prepared, config, key).and_then(|backend| Ok(last_block(prepared, config, backend)?));
     let place = &config.place;
     let caveat = readiness.map_or("; writing was not checked", |_| "");
     Some(match last {
@@ -57,11 +57,7 @@ pub(super) fn run_check(prepared: &PreparedNode, passphrase: Option<&str>, runni
 }
 
 /// Prepares access to the archive as the node does, but with short time limits.
-fn connect(
-    prepared: &PreparedNode,
-    config: &ArchiveConfig,
-    passphrase: Option<&str>,
-) -> Result<Arc<dyn Backend>, CliError> {
+fn connect(prepared: &PreparedNode, config: &ArchiveConfig, key: &SecretKey) -> Result<Arc<dyn Backend>, CliError> {
     let Some(peers) = config.ring_peers() else {
         let mut config = config.clone();
         for seconds in [&mut config.s3_timeout_seconds, &mut config.directory_timeout_seconds] {
@@ -70,16 +66,15 @@ fn connect(
         config.s3_retries = Some(2);
         return Ok(config.connect(&prepared.dir)?);
     };
-    let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(&prepared.config.contacts);
-    let ledger = RemoteLedger::new(network, prepared.genesis.block(), &key)?;
+    let ledger = RemoteLedger::new(network, prepared.genesis.block(), key)?;
     if ledger.refresh().is_err() {
         ledger.mark_outdated();
     }
     Ok(Arc::new(Ring::new(RingSettings {
         network: prepared.genesis.network_id(),
         peers,
-        key,
+        key: key.clone(),
         ledger: Arc::new(ledger),
         scratch: std::env::temp_dir(),
         on_damage: Box::new(|_| ()),

@@ -46,7 +46,7 @@ struct NodeProbe {
 
 pub(super) fn run_checks(
     prepared: &PreparedNode,
-    passphrase: Option<&str>,
+    key: SecretKey,
     running: bool,
     global: &GlobalArgs,
     identity: &IdentityArgs,
@@ -54,19 +54,12 @@ pub(super) fn run_checks(
     let contacts = &prepared.config.contacts;
     let settings = ClientSettings::default;
     let timeout = global.timeout.unwrap_or(REQUEST_TIMEOUT);
-    let key = match registered_next_key(prepared, passphrase, timeout) {
-        Some(key) => key,
-        None => key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?,
-    };
     let rule = QuorumRule::of(prepared.genesis.format());
     let (probes, chain_time, membership) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
         let bootstrap_client = Client::for_network(network, &key, settings())?;
         bootstrap_client.resolve_names().await;
-        // Without a quorum no linearizable read succeeds, and that is when the count of the voters matters most.
-        let proven = FetchedMembership::read_proven(&bootstrap_client, timeout);
-        let read = FetchedMembership::read(&bootstrap_client, timeout);
-        let (membership, client) = match or_else(read, proven).await {
+        let (membership, client) = match read_membership(&bootstrap_client, timeout).await {
             Some(FetchedMembership { membership, .. }) => {
                 let endpoints = membership.nodes.iter().map(Endpoint::from).collect();
                 let client = Client::with_contacts(endpoints, contacts, &key, settings())?;
@@ -119,19 +112,33 @@ pub(super) fn run_checks(
     Ok(diagnoses)
 }
 
-/// The node's next key, if the network has registered it. The peers then refuse the old key, although the node replaces
-/// that only when it has executed the change.
-fn registered_next_key(prepared: &PreparedNode, passphrase: Option<&str>, timeout: Duration) -> Option<SecretKey> {
-    let key = key_file::read(&prepared.dir.join(NEXT_KEY_FILE), passphrase).ok()?;
-    let read = block_on(async {
-        let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(&prepared.config.contacts);
-        let client = Client::for_network(network, &key, ClientSettings::default())?;
-        client.resolve_names().await;
-        let read = FetchedMembership::read(&client, timeout).await;
-        client.close().await;
-        read
-    });
-    read.ok()?.membership.node_by_key(&key.public()).is_some().then_some(key)
+/// The key by which the network knows the node. That is its next key as soon as that is registered, although the node
+/// replaces the old one only when it has executed the change.
+pub(super) fn node_key(
+    prepared: &PreparedNode,
+    passphrase: Option<&str>,
+    global: &GlobalArgs,
+) -> Result<SecretKey, CliError> {
+    let read = |file| key_file::read(&prepared.dir.join(file), passphrase);
+    if let Ok(next) = read(NEXT_KEY_FILE) {
+        let current = block_on(async {
+            let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(&prepared.config.contacts);
+            let client = Client::for_network(network, &next, ClientSettings::default())?;
+            client.resolve_names().await;
+            let current = read_membership(&client, global.timeout.unwrap_or(REQUEST_TIMEOUT)).await;
+            client.close().await;
+            Ok(current)
+        })?;
+        if current.is_some_and(|current| current.membership.node_by_key(&next.public()).is_some()) {
+            return Ok(next);
+        }
+    }
+    Ok(read(KEY_FILE)?)
+}
+
+/// Without a quorum no linearizable read succeeds, and that is when the checks matter most. So a proven membership will do.
+async fn read_membership(client: &Client, timeout: Duration) -> Option<FetchedMembership> {
+    or_else(FetchedMembership::read(client, timeout), FetchedMembership::read_proven(client, timeout)).await
 }
 
 /// The result of `first` if it succeeds, and otherwise that of `second`, which runs meanwhile.

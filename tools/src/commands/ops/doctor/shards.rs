@@ -12,7 +12,7 @@ use super::Diagnosis;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::agreement;
 use crate::error::CliError;
-use crate::rpc::shard_set::ShardSet;
+use crate::rpc::shard_set::{Shard, ShardSet};
 use crate::session::keys::{SharedKey, load_signer};
 use crate::session::ledgers::shard_dirs;
 use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE, Session, missing_key_error, read_genesis};
@@ -93,20 +93,19 @@ async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError>
 
 /// The shards are read one after another, so a move may hand a bucket over between two reads. A real fault is still
 /// there when they are read again.
-async fn confirmed_bucket_faults(
-    shards: &ShardSet,
-    session: &Session,
-    keys: &[SharedKey],
-) -> Result<Vec<String>, CliError> {
+async fn confirmed_bucket_faults(shards: &ShardSet, session: &Session, keys: &[SharedKey]) -> Vec<String> {
     let faults = agreement::buckets(shards);
     if faults.is_empty() {
-        return Ok(faults);
+        return faults;
     }
-    let again = ShardSet::read(session, keys, session.read_timeout()).await?;
-    let is_over = |again: ShardSet| {
-        again.missing.len() <= shards.missing.len() && again.disputed_buckets().is_disjoint(&shards.disputed_buckets())
+    let Ok(Some(again)) = ShardSet::read(session, keys, session.read_timeout()).await else {
+        return faults;
     };
-    Ok(if again.is_some_and(is_over) { Vec::new() } else { faults })
+    // A shard that has fallen silent may still have its claim.
+    let is_silent = |shard: &Shard| again.find(shard.network()).is_some_and(|found| found.is_err());
+    let is_over =
+        !shards.responding().any(is_silent) && again.disputed_buckets().is_disjoint(&shards.disputed_buckets());
+    if is_over { Vec::new() } else { faults }
 }
 
 async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>, CliError> {
@@ -126,7 +125,7 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
         (Failed, agreement::rings(&shards), "run `quipu shard move` for that namespace, which names the next command"),
         (
             Failed,
-            confirmed_bucket_faults(&shards, session, keys).await?,
+            confirmed_bucket_faults(&shards, session, keys).await,
             "a shard was restored from before a move; rebuild it from a newer copy, or end a double claim with \
              `quipu shard give-up`",
         ),
