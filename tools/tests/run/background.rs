@@ -91,10 +91,10 @@ impl Ledger {
         let key = keys.find(|key| membership.members.iter().any(|member| member.key == key.public()))?;
         let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
         let writer = client.writer(&key, genesis.network_id(), TIMEOUT).with_lifetime(LIFETIME);
-        // A namespace that has been written cannot become sharded. `network up` shards it after the nodes' start, and a
-        // ledger beside shards may join them.
-        let is_shard = node.parent()?.with_file_name("shard1").exists();
-        ledgers.insert(genesis.network_id(), Self { client, writer, refuses_puts: Arc::new(is_shard.into()) });
+        // A namespace cannot become sharded in a block that puts one of its keys, and any of several ledgers may become
+        // a shard.
+        let is_one_of_several = node.parent()? != root;
+        ledgers.insert(genesis.network_id(), Self { client, writer, refuses_puts: Arc::new(is_one_of_several.into()) });
         Some(())
     }
 

@@ -165,6 +165,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
 
 #[test]
 fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
+    quipu_testkit::needs_quiet("it shards a namespace, which must not be written meanwhile");
     let [north, south] = [Network::up(1), Network::up(1)];
     let other = south.dir().to_str().unwrap();
     south.ok("tx put taken 1");

@@ -122,7 +122,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: no room in CI"]
     fn a_pruned_shard_continues_tables_of_format_1() {
-        quipu_testkit::needs_quiet("it shards a namespace, which must not have been written");
+        quipu_testkit::needs_quiet("it shards a namespace, which must not be written meanwhile");
         let net = Network::up(1);
         net.ok("shard init");
         // Writes of one key take a block each.

@@ -29,6 +29,7 @@ fn expect_a_tag_scanned_at_a_time(api: &Api, write: impl Fn(&str)) {
 
 #[test]
 fn sharded_keys_are_read_by_their_plain_names() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let network = Network::sharded(2);
     network.ok("namespace add local --writers everyone");
     let gateway = start(&network, "");
