@@ -52,7 +52,8 @@ impl<'a> ShardReport<'a> {
 
     /// Counts each disputed bucket that is not in `earlier` as moving, and returns their number.
     pub(super) fn keep_only_disputes(&mut self, earlier: &Disputed) -> usize {
-        let new = &self.disputed() - earlier;
+        let mut new = self.disputed();
+        new.retain(|bucket| !earlier.contains(bucket));
         for audit in &mut self.audits {
             for (_, bucket) in new.iter().filter(|(namespace, _)| *namespace == audit.namespace) {
                 audit.conflicts.iter_mut().for_each(|(.., buckets)| buckets.set(*bucket, false));
