@@ -102,8 +102,7 @@ pub struct Bft<B, R> {
     commit: BlockId,
     /// The newest commit certificate. It is that of `commit`, unless a crash has lost that one.
     certified: QuorumCertificate,
-    /// The certificate with which this process last committed a membership block. A removed peer gets nothing beyond
-    /// it.
+    /// The certificate with which this node last committed a membership block. A removed peer gets nothing beyond it.
     membership_certified: QuorumCertificate,
     /// The proposer of the current term's blocks, once the log has one.
     leader: Option<Slot>,

@@ -115,6 +115,17 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         engine
     }
 
+    /// Sets the certificate with which an earlier process committed the last membership block, so that a removed peer can
+    /// still get the proof of its removal. It is ignored if the engine has a later one, or has not committed its block.
+    #[must_use]
+    pub fn with_membership_certificate(mut self, certificate: QuorumCertificate) -> Self {
+        let height = certificate.block.height;
+        if self.membership_certified.block.height < height && height <= self.commit.height {
+            self.membership_certified = certificate;
+        }
+        self
+    }
+
     /// Locks the higher of the two certificates. Returns `false` if the log lacks a stored lock that is higher still.
     fn restore_lock(&mut self, stored: Option<QuorumCertificate>, newest: Option<QuorumCertificate>) -> bool {
         let stored_rank = stored.as_ref().map(|lock| rank(lock.block));

@@ -30,6 +30,8 @@ pub(super) struct Store {
     pub(super) signed: Option<BlockId>,
     pub(super) lock: Option<QuorumCertificate>,
     pub(super) certificate: Option<QuorumCertificate>,
+    /// The first certificate that covered the last membership block.
+    pub(super) membership_certificate: Option<QuorumCertificate>,
     pub(super) watermark: Option<Watermark>,
     /// The executor writes by itself, so this may be ahead of the commit hint and of the certificate.
     pub(super) executed: Height,
@@ -80,6 +82,12 @@ impl Store {
         }
         self.lock = batch.lock.clone().or(self.lock.take());
         self.certificate = batch.certificate.clone().or(self.certificate.take());
+        if let Some(newest) = &batch.certificate
+            && let Some(block) = self.log.get(index(newest.block.height))
+            && self.membership_certificate.as_ref().is_none_or(|kept| kept.block.height < block.members_since)
+        {
+            self.membership_certificate = Some(newest.clone());
+        }
     }
 
     /// Goes back to an older copy, but keeps the watermark file.

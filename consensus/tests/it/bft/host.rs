@@ -71,7 +71,10 @@ impl Process {
         let restored = store.restore(slot);
         let base = restored.state.base;
         let known = restored.state.blocks.iter().map(TestBlock::id).chain([base]).collect();
-        let engine = Bft::new(settings, restored, rules, Box::new(Key(slot)), clock);
+        let mut engine = Bft::new(settings, restored, rules, Box::new(Key(slot)), clock);
+        if let Some(certificate) = &store.membership_certificate {
+            engine = engine.with_membership_certificate(certificate.clone());
+        }
         let status = engine.status();
         Self {
             engine,

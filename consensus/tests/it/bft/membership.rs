@@ -70,6 +70,22 @@ fn a_removed_node_learns_of_its_removal_and_gets_no_further_block() {
 }
 
 #[test]
+fn a_removed_node_learns_of_its_removal_from_peers_that_have_restarted() {
+    let mut world = World::open(Rules::Standard, 5, 0, &[]);
+    world.isolate(&[0]);
+    change(&mut world, &members(1..5, []), 500);
+    let last = world.oracle.committed.id;
+    world.grow(2, 12, FULL);
+    for node in 1..5 {
+        world.crash(node, usize::MAX);
+        world.start(node);
+    }
+    world.heal();
+    world.run(2_000);
+    assert_eq!((world.status(0).role, world.status(0).tip), (Role::Retired, last));
+}
+
+#[test]
 fn a_leader_hands_over_without_a_timeout() {
     let mut world = World::open(Rules::Standard, 4, 0, &[]);
     world.input(1, Input::Transfer { to: None });
