@@ -428,6 +428,8 @@ impl ArchiveWriter {
     /// Records in the manifest that the archive reaches `last`.
     fn raise_count(&mut self, last: Height) -> Result<(), ArchiveError> {
         let backend = self.archive.backend.clone();
+        // If the manifest is gone, the place may be the mount point of a volume that is no longer mounted.
+        Archive::open(backend.clone())?;
         let length = self.archive.segment_length();
         self.archive = Archive::open_or_create(backend, self.archive.network(), Some(length))?;
         if self.archive.manifest.last() < Some(last) {
