@@ -1791,13 +1791,17 @@ class Client:
         plain._pool = secure._pool = weakref.ref(self._connection_pool)
         no_proxy = [urllib.request.ProxyHandler({})] if self._is_local else []
         opener = urllib.request.build_opener(plain, secure, *redirects, *no_proxy)
+        # A transaction names its network, so a node of another one refuses it. A status says which one the node has.
+        is_exempt = path == "/v1/status" or (body is not None and path != _TRY_RULES)
         try:
             # The timeout applies to each read, so a slow answer that keeps arriving is no error.
             answer = opener.open(request, timeout=timeout or self.timeout)
             answer._detour = _detour(request, answer.url)
+            self._check_network(node, answer, is_exempt)
             return answer
         except urllib.error.HTTPError as error:
             with error:
+                self._check_network(node, error, is_exempt)
                 problem = read_problem(error)
                 if "code" not in problem:
                     said = problem.get("detail") or problem.get("title") or problem.get("message") or error.reason
@@ -1810,6 +1814,13 @@ class Client:
         except (OSError, http.client.HTTPException) as error:
             error._detour = _detour(request, url)
             raise
+
+    def _check_network(self, node: str, answer: Any, is_exempt: bool) -> None:
+        """Raises if `answer` is from another network."""
+        found = answer.headers.get("Quipu-Network")
+        if not is_exempt and found is not None and isinstance(self.id, str) and found != self.id.lower():
+            answer.close()
+            raise _Malformed(f"{node} belongs to another network, {found[:64]!r}; check the URL")
 
     def trusts_none(self, untrusted, error):
         """Takes note of a node whose certificate is not trusted: trying again mends none. Whether there is no other."""

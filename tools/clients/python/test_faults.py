@@ -17,8 +17,8 @@ NETWORK = "00" * 32
 
 
 @contextmanager
-def node(*answers):
-    """Gives these answers, the last one for ever."""
+def node(*answers, network=None):
+    """Gives these answers, the last one for ever. With `network`, it says that it belongs to that."""
     left = list(answers)
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -28,6 +28,8 @@ def node(*answers):
             if answer is not None:
                 status, body = answer
                 self.send_response(status)
+                if network:
+                    self.send_header("Quipu-Network", network)
                 self.end_headers()
                 self.wfile.write(json.dumps(body).encode())
 
@@ -85,6 +87,13 @@ class Faults(unittest.TestCase):
             with self.assertRaises(quipu.Refused) as refused:
                 quipu.Client(short, short).get("key", at=1)
             self.assertEqual(refused.exception.code, "not_known_here")
+
+    def test_a_node_of_another_network_is_not_believed(self):
+        for answer in (200, {"value": "theirs"}), NOT_FOUND:
+            with node(answer, network="11" * 32) as other, node((200, {"value": "ours"}), network=NETWORK) as own:
+                self.assertEqual(quipu.Client(other, own, network=NETWORK).get("key"), {"value": "ours"})
+                with self.assertRaisesRegex(Exception, "belongs to another network"):
+                    quipu.Client(other, network=NETWORK, timeout=0.2).get("key")
 
     def test_a_node_whose_certificate_nobody_trusts_is_asked_once(self):
         with stranger() as (url, callers):

@@ -1083,6 +1083,13 @@ export class Client {
       ...(body && this[VERIFIER].isEnabled && this.#isImpatient && unrepeatable(body)),
     };
     const response = await request(node, path + sign + given.join("&"), init, timeoutMs);
+    // A transaction names its network, so a node of another one refuses it. A status says which one the node has.
+    const isExempt = path === "/v1/status" || (body !== undefined && path !== TRY_RULES);
+    const found = response.headers.get("Quipu-Network");
+    if (!isExempt && found !== null && this.#network !== undefined && found !== this.#network.toLowerCase()) {
+      await response.body?.cancel();
+      throw new BadResponse(`${node} belongs to another network, '${found.slice(0, 64)}'; check the URL`);
+    }
     if (response.ok) return response;
     // A node describes its errors in JSON. A proxy may send anything.
     const isJson = response.headers.get("Content-Type")?.includes("json");

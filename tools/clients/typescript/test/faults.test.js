@@ -1,4 +1,4 @@
-/** Nodes that answer badly: each answer is a status with its JSON, or null where the connection is cut. */
+/** Nodes that answer badly: each answer is a status with its JSON and any headers, or null where the connection is cut. */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -19,7 +19,7 @@ async function node(t, ...answers) {
     for await (const _ of request);
     const answer = answers.length > 1 ? answers.shift() : answers[0];
     if (answer === null) return request.socket.destroy();
-    response.writeHead(answer[0]).end(JSON.stringify(answer[1]));
+    response.writeHead(answer[0], answer[2]).end(JSON.stringify(answer[1]));
   });
   await new Promise((listens) => server.listen(0, "127.0.0.1", listens));
   t.after(() => server.close().closeAllConnections());
@@ -32,6 +32,16 @@ test("what one node does not have another is asked for", async (t) => {
   assert.equal(await new Client([short, sure]).get("key", { at: "1" }), null);
   const isLacking = (error) => error instanceof Refused && error.code === "not_known_here";
   await assert.rejects(new Client([short, short]).get("key", { at: "1" }), isLacking);
+});
+
+test("a node of another network is not believed", async (t) => {
+  const [network, foreign] = ["00".repeat(32), { "Quipu-Network": "11".repeat(32) }];
+  const own = await node(t, [200, { value: "ours" }, { "Quipu-Network": network }]);
+  for (const answer of [[200, { value: "theirs" }], NOT_FOUND]) {
+    const other = await node(t, [...answer, foreign]);
+    assert.deepEqual(await new Client([other, own], { network }).get("key"), { value: "ours" });
+    await assert.rejects(new Client(other, { network, timeoutMs: 200 }).get("key"), /belongs to another network/);
+  }
 });
 
 /** Shows a certificate that nobody trusts; its URL, and how many have connected. */
