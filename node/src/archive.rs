@@ -4,6 +4,7 @@
 //! calls, and neither startup nor shutdown waits for them.
 
 mod archiver;
+mod known_place;
 mod prune_check;
 mod reader;
 mod ring;
@@ -76,6 +77,12 @@ pub(crate) enum ArchivingError {
          `quipu archive create` from a copy"
     )]
     NotBackfilled(Height),
+    #[error(
+        "the archive that was at archive.place is gone; mount or restore it. If it is lost, delete {} to have this node \
+         start a new one",
+        .0.display()
+    )]
+    Vanished(PathBuf),
     #[error("the archive has lost the blocks from {0} on; the node stores them again if it still has them")]
     Lost(Height),
     #[error(

@@ -19,8 +19,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
-use quipu_crypto::key_file::KeyFileError;
-use quipu_crypto::key_file::redact;
+use quipu_crypto::key_file::{self, KeyFileError, redact};
 use quipu_node::VERSION;
 use quipu_node::config::{
     CONFIG_FILE, ConfigFile, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, NodeSettings, PUBLIC_FILE, node_dir, owner,
@@ -87,7 +86,8 @@ enum Command {
     ///
     /// Writes the new key to node.next.key and its public file to node.next.pub.toml. The node may be running. It keeps
     /// using its current key until an administrator registers the public file with `quipu node rotate`, and then
-    /// switches to the new key automatically. If the current key is encrypted, give the new key the same passphrase.
+    /// switches to the new key automatically. If the current key is encrypted, give its passphrase, which then encrypts
+    /// the new key too. Otherwise QUIPU_NODE_PASSPHRASE is ignored, because the node may be running without it.
     Rotate {
         /// The node's directory
         #[arg(long)]
@@ -196,7 +196,7 @@ impl Cli {
             Command::Run { dir, passphrase, log } => run(&dir, passphrase.read(true)?.as_deref(), log.as_deref()),
             Command::Rotate { dir, address, passphrase } => {
                 owner::check_node(&dir)?;
-                let public = node_dir::generate_next_key(&dir, address, passphrase.read(true)?.as_deref());
+                let public = node_dir::generate_next_key(&dir, address, next_passphrase(&dir, &passphrase)?.as_deref());
                 let public = public.map_err(|error| explain_next_key(&dir, error))?;
                 share_next_key(&dir);
                 let file = dir.join(NEXT_PUBLIC_FILE);
@@ -265,6 +265,28 @@ impl InitArgs {
     }
 }
 
+/// The passphrase for the next key. The node restarts by itself to load that key, with the passphrase that it has now.
+fn next_passphrase(dir: &Path, args: &PassphraseArgs) -> anyhow::Result<Option<String>> {
+    let Some(passphrase) = args.read(true)? else { return Ok(None) };
+    let current = dir.join(KEY_FILE);
+    // The current key may have been lost, which is a reason to rotate.
+    let is_encrypted = key_file::is_encrypted(&current).ok();
+    if is_encrypted == Some(false) && !args.is_option() {
+        logging::print_line(&format!(
+            "quipu-node: warning: {KEY_FILE} is not encrypted, so neither is the next key; to encrypt it, use \
+             --passphrase-file"
+        ));
+        return Ok(None);
+    }
+    if is_encrypted != Some(true) || key_file::read(&current, Some(&passphrase)).is_err() {
+        logging::print_line(&format!(
+            "quipu-node: warning: {KEY_FILE} does not have this passphrase; the node can switch to the next key only \
+             after you have started it with the new passphrase"
+        ));
+    }
+    Ok(Some(passphrase))
+}
+
 /// The usual advice for a key file that exists is to move it away, but this one may be the key that the network lists.
 fn explain_next_key(dir: &Path, error: node_dir::InitError) -> anyhow::Error {
     let node_dir::InitError::Key(KeyFileError::Exists { path }) = error else {
@@ -272,8 +294,8 @@ fn explain_next_key(dir: &Path, error: node_dir::InitError) -> anyhow::Error {
     };
     anyhow::anyhow!(
         "{} already exists; nothing was changed. If `quipu node list` shows the key in {}, the node makes it the current \
-         key: wait a few seconds, or start the node if it is stopped. Otherwise register that file with `quipu node rotate`, or remove {NEXT_KEY_FILE} to \
-         generate another key",
+         key: wait a few seconds, or start the node if it is stopped. Otherwise register that file with `quipu node rotate`. \
+         Keep {NEXT_KEY_FILE} if an administrator has that file, and remove it to generate another key only if none has",
         path.display(),
         dir.join(NEXT_PUBLIC_FILE).display(),
     )

@@ -433,6 +433,8 @@ pub(crate) mod in_replica {
                     Output::Reject { ticket, rejection } => Action::Reject { ticket, rejection },
                     Output::Changed { ticket, outcome } => Action::Changed { ticket, outcome },
                     Output::Members { committed, next } => Action::Members { committed, next },
+                    // The released loop has no such action. A retired key's grace period ends by itself there.
+                    Output::RetireKeys => continue,
                     Output::ReadNow { ticket, confirmed } => Action::ReadNow { ticket, confirmed },
                     Output::Certify(certificate) => Action::Certify(certificate),
                     Output::Evidence(evidence) => Action::Evidence(evidence),

@@ -312,6 +312,7 @@ impl<E: Environment> ReplicaLoop<E> {
                 self.respond(ticket, response);
             }
             Output::Members { committed, next } => self.on_membership_change(committed, next),
+            Output::RetireKeys => self.environment.retire_keys(),
             Output::ReadNow { ticket, confirmed } => {
                 #[cfg(test)]
                 assert!(self.readers.contains_key(&ticket), "the replica responds to a read once");

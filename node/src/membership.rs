@@ -2,8 +2,8 @@
 //! admit and who may connect.
 //!
 //! Permissions come from the last committed membership, as the executed edits have left its members. A node may connect
-//! while its key is in that membership or a later one, and for a grace period afterwards, so that it learns of its own
-//! removal or key rotation. The network layer closes connections that are no longer allowed.
+//! while its key is in that membership or a later one, and briefly afterwards, so that it learns of its own
+//! removal or key rotation (`replica/former_peers.rs`). The network layer closes connections that are no longer allowed.
 
 pub mod addresses;
 pub(crate) mod deny;
@@ -54,6 +54,7 @@ pub struct CurrentMembership {
     edit_gate: EditGate,
     contacts: Arc<[SeedNode]>,
     deny: DenyList,
+    next_key_file: NextKeyFile,
     /// What all memberships so far have listed. The clones of a handle share it.
     pub(crate) names: Arc<tokio::sync::Mutex<NameIndex>>,
 }
@@ -67,6 +68,7 @@ impl CurrentMembership {
             edit_gate: EditGate::default(),
             contacts: Arc::default(),
             deny: DenyList::default(),
+            next_key_file: NextKeyFile::default(),
             names: Arc::default(),
         }
     }
@@ -97,6 +99,10 @@ impl CurrentMembership {
 
     pub(crate) const fn deny(&self) -> &DenyList {
         &self.deny
+    }
+
+    pub(crate) const fn next_key_file(&self) -> &NextKeyFile {
+        &self.next_key_file
     }
 }
 
@@ -146,6 +152,8 @@ pub struct MembershipPublisher {
     from_peers: Option<MembershipAt>,
     /// The previous committed membership, and the end of its grace period.
     former: Option<(Arc<Membership>, Instant)>,
+    /// The keys in `former` that a rotation has retired, once they are no longer peers.
+    retired_keys: Vec<PublicKey>,
 }
 
 impl MembershipPublisher {
@@ -174,6 +182,7 @@ impl MembershipPublisher {
             next: None,
             from_peers,
             former: None,
+            retired_keys: Vec::new(),
         };
         publisher.publish();
         publisher
@@ -214,6 +223,7 @@ impl MembershipPublisher {
             edit_gate: self.in_force.edit_gate.clone(),
             contacts: Arc::clone(&self.contacts),
             deny: self.deny.clone(),
+            next_key_file: self.next_key_file.clone(),
             names: Arc::default(),
         }
     }
@@ -257,11 +267,20 @@ impl MembershipPublisher {
             let until = Instant::now().checked_add(REMOVAL_GRACE_PERIOD).unwrap_or_else(Instant::now);
             let former = std::mem::replace(&mut self.committed, committed);
             self.former = Some((former.membership, until));
+            self.retired_keys.clear();
         }
         self.from_peers.take_if(|learned| learned.height <= self.committed.height);
         self.next = next;
         self.publish();
         if is_removed { MembershipEffect::Gone } else { self.follow_key_choice() }
+    }
+
+    /// Ends the grace period of the keys that a rotation has retired, and returns them.
+    pub(crate) fn retire_keys(&mut self) -> Vec<PublicKey> {
+        let retired = self.former.iter().flat_map(|(former, _)| retired_nodes(former, &self.committed.membership));
+        self.retired_keys = retired.map(|node| node.key).collect();
+        self.publish();
+        self.retired_keys.clone()
     }
 
     fn follow_key_choice(&self) -> MembershipEffect {
@@ -286,10 +305,13 @@ impl MembershipPublisher {
         match choice {
             KeyChoice::Current | KeyChoice::NotListed => MembershipEffect::Kept,
             KeyChoice::AdoptNext => MembershipEffect::OtherKey,
-            KeyChoice::NeedsNext(_) | KeyChoice::Missing(_) if file.is_new() => MembershipEffect::OtherKey,
+            KeyChoice::NeedsNext(_) | KeyChoice::Missing(_) if file.is_new() && file.key().is_some() => {
+                MembershipEffect::OtherKey
+            }
             KeyChoice::NeedsNext(key) | KeyChoice::Missing(key) => {
                 tracing::error!(%key, file = %file.path().display(),
-                    "the membership gives this node a key that it lacks; put that key into this file, and restart it");
+                    "the membership gives this node a key that it lacks; put that key into this file, encrypted only \
+                     with the node's passphrase, and restart it");
                 MembershipEffect::Kept
             }
         }
@@ -315,11 +337,19 @@ impl MembershipPublisher {
         let nodes: Vec<&Arc<Membership>> = nodes.into_iter().flatten().collect();
         nodes.iter().rev().for_each(|membership| peer_names::learn(membership));
         let mut peers = peer_addresses(&nodes, &self.contacts, self.own.slot);
+        peers.retain(|peer| !self.retired_keys.contains(&peer.key));
         let denied: BTreeSet<Slot> = nodes.iter().flat_map(|membership| self.deny.slots(membership)).collect();
         let denied_keys = peers.extract_if(.., |peer| denied.contains(&peer.slot)).map(|peer| peer.key).collect();
         let sources = DirectorySources { from_peers: from_peers.cloned(), peers, denied: denied_keys };
         self.in_force.set_membership(&self.committed.membership, sources);
     }
+}
+
+/// The records in `before` of the nodes that `after` lists only with another key.
+pub(crate) fn retired_nodes<'m>(before: &'m Membership, after: &'m Membership) -> impl Iterator<Item = &'m Node> {
+    let is_retired =
+        |old: &&Node| after.node(old.slot).is_some() && after.in_slot(old.slot).all(|new| new.key != old.key);
+    before.outgoing.iter().chain(&before.nodes).filter(is_retired)
 }
 
 /// Whether the `voters` for which `counts` is true are a quorum of them.

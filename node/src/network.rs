@@ -168,6 +168,12 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// Handles any request other than a submission. The future is dropped if the client disconnects.
     fn call(&self, caller: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>>;
 
+    /// Whether the node's view of the unknown `key` is current. It may first catch up with the chain. If not, the client
+    /// is told to try again.
+    fn can_judge(&self, _key: PublicKey) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        Box::pin(std::future::ready(true))
+    }
+
     /// Handles a request of `quipu-client/2`. By default, a request for sync data is passed to [`Self::call`], and a
     /// shortcut is refused. The response to any other is *busy*, so the client tries another node.
     fn call_extended(
@@ -346,7 +352,7 @@ fn listen(
     key: &SecretKey,
     identity: &TlsIdentity,
 ) -> Result<quinn::Endpoint, NetworkError> {
-    let crypto = identity.server(&accept::PROTOCOLS);
+    let crypto = identity.server(&accept::protocols());
     let crypto = crypto.map_err(|error| NetworkError::Key(error.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     let timeouts = ConnectionTimeouts { idle: settings.idle_timeout, keep_alive: Some(settings.keep_alive) };

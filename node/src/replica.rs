@@ -21,6 +21,7 @@ mod commit_claims;
 mod execution;
 mod execution_quorum;
 mod follower;
+mod former_peers;
 mod forward_window;
 mod forwarding;
 mod future_blocks;
@@ -52,6 +53,7 @@ use quipu_consensus::engine::{Engine, EngineKind, EngineStatus, Role};
 use quipu_consensus::input::{Entropy, Input as EngineInput, PersistSeq, SessionId, Tick};
 use quipu_consensus::message::Message;
 use quipu_consensus::output::{BftOutput, Output as EngineOutput, RoleChange};
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs, TransactionId};
 use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::certificate::Certificate;
@@ -64,6 +66,7 @@ use self::certificates::CertificateCollector;
 use self::clock_skew::ClockTracker;
 use self::execution_quorum::ExecutionQuorum;
 use self::follower::DeferredAppends;
+use self::former_peers::RetiredKeys;
 use self::future_blocks::FutureBranch;
 pub(crate) use self::input::Input;
 pub use self::input::{Event, ExecutedBlock, Origin, Ticket};
@@ -168,8 +171,9 @@ pub struct Replica {
     held_upgrades: HeldUpgrades,
     proposer: ProposerState,
     certificates: CertificateCollector,
-    /// The heights of the membership blocks in force at the commit point and at the tip, as last published.
-    published_membership: Option<(Height, Height)>,
+    /// The hashes of the membership blocks in force at the commit point and at the tip, as last published.
+    published_membership: Option<(Hash, Hash)>,
+    retired_keys: RetiredKeys,
     waiting: PendingTransactions,
     /// When the link to the leader was last transmitting a backlog.
     leader_link_busy: Option<Tick>,
@@ -199,6 +203,7 @@ impl Replica {
         let execution_quorum = ExecutionQuorum::new(executed);
         let network = base.network();
         let governance = Governance::genesis(base.membership());
+        let retired_keys = RetiredKeys::new(base.membership());
         let mut chain = ChainTips::new(base);
         let above = iter::successors(Some(chain.tip().id().height.next()), |height| Some(height.next()));
         above.map_while(|height| engine.block(height)?.tip()).for_each(|tip| chain.push(Arc::clone(tip)));
@@ -235,6 +240,7 @@ impl Replica {
             proposer: ProposerState::new(last_transactions),
             certificates: CertificateCollector::new(certificate),
             published_membership: None,
+            retired_keys,
             waiting: PendingTransactions::default(),
             leader_link_busy: None,
             dropped_forwards: BTreeMap::new(),
@@ -438,8 +444,10 @@ impl Replica {
             // Its own clients' transactions reach the mempool through the window, in time for the next block.
             self.forward_pending(context.now, out);
         }
-        self.propose_due_blocks(context, out);
+        // The sessions of retired keys must end before the next block is sent.
         self.publish_membership(out);
+        self.retire_keys(context.now, out);
+        self.propose_due_blocks(context, out);
         self.dispatch_execution(out);
         self.forward_pending(context.now, out);
         self.send_busy_reports(out);
@@ -550,7 +558,12 @@ impl Replica {
                     self.on_carried_certificate(&certificate, out);
                 }
             }
-            EngineOutput::Send { to, session, class, message, after } => {
+            EngineOutput::Send { to, session, class, mut message, after } => {
+                match &mut message {
+                    Message::Append(append) => self.withhold_from_removed(to, &mut append.blocks),
+                    Message::Found(_) if self.is_removed(to) => return,
+                    _ => {}
+                }
                 let message = self.sign_vote(to, message);
                 let frame = crate::protocol::peer::encode_frame(&PeerFrame::Engine(to_wire(message)));
                 out.push(Output::Send { to, session, class, frame, after });

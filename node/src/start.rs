@@ -50,6 +50,7 @@ use crate::network::NetworkError;
 use crate::server::tls::Certificate;
 use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;
+use crate::sync::abandoned;
 use crate::sync::membership_query::MembershipQuery;
 use crate::telemetry::access_log::{self, AccessLog};
 use crate::telemetry::logging::LogFilter;
@@ -233,6 +234,9 @@ impl PreparedNode {
 /// A [`StartError`] that names the invalid file.
 pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, StartError> {
     let (config, mut extra) = config::read_all(dir)?;
+    if let Some(reason) = abandoned::saved_reason(dir) {
+        return Err(StartError::Halted(reason));
+    }
     // Check the certificates now: a new node starts its HTTP API only after state sync, which may take hours.
     let tls_settings = [
         config.http.as_ref().and_then(|http| http.tls.as_ref()),
@@ -259,7 +263,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
             found: incarnation,
         });
     }
-    let next_key_file = NextKeyFile::loading(dir.join(NEXT_KEY_FILE));
+    let next_key_file = NextKeyFile::loading(dir.join(NEXT_KEY_FILE)).with_passphrase(passphrase);
     let next_path = next_key_file.path();
     let next_key = if next_path.exists() { Some(key_file::read(next_path, passphrase)?) } else { None };
     let prepared = PreparedNode {

@@ -2,6 +2,7 @@
 //!
 //! The download of a snapshot runs before the consensus engine starts, and so belongs to the `start` module.
 
+pub(crate) mod abandoned;
 pub(crate) mod answers;
 pub mod backfill;
 pub(crate) mod environment;

@@ -5,6 +5,7 @@ pub(crate) mod archive;
 pub mod latency;
 pub mod logging;
 pub mod process;
+pub(crate) mod reserve;
 pub mod status;
 pub mod timestamps;
 pub(crate) mod version;

@@ -311,13 +311,6 @@ impl MessageValidator {
         let ValidatedBlocks { previous, blocks, cut_at } = self.validate_blocks(stored, self.slot, decoded)?;
         append.previous = previous.unwrap_or(append.previous);
         append.commit = cut_at.map_or(append.commit, |last| clamp_commit(append.commit, last));
-        let startup_tip = self.startup_tip.id();
-        if blocks.is_empty() && append.previous.height < startup_tip.height {
-            // Every leader has the committed blocks. Refer to the committed tip, so that the leader continues from
-            // there.
-            append.previous = startup_tip;
-            append.commit = append.commit.max(startup_tip);
-        }
         Ok(with_blocks(append, blocks))
     }
 

@@ -58,6 +58,8 @@ pub(crate) struct Session {
     /// The value of `--timeout`, if given.
     pub(crate) timeout: Option<Duration>,
     contacts: Vec<SeedNode>,
+    /// For another ledger than that of `--network`: the contacts of that one.
+    last_resorts: Vec<SeedNode>,
 }
 
 impl Session {
@@ -128,8 +130,17 @@ impl Session {
 
     /// Opens another session to the same network, with `key`.
     pub(crate) fn reopen_with(&self, key: &SharedKey) -> Result<Self, CliError> {
-        let session = Self::connect(self.genesis.clone(), key.clone(), self.contacts.clone(), self.timeout)?;
-        Ok(session.with_budget(self.client.read_budget().cloned()))
+        Ok(self.clone().reconnect(key)?.with_budget(self.client.read_budget().cloned()))
+    }
+
+    /// This session with `key`, and with a new client for its genesis and its contacts.
+    fn reconnect(self, key: &SharedKey) -> Result<Self, CliError> {
+        let client = Client::for_network_with(self.known_network(), key.clone(), ClientSettings::default())?;
+        Ok(Self { key: key.clone(), client, ..self })
+    }
+
+    fn known_network(&self) -> KnownNetwork {
+        known_network(self.genesis.block(), &self.contacts).with_last_resorts(&self.last_resorts)
     }
 
     /// Opens a session that also tries the seed nodes `contacts`.
@@ -141,7 +152,7 @@ impl Session {
     ) -> Result<Self, CliError> {
         let network = known_network(genesis.block(), &contacts);
         let client = Client::for_network_with(network, Arc::clone(&key), ClientSettings::default())?;
-        Ok(Self { genesis, key, client, timeout, contacts })
+        Ok(Self { genesis, key, client, timeout, contacts, last_resorts: Vec::new() })
     }
 
     /// Fails if the network has certificates disabled, so that it cannot produce receipts or proofs.
@@ -165,14 +176,14 @@ impl Session {
 
     /// Creates another client with the same key, for the nodes of `membership`.
     pub(crate) fn client_for(&self, membership: &Membership) -> Result<Client, CliError> {
-        let network = known_network(self.genesis.block(), &self.contacts).starting_with(&membership.nodes);
+        let network = self.known_network().starting_with(&membership.nodes);
         self.open_client(network)
     }
 
     /// Creates another client with the same key and its own connections. If `node` is given, it connects only to that
     /// node.
     pub(crate) fn new_client(&self, node: Option<&str>) -> Result<Client, CliError> {
-        let mut network = known_network(self.genesis.block(), &self.contacts);
+        let mut network = self.known_network();
         if let Some(name) = node {
             if self.genesis.membership().nodes.iter().all(|node| node.name != name) {
                 return Err(CliError::usage(format!("there is no node '{name}' in this network")));
@@ -194,8 +205,18 @@ impl Session {
         block_on(async {
             let result = work.await;
             self.client.close().await;
-            result
+            result.map_err(|error| self.with_restore_hint(error))
         })
+    }
+
+    /// On a BFT chain, only the voters of the saved membership, or a proof that starts there, can confirm a write.
+    pub(crate) fn with_restore_hint(&self, error: CliError) -> CliError {
+        match saved_membership(&self.genesis).filter(|_| error.code == "unresolved" && self.genesis.is_bft()) {
+            Some(file) => {
+                error.add_hint(format_args!("if the network was restored from a backup, delete {}", file.display()))
+            }
+            None => error,
+        }
     }
 
     /// The timeout of a read: that of `--timeout`, or the default.

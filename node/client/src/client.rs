@@ -24,7 +24,7 @@
 //! # What is verified
 //!
 //! The client authenticates each node by its public key. With [`Client::for_network`], it accepts new node keys only
-//! after it has verified a proof of the membership change.
+//! after it has verified a proof of the membership change, and believes no node that reports another network.
 //!
 //! Otherwise values, blocks and outcomes are as the node reports them. To avoid trusting one node, call [`Client::receipt`], or
 //! request a proof with [`RequestBody::ProveState`] and verify it with `quipu_ledger`.
@@ -244,6 +244,8 @@ struct ClientInner {
     router: RwLock<Arc<RequestRouter>>,
     /// `None` for a client with fixed endpoints. Locked while a later membership is being fetched and verified.
     network: Option<tokio::sync::Mutex<KnownNetwork>>,
+    /// Those of `network`, which never change.
+    contacts: Vec<SeedNode>,
     /// Why the last attempt to follow a membership change failed.
     key_rotation_error: Mutex<Option<String>>,
     /// The task that keeps the list of nodes current, from the first response on.
@@ -368,6 +370,13 @@ impl Client {
         Arc::clone(&self.0.connection_key)
     }
 
+    /// The contacts that were given with [`KnownNetwork::with_contacts`].
+    #[doc(hidden)] // For the command line.
+    #[must_use]
+    pub fn contacts(&self) -> &[SeedNode] {
+        &self.0.contacts
+    }
+
     fn build(
         routes: RouterNodes,
         network: Option<KnownNetwork>,
@@ -382,6 +391,7 @@ impl Client {
             connection_key,
             router: RwLock::new(Arc::new(router)),
             last_membership: network.as_ref().map(MembershipCache::of).unwrap_or_default(),
+            contacts: network.as_ref().map(|network| network.contacts().to_vec()).unwrap_or_default(),
             network: network.map(tokio::sync::Mutex::new),
             key_rotation_error: Mutex::new(None),
             node_follower: OnceLock::new(),

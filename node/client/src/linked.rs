@@ -8,6 +8,7 @@
 
 mod discard;
 mod error;
+mod forgotten;
 mod give_up;
 mod intents;
 mod ledger;
@@ -15,6 +16,7 @@ mod ledgers;
 mod mover;
 mod proofs;
 mod relayer;
+mod repair;
 mod routes;
 mod rules;
 mod settle;

@@ -31,7 +31,7 @@ pub use self::extended_response::{
     ChainGovernance, ExtendedResponseBody, MembershipSummary, NodeLevels, ShardPage, StatementLinesPage, StatementPage,
 };
 #[doc(hidden)]
-pub use self::extension::AnyRequestBody;
+pub use self::extension::{AnyRequestBody, CLIENT_ALPNS};
 pub use self::extension::{
     CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5, ExtendedRequestBody, Listed, MAX_RANGE_BLOCKS,
     MAX_VALUE_KEYS,

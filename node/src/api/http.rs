@@ -52,7 +52,7 @@ use axum::Router;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, Uri, header};
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::{get, post};
 use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody};
@@ -102,6 +102,9 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
 const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a browser may cache a CORS preflight response.
 const CORS_MAX_AGE: Duration = Duration::from_secs(600);
+
+/// The response header with the network id, by which a client notices a URL of another ledger.
+const NETWORK_HEADER: &str = "quipu-network";
 
 /// The identity of the node and its network, which the API needs in addition to the client service.
 pub struct HttpNodeInfo {
@@ -359,6 +362,12 @@ fn router(settings: &HttpSettings, api: &Api) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .fallback(routes::explorer::serve);
     let router = router.layer(from_fn_with_state(api.clone(), auth::check_request));
+    let network =
+        HeaderValue::try_from(api.node_info.network.to_string()).expect("hex digits are a valid header value");
+    let router = router.layer(map_response(move |mut response: Response| {
+        response.headers_mut().insert(NETWORK_HEADER, network.clone());
+        std::future::ready(response)
+    }));
     // CORS is the outermost layer, so that an allowed origin can also read error responses.
     let router = if settings.origins.is_empty() { router } else { router.layer(cors(settings)) };
     let router = router.with_state(api.clone());
@@ -374,7 +383,7 @@ fn cors(settings: &HttpSettings) -> CorsLayer {
     let origins = settings.origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok());
     // Tracing libraries send `tracestate` along with `traceparent`.
     let [last_event, trace_state] = ["last-event-id", "tracestate"].map(HeaderName::from_static);
-    let exposed = ["quipu-height", "quipu-version", "quipu-in-doubt"].map(HeaderName::from_static);
+    let exposed = ["quipu-height", "quipu-version", "quipu-in-doubt", NETWORK_HEADER].map(HeaderName::from_static);
     CorsLayer::new()
         .allow_origin(AllowOrigin::list(origins))
         .allow_methods([Method::GET, Method::POST])

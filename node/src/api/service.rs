@@ -3,6 +3,7 @@
 //! Invariant: a linearizable read is served from a state that a quorum confirmed after the request arrived. This
 //! service never writes to the store.
 
+mod changes;
 mod extended;
 mod link_records;
 mod proofs;
@@ -22,21 +23,21 @@ use std::time::Instant;
 use crossbeam_channel::Sender;
 use quipu_client::protocol::metrics::ProcessUsage;
 use quipu_client::protocol::{
-    ChangeRejection, Consistency, Entry, ExtendedRequestBody, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
+    Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, MAX_PAGE_ENTRIES, MAX_RESPONSE_BYTES,
     NODE_METRICS_VERSION, NodeMetrics, OrderingEngine, RequestBody, ResponseBody, Unavailable, VersionEntry,
 };
 use quipu_consensus::bft;
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Block;
-use quipu_ledger::codec;
 use quipu_ledger::governance::Level;
-use quipu_ledger::membership::{Membership, SignedRequest};
+use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::prover::ReceiptOptions;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::store::{ReadView, Store, StoreError};
+use quipu_ledger::transaction::SignedTransaction;
 use tokio::sync::oneshot;
 
 pub(crate) use self::link_records::LinkRecords;
@@ -85,7 +86,7 @@ pub struct ClientService {
 
 impl RequestHandler for ClientService {
     fn submit(&self, caller: PublicKey, transaction: Vec<u8>, reply: Responder) {
-        match self.unavailable_reason() {
+        match self.unavailable_reason(&transaction) {
             Some(unavailable) => reply.respond(ResponseBody::Unavailable(unavailable)),
             None => self.offer_when_current(transaction, reply, move |ingress, transaction, reply| {
                 ingress.offer(caller, transaction, reply);
@@ -105,6 +106,12 @@ impl RequestHandler for ClientService {
         }
     }
 
+    fn can_judge(&self, key: PublicKey) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        // No later block makes these valid.
+        let is_ended = self.members.in_force().records().is_replaced(&key) || self.members.deny().keys().contains(&key);
+        Box::pin(async move { is_ended || self.confirm_read(Consistency::Linearizable).await.is_ok() })
+    }
+
     fn call_extended(
         &self,
         caller: PublicKey,
@@ -112,6 +119,7 @@ impl RequestHandler for ClientService {
     ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         match request {
             ExtendedRequestBody::Supply { level, request } => Box::pin(self.on_sync_request(caller, level, request)),
+            ExtendedRequestBody::UseReserve => Box::pin(std::future::ready(self.on_reserve_request(caller))),
             request => Box::pin(self.handle_extended_request(request)),
         }
     }
@@ -121,7 +129,7 @@ impl ClientService {
     /// Submits a transaction that arrived over HTTP. An HTTP client has no key, so its IP address identifies it for
     /// quotas.
     pub(crate) fn submit_from(&self, address: IpAddr, transaction: Vec<u8>, reply: Responder) {
-        match (self.unavailable_reason(), self.own_key()) {
+        match (self.unavailable_reason(&transaction), self.own_key()) {
             (None, Some(own_key)) => self.offer_when_current(transaction, reply, move |ingress, transaction, reply| {
                 ingress.offer_from(address, own_key, transaction, reply);
             }),
@@ -131,11 +139,30 @@ impl ClientService {
         }
     }
 
-    /// Why this node cannot accept transactions now, if it cannot.
-    fn unavailable_reason(&self) -> Option<Unavailable> {
+    /// Why this node cannot accept the transaction now, if it cannot.
+    fn unavailable_reason(&self, transaction: &[u8]) -> Option<Unavailable> {
+        let may_use_reserve = || {
+            let sender = SignedTransaction::claimed_sender(transaction);
+            self.status.reserve.is_open() && sender.is_some_and(|sender| self.is_administrator(sender))
+        };
         // With a full disk, this node would not receive the block with the transaction, so it could not respond.
-        let full = self.status.disk_full().map(|node| Unavailable::DiskFull { node });
-        full.or_else(|| self.not_a_member_error())
+        let full = self.status.disk_full().filter(|_| !may_use_reserve());
+        full.map(|node| Unavailable::DiskFull { node }).or_else(|| self.not_a_member_error())
+    }
+
+    fn is_administrator(&self, key: PublicKey) -> bool {
+        self.members.now().organisations.iter().any(|listed| listed.key == key)
+    }
+
+    fn on_reserve_request(&self, caller: PublicKey) -> ResponseBody {
+        if !self.is_administrator(caller) {
+            return ResponseBody::Unavailable(Unavailable::NotAllowed);
+        }
+        let is_full = self.status.disk_full().is_some();
+        if is_full {
+            self.status.reserve.open();
+        }
+        ExtendedResponseBody::UseReserve(is_full).to_response()
     }
 
     /// Serves a request that does not depend on the caller's identity.
@@ -190,37 +217,9 @@ impl ClientService {
         }
     }
 
-    /// Forwards a membership change to the event loop. Any client may send one, because its signatures authorise it.
-    async fn on_change_request(&self, request: Vec<u8>) -> ResponseBody {
-        // On a BFT chain every voter takes note of the request, and ends the term of a leader that ignores it.
-        if !self.status.leads() && self.status.engine() != OrderingEngine::Bft {
-            return ResponseBody::Unavailable(Unavailable::NotLeader);
-        }
-        let request: SignedRequest = match codec::decode(&request, MAX_REQUEST_BYTES) {
-            Ok(request) => request,
-            Err(error) => {
-                return ResponseBody::Refused(ChangeRejection::Invalid(format!(
-                    "cannot decode the change request: {error}"
-                )));
-            }
-        };
-        let (sender, receiver) = oneshot::channel();
-        let change =
-            LoopEvent::Change { request: Box::new(request), reply: Responder::new(|result| drop(sender.send(result))) };
-        if self.events.try_send(change).is_err() {
-            return ResponseBody::Unavailable(Unavailable::Busy);
-        }
-        match receiver.await {
-            Ok(ResponseBody::Refused(ChangeRejection::NotLeader)) => ResponseBody::Unavailable(Unavailable::NotLeader),
-            Ok(response) => response,
-            Err(_) => ResponseBody::Unavailable(Unavailable::Stopping),
-        }
-    }
-
     fn on_transfer_request(&self, caller: PublicKey, to: Option<Slot>) -> ResponseBody {
         let membership = self.members.now();
-        let is_administrator = membership.organisations.iter().any(|listed| listed.key == caller);
-        let error = if !is_administrator {
+        let error = if !self.is_administrator(caller) {
             Unavailable::NotAllowed
         } else if !self.status.leads() {
             Unavailable::NotLeader
@@ -308,7 +307,7 @@ impl ClientService {
             return Ok(());
         }
         // A follower with a full disk accepts no blocks, so it cannot catch up.
-        if let Some(node) = self.status.disk_full().filter(|_| !self.status.leads()) {
+        if let Some(node) = self.status.disk_full().filter(|_| !self.status.leads() && !self.status.reserve.is_open()) {
             return Err(Unavailable::DiskFull { node });
         }
         let (sender, receiver) = oneshot::channel();

@@ -1,6 +1,6 @@
 //! The archiver thread, which copies executed blocks to the archive.
 //!
-//! It writes nothing to the node's disk, so that it can free a full one. After any error it opens the archive again, and
+//! It needs no space on the node's disk, so that it can free a full one. After any error it opens the archive again, and
 //! continues where the archive ends or has its first gap. That also covers other nodes that write to the same place, and
 //! a place that has lost files.
 
@@ -110,15 +110,19 @@ impl Archiver {
     }
 
     fn open_writer(&self, backend: &Arc<dyn Backend>) -> Result<ArchiveWriter, ArchivingError> {
+        let NodeArchive { config, dir, .. } = &self.archive;
         if matches!(Archive::open(Arc::clone(backend)), Err(ArchiveError::NoArchive(_))) {
             self.archive.stats.set_archived(None);
             // A node that has pruned cannot fill a new archive, so it leaves the place untouched.
             if self.store.pruned() > Height(1) {
                 return Err(ArchivingError::Pruned(Height(1)));
             }
+            if let Some(record) = config.record_of_archive(dir) {
+                return Err(ArchivingError::Vanished(record));
+            }
         }
-        let length = self.archive.config.segment_length()?;
-        let archive = Archive::open_or_create(Arc::clone(backend), self.archive.network, length)?;
+        let archive = Archive::open_or_create(Arc::clone(backend), self.archive.network, config.segment_length()?)?;
+        config.record_archive(dir);
         let store = self.store.clone();
         let read_block = move |height| read_own(&store, height).map_err(io::Error::other);
         Ok(ArchiveWriter::open_streaming(archive, read_block)?)

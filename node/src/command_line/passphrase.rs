@@ -45,6 +45,13 @@ impl PassphraseArgs {
         )
     }
 
+    /// Whether the passphrase was given with an option, and not with the variable.
+    #[doc(hidden)] // For the daemon's command line.
+    #[must_use]
+    pub fn is_option(&self) -> bool {
+        self.passphrase_file.is_some() || self.warning().is_some()
+    }
+
     /// Returns the passphrase, if one was given. If `warns` is set and it was an argument, warns on standard error.
     ///
     /// # Errors

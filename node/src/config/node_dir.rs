@@ -205,6 +205,9 @@ pub fn adopt_next_key(dir: &Path) -> Result<(), InitError> {
     for (from, to) in [(NEXT_PUBLIC_FILE, PUBLIC_FILE), (NEXT_KEY_FILE, KEY_FILE)] {
         let from = dir.join(from);
         let to = dir.join(to);
+        if move_through_link(&from, &to) {
+            continue;
+        }
         match fs::rename(&from, &to) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
                 return Err(InitError::File { path: from, source });
@@ -213,6 +216,29 @@ pub fn adopt_next_key(dir: &Path) -> Result<(), InitError> {
         }
     }
     atomic_file::sync_dir(dir).map_err(file_error(dir))
+}
+
+/// If `to` is a symbolic link, moves the file `from` into its target, which may be on another volume. Returns whether it
+/// has. A target that cannot be written must not keep the node from its key, so the caller then replaces the link.
+fn move_through_link(from: &Path, to: &Path) -> bool {
+    if !to.is_symlink() || from.is_symlink() || !from.exists() {
+        return false;
+    }
+    let moved = fs::canonicalize(to).and_then(|target| {
+        let directory = target.parent().unwrap_or(&target);
+        // The copy has the mode 0600 until it gets that of the original.
+        let copy = tempfile::NamedTempFile::new_in(directory)?;
+        fs::copy(from, copy.path())?;
+        copy.as_file().sync_all()?;
+        copy.persist(&target)?;
+        atomic_file::sync_dir(directory)?;
+        fs::remove_file(from)
+    });
+    if let Err(error) = &moved {
+        tracing::warn!(link = %to.display(), %error,
+            "cannot write the next key's file through this link, so it replaces the link; delete the retired file");
+    }
+    moved.is_ok()
 }
 
 /// The default listen address of a node that is reached at `address`: its port on every interface, or only on loopback

@@ -78,6 +78,9 @@ pub(crate) trait Environment {
     /// Publishes the committed membership and the uncommitted one, if any. Returns what that means for this node.
     fn change_membership(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) -> MembershipEffect;
 
+    /// Disconnects the keys that the committed membership has retired. Once this returns, no frame is sent to them.
+    fn retire_keys(&mut self);
+
     /// The members by which admission now judges, if they may have changed since the last call.
     fn take_changed_members(&mut self) -> Option<Members>;
 

@@ -115,6 +115,10 @@ impl Environment for NodeEnvironment {
         self.membership.change(committed, next)
     }
 
+    fn retire_keys(&mut self) {
+        self.peers.disconnect(&self.membership.retire_keys());
+    }
+
     fn take_changed_members(&mut self) -> Option<Members> {
         self.membership.take_changed_members()
     }

@@ -117,6 +117,7 @@ pub(crate) fn has_edit(block: &Block, membership: &Membership) -> bool {
 fn client_keys(members: &Members) -> impl Iterator<Item = PublicKey> {
     let membership = members.membership();
     let administrators = membership.organisations.iter().map(|organisation| organisation.key);
-    let nodes = membership.nodes.iter().map(|node| node.key);
+    // Until a change has ended, a node may have only its outgoing key.
+    let nodes = membership.nodes.iter().chain(&membership.outgoing).map(|node| node.key);
     members.iter().map(|member| member.key).chain(administrators).chain(nodes)
 }

@@ -5,8 +5,11 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use quipu_crypto::key::PublicKey;
+use parking_lot::Mutex;
+use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_crypto::key_file::{self, KeyFileError};
 
 use crate::config::node_dir::{InitError, adopt_next_key};
 
@@ -52,6 +55,21 @@ pub(crate) fn choose(held: HeldKeys, listed: &[PublicKey]) -> KeyChoice {
 pub(crate) struct NextKeyFile {
     path: PathBuf,
     loaded: Option<FileVersion>,
+    reader: Arc<KeyReader>,
+}
+
+/// Reads the file as a restart of the node would.
+#[derive(Default)]
+struct KeyReader {
+    passphrase: Option<String>,
+    /// The last version that was read, because decrypting is slow on purpose.
+    last: Mutex<Option<(FileVersion, Option<PublicKey>)>>,
+}
+
+impl std::fmt::Debug for KeyReader {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("KeyReader")
+    }
 }
 
 /// The inode, and the time of the last modification in seconds and nanoseconds.
@@ -60,12 +78,35 @@ type FileVersion = (u64, i64, i64);
 impl NextKeyFile {
     /// Call this before the file is read, so that no later change is missed.
     pub(crate) fn loading(path: PathBuf) -> Self {
-        Self { loaded: version(&path), path }
+        Self { loaded: version(&path), ..Self::unloaded(path) }
     }
 
     /// For a node that has loaded no next key.
-    pub(crate) const fn unloaded(path: PathBuf) -> Self {
-        Self { path, loaded: None }
+    pub(crate) fn unloaded(path: PathBuf) -> Self {
+        Self { path, ..Self::default() }
+    }
+
+    /// Sets the passphrase with which the node was started.
+    pub(crate) fn with_passphrase(self, passphrase: Option<&str>) -> Self {
+        let reader = KeyReader { passphrase: passphrase.map(str::to_owned), last: Mutex::default() };
+        Self { reader: Arc::new(reader), ..self }
+    }
+
+    /// The key that a restart would load from the file. This may block for a second.
+    pub(crate) fn key(&self) -> Option<PublicKey> {
+        let current = version(&self.path)?;
+        let mut last = self.reader.last.lock();
+        if let Some((_, contents)) = last.filter(|(read, _)| *read == current) {
+            return contents;
+        }
+        let contents = match key_file::read(&self.path, self.reader.passphrase.as_deref()) {
+            Ok(key) => Some(SecretKey::public(&key)),
+            Err(KeyFileError::PassphraseNeeded { .. } | KeyFileError::WrongPassphrase { .. }) => None,
+            // The operator may yet mend the file's mode, which changes no version.
+            Err(_) => return None,
+        };
+        *last = Some((current, contents));
+        contents
     }
 
     pub(crate) fn path(&self) -> &Path {

@@ -5,9 +5,10 @@
 //! identified by its key, never by the contents of its messages.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use quinn::Incoming;
-use quipu_client::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5, CloseCode};
+use quinn::{Incoming, VarInt};
+use quipu_client::protocol::{CLIENT_ALPNS, CloseCode};
 use quipu_client::transport::close::close;
 use quipu_client::transport::quic;
 use quipu_client::transport::tls::{negotiated_protocol, proven_key};
@@ -24,17 +25,15 @@ use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::PEER_ALPN_3;
 
 /// The protocols that a node accepts. It picks the first one that the other side offers.
-pub(crate) const PROTOCOLS: [&[u8]; 9] = [
-    PEER_ALPN_3,
-    PEER_ALPN_2,
-    PEER_ALPN,
-    BULK_ALPN,
-    CLIENT_ALPN_5,
-    CLIENT_ALPN_4,
-    CLIENT_ALPN_3,
-    CLIENT_ALPN_2,
-    CLIENT_ALPN,
-];
+pub(crate) fn protocols() -> Vec<&'static [u8]> {
+    [PEER_ALPN_3, PEER_ALPN_2, PEER_ALPN, BULK_ALPN].into_iter().chain(CLIENT_ALPNS).collect()
+}
+
+/// The QUIC application error code for a key that the node does not know, although a newer block may list it. It is none
+/// of `CloseCode`, so every release tries again, and shows the reason that comes with it.
+const KEY_NOT_KNOWN_YET: VarInt = VarInt::from_u32(7);
+/// How long the node tries to catch up before it gives that code. A client waits a second to be accepted.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Accepts connections until the network is closed.
 pub(crate) async fn run(context: Arc<NetworkContext>) {
@@ -78,15 +77,18 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
             return;
         }
     };
-    drop(permit);
     let (Some(key), Some(alpn)) = (proven_key(&connection), negotiated_protocol(&connection)) else {
         close(&connection, CloseCode::Protocol);
         return;
     };
+    let is_client = CLIENT_ALPNS.contains(&alpn.as_slice());
+    // The permit also limits the unknown keys that wait here.
+    if is_client && !authorise_client(&context, key, &connection).await {
+        return;
+    }
+    drop(permit);
     match alpn.as_slice() {
-        CLIENT_ALPN | CLIENT_ALPN_2 | CLIENT_ALPN_3 | CLIENT_ALPN_4 | CLIENT_ALPN_5 => {
-            serve_client(&context, key, connection).await;
-        }
+        _ if is_client => serve_client(&context, key, connection).await,
         PEER_ALPN | PEER_ALPN_2 | PEER_ALPN_3 => {
             if let Some(slot) = authorise_peer(&context, key, &connection) {
                 let dialler = RemotePeer { slot, key, dialled: None };
@@ -122,13 +124,28 @@ fn authorise_peer(context: &NetworkContext, key: PublicKey, connection: &quinn::
     }
 }
 
-/// Serves a client connection, if its key is authorised and the connection limits allow it.
-async fn serve_client(context: &Arc<NetworkContext>, key: PublicKey, connection: quinn::Connection) {
-    let is_member = context.directory.borrow().members.contains(&key);
-    if !is_member {
-        refuse_unknown_key(key, &connection);
-        return;
+/// Returns whether the key may connect as a client. Otherwise closes the connection. Clients take a refusal for final, so
+/// a node that is behind must not refuse a key that it has not learned yet.
+async fn authorise_client(context: &NetworkContext, key: PublicKey, connection: &quinn::Connection) -> bool {
+    let is_member = || context.directory.borrow().members.contains(&key);
+    if is_member() {
+        return true;
     }
+    let is_current = timeout(CATCH_UP_TIMEOUT, context.handler.can_judge(key)).await == Ok(true);
+    if is_member() {
+        return true;
+    }
+    if is_current {
+        refuse_unknown_key(key, connection);
+    } else {
+        tracing::warn!(%key, from = %connection.remote_address(), "cannot tell yet whether an unknown key may connect");
+        connection.close(KEY_NOT_KNOWN_YET, b"the node does not know this key, but it has no leader or is behind");
+    }
+    false
+}
+
+/// Serves an authorised client, if the connection limits allow it.
+async fn serve_client(context: &Arc<NetworkContext>, key: PublicKey, connection: quinn::Connection) {
     let Some(permit) = context.clients.try_acquire(key, context.settings.max_clients) else {
         tracing::warn!(client = %key, from = %connection.remote_address(), "too many clients; refused");
         close(&connection, CloseCode::Full);

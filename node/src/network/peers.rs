@@ -10,10 +10,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_client::transport::tls::negotiated_protocol;
+use quipu_client::protocol::CloseCode;
+use quipu_client::transport::close::close;
+use quipu_client::transport::tls::{negotiated_protocol, proven_key};
 use quipu_consensus::input::SessionId;
 use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::Slot;
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::governance::Level;
 use tokio::sync::{mpsc, watch};
 
@@ -164,6 +167,17 @@ impl Peers {
                 fence.admit(*slot, session.level, bulk);
             }
             fence.admit(*slot, session.level, &session.connection)
+        });
+    }
+
+    /// Ends the sessions that were authenticated with one of `keys`. Once this returns, no frame is sent on them.
+    pub(crate) fn disconnect(&self, keys: &[PublicKey]) {
+        self.0.lock().current.retain(|_, session| {
+            let is_ended = proven_key(&session.connection).is_some_and(|key| keys.contains(&key));
+            if is_ended {
+                close(&session.connection, CloseCode::Stranger);
+            }
+            !is_ended
         });
     }
 

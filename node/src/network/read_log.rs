@@ -94,7 +94,11 @@ const fn is_read(request: &AnyRequestBody) -> bool {
                 | RequestBody::Measures
                 | RequestBody::AwaitCertified { .. }
         ) | AnyRequestBody::Extended(
-            ExtendedRequestBody::Levels | ExtendedRequestBody::Links | ExtendedRequestBody::HttpUrl
+            ExtendedRequestBody::Levels
+                | ExtendedRequestBody::Links
+                | ExtendedRequestBody::HttpUrl
+                | ExtendedRequestBody::NextKey
+                | ExtendedRequestBody::UseReserve
         )
     )
 }
@@ -237,7 +241,11 @@ fn describe_extended(request: &ExtendedRequestBody, line: &mut AccessLine) -> &'
         | ExtendedRequestBody::Members { .. }
         | ExtendedRequestBody::HasStayed { .. }
         | ExtendedRequestBody::MemberRecords { .. } => "membership",
-        ExtendedRequestBody::Levels | ExtendedRequestBody::Links | ExtendedRequestBody::HttpUrl => "other",
+        ExtendedRequestBody::Levels
+        | ExtendedRequestBody::Links
+        | ExtendedRequestBody::HttpUrl
+        | ExtendedRequestBody::NextKey
+        | ExtendedRequestBody::UseReserve => "other",
         _ => "unknown",
     }
 }

@@ -95,6 +95,8 @@ impl Replica {
         mut append: Append<ChainBlock>,
         out: &mut Vec<Output>,
     ) {
+        // This comes first, because the next step may put this node's own blocks into the message.
+        self.compare_with_leader((from, session), &append);
         if append.blocks.is_empty() {
             append = self.resolve_match_point(append, out);
         }
@@ -120,7 +122,7 @@ impl Replica {
     /// leader has all committed blocks, so a match point below the commit height is raised to it.
     fn resolve_match_point(&self, mut append: Append<ChainBlock>, out: &mut Vec<Output>) -> Append<ChainBlock> {
         // The term matters: a leader of an earlier term may lack blocks that were committed since.
-        if append.previous.height < self.committed.height && append.term == self.engine.status().term {
+        if append.previous.height < self.committed.height && append.term >= self.engine.status().term {
             append.previous = self.committed;
             append.commit = append.commit.max(self.committed);
         }

@@ -48,6 +48,8 @@ pub(crate) enum Output {
     Changed { ticket: Ticket, outcome: Result<Height, ChangeRejection> },
     /// Publish the committed membership, and the appended but uncommitted one (`next`) if there is one.
     Members { committed: MembershipAt, next: Option<Arc<Membership>> },
+    /// End the sessions of the keys that the published membership has retired, before any later frame is sent.
+    RetireKeys,
     /// Complete a linearizable read. If `confirmed`, the executed state is recent enough to serve it. Otherwise the
     /// read timed out or too many reads were pending.
     ReadNow { ticket: Ticket, confirmed: bool },

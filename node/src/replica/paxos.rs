@@ -93,7 +93,10 @@ impl Replica {
     /// Sends the engine's Paxos messages. They follow the step's other outputs, so the validator learns an adopted tip
     /// before any vote for it can arrive.
     pub(super) fn send_paxos_outputs(&mut self, out: &mut Vec<Output>) {
-        for output in self.engine.take_paxos_outputs() {
+        for mut output in self.engine.take_paxos_outputs() {
+            if let PaxosMessage::Suffix(suffix) = &mut output.message {
+                self.withhold_from_removed(output.to, &mut suffix.blocks);
+            }
             if let PaxosMessage::SuffixRequest(request) = output.message {
                 let source = Some(DownloadSource { peer: output.to, session: output.session, target: request.target });
                 if self.download.source != source {

@@ -132,6 +132,11 @@ impl ProposerState {
         self.in_chain.contains(id) || self.executed.contains(id)
     }
 
+    /// Returns whether the log may have transactions above `height`.
+    pub(super) fn has_transactions_above(&self, height: Height) -> bool {
+        self.last_transactions > height
+    }
+
     /// Returns whether this node executed the transaction recently.
     pub(super) fn was_recently_executed(&self, id: &TransactionId) -> bool {
         self.executed.contains(id)
@@ -222,7 +227,7 @@ impl Replica {
 
     /// Builds and proposes as many blocks as are due.
     pub(super) fn propose_due_blocks(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
-        while self.role == Role::Leader && !self.stopping {
+        while self.role == Role::Leader && !self.stopping && !self.awaits_key_retirement() {
             let Some(proposal) = self.engine.proposal() else { return };
             // Only `on_elected` proposes the opening block, because only it has the votes.
             if proposal.opening || self.must_pace(proposal.parent.height.next()) || !self.is_block_due(context) {

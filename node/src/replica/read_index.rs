@@ -1,17 +1,20 @@
 //! Linearizable reads (ReadIndex). The leader confirms its leadership and returns a height, and the read is served once
 //! this node has executed that height. On a BFT chain, every node gets the height from its own engine.
 //!
-//! Invariants: a confirmed read is served only from a state at or above its height. Every read is eventually confirmed
-//! or times out, unless it fails at once because too many are pending.
+//! Invariants: a confirmed read is served only from a state at or above its height. A follower asks for a height only
+//! once it has seen that the leader's log has its own committed blocks. Every read is eventually confirmed or times out,
+//! unless it fails at once because too many are pending.
 
 use std::collections::BTreeMap;
 
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::{Input as EngineInput, ReadTicket, SessionId, Tick};
-use quipu_crypto::id::{Height, Slot};
+use quipu_consensus::message::Append;
+use quipu_crypto::id::{Height, Slot, Term};
 
 use super::{Output, Replica, StepContext, Ticket, send_control_frame};
 use crate::limits::{ENGINE_SETTINGS, MAX_PENDING_READS, READ_WAIT_MS};
+use crate::protocol::block::ChainBlock;
 use crate::protocol::peer::PeerFrame;
 
 /// How long to wait for the response to a `ReadIndex` request before sending another, in milliseconds.
@@ -48,6 +51,8 @@ pub(super) struct LinearizableReads {
     /// Confirmed reads that wait for their height to be executed. The number in the key distinguishes reads of the same
     /// height.
     confirmed: BTreeMap<(Height, u64), PendingRead>,
+    /// The last leader whose log was seen to have this node's committed blocks, with its session and its term.
+    matching_leader: Option<((Slot, SessionId), Term)>,
 }
 
 impl LinearizableReads {
@@ -75,6 +80,14 @@ impl Replica {
         self.confirm_reads(context, out);
     }
 
+    /// Notes whether `append` names a block of the local chain at or above the commit height. After a forced recovery
+    /// or a restore, a leader may lack blocks that this node has committed, and its heights then say nothing about them.
+    pub(super) fn compare_with_leader(&mut self, leader: (Slot, SessionId), append: &Append<ChainBlock>) {
+        if [append.previous, append.commit].into_iter().any(|block| self.chain.at(block).is_some()) {
+            self.reads.matching_leader = Some((leader, append.term));
+        }
+    }
+
     /// Starts confirming the waiting reads. A leader uses its own engine. A follower sends one `ReadIndex` request for
     /// all of them, and reads that arrive in the meantime share the next request.
     fn confirm_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Output>) {
@@ -89,6 +102,9 @@ impl Replica {
             return;
         }
         let Some(leader) = self.leader_session() else { return };
+        if self.reads.matching_leader != Some((leader, self.engine.status().term)) {
+            return;
+        }
         let now = context.now;
         let last = self.reads.requests.last_key_value().map(|(_, request)| request);
         let is_outstanding =

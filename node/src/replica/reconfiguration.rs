@@ -219,17 +219,17 @@ impl Replica {
     pub(super) fn publish_membership(&mut self, out: &mut Vec<Output>) {
         let committed = self.chain.committed_tip();
         let tip = self.chain.tip();
-        let heights = (committed.membership_height(), tip.membership_height());
-        if self.published_membership == Some(heights) {
+        // A truncation can replace a membership block with another at the same height.
+        let hashes = (committed.membership_hash(), tip.membership_hash());
+        if self.published_membership.replace(hashes) == Some(hashes) {
             return;
         }
-        self.published_membership = Some(heights);
         out.push(Output::Members {
             committed: MembershipAt {
                 height: committed.membership_height(),
                 membership: Arc::clone(committed.membership()),
             },
-            next: (heights.0 != heights.1).then(|| Arc::clone(tip.membership())),
+            next: (hashes.0 != hashes.1).then(|| Arc::clone(tip.membership())),
         });
     }
 }

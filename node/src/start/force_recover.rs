@@ -16,7 +16,7 @@ use quipu_client::protocol::NodeStatus;
 use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
 use quipu_consensus::message::Watermark;
 use quipu_crypto::id::{BlockId, Height, Slot};
-use quipu_crypto::key::SecretKey;
+use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{Membership, Node};
@@ -174,8 +174,12 @@ impl Survivor {
         let membership_block = membership_block.map_err(|error| store_error(&store, &error))?;
         let recorded = recorded.unwrap_or_default();
         let is_stored = recorded.accepted.height <= height && rollback_check::has_block(&store, recorded.accepted);
+        let (others, lacking): (Vec<_>, Vec<_>) =
+            probe_peers(tip.membership(), prepared, &node, &key).await.into_iter().unzip();
+        let own = (!keys.has_all_keys(node.slot, tip.membership())).then_some(node.slot);
+        let lacking = Vec::from_iter(lacking.into_iter().flatten().chain(own));
         let survivor = Self {
-            others: probe_peers(tip.membership(), prepared, &node, &key).await,
+            others,
             certificate: load::read_certificate(&store, &tip),
             lost: (!is_stored).then_some(recorded.accepted),
             watermark_starts: recorded.start,
@@ -191,7 +195,7 @@ impl Survivor {
             _scratch: scratch,
         };
         survivor.check_not_recovered_before()?;
-        survivor.check_quorum_lost()?;
+        survivor.check_quorum_lost(&lacking)?;
         Ok(survivor)
     }
 
@@ -205,12 +209,13 @@ impl Survivor {
         }
     }
 
-    /// Fails if this node and the nodes that responded form a quorum.
-    fn check_quorum_lost(&self) -> Result<(), RecoverError> {
+    /// Fails if this node and the nodes that responded form a quorum. Those in `lacking` do not have the key that a
+    /// rotation in progress gives them, so they do not count among the new voters.
+    fn check_quorum_lost(&self, lacking: &[Slot]) -> Result<(), RecoverError> {
         let members = to_configuration(self.tip.membership());
         let is_up = |slot: Slot| slot == self.node.slot || self.others.iter().any(|other| other.is_reachable(slot));
         let rule = QuorumRule::of(self.tip.header().version);
-        if !(is_quorum(rule, &members.voters, is_up)
+        if !(is_quorum(rule, &members.voters, |slot| is_up(slot) && !lacking.contains(&slot))
             && (!members.is_joint() || is_quorum(rule, &members.outgoing, is_up)))
         {
             return Ok(());
@@ -350,13 +355,14 @@ fn store_error(store: &Store, error: &impl ToString) -> RecoverError {
     RecoverError::Start(StartError::Store { data: store.dir().to_owned(), message: error.to_string() })
 }
 
-/// Requests the status of all other nodes in `membership`, concurrently. A denied node counts as down.
+/// Requests the status of all other nodes in `membership`, concurrently. A denied node counts as down. Each comes
+/// with its slot if it lacks its new key.
 async fn probe_peers(
     membership: &Membership,
     prepared: &PreparedNode,
     local: &Node,
     key: &SecretKey,
-) -> Vec<ProbedPeer> {
+) -> Vec<(ProbedPeer, Option<Slot>)> {
     let mut probes = JoinSet::new();
     let mut slots = vec![local.slot];
     for node in membership.outgoing.iter().chain(&membership.nodes) {
@@ -364,25 +370,35 @@ async fn probe_peers(
             slots.push(node.slot);
             let node = node.clone();
             if prepared.deny.slots(membership).contains(&node.slot) {
-                probes.spawn(async { ProbedPeer { node, status: None } });
+                probes.spawn(async { (ProbedPeer { node, status: None }, None) });
             } else {
-                probes.spawn(probe_peer(node, prepared.config.contacts.clone(), key.clone()));
+                let new_key = membership.node(node.slot).map(|new| new.key).filter(|new| *new != node.key);
+                probes.spawn(probe_peer(node, new_key, prepared.config.contacts.clone(), key.clone()));
             }
         }
     }
     let mut others = probes.join_all().await;
-    others.sort_by_key(|other| other.node.slot);
+    others.sort_by_key(|(other, _)| other.node.slot);
     others
 }
 
-async fn probe_peer(node: Node, contacts: Vec<SeedNode>, key: SecretKey) -> ProbedPeer {
+async fn probe_peer(
+    node: Node,
+    new_key: Option<PublicKey>,
+    contacts: Vec<SeedNode>,
+    key: SecretKey,
+) -> (ProbedPeer, Option<Slot>) {
     let mut status = None;
+    let mut lacking = None;
     if let Ok(client) = Client::with_contacts(vec![Endpoint::from(&node)], &contacts, &key, ClientSettings::default()) {
         // A slow resolver must not make a running node look lost.
         client.resolve_names().await;
         let reported = client.reader(STATUS_TIMEOUT).status().await.ok();
         status = reported.filter(|reported| reported.slot == node.slot).map(Box::new);
+        if let Some(new_key) = new_key.filter(|_| status.is_some()) {
+            lacking = client.lacks_next_key(node.slot, new_key, STATUS_TIMEOUT).await.then_some(node.slot);
+        }
         client.close().await;
     }
-    ProbedPeer { node, status }
+    (ProbedPeer { node, status }, lacking)
 }

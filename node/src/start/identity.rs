@@ -54,7 +54,8 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
     let query = prepared.membership_query();
     let mut has_warned = false;
     loop {
-        if let Some(proven) = query.fetch(&trusted, patience).await.filter(|proven| proven.height > committed.height) {
+        let proven = query.fetch(&trusted, patience).await;
+        if let Some(proven) = proven.filter(|proven| proven.height > committed.height) {
             let newer = records(prepared, &[&proven]);
             if !newer.is_empty() {
                 return settle(prepared, &newer, Some(proven));

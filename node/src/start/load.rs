@@ -58,6 +58,9 @@ pub trait StartupStorage {
     fn lock(&self) -> Result<Option<Vec<u8>>, Self::Error> {
         Ok(None)
     }
+    fn certificate(&self, _height: Height) -> Result<Option<Certificate>, Self::Error> {
+        Ok(None)
+    }
     /// Whether the error may be transient, such as an I/O failure, as opposed to corrupt data.
     fn may_pass(error: &Self::Error) -> bool;
 }
@@ -177,7 +180,11 @@ fn read_state<S: StartupStorage>(
             leader: last_leader(storage, tip.header())?,
         };
         let signer = NodeSigner { network: tip.network(), slot: options.node.slot, keys: options.keys.clone() };
-        Box::new(Bft::new(options.settings, restored, StandardRules, Box::new(signer), now))
+        let engine = Bft::new(options.settings, restored, StandardRules, Box::new(signer), now);
+        match membership_certificate(storage, &base) {
+            Some(certificate) => Box::new(engine.with_membership_certificate(to_engine_certificate(&certificate))),
+            None => Box::new(engine),
+        }
     } else if engine == EngineKind::Paxos {
         Box::new(Paxos::new(options.settings, restored, PaxosRules, now, entropy))
     } else {
@@ -195,6 +202,14 @@ fn read_state<S: StartupStorage>(
         executed_time: header.time,
     };
     Ok(StartupState { beginning: initial_state, base, blocks, tip, cut, lacking })
+}
+
+/// The first stored certificate that covers the membership block in force at `base`.
+fn membership_certificate<S: StartupStorage>(storage: &S, base: &ChainTip) -> Option<Certificate> {
+    // A node that was catching up may have committed the block together with many later ones. It then serves none.
+    const MAX_DISTANCE: usize = 64;
+    let heights = (base.membership_height().get()..=base.id().height.get()).take(MAX_DISTANCE);
+    heights.map(Height).find_map(|height| storage.certificate(height).ok()?)
 }
 
 /// The leader of the tip's term. Only a membership block can have none, and its body is never pruned.
@@ -334,6 +349,10 @@ pub(super) fn read_certificate<S: StartupStorage>(storage: &S, tip: &ChainTip) -
 
 impl StartupStorage for Store {
     type Error = StoreError;
+
+    fn certificate(&self, height: Height) -> Result<Option<Certificate>, StoreError> {
+        self.certificate(height)
+    }
 
     fn tip(&self) -> BlockId {
         self.tip()

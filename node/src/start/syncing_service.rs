@@ -43,6 +43,10 @@ impl RequestHandler for StatusOnlyHandler {
         Box::pin(ready(response))
     }
 
+    fn can_judge(&self, _: PublicKey) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        Box::pin(ready(false))
+    }
+
     fn call_extended(
         &self,
         _: PublicKey,

@@ -6,6 +6,9 @@
 //! exceeds the floor by an eighth. If a background write fails anyway and the store stalls its writers, the node halts
 //! as it does after any failed write.
 //!
+//! An administrator can open the space below the floor, the *reserve*, for a few seconds to revoke a member. The node then
+//! takes blocks, but still refuses its clients' other transactions.
+//!
 //! This module also estimates the space that a copy of the store needs.
 
 use std::path::Path;
@@ -27,26 +30,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// coincides with a retried compaction ends sooner.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An open reserve ends at half of the floor, or at this many free bytes if that is less.
+const RESERVE_END_BYTES: u64 = 256 * 1024 * 1024;
+
 /// Runs the monitor until the event loop is gone or the store fails.
 pub fn run(store: &Store, floor: u64, events: &Sender<LoopEvent>, status: &SharedStatus) {
     let mut threshold = FreeSpaceThreshold { floor, enough: true };
     let mut stall_detector = WriteStallDetector::default();
+    let mut takes_blocks = true;
     loop {
         if let Some(reason) = stall_detector.check(store) {
             return drop(events.send(LoopEvent::Broken(reason)));
         }
-        let crossed = match store.free_space() {
-            Ok(free) => {
-                status.set(|node| node.disk.free = free);
-                threshold.update(free).map(|enough| (enough, free))
-            }
+        let free = match store.free_space() {
+            Ok(free) => free,
             Err(error) => {
                 let sent =
                     events.send(LoopEvent::Broken(format!("cannot read the free space of the store's disk: {error}")));
                 return drop(sent);
             }
         };
-        if let Some((enough, free)) = crossed {
+        status.set(|node| node.disk.free = free);
+        if let Some(enough) = threshold.update(free) {
             status.set(|node| node.disk.full = !enough);
             store.set_min_free(floor, !enough);
             if enough {
@@ -54,6 +59,13 @@ pub fn run(store: &Store, floor: u64, events: &Sender<LoopEvent>, status: &Share
             } else {
                 tracing::error!(free, floor, dir = %store.dir().display(),
                     "the disk is nearly full; this node will not accept blocks or lead until space is freed");
+            }
+        }
+        let uses_reserve = !threshold.enough && status.reserve.is_open() && free >= RESERVE_END_BYTES.min(floor / 2);
+        let enough = threshold.enough || uses_reserve;
+        if std::mem::replace(&mut takes_blocks, enough) != enough {
+            if uses_reserve {
+                tracing::warn!(free, floor, "an administrator has opened the disk's reserve; accepting blocks briefly");
             }
             if events.send(LoopEvent::Replica(Event::Space { enough })).is_err() {
                 return;

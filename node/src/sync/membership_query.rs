@@ -6,19 +6,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_client::{Client, ClientSettings, KnownNetwork, ProofError, SeedNode};
-use quipu_crypto::id::{Height, Incarnation, Slot};
+use quipu_crypto::id::{Height, Incarnation, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Node;
 use quipu_ledger::quorum::QuorumRule;
+use quipu_ledger::store::Store;
 
 use crate::membership::MembershipAt;
 use crate::membership::deny::DenyList;
+use crate::sync::abandoned;
 use crate::sync::answers::gather;
 
 /// Timeout of each request to a peer.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a node needs to ask its peers.
 pub(crate) struct MembershipQuery {
@@ -39,11 +42,33 @@ pub(crate) enum Patience {
     AllPeers,
 }
 
+/// What a peer has proven.
+pub(crate) struct Proven {
+    pub(crate) membership: MembershipAt,
+    /// The term of the certified block.
+    pub(crate) term: Term,
+    /// The height of a forced recovery in the proof, if it has discarded blocks that the asking node has executed.
+    pub(crate) discarded_by: Option<Height>,
+}
+
+/// The asking node's chain, to compare with those of its peers.
+pub(crate) struct OwnChain<'s> {
+    pub(crate) store: &'s Store,
+    /// The latest term that a peer has reported, even if it then proved nothing.
+    pub(crate) peer_term: Mutex<Term>,
+}
+
 impl MembershipQuery {
     /// Asks the contacts, and each node of the committed membership block `trusted`. Returns the newest membership that
     /// one of them proves.
     pub(crate) async fn fetch(&self, trusted: &Block, patience: Patience) -> Option<MembershipAt> {
-        let known = trusted.membership()?;
+        let answers = self.answers(trusted, patience, None).await;
+        answers.into_iter().map(|proven| proven.membership).max_by_key(|proven| proven.height)
+    }
+
+    /// Like [`Self::fetch`], but returns every answer, and compares each one's chain with `own`.
+    pub(crate) async fn answers(&self, trusted: &Block, patience: Patience, own: Option<&OwnChain<'_>>) -> Vec<Proven> {
+        let Some(known) = trusted.membership() else { return Vec::new() };
         let network = KnownNetwork::new(self.genesis.clone())
             .with_trusted_membership(trusted.clone())
             .with_contacts(&self.contacts)
@@ -54,10 +79,10 @@ impl MembershipQuery {
         let mut requests = Vec::new();
         for (slot, source) in &sources {
             for key in &self.keys {
-                requests.push(async move { Some((*slot, ask(source.clone(), key, trusted).await?)) });
+                requests.push(async move { Some((*slot, ask(source.clone(), key, trusted, own).await?)) });
             }
         }
-        let is_enough = |answers: &[(Option<Slot>, MembershipAt)]| {
+        let is_enough = |answers: &[(Option<Slot>, Proven)]| {
             let has_answered = |voter: &&Node| answers.iter().any(|(slot, _)| *slot == Some(voter.slot));
             match (patience, QuorumRule::of(self.genesis.header().version)) {
                 (Patience::AllPeers, _) => false,
@@ -67,18 +92,21 @@ impl MembershipQuery {
                 (Patience::SomeVoters, _) => !answers.is_empty(),
             }
         };
-        gather(requests, is_enough).await.into_iter().map(|(_, proven)| proven).max_by_key(|proven| proven.height)
+        gather(requests, is_enough).await.into_iter().map(|(_, proven)| proven).collect()
     }
 }
 
 /// Asks the first node of `network` that responds for the membership at its newest certified block. Its block is
 /// downloaded only if it is not `trusted`.
-async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<MembershipAt> {
+async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block, own: Option<&OwnChain<'_>>) -> Option<Proven> {
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let fetch = async {
         let reader = client.reader(REQUEST_TIMEOUT);
         // This fails at once if the nodes refuse the key, whereas a proof is awaited for the whole timeout.
-        reader.status().await.ok()?;
+        let status = reader.status().await.ok()?;
+        if let Some(mut latest) = own.map(|own| own.peer_term.lock()) {
+            *latest = status.term.max(*latest);
+        }
         let certification = match client.certification(Height::ZERO, REQUEST_TIMEOUT).await {
             Ok(certification) => certification,
             // The peer may be of release 0.1. Under load its latest state is never certified yet, but the proof of an
@@ -97,7 +125,15 @@ async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<
             recorded.block().clone()
         };
         let membership = block.membership().filter(|_| block.id() == proven)?;
-        Some(MembershipAt { height: proven.height, membership: Arc::new(membership.clone()) })
+        let discarded_by = match own {
+            Some(own) => abandoned::discarding_recovery(own.store, &certification, &client).await,
+            None => None,
+        };
+        Some(Proven {
+            membership: MembershipAt { height: proven.height, membership: Arc::new(membership.clone()) },
+            term: certification.block.term,
+            discarded_by,
+        })
     };
     let proven = fetch.await;
     client.close().await;

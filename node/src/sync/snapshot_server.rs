@@ -56,6 +56,11 @@ impl SnapshotServer {
         Self(Arc::new(SnapshotServerInner { store, key, requests }))
     }
 
+    /// The node's key.
+    pub(crate) fn key(&self) -> &SecretKey {
+        &self.0.key
+    }
+
     /// Responds with the chunk that has this hash, or with the manifest if `chunk` is `None`. The response is
     /// [`SyncResponse::Later`] if the snapshot is not ready in time.
     pub async fn answer(&self, chunk: Option<Hash>) -> ResponseBody {

@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::access_log::AccessLog;
 use super::archive::ArchiveStats;
+use super::reserve::DiskReserve;
 use crate::clock;
 use crate::diagnostics::slow_writes::SlowWriteLog;
 use crate::limits::MAX_WAITING_PROOFS;
@@ -60,6 +61,7 @@ pub struct SharedStatus {
     links: Mutex<LinkTable>,
     /// The counters of the BFT engine, if the node runs it.
     pub(crate) bft: Mutex<Option<BftStatus>>,
+    pub(crate) reserve: DiskReserve,
     /// Set at startup if the node serves HTTP.
     pub(crate) http_url: OnceLock<String>,
     /// Set at startup if the node has an archive.
@@ -97,6 +99,7 @@ impl SharedStatus {
             peer_levels: Mutex::default(),
             links: Mutex::default(),
             bft: Mutex::default(),
+            reserve: DiskReserve::default(),
             http_url: OnceLock::new(),
             archive: OnceLock::new(),
             in_force: OnceLock::new(),

@@ -214,6 +214,9 @@ impl Environment for TestEnvironment {
         self.membership.change(committed, next)
     }
 
+    // These nodes connect without proving a key.
+    fn retire_keys(&mut self) {}
+
     fn take_changed_members(&mut self) -> Option<Members> {
         self.membership.take_changed_members()
     }

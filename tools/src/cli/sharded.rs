@@ -42,7 +42,7 @@ fn scope(command: &[&str]) -> Option<Scope> {
         | ["request", "send"]
         | ["tx", "show" | "submit"]
         | ["receipt", "get"]
-        | ["shard", "list" | "move" | "remove" | "give-up"]
+        | ["shard", "list" | "move" | "remove" | "repair"]
         | ["relay" | "mirror"] => Scope::AllShards,
         ["get" | "scan" | "history"] | ["tx", "put" | "delete" | "apply" | "import"] | ["rules", "try" | "check"] => {
             Scope::Keys

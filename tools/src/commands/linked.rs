@@ -2,8 +2,9 @@
 
 pub(crate) mod intent;
 pub(crate) mod link;
+mod lost_buckets;
 pub(crate) mod shard;
 mod shard_advice;
-mod shard_give_up;
 mod shard_list;
 mod shard_progress;
+mod shard_repair;

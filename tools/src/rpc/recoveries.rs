@@ -54,7 +54,7 @@ pub(crate) async fn up_to(
 
 /// Whether a recovery can lie between blocks of these terms. Each raises the term by at least [`RECOVERY_TERM_JUMP`], and by
 /// more after a long outage, so the terms do not tell the number of recoveries.
-const fn may_have_recovered(earlier: Term, later: Term) -> bool {
+pub(crate) const fn may_have_recovered(earlier: Term, later: Term) -> bool {
     later.get().saturating_sub(earlier.get()) >= RECOVERY_TERM_JUMP
 }
 

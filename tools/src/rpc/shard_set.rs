@@ -31,7 +31,7 @@ pub(crate) struct Shard {
     /// For each sharded namespace, the ring that this shard has approved and its buckets.
     pub(crate) parts: BTreeMap<Namespace, (Ring, ShardRecord)>,
     pub(crate) rules: BTreeMap<Namespace, RuleList>,
-    contacts: Vec<(NetworkId, Contact)>,
+    pub(crate) contacts: Vec<(NetworkId, Contact)>,
 }
 
 /// A shard that could not be read.
@@ -105,7 +105,13 @@ impl ShardSet {
         let rings = BTreeMap::from_iter(parts.map(|(namespace, (ring, _))| (namespace.clone(), ring.clone())));
         let mut set = Self { given, others: Vec::new(), missing: Vec::new(), rings };
         while let Some(next) = set.unread() {
-            for read in join_all(next.into_iter().map(|network| set.read_other(network, keys, timeout))).await {
+            // Only a restored shard may still lead to a former one that was unlinked and shut down.
+            let is_unlinked = |network: NetworkId| {
+                set.rings.values().all(|ring| !ring.ledgers.contains(&network))
+                    && set.given.contacts.iter().all(|(linked, _)| *linked != network)
+            };
+            let limit = |network| if is_unlinked(network) { FORMER_TIMEOUT } else { timeout };
+            for read in join_all(next.into_iter().map(|network| set.read_other(network, keys, limit(network)))).await {
                 match read {
                     Ok(shard) => set.add(shard),
                     Err(missing) => set.missing.push(missing),

@@ -47,7 +47,7 @@ pub(crate) fn run_with_ledgers<T>(
     block_on(async {
         let result = work(&ledgers).await;
         ledgers.close().await;
-        result
+        result.map_err(|error| session.with_restore_hint(error))
     })
 }
 

@@ -138,7 +138,7 @@ impl LedgerArgs {
                 Some(key) => (key.clone(), key),
                 None => (session.connection_key(), session.key.clone()),
             };
-            let opened = Session::connect(genesis, connection_key, Vec::new(), global.timeout)?;
+            let opened = session.connect_other(genesis, Vec::new(), &connection_key)?;
             ledgers.add(opened.with_budget(other.read_budget.clone()).signing_with(key).ledger(&other, timeout));
         }
         Ok(ledgers)
@@ -146,7 +146,7 @@ impl LedgerArgs {
 }
 
 impl GlobalArgs {
-    /// These options for another ledger, to which `--contact` does not apply.
+    /// These options for another ledger, which `--contact` does not name first.
     pub(crate) fn for_ledger(&self, path: &Path) -> Self {
         let read_budget = self.read_budget.as_ref().map(ReadBudget::separate);
         Self { network: Some(path.to_owned()), contacts: Vec::new(), read_budget, ..self.clone() }
@@ -175,6 +175,13 @@ impl Session {
         }
     }
 
+    /// A session to another ledger. The nodes of its genesis or its link may all be gone, so this session's contacts are
+    /// tried last.
+    fn connect_other(&self, genesis: Genesis, contacts: Vec<SeedNode>, key: &SharedKey) -> Result<Self, CliError> {
+        let last_resorts = [self.client.contacts(), &self.last_resorts].concat();
+        Self { genesis, contacts, last_resorts, ..self.clone() }.reconnect(key)
+    }
+
     /// A session with `key` to the ledger of a link. Fails unless the link has the genesis of `network`.
     pub(crate) fn linked(&self, network: NetworkId, contact: &Contact, key: &SharedKey) -> Result<Self, CliError> {
         let genesis = GenesisDocument::parse(&contact.genesis).ok().and_then(|document| document.validate().ok());
@@ -184,7 +191,7 @@ impl Session {
         let contacts = contact.nodes.iter().filter_map(seed).collect();
         let is_own = key.public() == self.key.public();
         let connection_key = if is_own { self.connection_key() } else { key.clone() };
-        let session = Self::connect(genesis, connection_key, contacts, self.timeout)?;
+        let session = self.connect_other(genesis, contacts, &connection_key)?;
         Ok(session.with_budget(self.client.read_budget().map(ReadBudget::separate)).signing_with(key.clone()))
     }
 
@@ -196,6 +203,7 @@ impl Session {
             client: ledger.client.clone(),
             timeout: global.timeout,
             contacts: Vec::new(),
+            last_resorts: Vec::new(),
         }
     }
 }
@@ -310,7 +318,15 @@ impl From<LinkedError> for CliError {
                 "rolled_back",
                 &format!(
                     "rebuild that shard from a copy that is newer than its last move or, if there is none, run \
-                     `quipu shard give-up {name}`"
+                     `quipu shard repair {name}`"
+                ),
+            ),
+            LinkedError::LostBuckets(name, _) => with(
+                ExitKind::Failure,
+                "lost_buckets",
+                &format!(
+                    "rebuild that shard from a copy that is newer than its last move or, if there is none, run \
+                     `quipu shard repair {name}`, which fetches the keys again as they were handed over"
                 ),
             ),
             LinkedError::NotRolledBack(_) => with(

@@ -58,6 +58,7 @@ mod linked_verifier;
 mod lying_node;
 mod membership;
 mod mirror;
+mod mishaps;
 mod network;
 mod operations;
 mod operator;

@@ -297,6 +297,19 @@ impl Assets {
         .await
     }
 
+    /// Lists the allowances on all accounts, each with its account, its asset and its spender.
+    #[doc(hidden)] // For the command line.
+    pub async fn all_allowances(
+        &self,
+        options: &ReadOptions<Vec<u8>>,
+    ) -> Result<Listing<((Account, Name, Owner), Allowance), Vec<u8>>, ReadError> {
+        self.list(RecordKey::ALLOWANCES, options, |key, value| match key {
+            RecordKey::Allowance(account, asset, spender) => Some(((account, asset, spender), value)),
+            _ => None,
+        })
+        .await
+    }
+
     /// The first of `candidates` that has an allowance on the account.
     pub(crate) async fn first_spender(
         &self,

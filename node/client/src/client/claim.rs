@@ -96,6 +96,8 @@ const fn consistency_of(body: &ExtendedRequestBody) -> Option<Consistency> {
         ExtendedRequestBody::Levels
         | ExtendedRequestBody::Supply { .. }
         | ExtendedRequestBody::Links
+        | ExtendedRequestBody::NextKey
+        | ExtendedRequestBody::UseReserve
         | ExtendedRequestBody::HttpUrl => None,
     }
 }

@@ -16,8 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
+use quipu_crypto::id::NetworkId;
 use quipu_ledger::codec;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -69,6 +70,8 @@ pub(crate) enum OverloadPolicy {
 #[derive(Debug)]
 pub(crate) struct NodeConnection {
     pub(crate) connection: quinn::Connection,
+    /// The network in the node's status, once the client has asked. `None` if the node has sent another response.
+    pub(super) network: OnceCell<Option<NetworkId>>,
     outgoing: mpsc::Sender<Bytes>,
     in_flight: Arc<InFlightRequests>,
     permits: Semaphore,
@@ -121,6 +124,7 @@ impl NodeConnection {
         let monitor = tokio::spawn(monitor.run());
         Self {
             connection,
+            network: OnceCell::new(),
             outgoing,
             in_flight,
             permits: Semaphore::new(MAX_IN_FLIGHT),

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::connection::NodeConnection;
 use super::remote_node::AttemptError;
 use crate::ClientSettings;
-use crate::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5, CloseCode};
+use crate::protocol::{CLIENT_ALPNS, CloseCode};
 use crate::transport::connect::first_to_connect;
 use crate::transport::connector::{Connector, HandshakeError};
 use crate::transport::quic;
@@ -54,9 +54,8 @@ impl Dialler {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
         });
-        let alpns = [CLIENT_ALPN_5, CLIENT_ALPN_4, CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN];
         let limit = self.settings.connect_timeout;
-        let result = self.connector.connect(address, key, &alpns, transport, limit).await;
+        let result = self.connector.connect(address, key, &CLIENT_ALPNS, transport, limit).await;
         result.map_err(|error| match error {
             HandshakeError::Signer(error) => AttemptError::Signer(error),
             HandshakeError::KeyMismatch(key) => AttemptError::KeyMismatch(address, key),

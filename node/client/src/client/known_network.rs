@@ -44,6 +44,8 @@ pub struct KnownNetwork {
     /// Nodes to use instead of those in `membership`, until a key mismatch leads to a proof.
     reported: Option<Vec<membership::Node>>,
     contacts: Vec<SeedNode>,
+    /// Contacts that probably belong to another ledger.
+    last_resorts: Vec<SeedNode>,
     /// Whether a node has proven `membership` to this client as its newest. Contacts that it does not list are then
     /// probably retired, and come last.
     is_proven: bool,
@@ -67,8 +69,8 @@ enum NodeSelection {
 pub(super) enum KeyProofError {
     #[error("the node sent no proof of that key: {0}")]
     Request(ClientError),
-    #[error("the node sent no proof of that key")]
-    NoProof,
+    #[error("the node sent no proof of that key{}", restore_hint(cache.as_deref()))]
+    NoProof { cache: Option<PathBuf> },
     #[error("the node's proof of that key is not valid: {0}")]
     Invalid(InvalidProofReason),
     #[error("the node's chain contains no key change")]
@@ -102,6 +104,7 @@ impl KnownNetwork {
             genesis,
             reported: None,
             contacts: Vec::new(),
+            last_resorts: Vec::new(),
             is_proven: false,
             cache: None,
             selection: NodeSelection::All,
@@ -111,10 +114,18 @@ impl KnownNetwork {
     }
 
     /// Adds nodes to try first, until a node has proven a membership without them. A contact with the key of a known node
-    /// gives that node an additional address.
+    /// gives that node an additional address. The client skips a contact whose node belongs to another network.
     #[must_use]
     pub fn with_contacts(mut self, contacts: &[SeedNode]) -> Self {
         self.contacts.extend_from_slice(contacts);
+        self
+    }
+
+    /// Adds nodes to try after all others: the contacts of a ledger that is linked to this one.
+    #[doc(hidden)] // For the command line.
+    #[must_use]
+    pub fn with_last_resorts(mut self, contacts: &[SeedNode]) -> Self {
+        self.last_resorts.extend_from_slice(contacts);
         self
     }
 
@@ -213,15 +224,17 @@ impl KnownNetwork {
             let key = contact.endpoint().key;
             uses_seeds && listed.iter().all(|node| node.key != key)
         };
-        let seeds = self.contacts.iter().filter(is_seed);
-        let seeds = seeds.map(|contact| RemoteNode::new(contact.endpoint(), Vec::new()));
+        let network = self.genesis.header().network;
+        let seed = |contact: &SeedNode| RemoteNode::new(contact.endpoint(), Vec::new()).of_network(network, false);
         let is_bft = self.genesis.header().is_bft();
         let mut members = Vec::from_iter(listed.iter().filter(is_selected));
         members.sort_by_key(|node| is_bft && node.role != membership::NodeRole::Voter);
         let members = members.into_iter().map(Into::into).collect();
-        let mut nodes = Vec::from_iter(apply_contacts(members, &self.contacts));
+        let mut nodes =
+            Vec::from_iter(apply_contacts(members, &self.contacts).map(|node| node.of_network(network, true)));
         let position = if self.is_proven { nodes.len() } else { 0 };
-        nodes.splice(position..position, seeds);
+        nodes.splice(position..position, self.contacts.iter().filter(is_seed).map(seed));
+        nodes.extend(self.last_resorts.iter().filter(is_seed).map(seed));
         nodes.retain(|node| !self.denied.contains(&node.endpoint.key));
         if !is_bft {
             return RouterNodes::trusted(nodes);
@@ -295,9 +308,14 @@ impl KnownNetwork {
         // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
         // One from another block belongs to another chain, such as a restored one.
         if trust.is_some() && start != Some(self.membership.header_bytes()) {
-            return Err(InvalidProofReason::WrongStart { cache: self.cache.clone().filter(|file| file.exists()) });
+            return Err(InvalidProofReason::WrongStart { cache: self.saved_membership() });
         }
         Ok((&self.genesis, VerifyPolicy { trust, not_before }))
+    }
+
+    /// The file from which the known membership may have come.
+    fn saved_membership(&self) -> Option<PathBuf> {
+        self.cache.clone().filter(|file| file.exists())
     }
 
     /// The limit on a transaction's lifetime in the known membership.
@@ -313,7 +331,7 @@ impl KnownNetwork {
     /// Verifies the response to [`Self::proof_request`].
     pub(super) fn verify(&self, response: &ResponseBody) -> Result<VerifiedCertification, KeyProofError> {
         let ResponseBody::Proof { receipt } = response else {
-            return Err(KeyProofError::NoProof);
+            return Err(KeyProofError::NoProof { cache: self.saved_membership() });
         };
         let proof = codec::decode(receipt, MAX_RECEIPT_BYTES).map_err(InvalidProofReason::Decode);
         proof.and_then(|proof| self.verify_certification(&proof)).map_err(KeyProofError::Invalid)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quipu_crypto::id::Slot;
+use quipu_crypto::key::PublicKey;
 
 use crate::protocol::{ExtendedRequestBody, ExtendedResponseBody, LinkTable, NodeLinks, OrderingEngine};
 use crate::{Client, ClientError, ReadError};
@@ -22,6 +23,13 @@ impl Client {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether the node in `slot` says that it could not switch to `key`. A node of release 0.5 or earlier cannot tell.
+    #[doc(hidden)] // For nodes and the command line.
+    pub async fn lacks_next_key(&self, slot: Slot, key: PublicKey, timeout: Duration) -> bool {
+        let response = self.read_extended(ExtendedRequestBody::NextKey, Some(slot), timeout).await;
+        matches!(response, Ok(ExtendedResponseBody::NextKey(next)) if next != Some(key))
     }
 
     /// Reads the URL at which the node in `slot` serves the HTTP API and the explorer, if it does. This needs no leader.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::membership::Node;
 use tokio::time::{Instant, timeout_at};
 
 use super::known_network::{fetch_membership, fetch_signer};
@@ -26,6 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The limit of such an attempt. That node may be slow on purpose, and other requests wait meanwhile.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a certificate of a change that has just been made.
+const LEARNING_PAUSE: Duration = Duration::from_millis(20);
 
 impl Client {
     /// Starts the task, unless it is running or the client cannot verify a membership.
@@ -33,6 +36,24 @@ impl Client {
         if self.0.network.is_some() {
             self.0.node_follower.get_or_init(|| Some(tokio::spawn(run(Arc::downgrade(&self.0))).abort_handle()));
         }
+    }
+
+    /// Learns the current nodes, and caches them, unless one of those that the client knows is among `remaining`. A
+    /// short-lived client ends before the task would. This gives up after a few seconds.
+    #[doc(hidden)] // For the command line.
+    pub async fn learn_replaced_nodes(&self, remaining: &[Node]) {
+        let is_kept = |old: &Node| remaining.iter().any(|new| (new.key, &new.address) == (old.key, &old.address));
+        let learn = async {
+            while let Ok(known) = self.verifier().await
+                && known.membership_block().membership().is_some_and(|it| !it.nodes.iter().any(is_kept))
+            {
+                let router = self.router();
+                let index = router.preferred.load(Ordering::Relaxed);
+                self.check_nodes(&router, index, Height::ZERO).await;
+                tokio::time::sleep(LEARNING_PAUSE).await;
+            }
+        };
+        let _timed_out = tokio::time::timeout(MEMBERSHIP_TIMEOUT, learn).await;
     }
 
     /// Ends the task, or keeps it from starting. It would otherwise connect again.

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::signer::SignerError;
 use tokio::time::Instant;
@@ -35,6 +36,9 @@ pub(crate) enum AttemptError {
     /// The node at this address presented this key instead of the expected one.
     #[error("it has another key than expected, {1}")]
     KeyMismatch(SocketAddr, PublicKey),
+    /// The node belongs to the network with this id.
+    #[error("it is a node of another ledger, {0}")]
+    OtherNetwork(NetworkId),
     /// The node is connected, but has sent no part of a response for this long.
     #[error("no response within {0:.1?}")]
     TimedOut(Duration),
@@ -54,8 +58,8 @@ pub(crate) struct EncodedRequest {
     is_long_poll: bool,
     /// Whether it submits a transaction.
     pub(super) is_submission: bool,
-    /// See [`AnyRequestBody::required_protocols`].
-    protocols: &'static [&'static [u8]],
+    /// See [`AnyRequestBody::oldest_protocol`].
+    oldest_protocol: Option<&'static [u8]>,
     /// What to do if too many requests to the node are in flight.
     overload_policy: OverloadPolicy,
     /// Multiplies the request timeout.
@@ -70,7 +74,7 @@ impl EncodedRequest {
             bytes: body.encode(),
             is_long_poll: body.is_long_poll(),
             is_submission: matches!(body, AnyRequestBody::Base(RequestBody::Submit { .. })),
-            protocols: body.required_protocols(),
+            oldest_protocol: body.oldest_protocol(),
             overload_policy: match body {
                 // Leader discovery must not queue behind the requests that it would redirect.
                 AnyRequestBody::Base(RequestBody::Status) => OverloadPolicy::Bypass,
@@ -87,6 +91,58 @@ impl EncodedRequest {
     }
 }
 
+/// The network to which a node must belong. Its key does not show that: a contact can have any key, and the same node
+/// directory can be listed in two genesis files.
+#[derive(Clone, Copy, Debug)]
+struct ExpectedNetwork {
+    id: NetworkId,
+    /// Whether the client's membership has the node. Otherwise only a contact names it.
+    is_listed: bool,
+}
+
+impl ExpectedNetwork {
+    /// `reported` is [`NodeConnection::network`].
+    fn is_met_by(self, reported: Option<&Option<NetworkId>>) -> bool {
+        reported.is_some_and(|reported| reported.map_or(self.is_listed, |id| id == self.id))
+    }
+
+    /// Sends `request` on a connection whose node has not shown this network yet. A node that only a contact names gets
+    /// the request once it has. A listed one gets it at once, which saves a round trip, and its response waits.
+    async fn check_and_send(
+        self,
+        connection: &NodeConnection,
+        dialler: &Dialler,
+        request: &EncodedRequest,
+        sent: &AtomicBool,
+    ) -> Result<ResponseBody, AttemptError> {
+        let exchange = RemoteNode::exchange(connection, dialler, request, sent);
+        // A transaction names its network, so a node of another one rejects it.
+        if self.is_listed && request.is_submission {
+            return exchange.await;
+        }
+        let ask = async || {
+            let mut status = EncodedRequest::new(&AnyRequestBody::Base(RequestBody::Status), false);
+            status.timeout_multiplier = request.timeout_multiplier;
+            match RemoteNode::exchange(connection, dialler, &status, &AtomicBool::new(false)).await? {
+                ResponseBody::Status(status) => Ok(Some(status.network)),
+                _ => Ok::<_, AttemptError>(None),
+            }
+        };
+        let check = async {
+            match connection.network.get_or_try_init(ask).await? {
+                reported if self.is_met_by(Some(reported)) => Ok(()),
+                Some(other) => Err(AttemptError::OtherNetwork(*other)),
+                None => Err(AttemptError::Unreachable("it does not say to which ledger it belongs".to_owned())),
+            }
+        };
+        if self.is_listed {
+            return tokio::try_join!(check, exchange).map(|((), response)| response);
+        }
+        check.await?;
+        exchange.await
+    }
+}
+
 /// One node as the client sees it. It connects on demand.
 #[derive(Debug)]
 pub(crate) struct RemoteNode {
@@ -95,6 +151,8 @@ pub(crate) struct RemoteNode {
     pub(super) names: Vec<String>,
     /// The address at which a connection attempt last found an unexpected key, and that key.
     pub(crate) unexpected_key: Mutex<Option<(SocketAddr, PublicKey)>>,
+    /// `None` for a client that knows no genesis.
+    expected: Option<ExpectedNetwork>,
     link: RwLock<Option<Arc<NodeConnection>>>,
     throttle: Throttle,
     connecting: tokio::sync::Mutex<Option<(Instant, AttemptError)>>,
@@ -112,10 +170,16 @@ impl RemoteNode {
             endpoint,
             names,
             unexpected_key: Mutex::new(None),
+            expected: None,
             link: RwLock::new(None),
             throttle: Throttle::default(),
             connecting: tokio::sync::Mutex::new(None),
         }
+    }
+
+    /// Believes the node only if it belongs to the network `id`. `is_listed` says that a membership of that network has it.
+    pub(super) fn of_network(self, id: NetworkId, is_listed: bool) -> Self {
+        Self { expected: Some(ExpectedNetwork { id, is_listed }), ..self }
     }
 
     /// Makes one attempt at this node. Sets `sent` once the node may have received the request.
@@ -149,8 +213,20 @@ impl RemoteNode {
             // Boxed, so that the large connect future does not enlarge the future of every request.
             None => Box::pin(self.link(dialler)).await?,
         };
-        if let Some(oldest) = request.protocols.first()
-            && !negotiated_protocol(&connection.connection).is_some_and(|name| request.protocols.contains(&&*name))
+        match self.expected.filter(|expected| !expected.is_met_by(connection.network.get())) {
+            None => Self::exchange(&connection, dialler, request, sent).await,
+            Some(expected) => Box::pin(expected.check_and_send(&connection, dialler, request, sent)).await,
+        }
+    }
+
+    async fn exchange(
+        connection: &NodeConnection,
+        dialler: &Dialler,
+        request: &EncodedRequest,
+        sent: &AtomicBool,
+    ) -> Result<ResponseBody, AttemptError> {
+        if let Some(oldest) = request.oldest_protocol
+            && negotiated_protocol(&connection.connection).is_none_or(|name| name.as_slice() < oldest)
         {
             let detail = format!("it runs an older release, and this request needs {}", oldest.escape_ascii());
             return Err(AttemptError::Protocol(detail));

@@ -24,6 +24,8 @@ enum NodeAttemptState {
     Unreachable(String),
     /// The node presented an unexpected key.
     KeyMismatch(String),
+    /// The node belongs to another network.
+    OtherNetwork(String),
     /// The node is reachable, but cannot serve the request now.
     Unavailable(String),
     /// The node lacks the block that a read needs.
@@ -157,6 +159,7 @@ impl<'a> RetryState<'a> {
             AttemptError::Signer(error) => NodeAttemptState::Signer(error),
             AttemptError::Closed(_) => NodeAttemptState::Unavailable(failure.to_string()),
             AttemptError::KeyMismatch(..) => NodeAttemptState::KeyMismatch(failure.to_string()),
+            AttemptError::OtherNetwork(_) => NodeAttemptState::OtherNetwork(failure.to_string()),
             AttemptError::TimedOut(_) | AttemptError::Unreachable(_) => {
                 NodeAttemptState::Unreachable(failure.to_string())
             }
@@ -212,7 +215,8 @@ impl<'a> RetryState<'a> {
     }
 
     /// Whether retrying is pointless: at least one node has refused for a permanent reason, and all others have done
-    /// the same, are unreachable or have an unexpected key. Or every node lacks the block. Called after each round
+    /// the same, are unreachable or have an unexpected key. Or every node lacks the block, or belongs to
+    /// another network. Called after each round
     /// over the first `count` nodes.
     pub(crate) fn should_give_up(&self, count: usize) -> bool {
         let has_refused = |state: &NodeAttemptState| {
@@ -224,14 +228,20 @@ impl<'a> RetryState<'a> {
                     | NodeAttemptState::Signer(_)
             )
         };
+        let is_foreign = |state: &NodeAttemptState| matches!(state, NodeAttemptState::OtherNetwork(_));
         let has_failed = |state: &NodeAttemptState| {
-            has_refused(state) || matches!(state, NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_))
+            has_refused(state)
+                || is_foreign(state)
+                || matches!(state, NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_))
         };
         let states = || self.nodes.iter().take(count).map(|(_, state)| state);
         let has_pruned = |state: &NodeAttemptState| matches!(state, NodeAttemptState::Pruned(_));
         let is_pruned = states().any(has_pruned)
-            && self.nodes.iter().all(|(_, state)| has_pruned(state) || (self.returns_pruned && has_failed(state)));
-        is_pruned || (states().all(has_failed) && states().any(has_refused))
+            && self
+                .nodes
+                .iter()
+                .all(|(_, state)| has_pruned(state) || is_foreign(state) || (self.returns_pruned && has_failed(state)));
+        is_pruned || states().all(is_foreign) || (states().all(has_failed) && states().any(has_refused))
     }
 
     /// The result for the caller when the deadline has passed or retrying is pointless.
@@ -275,6 +285,7 @@ impl<'a> RetryState<'a> {
                 NodeAttemptState::Untried => "the deadline passed before it was contacted".to_owned(),
                 NodeAttemptState::Unreachable(detail)
                 | NodeAttemptState::KeyMismatch(detail)
+                | NodeAttemptState::OtherNetwork(detail)
                 | NodeAttemptState::Unavailable(detail)
                 | NodeAttemptState::Pruned(detail) => detail.clone(),
                 NodeAttemptState::UnknownClientKey => CloseCode::Stranger.meaning().to_owned(),

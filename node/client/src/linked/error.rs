@@ -47,7 +47,7 @@ pub enum LinkedError {
     #[error("a sharded namespace takes keys of 1 to 1022 bytes, and values of at most 128 KiB")]
     TooLarge,
     /// No shard served a bucket before the timeout.
-    #[error("no shard serves the bucket: it is being moved, or its shard does not respond")]
+    #[error("no shard serves the bucket: it is being moved, or its shard does not respond or was restored")]
     NotServed,
     /// The two shards have different rings, so no bucket can move between them.
     #[error("the shards '{0}' and '{1}' have not approved the same ring")]
@@ -82,6 +82,9 @@ pub enum LinkedError {
     /// The shard has proven another ring or other buckets than it had just reported.
     #[error("shard '{0}' has proven other buckets than it had reported: a move is running, or a node is faulty")]
     RecordChanged(String),
+    /// The shard has forgotten moves to it, which had this many buckets.
+    #[error("shard '{0}' has lost the keys of {1} buckets that it had received: it was restored from an older copy")]
+    LostBuckets(String, usize),
 }
 
 fn write_text(ledger: &str, error: &WriteError) -> String {

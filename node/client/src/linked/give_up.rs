@@ -8,23 +8,31 @@ use futures_util::future::try_join_all;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::shard::{BucketSet, GiveUp, Ring, ShardRecord};
+use quipu_ledger::shard::{BucketSet, GiveUp, Outgoing, Ring, ShardRecord, Stage};
 use quipu_ledger::system::system_key;
 
 use super::routes::held_buckets;
 use super::{Ledger, LinkedError, ShardState, Shards};
 use crate::protocol::Consistency;
 
-type Records = BTreeMap<NetworkId, ShardRecord>;
+pub(super) type Records = BTreeMap<NetworkId, ShardRecord>;
 
 impl Shards {
     /// The request that ends the claim of the shard `restored` to the buckets that other shards have. It changes
-    /// nothing. Once the shard's administrators have sent the request, call [`Self::discard`].
+    /// nothing. Once the shard's administrators have sent the request, call [`Self::discard`]. The shard can then no longer
+    /// get back the buckets that it received after its backup, so prefer [`Self::repair`].
     ///
     /// # Errors
     /// [`LinkedError::NotRolledBack`], [`LinkedError::CannotGiveUp`], or if a linked shard does not prove its buckets.
     pub async fn plan_give_up(&self, restored: NetworkId) -> Result<GiveUp, LinkedError> {
+        let (_, records) = self.proven_records(restored).await?;
+        plan(&self.namespace, restored, &records, |it| self.ledgers.name(it))
+    }
+
+    /// The shards that may have exchanged buckets with `restored`, including itself, and their records.
+    pub(super) async fn proven_records(&self, restored: NetworkId) -> Result<(Vec<Ledger>, Records), LinkedError> {
         let states = self.read_linked_shards(restored).await?;
+        let ledgers = states.iter().map(|state| state.ledger.clone()).collect();
         let proven = states.into_iter().map(async |ShardState { ledger, part }| {
             let (ring, record) = part.ok_or_else(|| LinkedError::NotJoined(ledger.name.clone()))?;
             // The restored ledger checks its own record when it executes the request.
@@ -36,8 +44,7 @@ impl Shards {
             }
             Ok::<_, LinkedError>((ledger.network(), record))
         });
-        let records = Records::from_iter(try_join_all(proven).await?);
-        plan(&self.namespace, restored, &records, |it| self.ledgers.name(it))
+        Ok((ledgers, Records::from_iter(try_join_all(proven).await?)))
     }
 
     /// Reads `restored`, the current shards, and the former ones that a shard with the newest ring has not unlinked.
@@ -73,21 +80,34 @@ async fn require_proof(ledger: &Ledger, key: Vec<u8>, expected: Vec<u8>) -> Resu
     }
 }
 
-fn plan(
+/// The number of the last message that any shard has received from `source`.
+pub(super) fn most_received(records: &Records, source: NetworkId) -> u64 {
+    records.values().map(|it| it.received_from(source)).fold(0, u64::max)
+}
+
+pub(super) fn plan(
     namespace: &Namespace,
     restored: NetworkId,
     records: &Records,
     name: impl Fn(NetworkId) -> String,
 ) -> Result<GiveUp, LinkedError> {
-    let most_received = |source| records.values().map(|it| it.received_from(source)).fold(0, u64::max);
+    let most_received = |source| most_received(records, source);
     let before = records.get(&restored).filter(|it| it.sent < most_received(restored));
     let before = before.ok_or_else(|| LinkedError::NotRolledBack(name(restored)))?;
     let refuse = |cause: &str| Err(LinkedError::CannotGiveUp(name(restored), cause.to_owned()));
     let peers = records.iter().filter(|(network, _)| **network != restored);
 
+    // A source holds its frozen buckets until it closes the move, even if the restored shard has taken them over.
+    let claims = |peer, record: &ShardRecord| {
+        let is_over = |it: &Outgoing| {
+            it.target == restored && it.stage == Stage::Emptied && before.received_from(peer) >= record.sent
+        };
+        let is_handed_over = record.outgoing.as_ref().is_some_and(is_over);
+        Vec::from_iter(held_buckets(record).filter(|bucket| !is_handed_over || record.serving.contains(*bucket)))
+    };
     // The claim of another restored shard may be the stale one.
     let sound = peers.clone().filter(|(peer, it)| it.sent >= most_received(**peer));
-    let elsewhere = BucketSet::from_iter(sound.flat_map(|(_, record)| held_buckets(record)));
+    let elsewhere = BucketSet::from_iter(sound.flat_map(|(peer, record)| claims(*peer, record)));
     let buckets = BucketSet::from_iter(held_buckets(before).filter(|bucket| elsewhere.contains(*bucket)));
     let kept = BucketSet::from_iter(held_buckets(before).filter(|bucket| !elsewhere.contains(*bucket)));
 
@@ -95,13 +115,14 @@ fn plan(
     for (peer, record) in peers {
         let other = name(*peer);
         // A raised counter would confirm a batch that never arrived.
-        if record.outgoing.as_ref().is_some_and(|it| it.target == restored) {
+        let is_awaited = record.sent > before.received_from(*peer);
+        if is_awaited && record.outgoing.as_ref().is_some_and(|it| it.target == restored) {
             return refuse(&format!("shard '{other}' is moving buckets to it"));
         }
-        if held_buckets(record).any(|bucket| kept.contains(bucket)) {
+        if claims(*peer, record).into_iter().any(|bucket| kept.contains(bucket)) {
             return refuse(&format!("shard '{other}' was restored too, and either may have the current keys"));
         }
-        if record.sent > before.received_from(*peer) {
+        if is_awaited {
             received.insert(*peer, record.sent);
         }
     }

@@ -133,7 +133,9 @@ impl Ledgers {
         let genesis = genesis.filter(|genesis| genesis.network_id() == network)?;
         let seed = |(key, address): &(_, String)| SeedNode::try_from(format!("{key}@{address}")).ok();
         let seeds: Vec<SeedNode> = contact.nodes.iter().filter_map(seed).collect();
-        let mut nodes = KnownNetwork::new(genesis.block()).with_contacts(&seeds);
+        // The link has the nodes of the time of its approval, so the user's contacts may be the only way.
+        let mut nodes =
+            KnownNetwork::new(genesis.block()).with_contacts(&seeds).with_last_resorts(via.client.contacts());
         if let Some(dir) = &self.cache {
             nodes = nodes.cached_in(dir);
         }

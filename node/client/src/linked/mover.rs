@@ -11,6 +11,7 @@ use quipu_ledger::rule_list::RuleList;
 use quipu_ledger::shard::{Batch, Bucket, MoveKind, MoveStep, Outgoing, Ring, ShardRecord, Stage};
 use quipu_ledger::step::Step;
 
+use super::forgotten::has_gap;
 use super::{Backoff, Ledger, LinkedError, Phase, ShardState, Shards};
 use crate::ReadError;
 use crate::protocol::{Consistency, Entry, RequestBody, ResponseBody};
@@ -119,15 +120,18 @@ impl Shards {
     }
 
     /// Fails if a shard has received more messages from another than that one has sent. A move from the latter would
-    /// freeze buckets for ever, or hand over outdated keys. `states` are those of [`Self::survey`].
+    /// freeze buckets for ever, or hand over outdated keys. Also fails if a shard has forgotten messages that it had
+    /// received, because a further move to it would keep it from receiving them again. `states` are those of [`Self::survey`].
     ///
     /// # Errors
-    /// [`LinkedError::RolledBack`].
+    /// [`LinkedError::LostBuckets`] or [`LinkedError::RolledBack`].
     pub async fn refuse_rolled_back(
         &self,
         states: &[(NetworkId, Result<ShardState, LinkedError>)],
     ) -> Result<(), LinkedError> {
-        let states = states.iter().filter_map(|(_, state)| state.as_ref().ok());
+        let states = Vec::from_iter(states.iter().filter_map(|(_, state)| state.as_ref().ok()));
+        self.refuse_lost_buckets(&states).await?;
+        let states = states.into_iter();
         let records = Vec::from_iter(states.filter_map(|state| Some((&state.ledger, &state.part.as_ref()?.1))));
         for (source, ours) in &records {
             for (target, theirs) in &records {
@@ -183,6 +187,10 @@ impl Shards {
                 // Another mover has begun the next move.
                 return Ok(());
             }
+            if has_gap(&ours, theirs.received_from(from)) {
+                // Another mover is ahead, or the target has just been restored. The next plan tells which.
+                return Err(LinkedError::NotServed);
+            }
             if theirs.received_from(from) < ours.sent {
                 let batch = source.value(&Batch::key(&self.namespace), Batch::decode).await?.unwrap_or_default();
                 let proof = target.proof_from(source, backward, &key, ours_at).await?;
@@ -214,7 +222,7 @@ impl Shards {
     }
 
     /// Sends a step. `record` is `None` if another mover has changed a record since it was read.
-    async fn send_step(
+    pub(super) async fn send_step(
         &self,
         ledger: &Ledger,
         kind: MoveKind,

@@ -232,12 +232,18 @@ impl Shards {
         let mut asked = BTreeSet::new();
         let mut reads = FuturesUnordered::new();
         let mut held = BucketSet::default();
-        let read = |network| async move { (network, self.read_state(network, consistency).await) };
+        let read = |network, is_former| async move {
+            // Only a restored shard may still lead to a former one that was unlinked and shut down.
+            let is_unlinked = is_former && self.ledgers.first().link(network).await.is_ok_and(|link| link.is_none());
+            let wait = if is_unlinked { self.survey_wait() } else { Duration::MAX };
+            let state = timeout(wait, self.read_state(network, consistency)).await;
+            (network, state.unwrap_or_else(|_| Err(LinkedError::NoResponse(self.ledgers.name(network)))))
+        };
         loop {
-            reads.extend(ring.ledgers.iter().copied().filter(|it| asked.insert(*it)).map(read));
+            reads.extend(ring.ledgers.iter().copied().filter(|it| asked.insert(*it)).map(|it| read(it, false)));
             if reads.is_empty() && held.len() < usize::from(BUCKETS) {
                 // One at a time and the latest first, because the earlier ones may have been shut down.
-                reads.extend(ring.former.iter().copied().rfind(|it| asked.insert(*it)).map(read));
+                reads.extend(ring.former.iter().copied().rfind(|it| asked.insert(*it)).map(|it| read(it, true)));
             }
             let responses = states.iter().filter(|(_, state)| state.is_ok()).count();
             let wait = waits.map_or(Duration::MAX, |[first, later]| if responses < 2 { first } else { later });

@@ -5,6 +5,7 @@
 //! as the opaque bytes of [`ResponseBody::Proof`]. Failures are still [`ResponseBody::Unavailable`].
 
 use quipu_crypto::id::{BlockId, Height, Slot, TimeMs, TransactionId};
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::asset::{Posting, StatementLine};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Governance, Level};
@@ -67,6 +68,10 @@ pub enum ExtendedResponseBody {
     },
     /// The height of the block.
     HeightBefore(Height),
+    /// The key, or `None` if the node has no next key that it can read.
+    NextKey(Option<PublicKey>),
+    /// Whether the node's disk is full, so that the request had an effect.
+    UseReserve(bool),
 }
 
 /// What most commands need of the current membership, without its lists.

@@ -20,7 +20,7 @@ use quipu_ledger::shard::BucketSet;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{Consistency, MAX_REQUEST_BYTES, Request, RequestBody, SyncRequest};
+use super::{CLIENT_ALPN, Consistency, MAX_REQUEST_BYTES, Request, RequestBody, SyncRequest};
 
 /// ALPN of client connections that also carry [`ExtendedRequestBody`].
 pub const CLIENT_ALPN_2: &[u8] = b"quipu-client/2";
@@ -31,9 +31,15 @@ pub const CLIENT_ALPN_3: &[u8] = b"quipu-client/3";
 /// [`ExtendedRequestBody::HttpUrl`].
 pub const CLIENT_ALPN_4: &[u8] = b"quipu-client/4";
 /// ALPN of client connections that also carry the *shortcuts*, which are the variants from
-/// [`ExtendedRequestBody::MembershipSummary`] on. Each saves bytes or round trips, and a client gets the same answer from
+/// [`ExtendedRequestBody::MembershipSummary`] to [`ExtendedRequestBody::HeightBefore`]. Each saves bytes or round trips, and a client gets the same answer from
 /// an older node by other requests.
 pub const CLIENT_ALPN_5: &[u8] = b"quipu-client/5";
+/// ALPN of client connections that also carry [`ExtendedRequestBody::NextKey`] and [`ExtendedRequestBody::UseReserve`].
+const CLIENT_ALPN_6: &[u8] = b"quipu-client/6";
+/// The ALPNs of all versions of the client protocol, newest first.
+#[doc(hidden)] // For nodes.
+pub const CLIENT_ALPNS: [&[u8]; 6] =
+    [CLIENT_ALPN_6, CLIENT_ALPN_5, CLIENT_ALPN_4, CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN];
 /// Maximum number of blocks in the response to [`ExtendedRequestBody::Blocks`].
 pub const MAX_RANGE_BLOCKS: usize = 2048;
 /// Maximum number of keys in [`ExtendedRequestBody::Values`], and of items in the list of a shortcut.
@@ -201,6 +207,11 @@ pub enum ExtendedRequestBody {
         /// Considers only the blocks up to this executed one, so that all nodes give the same answer.
         up_to: Height,
     },
+    /// Reads the public key to which the responding node could switch in a key rotation. It needs `quipu-client/6`.
+    NextKey,
+    /// Lets a node with a full disk take blocks for a few seconds, so that a member can be revoked. Only an organisation's
+    /// administrator may send this. It needs `quipu-client/6`.
+    UseReserve,
 }
 
 impl ExtendedRequestBody {
@@ -293,19 +304,17 @@ impl AnyRequestBody {
         }
     }
 
-    /// The ALPNs under which a node can decode the request, oldest first, or none if every node can.
-    pub(crate) const fn required_protocols(&self) -> &'static [&'static [u8]] {
-        match self {
-            Self::Base(_) => &[],
-            _ if self.is_shortcut() => &[CLIENT_ALPN_5],
-            Self::Extended(ExtendedRequestBody::StatementLines { .. } | ExtendedRequestBody::Values { .. }) => {
-                &[CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5]
-            }
-            Self::Extended(ExtendedRequestBody::TransactionIds(_) | ExtendedRequestBody::HttpUrl) => {
-                &[CLIENT_ALPN_4, CLIENT_ALPN_5]
-            }
-            Self::Extended(_) => &[CLIENT_ALPN_2, CLIENT_ALPN_3, CLIENT_ALPN_4, CLIENT_ALPN_5],
-        }
+    /// The oldest ALPN under which a node can decode the request, or `None` if every node can. The ALPNs differ only in
+    /// their last digit, so they compare as their versions do.
+    pub(crate) const fn oldest_protocol(&self) -> Option<&'static [u8]> {
+        let Self::Extended(body) = self else { return None };
+        Some(match body {
+            ExtendedRequestBody::NextKey | ExtendedRequestBody::UseReserve => CLIENT_ALPN_6,
+            _ if body.is_shortcut() => CLIENT_ALPN_5,
+            ExtendedRequestBody::TransactionIds(_) | ExtendedRequestBody::HttpUrl => CLIENT_ALPN_4,
+            ExtendedRequestBody::StatementLines { .. } | ExtendedRequestBody::Values { .. } => CLIENT_ALPN_3,
+            _ => CLIENT_ALPN_2,
+        })
     }
 
     /// Whether the request is one of the shortcuts of [`CLIENT_ALPN_5`].

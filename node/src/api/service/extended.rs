@@ -83,6 +83,7 @@ impl ClientService {
                 };
                 self.serve_read(Consistency::Linearizable, read).await
             }
+            ExtendedRequestBody::NextKey => ExtendedResponseBody::NextKey(self.next_key()).to_response(),
             ExtendedRequestBody::HttpUrl => {
                 ExtendedResponseBody::HttpUrl(self.status.http_url.get().cloned()).to_response()
             }

@@ -8,6 +8,7 @@ mod links;
 mod look;
 mod own_members;
 mod paxos;
+mod recovery;
 mod upgrade;
 mod workers;
 

@@ -143,7 +143,11 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     assert_eq!(network.metric(0, "quipu_archive_lag_seconds"), 0);
     assert!(network.metric(0, "quipu_archive_written_bytes_total") > 0);
 
+    let errors = network.metric(0, WRITE_ERRORS);
     fs::rename(&place, place.with_file_name("lost")).unwrap();
+    wait_until("the node has tried again", || network.metric(0, WRITE_ERRORS) > errors + 1);
+    assert!(!place.exists());
+    fs::remove_file(network.processes.dir(0).join("archive.place")).unwrap();
     wait_until("the archive is written again", || place.join(FIRST_SEGMENT).exists() && is_archived());
 
     network.processes.stop_and_skip_replay_window();

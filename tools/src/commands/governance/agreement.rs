@@ -10,6 +10,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_genesis::text::{write_grants, write_lifetime};
 use quipu_ledger::codec;
 use quipu_ledger::governance::Level;
+use quipu_ledger::membership::Node;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Policy;
 use quipu_ledger::state::value_hash;
@@ -178,6 +179,21 @@ pub(crate) fn buckets(shards: &ShardSet) -> Vec<String> {
         }
         if let (unheld @ 1.., true) = (shards.unheld_buckets(name), shards.missing.is_empty()) {
             lines.push(format!("{unheld} buckets of {name} are on no shard"));
+        }
+    }
+    lines
+}
+
+/// The links by which a client without a cache cannot reach a shard, because they have none of its addresses.
+pub(crate) fn stale_links(shards: &ShardSet) -> Vec<String> {
+    let mut lines = Vec::new();
+    for shard in shards.responding() {
+        for (network, contact) in &shard.contacts {
+            let Some(Ok(other)) = shards.find(*network) else { continue };
+            let is_linked = |node: &Node| contact.nodes.iter().any(|(_, address)| *address == node.address);
+            if !other.current.membership.nodes.iter().any(is_linked) {
+                lines.push(format!("the link of {} to {} has none of its current nodes", shard.name, other.name));
+            }
         }
     }
     lines

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::ReadError;
 use quipu_client::linked::{Ledger, Ledgers};
-use quipu_client::protocol::MEMBERSHIP_PROOF;
+use quipu_client::protocol::{MEMBERSHIP_PROOF, Unavailable};
+use quipu_client::{ReadError, ReadOptions};
 use quipu_crypto::id::NetworkId;
 use quipu_genesis::GenesisDocument;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
-use quipu_ledger::governance::{GovernanceAction, Level};
+use quipu_ledger::governance::{GovernanceAction, Level, system_namespace};
 use quipu_ledger::limits::{MAX_NODES, MAX_RECEIPT_BYTES};
 use quipu_ledger::link::{Contact, Link};
 use quipu_ledger::operation::Namespace;
@@ -172,13 +172,43 @@ pub(crate) async fn plan_ring(
             None if ring.epoch == 1 => {
                 actions.push(GovernanceAction::Shard(namespace, next, ring.buckets_of(ledger.network())));
             }
-            None => actions.push(GovernanceAction::Shard(namespace, next, BucketSet::default())),
+            None => {
+                let serving = founding_buckets(states.iter().map(|(it, ..)| it), &namespace, ledger.network()).await?;
+                actions.push(GovernanceAction::Shard(namespace, next, serving));
+            }
         }
         plan.push((ledger.clone(), actions));
     }
     // A new shard comes first, so that no ring ever names a ledger that knows nothing of it.
     plan.sort_by_key(|(_, actions)| !matches!(actions.last(), Some(GovernanceAction::Shard(..))));
     Ok(plan)
+}
+
+/// The buckets that the first ring gave to `network`. A ledger that is joining has any only if it was restored to before
+/// that ring. No move brought them, so nothing else could give them back.
+async fn founding_buckets(
+    shards: impl Iterator<Item = &Ledger>,
+    namespace: &Namespace,
+    network: NetworkId,
+) -> Result<BucketSet, CliError> {
+    let mut options = ReadOptions::default();
+    options.limit = 1;
+    for shard in shards {
+        if shard.ring(namespace).await?.is_none_or(|ring| ring.all_ledgers().all(|listed| listed != network)) {
+            continue;
+        }
+        let oldest =
+            match shard.client.history(&system_namespace(), &Ring::key(namespace), &options, shard.timeout).await {
+                Ok(history) => history.items.first().and_then(|it| Ring::decode(it.value.as_ref()?).ok()),
+                // Nodes that have pruned it must not keep an interrupted addition from going on.
+                Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => None,
+                Err(error) => return Err(error.into()),
+            };
+        if let Some(first) = oldest.filter(|ring| ring.epoch == 1) {
+            return Ok(first.buckets_of(network));
+        }
+    }
+    Ok(BucketSet::default())
 }
 
 /// What gives the ledgers that are joining the rules that the others have for `namespace`. Fails if those differ.

@@ -153,7 +153,7 @@ impl Revoke {
         if self.authority.alone {
             return self.asking.edit_alone(global, output, &self.names, None);
         }
-        let requested = self.asking.request_change(global, output, async |membership, context| {
+        let requested = self.asking.ending_keys().request_change(global, output, async |membership, context| {
             for name in &self.names {
                 if !context.is_removed(membership, protocol::Listed::Member(name.clone())).await? {
                     let key = find(membership, name)?.key;
@@ -176,7 +176,7 @@ impl Rotate {
             Some(consented) => consented.key,
             None => keys::public_key(&self.member_key)?,
         };
-        let requested = self.asking.request_change(global, output, async |membership, context| {
+        let requested = self.asking.ending_keys().request_change(global, output, async |membership, context| {
             if !context.is_elsewhere(membership, &has_member(&self.name)) {
                 context.refuse_replaced(&key)?;
                 find(membership, &self.name)?.key = key;

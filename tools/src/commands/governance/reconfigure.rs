@@ -17,11 +17,14 @@ mod edits;
 pub(crate) mod fixture;
 mod goal;
 mod inherit;
+mod key_warnings;
+mod leftovers;
 mod names;
 mod node_levels;
 mod outcome;
 mod private;
 mod report;
+mod reserve;
 mod review;
 mod sender;
 mod shared;
@@ -54,6 +57,7 @@ pub(crate) use self::names::{ReuseArgs, check_names};
 use self::outcome::await_stable_membership;
 pub(crate) use self::private::PrivateImpact;
 pub(crate) use self::report::Report;
+pub(crate) use self::reserve::{ends_member_key, with_reserve};
 pub(crate) use self::review::{LOOKUP_TIMEOUT, Review, read_consequences, session_for};
 pub(crate) use self::shared::{EditContext, SharedChangeArgs};
 pub(crate) use self::status::RequestStatus;
@@ -127,6 +131,9 @@ impl ChangeArgs {
         session.run(async {
             let mut draft = Draft::start(self, &session, &approvers, output).await?;
             edit(&mut draft.after, &approvers).map_err(|error| draft.explain(error))?;
+            let checked =
+                edits::check(&session.client, draft.before.members(), &draft.after, session.read_timeout()).await;
+            checked.map_err(|error| draft.explain(error))?;
             let report = self.request_edited(output, None, &session, &approvers, draft).await?;
             report.ok_or_else(|| self.unchanged_error("membership"))?.print(output)
         })

@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_crypto::signature::Signature;
 use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::recovery::SignedRecovery;
 use quipu_node::api::http::view::GovernanceChange;
@@ -19,8 +20,8 @@ use self::merge::Merge;
 use crate::args::{GlobalArgs, ReaderArgs};
 use crate::commands::governance::reconfigure::{
     APPROVALS_HINT, ApprovalArgs, Approvers, DescribeRequest, LOOKUP_TIMEOUT, Report, RequestStatus, RequestSummary,
-    ReuseArgs, Review, check_names, closing_warning, printable, read_consequences, refuse_system_namespace,
-    session_for,
+    ReuseArgs, Review, check_names, closing_warning, ends_member_key, printable, read_consequences,
+    refuse_system_namespace, session_for, with_reserve,
 };
 use crate::commands::governance::{agreement, reconfigure};
 use crate::error::CliError;
@@ -191,7 +192,10 @@ impl Send {
         let mut bundle = request.signed.clone();
         let session = Session::open_reader(global, &self.identity)?;
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let report = session.run(async {
+        let is_revocation = |change: &SignedRequest| ends_member_key(&before.membership, &change.request.membership);
+        let mut administrators = vec![session.key.clone()];
+        administrators.retain(|_| bundle.change.as_ref().is_some_and(is_revocation));
+        let report = session.run(with_reserve(&session, &administrators, async {
             let network = before.block.header().network;
             let read_timeout = timeout.min(READ_TIMEOUT);
             let session = session_for(&session, network, read_timeout).await?;
@@ -242,7 +246,7 @@ impl Send {
                 Ok(RequestStatus::Applied(_)) => report.repeated(),
                 _ => report,
             })
-        })?;
+        }))?;
         report.print(output)
     }
 }

@@ -8,17 +8,19 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quipu_client::linked::{Ledgers, Shards};
 use quipu_crypto::id::NetworkId;
+use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::limits::MAX_SHARDS;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Detail;
-use quipu_ledger::shard::Ring;
+use quipu_ledger::shard::{BucketSet, Ring};
 use serde_json::json;
 
 use super::link::{read_url, report};
+use super::lost_buckets;
 use super::shard_advice::old_ring_warning;
-use super::shard_give_up::GiveUp;
 use super::shard_list;
 use super::shard_progress::RingProgress;
+use super::shard_repair::Repair;
 use crate::args::GlobalArgs;
 use crate::commands::devnet::shards::{http_urls, is_running, shard_dir, shard_dirs};
 use crate::commands::devnet::start_shard;
@@ -63,12 +65,14 @@ pub(crate) enum ShardCommand {
     /// Needs no administrator. Use it after the requests of `shard add --sign` or `shard remove --sign` have been sent,
     /// or to resume a move that was interrupted.
     Move(NamespaceArgs),
-    /// Make a restored shard give up the buckets that it has handed over since its backup.
+    /// Bring a restored shard's buckets in line with the moves since its backup.
     ///
-    /// Deletes its stale keys in those buckets, so that buckets can move again. Writes to them that it has accepted since
-    /// the restore are lost. Every shard must respond. Needs the restored shard's administrators, and includes its
-    /// upgrade to protocol level 6. If it is interrupted, or once the request of --sign has been sent, repeat the command.
-    GiveUp(GiveUp),
+    /// The shard receives the buckets that it has forgotten once more, with the values that their sources handed over. It
+    /// gives up those that have left it, and their stale keys are deleted. Writes to either kind that only this shard had
+    /// are lost. Every shard must respond. Giving up needs the restored shard's administrators, and includes its upgrade to
+    /// protocol level 6. If it is interrupted, or once the request of --sign has been sent, repeat the command.
+    #[command(visible_alias = "give-up")]
+    Repair(Repair),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -90,6 +94,9 @@ struct RingArgs {
     approval: ActionArgs,
     #[command(flatten)]
     target: NamespaceArgs,
+    /// The ledger that is joining, and the lost buckets with which it starts.
+    #[arg(skip)]
+    adoption: Option<(NetworkId, BucketSet)>,
 }
 
 #[derive(Args, Debug)]
@@ -108,6 +115,10 @@ pub(crate) struct Add {
     /// development network: a new one).
     #[arg(value_name = "DIR|FILE")]
     shard: Option<PathBuf>,
+    /// Have the new shard start with the buckets that no shard has, without their keys. Use it if `shard repair` cannot
+    /// bring them back.
+    #[arg(long, requires = "shard")]
+    adopt_lost_buckets: bool,
     #[command(flatten)]
     ring: RingArgs,
 }
@@ -134,7 +145,7 @@ impl ShardCommand {
             }),
             Self::Add(add) => add.run(global, output),
             Self::Remove(remove) => remove.run(global, output),
-            Self::GiveUp(give_up) => give_up.run(global, output),
+            Self::Repair(repair) => repair.run(global, output),
             Self::Move(target) => target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
                 move_buckets(&target.open(ledgers).await?, global, output).await
             }),
@@ -179,6 +190,14 @@ impl RingArgs {
         }
         let mut plan = plan_ring(ledgers, members, &self.target.namespace, ring, urls, global, output).await?;
         plan_urls(&mut plan, &named).await?;
+        if let Some((network, buckets)) = &self.adoption {
+            let actions = plan.iter_mut().filter(|(ledger, _)| ledger.network() == *network).flat_map(|(_, it)| it);
+            for action in actions {
+                if let GovernanceAction::Shard(_, _, serving) = action {
+                    serving.clone_from(buckets);
+                }
+            }
+        }
         let requested = self.approval.request(plan, &dirs, global, output).await?;
         let is_written = self.approval.is_offline() && !requested.json.is_empty();
         if is_written {
@@ -260,7 +279,7 @@ async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> R
     let moved = shards.rebalance(shards.ledgers().first().timeout, show).await.map_err(|error| {
         let is_permanent = error.is_permanent();
         let error = CliError::from(error);
-        let resume = "no key is lost, but frozen buckets wait; resume with `quipu shard move`";
+        let resume = "frozen buckets wait; resume with `quipu shard move`, or check the shards with `quipu doctor`";
         if error.is_from_agent() {
             error.add_hint(resume)
         } else if is_permanent {
@@ -321,11 +340,15 @@ impl Add {
         let opened = self.ring.target.ledgers.clone().with_ledgers(&given);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let progress = RingProgress::read(&shards, global).await?;
+            let progress = RingProgress::read_for(&shards, network, global).await?;
             let mut args = self.ring.clone();
             let mut ring = progress.ring.clone();
             if !ring.ledgers.contains(&network) {
-                progress.require_settled()?;
+                if self.adopt_lost_buckets {
+                    args.adoption = Some((network, lost_buckets::to_adopt(&shards, output).await?));
+                } else if let Err(unsettled) = progress.require_settled() {
+                    return Err(lost_buckets::find(&shards).await.unwrap_or(unsettled));
+                }
                 ring = ring.with(network);
             }
             if !progress.has_admitted(network)

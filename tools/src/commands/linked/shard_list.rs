@@ -1,15 +1,16 @@
 //! The table of a namespace's shards.
 
 use futures_util::future::try_join_all;
-use quipu_client::linked::{ShardState, Shards};
+use quipu_client::linked::{LinkedError, ShardState, Shards};
 use serde_json::{Value, json};
 
+use super::lost_buckets;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
 use crate::rpc::shards::with_missing;
 
-/// Prints the shards that respond, and then fails if another does not.
+/// Prints the shards that respond, and then fails if another does not, or if buckets are lost.
 pub(super) async fn print(shards: &Shards, output: Output) -> Result<(), CliError> {
     let (json, text, failure) = describe(shards, output).await?;
     output.data(&json, text)?;
@@ -17,22 +18,27 @@ pub(super) async fn print(shards: &Shards, output: Output) -> Result<(), CliErro
 }
 
 /// The JSON and the text for the ledgers of the ring, and for former ones that still have buckets. Also
-/// returns the error of a shard that does not respond, and warns of one that was restored.
+/// returns the error of a shard that does not respond or has lost buckets, and warns of one that claims too many.
 pub(super) async fn describe(shards: &Shards, output: Output) -> Result<(Value, String, Option<CliError>), CliError> {
     let surveyed = shards.survey().await;
     let ring = shards.ring();
-    if let Err(error) = shards.refuse_rolled_back(&surveyed).await.map_err(CliError::from) {
-        output.warn(format_args!("{}; {}", error.message, error.hint));
+    let mut failure = None;
+    match shards.refuse_rolled_back(&surveyed).await {
+        Ok(()) => failure = lost_buckets::find(shards).await,
+        Err(lost @ LinkedError::LostBuckets(..)) => failure = Some(lost.into()),
+        Err(other) => {
+            let error = CliError::from(other);
+            output.warn(format_args!("{}; {}", error.message, error.hint));
+        }
     }
     let mut states = Vec::new();
     let mut missing = Vec::new();
-    let mut failure = None;
     for (network, state) in surveyed {
         match state {
             Ok(state) if ring.ledgers.contains(&network) || state.holds_buckets() => states.push(state),
             Err(error) if ring.ledgers.contains(&network) => {
                 missing.push(shards.ledgers().name(network));
-                failure = Some(error.into());
+                failure.get_or_insert(error.into());
             }
             _ => {}
         }

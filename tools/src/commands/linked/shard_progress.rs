@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::linked::{LinkedError, Shards};
+use quipu_client::linked::{LinkedError, ShardState, Shards};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{Bucket, Ring, ShardRecord};
@@ -26,6 +26,21 @@ impl RingProgress {
     pub(super) async fn read(shards: &Shards, global: &GlobalArgs) -> Result<Self, CliError> {
         let states = shards.survey().await;
         shards.refuse_rolled_back(&states).await?;
+        Ok(Self::of(shards, states, global))
+    }
+
+    /// Like [`Self::read`], for the addition of `network`. If that is a shard which has only forgotten what it has
+    /// received, it may get the ring and the links that its repair needs. No bucket moves until then.
+    pub(super) async fn read_for(shards: &Shards, network: NetworkId, global: &GlobalArgs) -> Result<Self, CliError> {
+        let states = shards.survey().await;
+        match shards.refuse_rolled_back(&states).await {
+            Err(LinkedError::LostBuckets(name, _)) if name == shards.ledgers().name(network) => {}
+            checked => checked?,
+        }
+        Ok(Self::of(shards, states, global))
+    }
+
+    fn of(shards: &Shards, states: Vec<(NetworkId, Result<ShardState, LinkedError>)>, global: &GlobalArgs) -> Self {
         let mut parts: BTreeMap<NetworkId, (Ring, ShardRecord)> = BTreeMap::new();
         let mut failures = BTreeMap::new();
         for (network, state) in states {
@@ -36,7 +51,7 @@ impl RingProgress {
         }
         let rings = Vec::from_iter(parts.iter().map(|(network, (ring, _))| (*network, ring)));
         let catch_up = catch_up_command(shards, &rings, global);
-        Ok(Self { ring: shards.ring(), parts, failures, catch_up })
+        Self { ring: shards.ring(), parts, failures, catch_up }
     }
 
     /// Fails unless every shard has the newest ring, and exactly the buckets that it gives them.

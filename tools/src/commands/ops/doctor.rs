@@ -3,8 +3,10 @@
 //! It is safe to run on a running node. Its only write to the node's disk is a small unnamed file for measuring fsync
 //! latency. A failed check skips only the checks that depend on it.
 
+mod abandoned;
 mod archive;
 mod cgroup;
+mod change;
 mod disk;
 mod host;
 mod links;
@@ -158,7 +160,7 @@ impl Doctor {
             let key = peers::node_key(prepared, passphrase, global)?;
             diagnoses.extend(archive::run_check(prepared, &key, running));
             diagnoses.extend(running.then(|| tasks::run_checks(prepared)).into_iter().flatten());
-            diagnoses.extend(disk::run_checks(prepared, running));
+            diagnoses.extend(disk::run_checks(prepared, key.public(), running));
             diagnoses.extend(peers::run_checks(prepared, key, running, global, &self.identity)?);
         }
         Ok(diagnoses)

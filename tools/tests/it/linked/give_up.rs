@@ -68,9 +68,9 @@ mod full_tier {
     #[ignore = "full tier: no room in CI"]
     fn a_restored_shard_gives_up_buckets_and_gets_them_back_without_their_stale_keys() {
         let (net, tag) = restored();
-        assert_has(&net.ok("shard list")["warnings"].to_string(), "shard give-up shard1");
-        assert_has(&net.run("doctor .").expect(1).out, "shard give-up");
-        net.run_text("shard move").complains(1, "shard give-up shard1");
+        assert_has(&net.ok("shard list")["warnings"].to_string(), "shard repair shard1");
+        assert_has(&net.run("doctor .").expect(1).out, "shard repair");
+        net.run_text("shard move").complains(1, "shard repair shard1");
         assert_eq!(net.run("shard give-up south").expect(1).error().0, "not_rolled_back");
         stop(&net, "south");
         net.run(&format!("shard give-up shard1 {SHORT}")).expect(5);

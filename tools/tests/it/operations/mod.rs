@@ -7,6 +7,7 @@ mod consortium;
 mod edits;
 mod load;
 mod members;
+mod mishaps;
 mod nodes;
 
 use quipu_testkit::{by_tier, first_seed, number};
@@ -84,7 +85,7 @@ const KINDS: [Kind; 28] = {
 };
 
 /// Performs an operation `times` times in a row, after the operations that it needs first.
-fn perform(network: &mut Consortium, load: &mut Load, kind: Kind, times: usize) {
+fn perform(network: &mut Consortium, mut load: Option<&mut Load>, kind: Kind, times: usize) {
     let mut targets = match kind {
         Kind::AddNode => network.make_room(times),
         Kind::Promote => network.learners(times),
@@ -125,7 +126,7 @@ fn perform(network: &mut Consortium, load: &mut Load, kind: Kind, times: usize) 
             Kind::AddOrganisation => drop(network.add_guest()),
             Kind::RemoveOrganisation => network.remove_guest(&targets.remove(0)),
             Kind::Upgrade => network.upgrade(),
-            Kind::KillGateway => load.kill_gateway(network.random.random_range(0..2)),
+            Kind::KillGateway => load.as_mut().unwrap().kill_gateway(network.random.random_range(0..2)),
             Kind::Delegate => network.change_delegation(),
             Kind::Withdraw => network.withdraw(),
             Kind::RevokeAlone => network.revoke_alone(&targets.remove(0)),
@@ -137,7 +138,7 @@ fn perform(network: &mut Consortium, load: &mut Load, kind: Kind, times: usize) 
         network.settle();
         network.note("all nodes have caught up");
         network.check_edited_keys();
-        load.wait_for_progress();
+        load.iter().for_each(|load| load.wait_for_progress());
     }
 }
 
@@ -153,7 +154,7 @@ fn run_seed(engine: &str, seed: u64) {
         for kind in kinds {
             // Each kind comes twice in a row in one of two consecutive seeds or rounds.
             let is_doubled = (kind as u64 ^ seed ^ round) % 2 == 1;
-            perform(&mut network, &mut load, kind, 1 + usize::from(is_doubled));
+            perform(&mut network, Some(&mut load), kind, 1 + usize::from(is_doubled));
         }
     }
     network.wait_until_pruned();

@@ -23,7 +23,7 @@ fn field(listed: &Value, name: &str, field: &str) -> Value {
 
 /// The choice of targets.
 impl Consortium {
-    fn names(&self, is_wanted: impl Fn(&str, bool) -> bool) -> Vec<String> {
+    pub(super) fn names(&self, is_wanted: impl Fn(&str, bool) -> bool) -> Vec<String> {
         self.nodes.iter().filter(|(name, node)| is_wanted(name, node.is_voter)).map(|(name, _)| name.clone()).collect()
     }
 
@@ -97,7 +97,7 @@ impl Consortium {
         self.while_stopped(absentee.as_deref(), operation);
     }
 
-    fn init(&mut self) -> String {
+    pub(super) fn init(&mut self) -> String {
         let name = self.new_name("node");
         let addresses = format!("--address {} --operations {}", free_address(), free_address());
         self.run_node(&format!("init --dir {name} --name {name} {addresses} --settings {ANCHOR}")).expect(0);
@@ -136,7 +136,7 @@ impl Consortium {
         self.nodes.get_mut(name).unwrap().is_voter = true;
     }
 
-    fn wait_until_unreachable(&self, name: &str) {
+    pub(super) fn wait_until_unreachable(&self, name: &str) {
         quipu_testkit::wait_for("no node reaches the stopped one", || {
             let status = self.run("network status").json();
             let reaches = |node: &Value| node["reaches"].as_array().is_some_and(|names| names.contains(&name.into()));

@@ -12,7 +12,7 @@ use quipu_node::clock;
 use super::goal::{self, has_keys, has_prefix};
 use super::summary::{OLD_PROGRAMS_WARNING, RequestSummary, UPGRADE_WARNING};
 use super::warnings::{data_stays, unknown_roles};
-use super::{delegation, edits};
+use super::{delegation, edits, key_warnings, leftovers};
 use crate::error::CliError;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::{FetchedMembership, system_records};
@@ -70,6 +70,9 @@ impl RequestSummary {
             summary.add_warnings(delegation::warnings(list, old, Some(before.members().records().delegations())));
         }
         summary.add_warnings(edits::warnings(client, before.members(), new, timeout).await?);
+        summary.add_warnings(key_warnings::read(session, before, new, timeout).await?);
+        let after = edits::after_change(before.members(), new);
+        summary.add_warnings(leftovers::read(session, &leftovers::affected(before.members(), &after), timeout).await);
         let mut roles = unknown_roles(old, new);
         if !roles.is_empty() {
             let records = system_records(client, RULES_PREFIX, timeout).await?;

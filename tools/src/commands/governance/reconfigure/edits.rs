@@ -1,7 +1,7 @@
 //! How a membership change meets the edits and delegations that the chain already has.
 //!
 //! The ledger accepts any key in a membership block. A listed key that an edit has ended would make a member that
-//! cannot sign, and an ended key that an edit had given would work again. So the commands refuse both.
+//! cannot sign, and an ended key that an edit had given would work again. So the commands refuse both, as the nodes do.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,7 +89,12 @@ pub(super) fn check_known(current: &Members, after: &Membership) -> Result<Vec<P
     let members = after.members.iter().filter(|new| before.member(&new.key).is_none_or(|old| old.name != new.name));
     let administrators = after.organisations.iter().filter(|new| !before.organisations.contains(new));
     let new_keys = members.map(|new| (new.key, Some(&new.name))).chain(administrators.map(|new| (new.key, None)));
-    let mut unknown = Vec::new();
+    // A node may share its key with a member, but it reads the whole chain, so it must not have an ended one.
+    let node_keys = after.nodes.iter().map(|new| new.key).filter(|key| before.node_by_key(key).is_none());
+    let mut unknown = Vec::from_iter(node_keys.filter(|key| current.get(key).is_none()));
+    if let Some(ended) = unknown.iter().find(|key| current.records().is_replaced(key)) {
+        return Err(ended_key_error(ended));
+    }
     for (key, name) in new_keys {
         if current.records().is_replaced(&key) {
             return Err(ended_key_error(&key));

@@ -97,6 +97,12 @@ pub(super) async fn submit_change(
             _ => {}
         }
     }
+    let nodes = &signed.request.membership.nodes;
+    let removes_node = before.membership.nodes.iter().any(|old| nodes.iter().all(|new| new.address != old.address));
+    if outcome.is_ok() && removes_node {
+        // Otherwise this user's next command might know only nodes that are gone.
+        client.learn_replaced_nodes(nodes).await;
+    }
     client.close().await;
     let removes_own_key = key_holder(&signed.request.membership, &session.connection_key().public()).is_none();
     let lacks_approvals =

@@ -21,7 +21,7 @@ use serde_json::Value;
 use super::delegation::DelegationChange;
 use super::draft::Drafted;
 use super::validation::administered_by;
-use super::{Approvers, ChangeArgs, Draft, Goal, Report, ReuseArgs, closing, edits, has_keys};
+use super::{Approvers, ChangeArgs, Draft, Goal, Report, ReuseArgs, closing, edits, has_keys, with_reserve};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
@@ -29,6 +29,7 @@ use crate::output::format::with_fields;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::shard_set::{MissingShard, Shard, ShardSet};
+use crate::session::keys::SharedKey;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
 /// Options for a change that applies to every shard, if the network has shards.
@@ -40,6 +41,9 @@ pub(crate) struct SharedChangeArgs {
     /// also writes FILE.SHARD for each other shard.
     #[arg(long)]
     this_shard: bool,
+    /// Set by the commands that end a member's key.
+    #[arg(skip)]
+    ends_keys: bool,
 }
 
 /// The ledger whose membership is being edited.
@@ -126,7 +130,7 @@ impl EditContext<'_> {
 impl SharedChangeArgs {
     /// The options with which a development network's administrator changes that one ledger at once.
     pub(crate) fn development(identity: &IdentityArgs) -> Self {
-        Self { change: ChangeArgs::development(identity), this_shard: true }
+        Self { change: ChangeArgs::development(identity), this_shard: true, ends_keys: false }
     }
 
     pub(crate) const fn identity(&self) -> &IdentityArgs {
@@ -148,6 +152,11 @@ impl SharedChangeArgs {
         let mut args = self.clone();
         args.change.reuse = reuse;
         args
+    }
+
+    /// These options, for a change that ends a member's key. It may use the reserve of a full disk.
+    pub(crate) fn ending_keys(&self) -> Self {
+        Self { ends_keys: true, ..self.clone() }
     }
 
     /// Like [`ChangeArgs::request_change`], for each shard.
@@ -204,14 +213,19 @@ struct Change<'a> {
 impl Change<'_> {
     fn run(&self, global: &GlobalArgs) -> Result<(), CliError> {
         let (session, approvers) = self.args.change.open(global)?;
-        session.run(async {
+        session.run(with_reserve(&session, self.reserve_keys(&approvers), async {
             if !self.args.this_shard
                 && let Some(shards) = self.read_shards(&session, &approvers).await?
             {
                 return self.on_all_shards(&shards, &approvers).await;
             }
             self.on_ledger(&self.args.change, &session, &approvers, None).await?.print(self.output)
-        })
+        }))
+    }
+
+    /// The keys that may open the reserve of a full disk for this change.
+    fn reserve_keys<'k>(&self, approvers: &'k Approvers) -> &'k [SharedKey] {
+        if self.args.ends_keys && self.args.change.sign.is_none() { &approvers.0 } else { &[] }
     }
 
     async fn read_shards(&self, session: &Session, approvers: &Approvers) -> Result<Option<ShardSet>, CliError> {
@@ -291,7 +305,8 @@ impl Change<'_> {
 
     async fn on_shard(&self, shards: &ShardSet, shard: &Shard, approvers: &Approvers) -> Result<Report, CliError> {
         let (args, approvers) = self.for_shard(shards, shard, approvers);
-        self.on_ledger(&args, &shard.session, &approvers, Some(shards)).await
+        let change = self.on_ledger(&args, &shard.session, &approvers, Some(shards));
+        with_reserve(&shard.session, self.reserve_keys(&approvers), change).await
     }
 
     /// If the given shard refuses the change, it goes to no other.

@@ -33,7 +33,10 @@ pub(super) fn run_check(prepared: &PreparedNode, key: &SecretKey, running: bool)
     if let Some(error) = readiness.as_ref().and_then(archive_warning) {
         return Some(Diagnosis::failed(CHECK, format!("the node reports: {error}"), ADVICE));
     }
-    let last = connect(prepared, config, key).and_then(|backend| Ok(last_block(prepared, config, backend)?));
+    let backend = connect(prepared, config, key);
+    let is_empty = config.ring_peers().is_none()
+        && backend.as_ref().is_ok_and(|it| matches!(Archive::open(Arc::clone(it)), Err(ArchiveError::NoArchive(_))));
+    let last = backend.and_then(|backend| Ok(last_block(prepared, config, backend)?));
     let place = &config.place;
     let caveat = readiness.map_or("; writing was not checked", |_| "");
     Some(match last {
@@ -49,6 +52,10 @@ pub(super) fn run_check(prepared: &PreparedNode, key: &SecretKey, running: bool)
             Diagnosis::failed(CHECK, text, "mount or restore the archive")
         }
         Ok(Some(last)) => Diagnosis::passed(CHECK, format!("{place} has blocks 0 to {last}{caveat}")),
+        Ok(None) if let Some(record) = config.record_of_archive(&prepared.dir).filter(|_| is_empty) => {
+            let advice = format!("mount or restore it; if it is lost, delete {} to start a new one", record.display());
+            Diagnosis::failed(CHECK, format!("the archive that was at {place} is gone"), &advice)
+        }
         Ok(None) => {
             let advice = "nothing if the archive is new; otherwise check archive.place and the mount";
             Diagnosis::warning(CHECK, format!("{place} has no blocks yet"), advice)

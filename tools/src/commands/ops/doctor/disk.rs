@@ -6,8 +6,10 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::store::{OpenError, Store};
-use quipu_node::config::DATA_DIR;
+use quipu_node::config::{DATA_DIR, KEY_FILE, NEXT_KEY_FILE};
 use quipu_node::start::{PreparedNode, index_space};
 use rustix::fs::{statfs, statvfs};
 
@@ -23,9 +25,9 @@ const SLOW_FSYNC: Duration = Duration::from_millis(10);
 /// Free space below this multiple of the configured minimum gives a warning.
 const LOW_SPACE_FACTOR: u64 = 8;
 
-pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosis> {
+pub(super) fn run_checks(prepared: &PreparedNode, key: PublicKey, running: bool) -> Vec<Diagnosis> {
     let data = prepared.dir.join(DATA_DIR);
-    let mut diagnoses = vec![check_store(prepared, &data, running)];
+    let mut diagnoses = vec![check_store(prepared, key, &data, running)];
     match statvfs(&data) {
         // A file system that creates inodes on demand reports none at all.
         Ok(stats) if stats.f_files > 0 && stats.f_favail == 0 => diagnoses.push(Diagnosis::failed(
@@ -59,8 +61,26 @@ fn write_advice(error: &io::Error) -> &'static str {
     }
 }
 
+/// The membership at the end of a stopped node's chain.
+pub(super) fn stored_membership(prepared: &PreparedNode) -> Option<Membership> {
+    let scratch = tempfile::tempdir().ok()?;
+    last_membership(&Store::open_read_only(&prepared.dir.join(DATA_DIR), scratch.path()).ok()?)
+}
+
+fn last_membership(store: &Store) -> Option<Membership> {
+    store.block(store.header(store.tip().height).ok()??.membership).ok()??.membership().cloned()
+}
+
+/// The key that the network's only node needs, unless it has that. Any other node's key is checked by its peers.
+fn other_key_of_only_node(prepared: &PreparedNode, store: &Store, key: PublicKey) -> Option<PublicKey> {
+    let membership = last_membership(store).filter(|it| it.outgoing.is_empty())?;
+    let [node] = membership.nodes.as_slice() else { return None };
+    let has_next_key = prepared.dir.join(NEXT_KEY_FILE).exists();
+    (node.incarnation == prepared.incarnation && node.key != key && !has_next_key).then_some(node.key)
+}
+
 /// Checks that the store can be opened, and that its key index fits. Skipped for a running node, which has it open.
-fn check_store(prepared: &PreparedNode, data: &Path, running: bool) -> Diagnosis {
+fn check_store(prepared: &PreparedNode, key: PublicKey, data: &Path, running: bool) -> Diagnosis {
     const CHECK: &str = "store";
     if running {
         return Diagnosis::passed(CHECK, "in use by the running node");
@@ -68,6 +88,11 @@ fn check_store(prepared: &PreparedNode, data: &Path, running: bool) -> Diagnosis
     let scratch = tempfile::tempdir();
     let opened = scratch.as_ref().map(|scratch| Store::open_read_only(data, scratch.path()));
     match opened {
+        Ok(Ok(store)) if let Some(listed) = other_key_of_only_node(prepared, &store, key) => Diagnosis::failed(
+            CHECK,
+            format!("lists this node with the key {listed}, but {KEY_FILE} has {key}"),
+            "put back the node.key that you saved after the last rotation",
+        ),
         Ok(Ok(store)) => {
             let detail = format!("ends with block {}; the node is stopped", store.tip().height);
             match index_space::check(prepared, &store).map(|bytes| bytes.div_ceil(1 << 20)) {

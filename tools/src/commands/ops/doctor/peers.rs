@@ -2,12 +2,14 @@
 //! clock skew against the peers, and whether they run the same version.
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, maybe_done};
 use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus, SyncPhase};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, ReadError};
+use quipu_crypto::id::Slot;
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
@@ -19,7 +21,7 @@ use quipu_node::clock;
 use quipu_node::config::{KEY_FILE, NEXT_KEY_FILE};
 use quipu_node::start::PreparedNode;
 
-use super::{Diagnosis, links, shards};
+use super::{Diagnosis, abandoned, change, disk, links, shards};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::format::time_text;
@@ -55,25 +57,44 @@ pub(super) fn run_checks(
     let settings = ClientSettings::default;
     let timeout = global.timeout.unwrap_or(REQUEST_TIMEOUT);
     let rule = QuorumRule::of(prepared.genesis.format());
-    let (probes, chain_time, membership) = block_on(async {
-        let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
-        let bootstrap_client = Client::for_network(network, &key, settings())?;
+    // The founding nodes may all be gone. The node itself would start with those of its store.
+    let stored = if running { None } else { disk::stored_membership(prepared) };
+    let (probes, chain_time, membership, faults) = block_on(async {
+        let mut network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
+        if let Some(stored) = &stored {
+            network = network.starting_with(&stored.nodes);
+        }
+        let mut bootstrap_client = Client::for_network(network, &key, settings())?;
         bootstrap_client.resolve_names().await;
-        let (membership, client) = match read_membership(&bootstrap_client, timeout).await {
+        let mut current = read_membership(&bootstrap_client, timeout).await;
+        // After a forced recovery, the time may have gone to founding nodes that are lost.
+        if current.is_none() && running {
+            let own = Client::new(vec![own_endpoint(prepared, &key)], &key, settings())?;
+            current = FetchedMembership::read(&own, timeout).await.ok();
+            let unused = if current.is_some() { std::mem::replace(&mut bootstrap_client, own) } else { own };
+            unused.close().await;
+        }
+        let (membership, client) = match current {
             Some(FetchedMembership { membership, .. }) => {
                 let endpoints = membership.nodes.iter().map(Endpoint::from).collect();
                 let client = Client::with_contacts(endpoints, contacts, &key, settings())?;
                 client.resolve_names().await;
                 (membership, client)
             }
-            None => (prepared.genesis.membership().clone(), bootstrap_client.clone()),
+            None => (stored.unwrap_or_else(|| prepared.genesis.membership().clone()), bootstrap_client.clone()),
         };
         let probes = join_all(membership.nodes.iter().map(|node| probe_node(&client, node, timeout))).await;
         let is_reachable = probes.iter().any(|probe| probe.result.is_ok());
+        let unfinished_change = if is_reachable { change::run_check(&bootstrap_client, timeout).await } else { None };
+        let statuses = probes.iter().filter_map(|probe| Some(&probe.result.as_ref().ok()?.0));
+        let abandoned = match statuses.max_by_key(|status| status.tip.term) {
+            Some(newest) => abandoned::run_check(prepared, &membership, &key, newest).await,
+            None => None,
+        };
         let chain_time = if is_reachable { bootstrap_client.chain_time(timeout).await } else { None };
         client.close().await;
         bootstrap_client.close().await;
-        Ok((probes, chain_time, membership))
+        Ok((probes, chain_time, membership, [unfinished_change, abandoned]))
     })?;
     let tolerance = Tolerance::of(&membership, rule);
     let quorum = check_quorum(&probes, &membership, rule, running);
@@ -88,6 +109,7 @@ pub(super) fn run_checks(
         let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
         diagnoses.push(Diagnosis::warning("membership", "the network does not list this node", advice));
     }
+    diagnoses.extend(faults.into_iter().flatten());
     diagnoses.extend(others.iter().map(check_peer));
     diagnoses.extend((!others.is_empty()).then_some(quorum));
     if !others.is_empty() {
@@ -110,6 +132,15 @@ pub(super) fn run_checks(
         diagnoses.extend(shards::check_node(&prepared.dir, &prepared.genesis, key, contacts, global, identity)?);
     }
     Ok(diagnoses)
+}
+
+/// The address at which the node listens on this machine.
+fn own_endpoint(prepared: &PreparedNode, key: &SecretKey) -> Endpoint {
+    let mut address = prepared.config.listen;
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+    }
+    Endpoint { slot: Slot::ZERO, name: "this node".to_owned(), address: address.to_string(), key: key.public() }
 }
 
 /// The key by which the network knows the node. That is its next key as soon as that is registered, although the node

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::SeedNode;
+use quipu_client::linked::{Ledgers, LinkedError, Shards};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::Genesis;
 
@@ -91,6 +92,27 @@ async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError>
     Ok(lines)
 }
 
+/// The shards that have forgotten keys which they had received. Such a shard may have forgotten the ring too, or only a
+/// part of a move, so the present records do not always show it.
+async fn lost_buckets(set: &ShardSet) -> Vec<String> {
+    let timeout = set.given.session.read_timeout();
+    let ledger = |shard: &Shard| {
+        let mut ledger = shard.session.unnamed_ledger(timeout);
+        ledger.name.clone_from(&shard.name);
+        ledger
+    };
+    let ledgers = Ledgers::new(ledger(&set.given));
+    set.others.iter().for_each(|shard| drop(ledgers.add(ledger(shard))));
+    let mut lines = Vec::new();
+    for (namespace, ring) in &set.rings {
+        let shards = Shards::new(ledgers.clone(), namespace.clone(), ring.clone());
+        if let Err(lost @ LinkedError::LostBuckets(..)) = shards.refuse_rolled_back(&shards.survey().await).await {
+            lines.push(format!("{namespace}: {lost}"));
+        }
+    }
+    lines
+}
+
 /// The shards are read one after another, so a move may hand a bucket over between two reads. A real fault is still
 /// there when they are read again.
 async fn confirmed_bucket_faults(shards: &ShardSet, session: &Session, keys: &[SharedKey]) -> Vec<String> {
@@ -126,10 +148,11 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
         (
             Failed,
             confirmed_bucket_faults(&shards, session, keys).await,
-            "a shard was restored from before a move; rebuild it from a newer copy, or end a double claim with \
-             `quipu shard give-up`",
+            "a shard was restored from before a move; rebuild it from a newer copy, or run `quipu shard repair`",
         ),
-        (Warning, unfinished_discards(&shards).await?, "repeat `quipu shard give-up`"),
+        (Failed, lost_buckets(&shards).await, "rebuild it from a newer copy, or run `quipu shard repair`"),
+        (Warning, agreement::stale_links(&shards), "have the administrators of that shard repeat `quipu link add`"),
+        (Warning, unfinished_discards(&shards).await?, "repeat `quipu shard repair`"),
         (Warning, agreement::administration(&shards), "unless this is intended, repeat the governance command"),
         (Warning, agreement::engines(&shards).await, "unless this is intended, set the same engine in each node.toml"),
         (Warning, agreement::missing(&shards), "check that it is running, and pass a member's key with --key"),

@@ -23,7 +23,7 @@ use serde::Serialize;
 use super::super::bundle::submit_put;
 use super::super::private::erasure_warnings;
 use super::super::validation::{administered_by, administrator_or_node};
-use super::super::{Report, RequestSummary, edits, printable};
+use super::super::{Report, RequestSummary, edits, leftovers, printable, with_reserve};
 use super::{SharedChangeArgs, merge, require_all_shards};
 use crate::args::GlobalArgs;
 use crate::commands::governance::consent::NewKeyArg;
@@ -54,7 +54,7 @@ impl SharedChangeArgs {
         let session = Session::with_key(global, keys.first().cloned().ok_or_else(missing_key_error)?)?;
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let editor = Editor { names, new_key, keys, output, timeout, read_timeout: timeout.min(READ_TIMEOUT) };
-        session.run(async {
+        session.run(with_reserve(&session, &editor.keys, async {
             let session = editor.connect(&session).await?;
             if !self.this_shard
                 && let Some(shards) = ShardSet::read(&session, &editor.keys, editor.read_timeout).await?
@@ -65,7 +65,7 @@ impl SharedChangeArgs {
             let (report, lagging) = editor.confirm(edited).await;
             report.print(output)?;
             require_executed(&lagging)
-        })
+        }))
     }
 }
 
@@ -137,7 +137,7 @@ impl Editor<'_> {
         let mut edited = Vec::new();
         let mut failures = Vec::new();
         for shard in shards.responding() {
-            match self.on_ledger(&shard.session, Some(shards)).await {
+            match with_reserve(&shard.session, &self.keys, self.on_ledger(&shard.session, Some(shards))).await {
                 Ok(done) => edited.push((shard.name.as_str(), done)),
                 Err(error) => failures.push((&shard.name, error)),
             }
@@ -266,7 +266,11 @@ impl Editor<'_> {
                 self.refuse_former_key(&session.client, &members, block.header().height, new.key).await?;
             }
 
-            let line = edit_line(&edit);
+            let mut line = edit_line(&edit);
+            // The edit names only the listed key. One that an earlier edit gave is what `watch --signer` needs.
+            if let Some(ended) = members.named(&listed.name).map(|member| member.key).filter(|key| *key != listed.key) {
+                line += &format!("; the key that ends is {ended}");
+            }
             announce(administrator, self.output, || line.clone());
             let operations = Step::EditMember(Box::new(edit)).operations(session.genesis.network_id(), &|_| None);
             let sender = session.clone().signing_with(Arc::clone(administrator));
@@ -309,6 +313,10 @@ impl Editor<'_> {
     async fn confirm(&self, edited: Edited) -> (Report, Vec<String>) {
         let Edited { session, before, changes, height } = edited;
         let mut warnings = self.warnings(&session.client, &before).await;
+        let edited = before.listed().filter(|(listed, _)| self.names.contains(&listed.name));
+        let edited =
+            Vec::from_iter(edited.map(|(listed, key)| Member { key: key.unwrap_or(listed.key), ..listed.clone() }));
+        warnings.extend(leftovers::read(&session, &edited, self.read_timeout).await);
         let nodes = &before.membership().nodes;
         let confirmations = match session.client_for(before.membership()) {
             Ok(client) => {

@@ -1,0 +1,61 @@
+//! A volume that is not mounted, and disks that are full.
+
+use std::fs;
+
+use quipu_testkit::wait_until;
+
+use crate::organisations::{BOTH, Network};
+use crate::run::assert_has;
+
+#[test]
+fn a_node_starts_another_archive_only_when_it_is_told_to() {
+    let mut network = Network::prepare(&["acme"], &[]);
+    let place = network.path("mount/archive");
+    fs::create_dir(network.path("mount")).unwrap();
+    network.configure("acme", |config| format!("{config}\n[archive]\nplace = {place:?}\ninterval_seconds = 1\n"));
+    network.start("acme");
+    network.ok("tx put first yes --wait certified");
+    let is_content = |network: &Network| {
+        let found = network.run("doctor acme");
+        found.code == Some(0) && found.out.contains("has blocks 0 to")
+    };
+    wait_until("the archive has blocks", || is_content(&network));
+
+    // The node also remembers the archive across a restart.
+    network.stop("acme");
+    fs::rename(network.path("mount"), network.path("volume")).unwrap();
+    fs::create_dir(network.path("mount")).unwrap();
+    assert_has(&network.run("doctor acme").expect(1).out, "is gone");
+    network.start("acme");
+    network.running["acme"].wait_for_log("is gone");
+    assert_has(&network.run("doctor acme").expect(1).out, "acme/archive.place");
+    assert!(!place.exists());
+
+    fs::remove_file(network.path("acme/archive.place")).unwrap();
+    wait_until("there is a new archive", || is_content(&network));
+}
+
+#[test]
+fn members_are_revoked_while_every_disk_is_full() {
+    let nodes = ["acme", "bank", "city"];
+    let mut network = Network::found(&nodes);
+    network.change("organisation delegate city --timeout 60s");
+    for node in nodes {
+        network.stop(node);
+        network.configure(node, |config| {
+            let line = config.lines().find(|line| line.starts_with("min_free_mib")).unwrap();
+            config.replace(line, "min_free_mib = 1048576")
+        });
+    }
+    for node in nodes {
+        network.start(node);
+        network.running[node].wait_for_log("the disk is nearly full");
+    }
+    network.ok("member revoke clerk-city --alone --administrator city.key --timeout 90s");
+    network.ok(&format!("member revoke clerk-bank {BOTH} --timeout 90s"));
+    for revoked in ["city", "bank"] {
+        network.run(&format!("get key --key clerk-{revoked}.key --timeout 60s")).expect(6);
+    }
+    // The reserve is not for other writes.
+    assert_eq!(network.run("tx put key value --timeout 2s").expect(5).error().0, "disk_full");
+}
