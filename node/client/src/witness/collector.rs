@@ -70,7 +70,28 @@ impl Collector {
 
     /// Collects cosignatures of one block. Witnesses that are behind or unreachable are retried until `timeout`.
     pub async fn collect(&self, height: Height, hash: Hash, timeout: Duration) -> Collection {
-        self.collect_best(&[(height, hash)], &[], timeout).await
+        let block = (height, hash);
+        let answers = self.cosign(&[block], &[], timeout).await;
+        let collection = self.best(&[block], &[], &answers);
+        if answers.iter().flatten().all(|outcomes| !is_behind(outcomes)) {
+            return collection;
+        }
+        // A witness that is behind may be on another branch, which only the others' answers about its head show.
+        let timeout = timeout.min(HEAD_GRACE);
+        let have_responded = |is_ok: &dyn Fn(usize) -> bool| {
+            answers.iter().enumerate().all(|(index, answer)| answer.is_err() || is_ok(index))
+        };
+        let has_heads = |heads: &[Answer<_>]| have_responded(&|index| heads.get(index).is_some_and(Result::is_ok));
+        let heads = self.ask(WitnessConnection::head, |_| true, has_heads, timeout, Duration::ZERO).await;
+        let blocks = BTreeSet::from_iter(heads.iter().flatten().map(|head| (head.height, head.hash)).chain([block]));
+        let blocks = Vec::from_iter(blocks);
+        let has_outcomes = |again: &[Answer<_>]| have_responded(&|index| again.get(index).is_some_and(Result::is_ok));
+        let again = self.ask(|it| cosign_each(it, &blocks), |_| true, has_outcomes, timeout, Duration::ZERO).await;
+        let compared = self.tally(block, &blocks, &heads, &again);
+        if compared.conflicts.len() <= collection.conflicts.len() {
+            return collection;
+        }
+        Collection { cosignatures: collection.cosignatures.or(compared.cosignatures), ..compared }
     }
 
     /// Collects cosignatures of the highest head that enough witnesses hold. `timeout` limits each of its two steps.
@@ -81,7 +102,8 @@ impl Collector {
         let blocks = BTreeSet::from_iter(heads.iter().flatten().map(|head| (head.height, head.hash)));
         // If too few witnesses respond, this step can still find a conflict between them.
         let timeout = if is_enough(&heads) { timeout } else { timeout.min(GRACE) };
-        let mut collection = self.collect_best(&Vec::from_iter(blocks), &heads, timeout).await;
+        let blocks = Vec::from_iter(blocks);
+        let mut collection = self.best(&blocks, &heads, &self.cosign(&blocks, &heads, timeout).await);
         if collection.cosignatures.is_none() && !is_enough(&heads) {
             let answers = self.policy.witnesses().iter().zip(&heads);
             let failures = answers.filter_map(|(it, head)| Some(format!("{}: {}", it.name, head.as_ref().err()?)));
@@ -90,28 +112,35 @@ impl Collector {
         Collection { heads, ..collection }
     }
 
-    /// Returns the collection for the last of `blocks` that has enough cosignatures, or else for the one with most.
-    async fn collect_best(
+    /// Asks each witness to cosign each of `blocks`, until one block has enough cosignatures.
+    async fn cosign(
         &self,
         blocks: &[(Height, Hash)],
         heads: &[Answer<WitnessHead>],
         timeout: Duration,
-    ) -> Collection {
+    ) -> Vec<Answer<Vec<CosignOutcome>>> {
         let spare = self.connections.len().saturating_sub(self.policy.threshold());
-        let best = |answers: &[Answer<Vec<CosignOutcome>>]| {
-            let all = blocks.iter().map(|block| self.tally(*block, blocks, heads, answers));
-            let missing = |it: &Collection| match it.cosignatures {
-                Some(_) => 0,
-                None => it.conflicts.len().saturating_add(it.failures.len()),
-            };
-            all.rev().min_by_key(missing).unwrap_or_default()
-        };
-        let is_final = |outcomes: &Vec<_>| !outcomes.iter().any(|it| matches!(it, CosignOutcome::Behind { .. }));
+        let is_final = |outcomes: &Vec<_>| !is_behind(outcomes);
         let is_decided = |answers: &[_]| {
-            let best = best(answers);
+            let best = self.best(blocks, heads, answers);
             best.cosignatures.is_some() || (blocks.len() == 1 && best.conflicts.len() > spare)
         };
-        best(&self.ask(|witness| cosign_each(witness, blocks), is_final, is_decided, timeout, GRACE).await)
+        self.ask(|witness| cosign_each(witness, blocks), is_final, is_decided, timeout, GRACE).await
+    }
+
+    /// Returns the collection for the last of `blocks` that has enough cosignatures, or else for the one with most.
+    fn best(
+        &self,
+        blocks: &[(Height, Hash)],
+        heads: &[Answer<WitnessHead>],
+        answers: &[Answer<Vec<CosignOutcome>>],
+    ) -> Collection {
+        let all = blocks.iter().map(|block| self.tally(*block, blocks, heads, answers));
+        let missing = |it: &Collection| match it.cosignatures {
+            Some(_) => 0,
+            None => it.conflicts.len().saturating_add(it.failures.len()),
+        };
+        all.rev().min_by_key(missing).unwrap_or_default()
     }
 
     /// Sorts the answers about one block. Each answer has an outcome for each of `blocks`.
@@ -216,6 +245,10 @@ impl Collector {
         }
         answers
     }
+}
+
+fn is_behind(outcomes: &[CosignOutcome]) -> bool {
+    outcomes.iter().any(|it| matches!(it, CosignOutcome::Behind { .. }))
 }
 
 async fn cosign_each(witness: &WitnessConnection, blocks: &[(Height, Hash)]) -> Answer<Vec<CosignOutcome>> {

@@ -101,6 +101,14 @@ fn one_lying_or_silent_witness_hinders_no_other() {
         (is_reported && highest["heads"][0]["height"] == "1").then_some(()).ok_or_else(|| highest.to_string())
     });
 
+    let id = put(net);
+    net.run(&format!("witness feed {POLICY} --once"));
+    wait_for("a receipt reports the conflict", || {
+        let conflicts =
+            net.ok(&format!("receipt get {id} {POLICY} --out forked --timeout 60s"))["conflicts"].to_string();
+        conflicts.contains("witness1 has another block 1 than witness2").then_some(()).ok_or(conflicts)
+    });
+
     *lie.lock().unwrap() = Box::new(|_| None);
     net.ok("network start feeder");
     wait_for_gauge(net, "witness_up", "witness2", |up| up == 1);
