@@ -270,7 +270,7 @@ async fn deliver(
     entry: Option<Entry>,
     amend: Amend,
     ledgers: &Ledgers,
-    write: Write,
+    mut write: Write,
 ) -> Result<(Reply, End), Problem> {
     let is_sharded = write.shards.is_some();
     let attempts = Arc::new(Attempts {
@@ -281,15 +281,16 @@ async fn deliver(
         latest: Mutex::default(),
     });
     let journal: Arc<dyn Journal> = attempts.clone();
-    let result = match write.shards {
+    let memo = std::mem::take(&mut write.memo);
+    let result = match write.shards.take() {
         Some(shards) => {
-            let shards = shards.with_memo(write.memo).with_journal(journal);
+            let shards = shards.with_memo(memo).with_journal(journal);
             let shards = if write.prechecks { shards.with_precheck() } else { shards };
             Box::pin(shards.apply(&write.operations)).await
         }
         None => {
             let ledger = ledgers.first();
-            let writer = ledger.writer().with_memo(write.memo).with_journal(journal);
+            let writer = ledger.writer().with_memo(memo).with_journal(journal);
             let writer = if write.prechecks { writer.with_precheck() } else { writer };
             // A repeat sends a stored transaction unchecked, so none is signed until the namespaces are known.
             let applied = match ledger.client.refuse_plain_values(&write.operations, ledger.timeout).await {
@@ -302,7 +303,7 @@ async fn deliver(
             }
         }
     };
-    let reply = Reply::of(&result, &write.origins, is_sharded);
+    let reply = Reply::of(&result, &write.origins, is_sharded).with_grant_hint(&write);
     let latest = attempts.latest.lock().take();
     let Err(error) = &result else {
         return Ok((amend(reply, &write.operations).with_warnings(write.warnings), End::Final));

@@ -7,6 +7,7 @@ use quipu_client::protocol::{CloseCode, Rejection, Unavailable};
 use quipu_client::rules::{RuleRefusal, RulesError};
 use quipu_client::{ClientError, ReadError, SignedWrite, WriteError};
 use quipu_crypto::id::TransactionId;
+use quipu_ledger::asset::{AssetAction, FoundInstruction, instructions_in};
 use quipu_ledger::operation::Version;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Reason;
@@ -17,6 +18,7 @@ use utoipa::ToSchema;
 
 use crate::auth::FORBIDDEN;
 use crate::planner::PlanError;
+use crate::write::Write;
 
 const RETRY_MS: u64 = 1000;
 const RETRY_HINT: &str = "retry after the time in Retry-After; for a write, send the same Idempotency-Key";
@@ -202,6 +204,25 @@ impl Reply {
             return self.with_field("hint", hint.into());
         }
         self
+    }
+
+    /// If `write` has failed because an allowance changed after it was read, says how to win against steady draws.
+    pub(crate) fn with_grant_hint(self, write: &Write) -> Self {
+        if self.status != StatusCode::UNPROCESSABLE_ENTITY || self.field("code") != "requirement_failed" {
+            return self;
+        }
+        let failed = self.field("failed_operation").as_str().and_then(|index| index.parse::<u32>().ok());
+        let has_failed = |index: u32| {
+            let origin = usize::try_from(index).ok().and_then(|index| *write.origins.get(index)?);
+            origin.is_some() && origin == failed
+        };
+        let is_grant = |found: &FoundInstruction| matches!(found.instruction.action, AssetAction::Allow { .. });
+        if !instructions_in(&write.operations).iter().any(|found| is_grant(found) && has_failed(found.operation)) {
+            return self;
+        }
+        let hint = "the allowance changed after the gateway had read it; `revoke` it, which no draw can prevent, read \
+                    the statement, and then `allow` the rest, each with a new Idempotency-Key";
+        self.with_field("hint", hint.into())
     }
 
     fn fields(&self) -> Map<String, Value> {

@@ -4,7 +4,7 @@ use quipu_ledger::asset::{Account, Allowance, Amount, AssetAction, Instruction, 
 use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Name, Owner};
-use quipu_testkit::wait_until;
+use quipu_testkit::{wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::Bank;
@@ -278,4 +278,22 @@ fn an_owner_replaces_an_allowance_while_the_spender_draws() {
         (0..3).filter(|_| meets_a_draw(&prechecked)).count() > 0
     });
     writer.wait_for_writes(1);
+
+    // A request to the gateway is one transaction, so it cannot do both steps itself.
+    let token = bank.ok("gateway token add alice --dir gateway --key alice.key --namespace cash --access write");
+    let mut gateway = bank.gateway();
+    gateway.token = text(&token["token"]);
+    let apply = |mut operation: Value| {
+        operation["asset"] = json!("EUR");
+        operation["spender"] = json!("bob");
+        gateway.post("/v1/apply", &json!({"namespace": "cash", "operations": [operation]}))
+    };
+    let grant = json!({"op": "allow", "amount": 50, "deadline": "30d"});
+    let refused = wait_for("a draw comes between the gateway's read and its grant", || {
+        let response = apply(grant.clone());
+        if response.status == 200 { Err("it was applied") } else { Ok(response.json()) }
+    });
+    assert_has(&text(&refused["hint"]), "`revoke` it, which no draw can prevent");
+    assert_eq!(apply(json!({"op": "revoke"})).status, 200);
+    assert_eq!(apply(grant).status, 200);
 }

@@ -218,6 +218,28 @@ fn without_their_own_node_the_command_line_and_the_gateway_go_on_with_the_others
     }
     drop(gateway);
 
+    // A liar forges one field of a true page: its cursor, or the changes of a history.
+    run("tx put key true");
+    for (path, field) in [(CHANGING[2], "next"), (CHANGING[1], "changes"), ("/v1/history/default/key?limit=1", "next")]
+    {
+        let address = c.trim_start_matches("http://").to_owned();
+        let forge = move |value: &serde_json::Value| match value {
+            serde_json::Value::Array(items) => json!(items[1..]),
+            cursor => json!(format!("{}0", text(cursor))),
+        };
+        let liar = ScriptedServer::start(move |_, head| {
+            let asked = head.split(' ').nth(1)?;
+            let mut page = http::get(&address, asked).json();
+            if asked.starts_with(path) {
+                page[field] = forge(&page[field]);
+            }
+            Some(as_json(page))
+        })
+        .unwrap();
+        let response = start_at(&[&own, &liar.endpoint, &b]).get(path);
+        assert!(response.status == 503 || response.header("quipu-warning").is_some(), "{path}: {}", response.json());
+    }
+
     // Each node proves against another certificate.
     let files = || load::connect(&network.path("genesis.toml"), &network.path("b.key"));
     let writer = keep_busy_with(files, |_| vec![put("default", "other")]);
