@@ -1041,6 +1041,7 @@ class Client:
             error.strerror = f"cannot read PEM certificates from ca={ca!r}: {error.strerror}"
             raise
         self._connection_pool = _Pool()
+        self._older_nodes: dict[str, object] = {}  # the network of each node whose answers do not name it
         self.id, self.timeout = network, _checked_seconds(timeout, "timeout")
         self.lifetime: float | None = None  # the default, once the network's limit has been requested
         self.chain_time: float = 0  # lifetimes count from here while the chain's time is ahead of the clock
@@ -1817,10 +1818,29 @@ class Client:
 
     def _check_network(self, node: str, answer: Any, is_exempt: bool) -> None:
         """Raises if `answer` is from another network."""
-        found = answer.headers.get("Quipu-Network")
-        if not is_exempt and found is not None and isinstance(self.id, str) and found != self.id.lower():
+        if is_exempt or not isinstance(self.id, str):
+            return
+        try:
+            found = answer.headers.get("Quipu-Network")
+            # Every node sends this header. A proxy's error or a program's stand-in for a node has no status to ask for.
+            if found is None and "Cross-Origin-Resource-Policy" in answer.headers:
+                found = self._network_of_older(node)
+            if isinstance(found, str) and found != self.id.lower():
+                raise _Malformed(f"{node} belongs to another network, {found[:64]!r}; check the URL")
+        except BaseException:
             answer.close()
-            raise _Malformed(f"{node} belongs to another network, {found[:64]!r}; check the URL")
+            raise
+
+    def _network_of_older(self, node: str) -> object:
+        """The network in the status of a node of release 0.5 or earlier, or `None` if a proxy refuses that route."""
+        if node not in self._older_nodes:
+            try:
+                self._older_nodes[node] = self._read_at(node, "/v1/status").get("network")
+            except Refused as refused:
+                if isinstance(refused, Busy):
+                    raise
+                self._older_nodes[node] = None
+        return self._older_nodes[node]
 
     def trusts_none(self, untrusted, error):
         """Takes note of a node whose certificate is not trusted: trying again mends none. Whether there is no other."""

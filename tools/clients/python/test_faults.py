@@ -17,18 +17,23 @@ NETWORK = "00" * 32
 
 
 @contextmanager
-def node(*answers, network=None):
-    """Gives these answers, the last one for ever. With `network`, it says that it belongs to that."""
+def node(*answers, network=None, is_older=False):
+    """Gives these answers, the last one for ever. With `network`, it says that it belongs to that: in a header, or only
+    in its status if it `is_older`."""
     left = list(answers)
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             self.rfile.read(int(self.headers.get("Content-Length", 0)))
             answer = left.pop(0) if len(left) > 1 else left[0]
+            if is_older and self.path == "/v1/status":
+                answer = 200, {"network": network}
             if answer is not None:
                 status, body = answer
                 self.send_response(status)
-                if network:
+                if is_older:
+                    self.send_header("Cross-Origin-Resource-Policy", "same-origin")
+                elif network:
                     self.send_header("Quipu-Network", network)
                 self.end_headers()
                 self.wfile.write(json.dumps(body).encode())
@@ -89,8 +94,12 @@ class Faults(unittest.TestCase):
             self.assertEqual(refused.exception.code, "not_known_here")
 
     def test_a_node_of_another_network_is_not_believed(self):
-        for answer in (200, {"value": "theirs"}), NOT_FOUND:
-            with node(answer, network="11" * 32) as other, node((200, {"value": "ours"}), network=NETWORK) as own:
+        theirs, ours = (200, {"value": "theirs"}), (200, {"value": "ours"})
+        for answer, is_older in (theirs, False), (NOT_FOUND, False), (theirs, True), (NOT_FOUND, True):
+            with (
+                node(answer, network="11" * 32, is_older=is_older) as other,
+                node(ours, network=NETWORK, is_older=is_older) as own,
+            ):
                 self.assertEqual(quipu.Client(other, own, network=NETWORK).get("key"), {"value": "ours"})
                 with self.assertRaisesRegex(Exception, "belongs to another network"):
                     quipu.Client(other, network=NETWORK, timeout=0.2).get("key")

@@ -284,6 +284,8 @@ export class Client {
   readonly #headers: Record<string, string>;
   readonly #timeoutMs: number;
   #network: string | undefined;
+  /** The network of each node whose answers do not name it. */
+  #olderNodes = new Map<string, unknown>();
   #sender: Uint8Array | undefined;
   /** The default lifetime of a transaction, once the network's limit has been requested. */
   #lifetimeMs: number | undefined;
@@ -404,6 +406,7 @@ export class Client {
     const [genesis, timeoutMs] = [this[VERIFIER].network, this.#timeoutMs];
     const copy = new Client(this.#nodes, { ...this.#credentials(), ...(genesis && { genesis }), timeoutMs });
     Object.assign(copy.#headers, this.#headers);
+    copy.#olderNodes = this.#olderNodes;
     [copy.#network, copy.#isImpatient, copy.#reading] = [this.#network, true, this.#reading];
     return copy;
   }
@@ -1059,6 +1062,29 @@ export class Client {
     return this.#nodes.every((node) => untrusted.has(node));
   }
 
+  /** Throws if the answer of `node` with these headers is from another network. */
+  async #checkNetwork(node: string, headers: Headers, timeoutMs: number): Promise<void> {
+    if (this.#network === undefined) return;
+    let found: unknown = headers.get("Quipu-Network");
+    // Every node sends this header. A proxy's error or a program's stand-in for a node has no status to ask for.
+    if (found === null && headers.has("Cross-Origin-Resource-Policy")) found = await this.#networkOfOlder(node, timeoutMs);
+    if (typeof found === "string" && found !== this.#network.toLowerCase()) {
+      throw new BadResponse(`${node} belongs to another network, '${found.slice(0, 64)}'; check the URL`);
+    }
+  }
+
+  /** The network in the status of a node of release 0.5 or earlier, or `undefined` if a proxy refuses that route. */
+  async #networkOfOlder(node: string, timeoutMs: number): Promise<unknown> {
+    if (!this.#olderNodes.has(node)) {
+      const status = await this.#readAt(node, "/v1/status", {}, undefined, timeoutMs).catch((error: unknown) => {
+        if (error instanceof Refused && error.status < 500 && error.status !== 429) return {};
+        throw error;
+      });
+      this.#olderNodes.set(node, status.network);
+    }
+    return this.#olderNodes.get(node);
+  }
+
   async #open(
     node: string,
     path: string,
@@ -1085,10 +1111,11 @@ export class Client {
     const response = await request(node, path + sign + given.join("&"), init, timeoutMs);
     // A transaction names its network, so a node of another one refuses it. A status says which one the node has.
     const isExempt = path === "/v1/status" || (body !== undefined && path !== TRY_RULES);
-    const found = response.headers.get("Quipu-Network");
-    if (!isExempt && found !== null && this.#network !== undefined && found !== this.#network.toLowerCase()) {
+    try {
+      if (!isExempt) await this.#checkNetwork(node, response.headers, timeoutMs);
+    } catch (error) {
       await response.body?.cancel();
-      throw new BadResponse(`${node} belongs to another network, '${found.slice(0, 64)}'; check the URL`);
+      throw error;
     }
     if (response.ok) return response;
     // A node describes its errors in JSON. A proxy may send anything.

@@ -44,6 +44,14 @@ test("a node of another network is not believed", async (t) => {
   }
 });
 
+test("a node that sends no network id is asked for it once", async (t) => {
+  const [network, older] = ["00".repeat(32), { "Cross-Origin-Resource-Policy": "same-origin" }];
+  const own = await node(t, [200, { value: "ours" }, older], [200, { network }, older], [200, { value: "again" }, older]);
+  const other = await node(t, [200, { value: "theirs" }, older], [200, { network: "11".repeat(32) }, older]);
+  const client = new Client([other, own], { network });
+  assert.deepEqual([await client.get("key"), await client.get("key")], [{ value: "ours" }, { value: "again" }]);
+});
+
 /** Shows a certificate that nobody trusts; its URL, and how many have connected. */
 async function stranger(t) {
   const made = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -keyout - -out -";
