@@ -4,7 +4,7 @@
 //! calls, and neither startup nor shutdown waits for them.
 
 mod archiver;
-mod known_place;
+pub(crate) mod known_place;
 mod prune_check;
 mod reader;
 mod ring;

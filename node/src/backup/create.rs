@@ -14,6 +14,7 @@ use quipu_ledger::backup::{self, BackupError, BackupManifest, BackupProgress, ST
 use quipu_ledger::store::{Store, StoreError};
 
 use super::tail::extend_to_certificate;
+use crate::archive::known_place;
 use crate::config::NodeSettings;
 use crate::storage::disk_monitor;
 use crate::storage::disk_monitor::DiskSpace;
@@ -73,7 +74,7 @@ impl BackupDir {
             return Err(CreateBackupError::NoSpace { dir, room: space, floor });
         }
         let settings = NodeSettings::read(&self.node_dir).ok().or_else(|| self.initial_settings.clone());
-        let result = write_backup(&temp_dir, store, node, settings, progress).and_then(|manifest| {
+        let result = write_backup(&temp_dir, &self.node_dir, store, node, settings, progress).and_then(|manifest| {
             let name = format!("{}-{node}", write_time(now).replace(':', "-"));
             let final_dir = dir.join(name);
             let publish = || {
@@ -92,6 +93,7 @@ impl BackupDir {
 
 fn write_backup(
     temp_dir: &Path,
+    node_dir: &Path,
     store: &Store,
     node: &str,
     settings: Option<NodeSettings>,
@@ -107,6 +109,7 @@ fn write_backup(
         Err(error) => return Err(error.into()),
         Ok(()) => extend_to_certificate(store, &data),
     }
+    known_place::copy_record(node_dir, temp_dir).map_err(io_error(&data))?;
     if let Some(settings) = settings {
         settings.write_to_backup(temp_dir)?;
     }

@@ -5,7 +5,7 @@ use std::fs;
 use quipu_testkit::wait_until;
 
 use crate::organisations::{BOTH, Network};
-use crate::run::assert_has;
+use crate::run::{assert_has, text};
 
 #[test]
 fn a_node_starts_another_archive_only_when_it_is_told_to() {
@@ -21,6 +21,8 @@ fn a_node_starts_another_archive_only_when_it_is_told_to() {
     };
     wait_until("the archive has blocks", || is_content(&network));
 
+    let backup = text(&network.ok("backup create --node acme --key acme.key --timeout 60s")["backup"]);
+
     // The node also remembers the archive across a restart.
     network.stop("acme");
     fs::rename(network.path("mount"), network.path("volume")).unwrap();
@@ -31,7 +33,21 @@ fn a_node_starts_another_archive_only_when_it_is_told_to() {
     assert_has(&network.run("doctor acme").expect(1).out, "acme/archive.place");
     assert!(!place.exists());
 
+    // So does a node that is rebuilt from its backup, as the manual describes.
+    network.stop("acme");
     fs::remove_file(network.path("acme/archive.place")).unwrap();
+    let incarnation = network.read("acme/data/incarnation.toml");
+    fs::remove_dir_all(network.path("acme/data")).unwrap();
+    fs::remove_file(network.path("acme/watermark")).unwrap();
+    network.ok(&format!("backup verify {backup} --genesis genesis.toml"));
+    network.copy(&format!("{backup}/data"), "acme/data");
+    fs::write(network.path("acme/data/incarnation.toml"), incarnation).unwrap();
+    network.start("acme");
+    network.ok("tx put second yes --wait certified --timeout 60s");
+    assert_has(&network.run("doctor acme").expect(1).out, "acme/data/archive.place");
+    assert!(!place.exists());
+
+    fs::remove_file(network.path("acme/data/archive.place")).unwrap();
     wait_until("there is a new archive", || is_content(&network));
 }
 
