@@ -11,6 +11,7 @@ pub(crate) mod in_force;
 pub(crate) mod key_choice;
 pub mod keyring;
 pub(crate) mod name_index;
+mod removed_by_recovery;
 pub(crate) mod size;
 
 use std::collections::BTreeSet;
@@ -31,6 +32,7 @@ use self::deny::DenyList;
 use self::in_force::{DirectorySources, EditGate, InForcePublisher};
 use self::key_choice::{HeldKeys, KeyChoice, NextKeyFile, choose};
 use self::name_index::NameIndex;
+use self::removed_by_recovery::RemovedByRecovery;
 use crate::diagnostics::peer_names;
 use crate::network::{ConnectionDirectory, PeerAddress};
 use crate::telemetry::status::{self, RecordsPublisher as _};
@@ -57,6 +59,8 @@ pub struct CurrentMembership {
     next_key_file: NextKeyFile,
     /// What all memberships so far have listed. The clones of a handle share it.
     pub(crate) names: Arc<tokio::sync::Mutex<NameIndex>>,
+    /// The clones of a handle share it too.
+    pub(crate) removed: Arc<parking_lot::Mutex<RemovedByRecovery>>,
 }
 
 impl CurrentMembership {
@@ -70,6 +74,7 @@ impl CurrentMembership {
             deny: DenyList::default(),
             next_key_file: NextKeyFile::default(),
             names: Arc::default(),
+            removed: Arc::default(),
         }
     }
 
@@ -225,6 +230,7 @@ impl MembershipPublisher {
             deny: self.deny.clone(),
             next_key_file: self.next_key_file.clone(),
             names: Arc::default(),
+            removed: Arc::default(),
         }
     }
 
@@ -283,7 +289,15 @@ impl MembershipPublisher {
         self.retired_keys.clone()
     }
 
-    fn follow_key_choice(&self) -> MembershipEffect {
+    /// The key that the memberships give this node, if it lacks that.
+    pub(crate) fn missing_key(&self) -> Option<PublicKey> {
+        match self.key_choice() {
+            KeyChoice::NeedsNext(key) | KeyChoice::Missing(key) => Some(key),
+            KeyChoice::Current | KeyChoice::AdoptNext | KeyChoice::NotListed => None,
+        }
+    }
+
+    fn key_choice(&self) -> KeyChoice {
         // The blocks that a lagging node appends may be older than the membership that its peers have proven.
         let memberships = match &self.from_peers {
             Some(proven) => [Some(&proven.membership), None],
@@ -291,8 +305,12 @@ impl MembershipPublisher {
         };
         let nodes = memberships.into_iter().flatten().flat_map(|it| it.outgoing.iter().chain(&it.nodes));
         let listed = Vec::from_iter(nodes.filter(|node| node.slot == self.own.slot).map(|node| node.key));
+        choose(HeldKeys { current: self.own.key, next: self.own.next_key }, &listed)
+    }
+
+    fn follow_key_choice(&self) -> MembershipEffect {
         let file = &self.next_key_file;
-        let choice = choose(HeldKeys { current: self.own.key, next: self.own.next_key }, &listed);
+        let choice = self.key_choice();
         // A node that started on its peers' proof already uses the key in that file, and has no other.
         let uses_next = choice == KeyChoice::AdoptNext || self.own.next_key.is_none();
         // Startup may not find the commit in the store yet, so the files change before the restart.

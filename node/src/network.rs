@@ -19,6 +19,7 @@ mod inbound;
 mod peers;
 pub(crate) mod reachability;
 mod read_log;
+mod removed_node;
 mod send_queue;
 mod session;
 
@@ -172,6 +173,11 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// is told to try again.
     fn can_judge(&self, _key: PublicKey) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
         Box::pin(std::future::ready(true))
+    }
+
+    /// Whether a forced recovery has removed the node with `key`. That key may then ask for the membership proof.
+    fn is_removed_by_recovery(&self, _key: PublicKey) -> bool {
+        false
     }
 
     /// Handles a request of `quipu-client/2`. By default, a request for sync data is passed to [`Self::call`], and a

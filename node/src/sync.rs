@@ -9,5 +9,6 @@ pub(crate) mod environment;
 pub mod lag_monitor;
 pub(crate) mod membership_query;
 pub mod peer_set;
+pub(crate) mod recovery_watch;
 pub(crate) mod rejoin;
 pub mod snapshot_server;

@@ -379,6 +379,10 @@ impl From<ChangeRejection> for CliError {
         let failure = rejection.to_string();
         let hint = match rejection {
             ChangeRejection::NoQuorum { .. } => "start the unreachable nodes first, or replace them one at a time",
+            ChangeRejection::Behind { .. } => {
+                "`quipu network status` shows how far it is; if it is down or stays behind, `quipu doctor` on its \
+                 directory says why"
+            }
             ChangeRejection::Invalid(_) => {
                 "check the current membership with `quipu node list` and `quipu member list`, then request the \
                  change again"

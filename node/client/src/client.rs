@@ -75,7 +75,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
-use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
+use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::signer::{KeySigner, SignerError};
 use quipu_ledger::membership;
@@ -338,6 +338,21 @@ impl Client {
     ) -> Result<Self, ClientError> {
         let nodes = contacts::apply_contacts(endpoints, contacts).collect();
         Self::build(RouterNodes::trusted(nodes), None, identity, settings)
+    }
+
+    /// Like [`Self::with_contacts_and_signer`], for one node, which the client believes only if it belongs to `network`.
+    ///
+    /// # Errors
+    /// Like [`Self::new`].
+    #[doc(hidden)] // For the mirror.
+    pub fn for_node_of(
+        network: NetworkId,
+        endpoint: Endpoint,
+        contacts: &[SeedNode],
+        identity: Arc<dyn KeySigner>,
+    ) -> Result<Self, ClientError> {
+        let nodes = contacts::apply_contacts(vec![endpoint], contacts).map(|node| node.of_network(network, true));
+        Self::build(RouterNodes::trusted(nodes.collect()), None, identity, ClientSettings::default())
     }
 
     /// Creates a client that follows the rotation of node keys automatically; see [`KnownNetwork`].

@@ -112,6 +112,10 @@ impl RequestHandler for ClientService {
         Box::pin(async move { is_ended || self.confirm_read(Consistency::Linearizable).await.is_ok() })
     }
 
+    fn is_removed_by_recovery(&self, key: PublicKey) -> bool {
+        !self.members.deny().keys().contains(&key) && self.members.removed.lock().contains(&self.store, &key)
+    }
+
     fn call_extended(
         &self,
         caller: PublicKey,

@@ -27,6 +27,9 @@ use crate::storage::log_writer::LogJob;
 use crate::validation::TipUpdate;
 use crate::validation::quorums::ReachedQuorums;
 
+/// The name under which a missing key is reported to [`Store::tasks`].
+const KEY_TASK: &str = "key-rotation";
+
 /// The channels and shared state through which a node's event loop carries out the replica's outputs.
 pub(crate) struct NodeEnvironment {
     pub(crate) clock: MonotonicClock,
@@ -112,7 +115,21 @@ impl Environment for NodeEnvironment {
     }
 
     fn change_membership(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) -> MembershipEffect {
-        self.membership.change(committed, next)
+        let lacked_key = self.membership.missing_key().is_some();
+        let effect = self.membership.change(committed, next);
+        // A change that waits for this key may never be executed, so no client could learn of it from the chain.
+        match self.membership.missing_key().filter(|_| effect == MembershipEffect::Kept) {
+            Some(key) => {
+                let cause = format_args!(
+                    "this node lacks its new key {key}; put that into node.next.key and restart the node, or if it is lost \
+                     and too few voters are left, stop the nodes and use `quipu-node recover`"
+                );
+                self.store.tasks().failed(KEY_TASK, &cause);
+            }
+            None if lacked_key => self.store.tasks().succeeded(KEY_TASK),
+            None => {}
+        }
+        effect
     }
 
     fn retire_keys(&mut self) {

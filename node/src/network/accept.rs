@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::context::NetworkContext;
 use super::session::{self, RemotePeer};
-use super::{bulk, client_connection};
+use super::{bulk, client_connection, removed_node};
 use crate::protocol::peer::{BULK_ALPN, PEER_ALPN};
 use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::PEER_ALPN_3;
@@ -82,13 +82,15 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
         return;
     };
     let is_client = CLIENT_ALPNS.contains(&alpn.as_slice());
+    let is_removed =
+        is_client && !context.directory.borrow().members.contains(&key) && context.handler.is_removed_by_recovery(key);
     // The permit also limits the unknown keys that wait here.
-    if is_client && !authorise_client(&context, key, &connection).await {
+    if is_client && !is_removed && !authorise_client(&context, key, &connection).await {
         return;
     }
     drop(permit);
     match alpn.as_slice() {
-        _ if is_client => serve_client(&context, key, connection).await,
+        _ if is_client => serve_client(&context, key, connection, is_removed).await,
         PEER_ALPN | PEER_ALPN_2 | PEER_ALPN_3 => {
             if let Some(slot) = authorise_peer(&context, key, &connection) {
                 let dialler = RemotePeer { slot, key, dialled: None };
@@ -144,15 +146,19 @@ async fn authorise_client(context: &NetworkContext, key: PublicKey, connection: 
     false
 }
 
-/// Serves an authorised client, if the connection limits allow it.
-async fn serve_client(context: &Arc<NetworkContext>, key: PublicKey, connection: quinn::Connection) {
+/// Serves an authorised client, or a node that a recovery has removed, if the connection limits allow it.
+async fn serve_client(context: &Arc<NetworkContext>, key: PublicKey, connection: quinn::Connection, is_removed: bool) {
     let Some(permit) = context.clients.try_acquire(key, context.settings.max_clients) else {
         tracing::warn!(client = %key, from = %connection.remote_address(), "too many clients; refused");
         close(&connection, CloseCode::Full);
         return;
     };
     quic::allow_client_stream(&connection);
-    client_connection::run(context, key, connection).await;
+    if is_removed {
+        removed_node::run(context, key, connection).await;
+    } else {
+        client_connection::run(context, key, connection).await;
+    }
     drop(permit);
 }
 

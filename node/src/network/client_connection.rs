@@ -294,7 +294,7 @@ const fn max_base_response_bytes(body: &RequestBody) -> usize {
 }
 
 /// Encodes a response, or an error response if it would exceed the size limit.
-fn encode(number: u64, response: ResponseBody) -> Bytes {
+pub(super) fn encode(number: u64, response: ResponseBody) -> Bytes {
     let bytes = codec::encode(&Response { number, answer: response });
     if bytes.len() <= MAX_RESPONSE_BYTES {
         return bytes.into();

@@ -50,6 +50,7 @@ use crate::storage::watermark::WatermarkFile;
 use crate::storage::{disk_monitor, executor, scrubber};
 use crate::sync::backfill::Backfiller;
 use crate::sync::lag_monitor::LagMonitor;
+use crate::sync::recovery_watch::RecoveryWatch;
 use crate::sync::rejoin::Rejoin;
 use crate::sync::snapshot_server::SnapshotServer;
 use crate::telemetry::latency::PipelineLatencies;
@@ -412,8 +413,8 @@ impl SharedHandles {
         });
     }
 
-    /// Spawns the lag monitor and, if they are needed, the thread that prepares proofs, the backfiller, the archiver
-    /// and the pruner.
+    /// Spawns the lag monitor and, if they are needed, the thread that prepares proofs, the watch for a forced recovery,
+    /// the backfiller, the archiver and the pruner.
     fn spawn_history_threads(
         &self,
         prepared: &PreparedNode,
@@ -446,6 +447,15 @@ impl SharedHandles {
         if self.members.now().parameters.certificates {
             let store = self.store.clone();
             spawn_guarded("proof-cache", move || store.prepare_chain_proofs());
+            let watch = RecoveryWatch {
+                query: prepared.membership_query(),
+                store: self.store.clone(),
+                members: self.members.clone(),
+                slot,
+                status: Arc::clone(&self.status),
+                events: events.clone(),
+            };
+            spawn_guarded("recovery-watch", move || watch.run());
         }
         if self.store.gap().is_some() {
             let backfiller = Backfiller {

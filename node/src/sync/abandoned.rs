@@ -1,77 +1,55 @@
-//! Finds and records that a forced recovery has discarded blocks which this node has executed.
+//! The file that keeps a node from starting after a forced recovery has removed it, or has discarded its blocks.
 //!
-//! Such a node can never follow the network again, and its blocks, results and values look like true ones. So it halts, and a
-//! file in its directory keeps it from starting.
+//! Such a node can never follow the network again, and its blocks, results and values look like true ones.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::Path;
 
-use quipu_client::Client;
-use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::atomic_file::{self, WriteOptions};
-use quipu_ledger::receipt::{VerifiedCertification, VerifyPolicy};
-use quipu_ledger::store::Store;
-
-use super::membership_query::REQUEST_TIMEOUT;
 
 const FILE: &str = "abandoned";
-const EXPLANATION: &str = "a forced recovery has discarded blocks that this node had committed. Replace the node with \
-                           `quipu node replace`; `quipu export` still reads the discarded blocks from its directory";
+/// How much of the file is shown.
+const MAX_REASON_BYTES: u64 = 1024;
 
-/// How many uncertified blocks of the survivor a node fetches to compare the chains.
-const MAX_UNCERTIFIED_BLOCKS: usize = 256;
-
-/// The height of a recovery in `proof` that does not continue the executed blocks in `store`. `peer` has sent the proof.
-pub(super) async fn discarding_recovery(store: &Store, proof: &VerifiedCertification, peer: &Client) -> Option<Height> {
-    let executed = store.header(store.view().ok()?.height()).ok()??;
-    // Of two chains that both had a recovery, the one with the later term is the network's.
-    if proof.block.term <= executed.term {
-        return None;
-    }
-    let is_proven = |height, hash: Hash| {
-        proof.check_policy(&VerifyPolicy { trust: Some((height, hash)), not_before: None }).is_ok()
-    };
-    for recovery in &proof.recoveries {
-        let height = recovery.height;
-        let differs = if height <= executed.height {
-            !is_proven(height, store.header(height).ok()??.hash())
-        } else if recovery.certified < executed.height {
-            // The survivor may have had blocks that were never committed, in place of this node's last ones.
-            let reader = peer.reader(REQUEST_TIMEOUT);
-            let mut link = None;
-            for at in (executed.height.next().0..=height.0).rev().take(MAX_UNCERTIFIED_BLOCKS) {
-                let recorded = reader.block(Height(at)).await.ok()?;
-                let hash = recorded.block().hash();
-                if !link.map_or_else(|| is_proven(height, hash), |(_, parent)| parent == hash) {
-                    return None;
-                }
-                link = Some((Height(at), recorded.block().header().previous));
-            }
-            link.is_some_and(|(at, parent)| at == executed.height.next() && parent != executed.hash())
-        } else {
-            false
-        };
-        if differs {
-            return Some(height);
-        }
-    }
-    None
+/// What a forced recovery, whose block has the given height, has done to this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Abandoned {
+    #[error(
+        "a forced recovery has removed this node from the network, in block {0}. Set the machine up as a new node, with \
+         `quipu node add`; `quipu export` still reads this node's blocks from its directory"
+    )]
+    Removed(Height),
+    #[error(
+        "the network's block {0} does not continue this node's chain: a forced recovery has discarded blocks that this \
+         node had committed. Replace the node with `quipu node replace`; `quipu export` still reads the discarded blocks \
+         from its directory"
+    )]
+    Discarded(Height),
 }
 
-/// Saves the record in the node directory `dir`, and returns the reason to halt. `recovery` is the recovery block's height.
-pub(crate) fn save(dir: &Path, recovery: Height) -> String {
-    let reason = format!("the network's block {recovery} does not continue this node's chain: {EXPLANATION}");
-    if let Err(error) = atomic_file::write(&dir.join(FILE), format!("{reason}\n").as_bytes(), WriteOptions::default()) {
-        tracing::error!(%error, "cannot record that the chain is abandoned; do not start this node again");
+impl Abandoned {
+    /// Saves the record in the node directory `dir`.
+    pub(super) fn save(self, dir: &Path) {
+        let text = format!("{self}\n");
+        if let Err(error) = atomic_file::write(&dir.join(FILE), text.as_bytes(), WriteOptions::default()) {
+            tracing::error!(%error, "cannot record that the chain is abandoned; do not start this node again");
+        }
     }
-    reason
 }
 
 /// Why the node in `dir` must not start, if it has the record.
 pub(crate) fn saved_reason(dir: &Path) -> Option<String> {
     let file = dir.join(FILE);
-    file.exists().then(|| format!(
-        "{EXPLANATION}. The file {} records this; delete it only if the recovered chain is lost too, to recover from this node",
+    if !file.exists() {
+        return None;
+    }
+    let mut reason = String::new();
+    let read = File::open(&file).and_then(|file| file.take(MAX_REASON_BYTES).read_to_string(&mut reason));
+    let reason = if read.is_ok() { reason.trim_end() } else { "a forced recovery has abandoned this node's chain" };
+    Some(format!(
+        "{reason}. The file {} records this; delete it only if the recovered chain is lost too, to recover from this node",
         file.display()
     ))
 }

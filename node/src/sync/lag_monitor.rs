@@ -6,8 +6,7 @@
 //! move. It restarts the node only if certified headers prove that it lags, because otherwise one Byzantine peer could
 //! stop the whole network. The startup code then decides again whether to download a snapshot.
 //!
-//! It also restarts a node that is stuck because keys or addresses have changed, and halts one whose chain a forced
-//! recovery has abandoned; see `Rejoin`.
+//! It also restarts a node that is stuck because keys or addresses have changed; see `Rejoin`.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,16 +17,13 @@ use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::membership::Membership;
-use quipu_ledger::recovery::RECOVERY_TERM_JUMP;
 use quipu_ledger::snapshot::StateSyncError;
 use quipu_ledger::store::Store;
 
-use crate::evidence;
 use crate::inbox::{ExitReason, LoopEvent};
 use crate::membership::CurrentMembership;
-use crate::sync::abandoned;
 use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
-use crate::sync::rejoin::{Finding, Rejoin};
+use crate::sync::rejoin::Rejoin;
 use crate::telemetry::status::SharedStatus;
 
 /// The name under which state sync and the monitor report to [`Store::tasks`].
@@ -88,10 +84,6 @@ struct Circumstances {
     tip: Height,
     /// The leader, if it is this node or has a connection to it.
     leader: Option<Slot>,
-    /// Whether a peer has brought this node to a term that only a forced recovery reaches.
-    suspects_recovery: bool,
-    /// Whether the tip is of an earlier term than the node. A second recovery from the same backup shows only so.
-    has_old_tip: bool,
     is_disk_full: bool,
     has_certificates: bool,
     has_snapshots: bool,
@@ -132,7 +124,7 @@ impl LagMonitor {
                 }
             }
             // The first check always queries the peers. Later ones do so only if the tip has not moved.
-            let is_due = was_stuck || own.leader.is_none() || own.suspects_recovery || checked_at.elapsed() >= interval;
+            let is_due = was_stuck || own.leader.is_none() || checked_at.elapsed() >= interval;
             if !interval.is_zero() && (has_moved || !is_due) {
                 continue;
             }
@@ -154,16 +146,12 @@ impl LagMonitor {
                 (Err(error), _) => Some(format!("cannot ask its peers: {error}")),
             };
             // A stale peer can make a node that knows no leader look up to date.
-            let is_suspect = own.suspects_recovery || (own.has_old_tip && own.leader.is_some() && !has_moved);
-            let rejoin = rejoin.filter(|_| reason.is_some() || own.leader.is_none() || is_suspect);
-            match rejoin.and_then(|rejoin| rejoin.ask_peers(&self.store, self.slot)) {
-                Some(Finding::Abandoned(recovery)) => return self.halt_abandoned(recovery),
-                Some(Finding::Restart(cause))
-                    if self.store.tip().height == own.tip && fs::create_dir_all(&self.mark).is_ok() =>
-                {
-                    return self.restart(own.tip, cause);
-                }
-                Some(Finding::Restart(_)) | None => {}
+            if (reason.is_some() || own.leader.is_none())
+                && let Some(cause) = rejoin.and_then(|rejoin| rejoin.reason_to_restart(&self.store, self.slot))
+                && self.store.tip().height == own.tip
+                && fs::create_dir_all(&self.mark).is_ok()
+            {
+                return self.restart(own.tip, cause);
             }
             // A block may just have been on its way, so a reason counts only if the tip stays for another interval.
             match (std::mem::replace(&mut was_stuck, reason.is_some()), reason) {
@@ -181,11 +169,8 @@ impl LagMonitor {
         let peers = status.map(SharedStatus::peer_levels).unwrap_or_default();
         let is_connected = |leader: &Slot| *leader == self.slot || peers.iter().any(|(peer, _)| peer == leader);
         let status = status.map(SharedStatus::get);
-        let tip = self.store.tip();
         Circumstances {
-            tip: tip.height,
-            suspects_recovery: status.as_ref().is_some_and(|status| status.term >= tip.term.plus(RECOVERY_TERM_JUMP)),
-            has_old_tip: status.as_ref().is_some_and(|status| status.term > tip.term),
+            tip: self.store.tip().height,
             leader: status.as_ref().and_then(|status| status.leader).filter(is_connected),
             is_disk_full: status.is_some_and(|status| status.disk.full),
             has_certificates: self.members.now().parameters.certificates,
@@ -211,11 +196,6 @@ impl LagMonitor {
         let lag = measure_lag(&self.store, &mut peers, far, leader);
         peers.close();
         lag.map_err(|error| error.to_string())
-    }
-
-    fn halt_abandoned(&self, recovery: Height) {
-        let reason = abandoned::save(&evidence::evidence_dir(&self.store), recovery);
-        let _ignored = self.events.send(LoopEvent::Broken(reason));
     }
 
     fn restart(&self, tip: Height, message: &str) {
@@ -324,8 +304,6 @@ mod tests {
             let mut own = Circumstances {
                 tip: Height(20),
                 leader: Some(Slot(2)),
-                suspects_recovery: false,
-                has_old_tip: false,
                 is_disk_full: false,
                 has_certificates: true,
                 has_snapshots: true,

@@ -6,18 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quipu_client::{Client, ClientSettings, KnownNetwork, ProofError, SeedNode};
-use quipu_crypto::id::{Height, Incarnation, Slot, Term};
+use quipu_crypto::id::{Height, Incarnation, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Node;
 use quipu_ledger::quorum::QuorumRule;
-use quipu_ledger::store::Store;
 
 use crate::membership::MembershipAt;
 use crate::membership::deny::DenyList;
-use crate::sync::abandoned;
 use crate::sync::answers::gather;
 
 /// Timeout of each request to a peer.
@@ -42,47 +39,19 @@ pub(crate) enum Patience {
     AllPeers,
 }
 
-/// What a peer has proven.
-pub(crate) struct Proven {
-    pub(crate) membership: MembershipAt,
-    /// The term of the certified block.
-    pub(crate) term: Term,
-    /// The height of a forced recovery in the proof, if it has discarded blocks that the asking node has executed.
-    pub(crate) discarded_by: Option<Height>,
-}
-
-/// The asking node's chain, to compare with those of its peers.
-pub(crate) struct OwnChain<'s> {
-    pub(crate) store: &'s Store,
-    /// The latest term that a peer has reported, even if it then proved nothing.
-    pub(crate) peer_term: Mutex<Term>,
-}
-
 impl MembershipQuery {
     /// Asks the contacts, and each node of the committed membership block `trusted`. Returns the newest membership that
     /// one of them proves.
     pub(crate) async fn fetch(&self, trusted: &Block, patience: Patience) -> Option<MembershipAt> {
-        let answers = self.answers(trusted, patience, None).await;
-        answers.into_iter().map(|proven| proven.membership).max_by_key(|proven| proven.height)
-    }
-
-    /// Like [`Self::fetch`], but returns every answer, and compares each one's chain with `own`.
-    pub(crate) async fn answers(&self, trusted: &Block, patience: Patience, own: Option<&OwnChain<'_>>) -> Vec<Proven> {
-        let Some(known) = trusted.membership() else { return Vec::new() };
-        let network = KnownNetwork::new(self.genesis.clone())
-            .with_trusted_membership(trusted.clone())
-            .with_contacts(&self.contacts)
-            .denying(&self.deny.keys());
-        let peers = known.nodes.iter().filter(|node| node.incarnation != self.incarnation);
-        let mut sources = Vec::from_iter(peers.map(|peer| (Some(peer.slot), network.clone().only(&peer.name))));
-        sources.push((None, network.without(self.incarnation)));
+        let known = trusted.membership()?;
+        let sources = self.sources(trusted);
         let mut requests = Vec::new();
         for (slot, source) in &sources {
             for key in &self.keys {
-                requests.push(async move { Some((*slot, ask(source.clone(), key, trusted, own).await?)) });
+                requests.push(async move { Some((*slot, ask(source.clone(), key, trusted).await?)) });
             }
         }
-        let is_enough = |answers: &[(Option<Slot>, Proven)]| {
+        let is_enough = |answers: &[(Option<Slot>, MembershipAt)]| {
             let has_answered = |voter: &&Node| answers.iter().any(|(slot, _)| *slot == Some(voter.slot));
             match (patience, QuorumRule::of(self.genesis.header().version)) {
                 (Patience::AllPeers, _) => false,
@@ -92,21 +61,31 @@ impl MembershipQuery {
                 (Patience::SomeVoters, _) => !answers.is_empty(),
             }
         };
-        gather(requests, is_enough).await.into_iter().map(|(_, proven)| proven).collect()
+        gather(requests, is_enough).await.into_iter().map(|(_, proven)| proven).max_by_key(|proven| proven.height)
+    }
+
+    /// Each peer in the membership block `trusted`, with its slot. The last entry tries the contacts, and then all peers.
+    pub(super) fn sources(&self, trusted: &Block) -> Vec<(Option<Slot>, KnownNetwork)> {
+        let network = KnownNetwork::new(self.genesis.clone())
+            .with_trusted_membership(trusted.clone())
+            .with_contacts(&self.contacts)
+            .denying(&self.deny.keys());
+        let nodes = trusted.membership().into_iter().flat_map(|known| &known.nodes);
+        let peers = nodes.filter(|node| node.incarnation != self.incarnation);
+        let mut sources = Vec::from_iter(peers.map(|peer| (Some(peer.slot), network.clone().only(&peer.name))));
+        sources.push((None, network.without(self.incarnation)));
+        sources
     }
 }
 
 /// Asks the first node of `network` that responds for the membership at its newest certified block. Its block is
 /// downloaded only if it is not `trusted`.
-async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block, own: Option<&OwnChain<'_>>) -> Option<Proven> {
+async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block) -> Option<MembershipAt> {
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let fetch = async {
         let reader = client.reader(REQUEST_TIMEOUT);
         // This fails at once if the nodes refuse the key, whereas a proof is awaited for the whole timeout.
-        let status = reader.status().await.ok()?;
-        if let Some(mut latest) = own.map(|own| own.peer_term.lock()) {
-            *latest = status.term.max(*latest);
-        }
+        reader.status().await.ok()?;
         let certification = match client.certification(Height::ZERO, REQUEST_TIMEOUT).await {
             Ok(certification) => certification,
             // The peer may be of release 0.1. Under load its latest state is never certified yet, but the proof of an
@@ -125,15 +104,7 @@ async fn ask(network: KnownNetwork, key: &SecretKey, trusted: &Block, own: Optio
             recorded.block().clone()
         };
         let membership = block.membership().filter(|_| block.id() == proven)?;
-        let discarded_by = match own {
-            Some(own) => abandoned::discarding_recovery(own.store, &certification, &client).await,
-            None => None,
-        };
-        Some(Proven {
-            membership: MembershipAt { height: proven.height, membership: Arc::new(membership.clone()) },
-            term: certification.block.term,
-            discarded_by,
-        })
+        Some(MembershipAt { height: proven.height, membership: Arc::new(membership.clone()) })
     };
     let proven = fetch.await;
     client.close().await;

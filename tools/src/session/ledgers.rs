@@ -358,7 +358,8 @@ impl From<LinkedError> for CliError {
             LinkedError::NotServed => with(
                 ExitKind::Unavailable,
                 "wrong_shard",
-                "`quipu shard list` shows the shards; `quipu shard move` resumes a move that was interrupted",
+                "`quipu shard list` names the cause: a shard that is down, an interrupted move, which `quipu shard move` \
+                 resumes, or a restored shard, which needs `quipu shard repair`",
             ),
             _ => with(ExitKind::Unavailable, "unresolved", "check the nodes with `quipu network status`"),
         }

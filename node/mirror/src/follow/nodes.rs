@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_client::linked::Ledger;
 use quipu_client::protocol::Consistency;
-use quipu_client::{BlockReader, Client, ClientError, ClientSettings, Endpoint, ReadError, Reader, SeedNode};
+use quipu_client::{BlockReader, Client, ClientError, Endpoint, ReadError, Reader, SeedNode};
 use quipu_crypto::id::Height;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::limits::MAX_NODES;
@@ -111,12 +111,7 @@ impl Nodes {
                 self.nodes.push(earlier.swap_remove(index));
             } else if self.nodes.iter().all(|node| node.endpoint != endpoint) {
                 self.nodes.push(Node {
-                    client: Client::with_contacts_and_signer(
-                        vec![endpoint.clone()],
-                        contacts,
-                        ledger.connection_key(),
-                        ClientSettings::default(),
-                    )?,
+                    client: Client::for_node_of(ledger.network(), endpoint.clone(), contacts, ledger.connection_key())?,
                     endpoint,
                     is_voter: false,
                     first_height: OnceLock::new(),

@@ -25,6 +25,7 @@ fn a_node_of_another_ledger_is_not_believed() {
     assert_eq!(trade.ok("tx put price again")["status"], "applied");
     trade.stop("acme");
     assert_has(&trade.run("get price --timeout 4s").expect(5).error().1, "a node of another ledger");
+    assert_has(&trade.run("mirror trade.db --timeout 8s").expect(5).error().1, "a node of another ledger");
 
     // A draft of the genesis lists the same node, with its right key.
     other.ok("genesis new --name draft --approvals 1 acme.toml --out draft.toml");

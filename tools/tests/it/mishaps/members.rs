@@ -113,8 +113,11 @@ fn a_revocation_lists_what_outlasts_the_key_and_its_commands_end_that() {
     for line in [
         "key generate thief.key".to_owned(),
         "key generate new.key".to_owned(),
-        format!("member add thief thief.key {ADMIN}"),
+        "key generate listed.key".to_owned(),
+        format!("member add thief listed.key {ADMIN}"),
         format!("organisation delegate acme --rotate {ADMIN}"),
+        // No membership block has the stolen key.
+        format!("member rotate thief thief.key --alone {ADMIN}"),
         format!("namespace add cash --policy assets --controls --writers everyone {ADMIN}"),
         format!("rules set rules.toml --namespace cash {ADMIN}"),
         format!("private init --namespace deals --identity thief.age --key thief.key {ADMIN}"),

@@ -1,10 +1,14 @@
 //! What a forced recovery leaves behind, and what it can free.
 
 use std::fs::{self, File};
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::time::Duration;
 
-use quipu_testkit::wait_until;
+use quipu_testkit::{wait_for, wait_until};
 
-use super::{local_value, public_file, value_at};
+use super::{contact, local_value, public_file, value_at};
+use crate::load;
 use crate::organisations::{BOTH, Network};
 use crate::run::assert_has;
 
@@ -13,6 +17,29 @@ fn recover(network: &mut Network, survivor: &str, options: &str, administrators:
     network.ok(&format!("request sign recovery {administrators}"));
     network.daemon(&format!("recover --dir {survivor} --signed recovery")).expect(0);
     network.start(survivor);
+}
+
+const DISCARDED: &str = "a forced recovery has discarded blocks";
+
+/// Starts the kept `node`, whose value of `key` the recovery has discarded. Returns its log.
+fn halts_without_serving(network: &mut Network, node: &str, key: &str) -> String {
+    network.start(node);
+    let address = public_file(network, node).address;
+    wait_until("the kept node halts", || {
+        assert_eq!(value_at(&address, key), None);
+        network.running[node].exit_status().is_some()
+    });
+    network.running[node].log()
+}
+
+/// The stopped `nodes`, in the order of the heights of their last blocks.
+fn by_last_block<'n>(network: &Network, mut nodes: [&'n str; 2]) -> [&'n str; 2] {
+    nodes.sort_by_cached_key(|node| {
+        let found = network.daemon(&format!("recover --dir {node}"));
+        let (_, rest) = found.out.split_once("ends with block ").expect(&found.out);
+        rest.split(' ').next().unwrap().parse::<u64>().unwrap()
+    });
+    nodes
 }
 
 #[test]
@@ -33,13 +60,7 @@ fn a_kept_node_that_was_ahead_of_the_survivor_serves_none_of_its_blocks_and_halt
     fs::remove_dir_all(network.path(".cache")).ok();
     network.ok("tx put owner current --wait certified --timeout 60s");
 
-    network.start("acme");
-    let address = public_file(&network, "acme").address;
-    wait_until("acme halts", || {
-        assert_eq!(value_at(&address, "owner"), None);
-        network.running["acme"].exit_status().is_some()
-    });
-    assert_has(&network.running["acme"].log(), "a forced recovery has discarded blocks");
+    assert_has(&halts_without_serving(&mut network, "acme", "owner"), DISCARDED);
     network.daemon("run --dir acme").complains(1, "quipu node replace");
     assert_has(&network.run("doctor acme").expect(1).out, "quipu node replace");
     assert_eq!(network.ok("get owner")["value"], "current");
@@ -47,7 +68,72 @@ fn a_kept_node_that_was_ahead_of_the_survivor_serves_none_of_its_blocks_and_halt
 }
 
 #[test]
-fn doctor_fails_while_the_old_quorum_continues_its_chain() {
+fn a_kept_node_halts_after_a_second_recovery_from_the_same_copy() {
+    let mut network = Network::found(&["acme", "bank", "city", "dune"]);
+    network.ok("tx put owner first --wait certified --timeout 60s");
+    wait_until("bank has the first value", || local_value(&network, "bank", "owner").is_some());
+    ["acme", "city", "dune"].iter().for_each(|name| network.stop(name));
+    // Whichever of the two is ahead survives, so that the other one can follow it.
+    network.stop("bank");
+    let [kept, survivor] = by_last_block(&network, ["acme", "bank"]);
+    network.copy(survivor, "copy");
+    let keep = format!(" --keep {kept}");
+    recover(&mut network, survivor, &keep, BOTH);
+    network.start(kept);
+    network.ok("tx put lost yes --wait certified --timeout 60s");
+    wait_until("the kept node follows", || local_value(&network, kept, "lost").is_some());
+    network.stop(kept);
+
+    network.destroy(survivor);
+    fs::rename(network.path("copy"), network.path(survivor)).unwrap();
+    fs::remove_file(network.path("recovery")).unwrap();
+    recover(&mut network, survivor, &keep, BOTH);
+    fs::remove_dir_all(network.path(".cache")).ok();
+    network.ok("tx put owner current --wait certified --timeout 60s");
+    // The survivor has signed both chains, so its certificate may reach the node before the proof does.
+    let log = halts_without_serving(&mut network, kept, "lost");
+    assert!(log.contains(DISCARDED) || log.contains("has signed a different block"), "{log}");
+}
+
+#[test]
+fn a_kept_node_halts_if_the_survivor_had_uncommitted_blocks_in_place_of_its_own() {
+    let names = ["acme", "bank", "city", "dune"];
+    let mut network = Network::found(&names);
+    network.ok("tx put owner first --wait certified --timeout 60s");
+    let leads = |name: &&str| {
+        let status = quipu_testkit::http::get(public_file(&network, name).address, "/v1/status");
+        status.json()["role"] == "leader"
+    };
+    let leader = wait_for("a node leads", || names.into_iter().find(leads).ok_or("none does"));
+    let others = Vec::from_iter(names.into_iter().filter(|name| *name != leader));
+    let address = public_file(&network, leader).address;
+    quipu_client::transport::runtime().unwrap().block_on(async {
+        let (client, writer) = load::connect(&network.path("genesis.toml"), &network.path("clerk-acme.key"));
+        others.iter().for_each(|name| network.running[*name].kill());
+        // Each put gets a block of its own, until the leader steps down.
+        for number in 0..12 {
+            let put = writer.sign(vec![load::put("default", &format!("uncommitted/{number}"))]).unwrap();
+            let mut stream = TcpStream::connect(&address).unwrap();
+            let body = put.bytes();
+            let head = "POST /v1/transactions HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/octet-stream";
+            stream.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes()).unwrap();
+            stream.write_all(body).unwrap();
+            tokio::time::sleep(Duration::from_millis(15)).await;
+        }
+        client.close().await;
+    });
+    network.stop(leader);
+    others.iter().for_each(|name| network.start(name));
+    network.ok("tx put lost yes --wait certified --timeout 60s");
+    wait_until("the kept node has the value", || local_value(&network, others[0], "lost").is_some());
+    others.iter().for_each(|name| network.stop(name));
+    recover(&mut network, leader, &format!(" --keep {}", others[0]), BOTH);
+    network.ok("tx put owner current --wait certified --timeout 60s");
+    assert_has(&halts_without_serving(&mut network, others[0], "lost"), DISCARDED);
+}
+
+#[test]
+fn the_old_quorum_halts_once_it_reaches_the_survivor_and_doctor_fails_until_then() {
     let mut network = Network::found(&["acme", "bank", "city", "dune"]);
     network.ok("tx put owner first --wait certified --timeout 60s");
     wait_until("dune has the first value", || local_value(&network, "dune", "owner").is_some());
@@ -55,12 +141,33 @@ fn doctor_fails_while_the_old_quorum_continues_its_chain() {
     ["dune"].iter().chain(&old).for_each(|name| network.stop(name));
     recover(&mut network, "dune", "", BOTH);
     network.ok("tx put owner current --wait certified --timeout 60s");
-    old.iter().for_each(|name| network.start(name));
+    // A removed node's key gets the proof of the recovery, and no data.
+    let as_removed = format!("get owner --key acme/node.key --contact {} --timeout 60s", contact(&network, "dune"));
+    network.run(&as_removed).expect(6);
+
+    // The old nodes get no answer from the survivor, and continue their chain past a change of the membership.
+    let deny = format!("deny = {:?}\n", old.map(|name| public_file(&network, name).key.to_string()));
+    network.stop("dune");
+    network.configure("dune", |config| format!("{deny}{config}"));
+    ["dune"].iter().chain(&old).for_each(|name| network.start(name));
     wait_until("doctor names an old node", || {
         let found = network.run("doctor dune");
         found.code == Some(1) && found.out.contains("has discarded are still served by acme")
     });
-    old.iter().for_each(|name| network.stop(name));
+    network.stop("dune");
+    fs::remove_dir_all(network.path(".cache")).ok();
+    network.change("namespace add discarded --writers nobody --timeout 60s");
+    network.ok("tx put owner discarded --wait certified --timeout 60s");
+
+    network.configure("dune", |config| config.replace(&deny, ""));
+    network.start("dune");
+    for name in old {
+        wait_until("an old node halts", || network.running[name].exit_status().is_some());
+        assert_has(&network.running[name].log(), "a forced recovery has removed this node");
+    }
+    network.daemon("run --dir acme").complains(1, "quipu node add");
+    fs::remove_dir_all(network.path(".cache")).ok();
+    assert_eq!(network.ok("get owner --timeout 60s")["value"], "current");
     wait_until("doctor is content", || network.run("doctor dune").code == Some(0));
 }
 
@@ -79,9 +186,8 @@ fn a_recovery_frees_a_chain_whose_rotation_cannot_complete() {
     network.run("request send rotation --timeout 3s").expect(5);
 
     wait_until("doctor finds the fault", || network.run("doctor acme").code == Some(1));
-    if !quipu_testkit::is_bft() {
-        wait_until("doctor names the key", || network.run("doctor acme").out.contains("lacks its new key"));
-    }
+    // The node may have restarted before it executed the change, so its own report must not depend on that.
+    wait_until("doctor names the key", || network.run("doctor acme").out.contains("this node lacks its new key"));
     network.stop("acme");
     recover(&mut network, "acme", "", "--administrator acme.key");
     network.ok("tx put after yes --wait certified --timeout 60s");

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use quipu_crypto::id::Height;
+use quipu_ledger::store::Store;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use super::contact;
 use crate::run::network::Network;
-use crate::run::{Rows as _, assert_has, daemon, text};
+use crate::run::{Rows as _, assert_has, daemon, said, text, words};
+use crate::site::{replace_file, surroundings};
 
 const LEDGERS: [&str; 3] = ["shard1", "shard2", "south"];
 const KEYS: usize = 60;
@@ -180,6 +183,43 @@ fn buckets_that_have_left_a_restored_shard_and_returned_lose_their_stale_keys() 
     sharded.restore(0);
     sharded.repair("shard2");
     sharded.check_values(0);
+}
+
+#[test]
+fn a_repair_brings_back_what_is_not_pruned_and_names_the_rest() {
+    let mut sharded = Sharded::start();
+    sharded.write();
+    sharded.back_up("south");
+    sharded.add_or_remove_south();
+    let net = &sharded.net;
+    // Only blocks that are 20 minutes older than a transaction can be pruned.
+    net.ok("network down --dir shard1");
+    let variables = surroundings(net.dir());
+    replace_file(&net.path("clock"), "1300");
+    said(net.command(&words("network up --dir shard1 --detach")).envs(variables.clone())).expect(0);
+    for key in sharded.history[1].iter().filter(|(_, (shard, _))| shard == "shard1").map(|(key, _)| key).take(2) {
+        said(net.command(&words(&format!("tx put {key} v0 --wait certified"))).envs(variables.clone())).expect(0);
+    }
+    net.ok("network down --dir shard1");
+    let store = Store::open(&net.path("shard1/node1/data")).unwrap();
+    assert!(store.prune(Height::MAX).unwrap() > Height(10));
+    drop(store);
+    net.ok("network up --dir shard1 --detach");
+    sharded.restore(0);
+
+    net.run_text(&format!("shard repair south {WAIT}")).complains(5, "quipu shard add FILE");
+    net.run(&format!("shard add south {WAIT}"));
+    net.run_text(&format!("shard repair south {WAIT}")).complains(1, "pruned blocks");
+    net.run("doctor .").expect(1);
+    let moved = sharded.history[1].iter().filter(|(_, (shard, _))| shard == "south");
+    let (lost, repaired): (Vec<_>, Vec<_>) = moved.partition(|(key, _)| sharded.history[0][*key].0 == "shard1");
+    for (key, (_, value)) in repaired {
+        assert_eq!(net.ok(&format!("get {key} {WAIT}"))["value"], *value);
+    }
+    // A lost key is an error, and does not pass for an absent one.
+    if let Some((key, _)) = lost.first() {
+        net.run(&format!("get {key} --timeout 2s")).expect(5);
+    }
 }
 
 #[test]

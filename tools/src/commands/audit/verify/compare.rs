@@ -140,7 +140,9 @@ impl ComparisonReport {
     pub(super) fn check(&self) -> Result<(), CliError> {
         let (finding, hint) = match (&self.conflict, self.report.findings.first()) {
             (Some(finding), _) => {
-                (finding, "one of the two chains is forged: compare with the other organisations' copies")
+                let hint = "one of the two chains is forged, unless a forced recovery or the restore of an only voter has \
+                            discarded its last blocks: compare with the other organisations' copies";
+                (finding, hint)
             }
             (None, Some(finding)) => {
                 (finding, "the problem is in the other source, not in this copy: compare with a different one")

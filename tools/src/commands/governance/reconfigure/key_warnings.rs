@@ -96,7 +96,7 @@ async fn returning_keys(
     Ok(lines.collect())
 }
 
-/// The running nodes that could not switch to the key that `after` gives them.
+/// The nodes that could not switch to the key that `after` gives them, or that cannot be asked.
 async fn missing_node_keys(
     session: &Session,
     before: &Membership,
@@ -110,10 +110,18 @@ async fn missing_node_keys(
     let client = session.client_for(before)?;
     let mut lines = Vec::new();
     for node in rotated {
-        if client.lacks_next_key(node.slot, node.key, QUESTION_TIMEOUT).await {
+        let reader = client.reader(QUESTION_TIMEOUT).node(node.slot);
+        let (lacks_key, status) =
+            tokio::join!(client.lacks_next_key(node.slot, node.key, QUESTION_TIMEOUT), reader.status());
+        if lacks_key {
             lines.push(format!(
                 "node '{}' does not have the key {} in its node.next.key, or cannot read that file; it will take no part \
                  until it has",
+                node.name, node.key
+            ));
+        } else if status.is_err() {
+            lines.push(format!(
+                "node '{}' does not respond, so it is not known whether its node.next.key has the key {}",
                 node.name, node.key
             ));
         }

@@ -3,16 +3,18 @@
 //! The chain does not say whether a thief or the member made a record, so all of them are listed. The member can act for
 //! its organisation too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::slice;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use quipu_client::ReadOptions;
 use quipu_client::plan::shell_word;
 use quipu_client::private::rules;
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::governance::Level;
-use quipu_ledger::members::Members;
+use quipu_ledger::governance::{Level, system_namespace};
+use quipu_ledger::members::{Members, Signer};
 use quipu_ledger::membership::Member;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Owner, Policy};
@@ -85,10 +87,20 @@ impl Search<'_> {
         })
     }
 
+    /// Whether `key` is that of one of `members`, or an edit gave it to one of them earlier.
+    async fn has_had(&self, members: &[Member], key: &PublicKey) -> Result<bool, CliError> {
+        if members.iter().any(|member| member.key == *key) {
+            return Ok(true);
+        }
+        let record = self.session.client.reader(self.timeout).get(&system_namespace(), &Signer::key(key)).await?;
+        let signer = record.and_then(|record| Signer::decode(&record.value).ok());
+        Ok(signer.is_some_and(|signer| members.iter().any(|member| member.name == signer.name.as_str())))
+    }
+
     async fn intents(&mut self) -> Result<(), CliError> {
-        let keys = BTreeSet::<PublicKey>::from_iter(self.members.iter().map(|member| member.key));
         for (signed, _) in self.session.unnamed_ledger(self.timeout).open_intents().await? {
-            if signed.signatures.iter().any(|(key, _)| keys.contains(key)) {
+            let signers = signed.signatures.iter().map(|(key, _)| self.has_had(self.members, key));
+            if try_join_all(signers).await?.contains(&true) {
                 let id = signed.intent.id();
                 self.lines.push(format!(
                     "the key has signed the prepared intent {id}, which can still commit; see `quipu intent show {id}`"
@@ -111,7 +123,11 @@ impl Search<'_> {
                 let position = usize::try_from(entry.version.position).unwrap_or(usize::MAX);
                 let sender = recorded.and_then(|it| Some(it.block().transactions().get(position)?.body().sender));
                 // If the block is pruned, the sender is not known.
-                if sender.is_none_or(|sender| sender == member.key) {
+                let is_suspect = match sender {
+                    Some(sender) => self.has_had(slice::from_ref(member), &sender).await?,
+                    None => true,
+                };
+                if is_suspect {
                     self.lines.push(format!(
                         "the key may have published the encryption key of '{}' in namespace '{namespace}'; replace that \
                          with `quipu private init --rotate --namespace {namespace}`",

@@ -144,13 +144,14 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
         ),
         (Failed, agreement::edited_keys(&shards), agreement::EDITED_KEYS_ADVICE),
         (Failed, agreement::delegations(&shards), agreement::DELEGATIONS_ADVICE),
-        (Failed, agreement::rings(&shards), "run `quipu shard move` for that namespace, which names the next command"),
         (
             Failed,
             confirmed_bucket_faults(&shards, session, keys).await,
             "a shard was restored from before a move; rebuild it from a newer copy, or run `quipu shard repair`",
         ),
         (Failed, lost_buckets(&shards).await, "rebuild it from a newer copy, or run `quipu shard repair`"),
+        // A restored shard has an old ring too, and the advice for the restore comes first.
+        (Failed, agreement::rings(&shards), "run `quipu shard move` for that namespace, which names the next command"),
         (Warning, agreement::stale_links(&shards), "have the administrators of that shard repeat `quipu link add`"),
         (Warning, unfinished_discards(&shards).await?, "repeat `quipu shard repair`"),
         (Warning, agreement::administration(&shards), "unless this is intended, repeat the governance command"),
