@@ -4,6 +4,7 @@
 //! removed nodes. A kept node sees a later term, but gets no block. So the watch asks for a proof in those two cases, and
 //! sends nothing while all peers are connected and the node follows a leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -12,14 +13,14 @@ use crossbeam_channel::Sender;
 use quipu_client::protocol::{MEMBERSHIP_PROOF, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork, Reader};
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{Height, Slot};
+use quipu_crypto::id::{Height, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Header};
 use quipu_ledger::codec;
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
 use quipu_ledger::membership::{Membership, NodeRole};
 use quipu_ledger::receipt::{Certification, VerifiedCertification, VerifyPolicy, VoterSetTransition};
-use quipu_ledger::recovery::RecoverySummary;
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoverySummary};
 use quipu_ledger::store::Store;
 
 use super::abandoned::Abandoned;
@@ -50,21 +51,19 @@ pub(crate) struct RecoveryWatch {
 }
 
 /// The peers that may know of a recovery.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Suspects {
     /// Also the contacts, because the leader may have joined after this node's last block.
     All,
-    /// Every listed peer except these.
-    Unconnected(Vec<Slot>),
+    Unconnected,
 }
 
-/// What one peer has answered.
-enum Reply {
-    Proves(Abandoned),
-    /// Its chain has the block from which the proof was to start, and no recovery that matters.
-    Nothing,
-    /// Its chain may lack that block.
-    NoProof,
+/// What one peer has proven about its chain.
+#[derive(Clone, Copy)]
+struct Proven {
+    /// The term of its newest certified block. Of two chains with a recovery, the one with the later term is the network's.
+    term: Term,
+    abandoned: Option<Abandoned>,
 }
 
 impl RecoveryWatch {
@@ -85,8 +84,12 @@ impl RecoveryWatch {
                 continue;
             }
             asked = suspects;
-            let Some(suspects) = &asked else { continue };
-            if let Some(abandoned) = self.ask(suspects) {
+            let Some(suspects) = suspects else { continue };
+            // The second round starts from the membership as it is now. It asks all peers, because one may have a later
+            // recovery that has kept this node. Without a leader the node commits nothing, so it can wait for slow ones.
+            if let Some(abandoned) =
+                self.ask(suspects, &|| true).and_then(|_| self.ask(Suspects::All, &|| self.has_leader()))
+            {
                 abandoned.save(&evidence::evidence_dir(&self.store));
                 let _is_stopping = self.events.send(LoopEvent::Broken(abandoned.to_string()));
                 return;
@@ -96,36 +99,59 @@ impl RecoveryWatch {
         }
     }
 
+    fn is_connected(&self, slot: Slot) -> bool {
+        self.status.peer_levels().iter().any(|(peer, _)| *peer == slot)
+    }
+
+    fn is_present(&self, slot: Slot) -> bool {
+        slot == self.slot || self.is_connected(slot)
+    }
+
+    fn has_leader(&self) -> bool {
+        self.status.get().leader.is_some_and(|leader| self.is_present(leader))
+    }
+
     fn suspects(&self, membership: &Membership) -> Option<Suspects> {
-        let status = self.status.get();
-        let connected = Vec::from_iter(self.status.peer_levels().into_iter().map(|(slot, _)| slot).chain([self.slot]));
-        let has_leader = status.leader.is_some_and(|leader| connected.contains(&leader));
         // A leader's first block has its term.
-        if !has_leader || status.term > self.store.tip().term {
+        if !self.has_leader() || self.status.get().term > self.store.tip().term {
             return Some(Suspects::All);
         }
         // A network can have many learners. They lose their leader when the voters halt.
         let is_voter = membership.node(self.slot).is_some_and(|node| node.role == NodeRole::Voter);
-        let lacks_peer = membership.nodes.iter().any(|node| !connected.contains(&node.slot));
-        (lacks_peer && is_voter).then_some(Suspects::Unconnected(connected))
+        (is_voter && !membership.nodes.iter().all(|node| self.is_present(node.slot))).then_some(Suspects::Unconnected)
     }
 
-    fn ask(&self, suspects: &Suspects) -> Option<Abandoned> {
+    /// The membership blocks from which a proof may start, newest first. The recovery may have discarded this node's last
+    /// ones, and no proof starts from those.
+    ///
+    /// An earlier one with other nodes or administrators would give former keys the power to halt this node. So it counts
+    /// only once a current peer has brought the node to a term that only a recovery reaches.
+    fn proof_starts(&self, latest: &Block) -> Vec<Block> {
+        let store = &self.store;
+        let has_jumped = self.status.get().term >= store.tip().term.plus(RECOVERY_TERM_JUMP);
+        let has_same_keys = |block: &Block| {
+            let pair = block.membership().zip(latest.membership());
+            pair.is_some_and(|(old, new)| old.nodes == new.nodes && old.organisations == new.organisations)
+        };
+        let earlier =
+            |block: &Block| store.block(store.header(block.header().height.previous()?).ok()??.membership).ok()?;
+        let blocks = std::iter::successors(Some(latest.clone()), earlier).take(MAX_PROOF_STARTS);
+        blocks.take_while(|block| has_jumped || has_same_keys(block)).collect()
+    }
+
+    /// If `is_urgent`, a proof ends the wait for the peers that are not connected.
+    fn ask(&self, suspects: Suspects, is_urgent: &dyn Fn() -> bool) -> Option<Abandoned> {
         let store = &self.store;
         let executed = store.header(store.view().ok()?.height()).ok()??;
         let latest = store.block(executed.membership).ok()??;
         let is_listed = latest.membership()?.in_slot(self.slot).any(|node| node.incarnation == self.query.incarnation);
         let own = OwnChain { store, executed, listed_in: is_listed.then_some(self.slot) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-        // The recovery may have discarded this node's last memberships too, and no proof starts from those.
-        let earlier =
-            |block: &Block| store.block(store.header(block.header().height.previous()?).ok()??.membership).ok()?;
-        let mut answered = match suspects {
-            Suspects::All => Vec::new(),
-            Suspects::Unconnected(connected) => Vec::from_iter(connected.iter().copied().map(Some).chain([None])),
-        };
+        let is_suspect =
+            |slot: Option<Slot>| suspects == Suspects::All || slot.is_some_and(|it| !self.is_connected(it));
+        let mut proofs = BTreeMap::new();
         let mut silent = Vec::new();
-        for start in std::iter::successors(Some(latest), earlier).take(MAX_PROOF_STARTS) {
+        for start in self.proof_starts(&latest) {
             let nodes = start.membership()?;
             let endpoint = |slot: Option<Slot>| {
                 let node = slot.and_then(|slot| nodes.node(slot));
@@ -133,34 +159,37 @@ impl RecoveryWatch {
             };
             let mut sources = self.query.sources(&start);
             // A peer that is silent is asked again only if an earlier membership has another key or address for it.
-            sources.retain(|(slot, _)| !answered.contains(slot) && !silent.contains(&endpoint(*slot)));
+            sources.retain(|(slot, _)| {
+                is_suspect(*slot) && !proofs.contains_key(slot) && !silent.contains(&endpoint(*slot))
+            });
             let requests = sources.iter().flat_map(|(slot, network)| {
                 let ask = |key| self.ask_peer(network.clone(), key, &start, &own);
                 self.query.keys.iter().map(ask).map(|reply| async { Some((*slot, reply.await?)) })
             });
-            let proven = |(_, reply): &(_, Reply)| match reply {
-                Reply::Proves(abandoned) => Some(*abandoned),
-                Reply::Nothing | Reply::NoProof => None,
+            let has_replied = |replies: &[(_, _)], slot: Option<Slot>| replies.iter().any(|(from, _)| *from == slot);
+            let is_enough = |replies: &[(_, Option<Proven>)]| {
+                let mut connected = sources.iter().filter_map(|(slot, _)| slot.filter(|it| self.is_connected(*it)));
+                replies.iter().any(|(_, proven)| proven.is_some_and(|proven| proven.abandoned.is_some()))
+                    && connected.all(|slot| has_replied(replies, Some(slot)))
+                    && is_urgent()
             };
-            let replies = runtime.block_on(gather(requests, |replies| replies.iter().any(|it| proven(it).is_some())));
-            if let Some(abandoned) = replies.iter().find_map(proven) {
-                return Some(abandoned);
-            }
-            let is_silent = |slot: &Option<Slot>| replies.iter().all(|(from, _)| from != slot);
-            silent.extend(sources.iter().map(|(slot, _)| *slot).filter(is_silent).map(endpoint));
-            answered.extend(replies.iter().filter(|(_, reply)| matches!(reply, Reply::Nothing)).map(|(slot, _)| *slot));
+            let replies = runtime.block_on(gather(requests, is_enough));
+            silent.extend(sources.iter().map(|(slot, _)| *slot).filter(|it| !has_replied(&replies, *it)).map(endpoint));
+            proofs.extend(replies.into_iter().filter_map(|(slot, proven)| Some((slot, proven?))));
         }
-        None
+        let newest = proofs.into_values().max_by_key(|proven| (proven.term, proven.abandoned.is_some()))?;
+        // The tip may be a later recovery that this node has not executed yet.
+        newest.abandoned.filter(|_| newest.term > store.tip().term)
     }
 
-    /// Returns `None` if the peer does not respond, or refuses `key`.
+    /// Returns `None` if the peer does not respond, or refuses `key`, and `Some(None)` if it proves nothing from `start`.
     async fn ask_peer(
         &self,
         network: KnownNetwork,
         key: &SecretKey,
         start: &Block,
         own: &OwnChain<'_>,
-    ) -> Option<Reply> {
+    ) -> Option<Option<Proven>> {
         let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
         let reader = client.reader(REQUEST_TIMEOUT);
         let trust = Some((start.header().height, start.hash())).filter(|(height, _)| *height > Height::ZERO);
@@ -168,15 +197,16 @@ impl RecoveryWatch {
         let verify = |response| {
             let ResponseBody::Proof { receipt } = response else { return None };
             let proof: Certification = codec::decode(&receipt, MAX_RECEIPT_BYTES).ok()?;
-            // A proof from the genesis would rely on keys that may have been replaced because they leaked.
             let verified = proof.verify(&self.query.genesis, trust).ok()?;
+            // A proof from the genesis would rely on keys that may have been replaced because they leaked.
             (proof.since.is_some() == trust.is_some()).then_some((proof, verified))
         };
         let reply = match client.call(request, REQUEST_TIMEOUT).await.map(verify) {
-            Ok(Some((proof, verified))) => {
-                Some(own.compare(&proof, &verified, &reader).await.map_or(Reply::Nothing, Reply::Proves))
-            }
-            Ok(None) => Some(Reply::NoProof),
+            Ok(Some((proof, verified))) => Some(Some(Proven {
+                term: verified.block.term,
+                abandoned: own.compare(&proof, &verified, &reader).await,
+            })),
+            Ok(None) => Some(None),
             Err(_) => None,
         };
         client.close().await;
@@ -200,10 +230,6 @@ impl OwnChain<'_> {
         verified: &VerifiedCertification,
         peer: &Reader,
     ) -> Option<Abandoned> {
-        // Of two chains that both had a recovery, the one with the later term is the network's.
-        if verified.block.term <= self.executed.term {
-            return None;
-        }
         let is_proven = |height, hash: Hash| {
             verified.check_policy(&VerifyPolicy { trust: Some((height, hash)), not_before: None }).is_ok()
         };

@@ -1837,7 +1837,7 @@ class Client:
             try:
                 self._older_nodes[node] = self._read_at(node, "/v1/status").get("network")
             except Refused as refused:
-                if isinstance(refused, Busy):
+                if isinstance(refused, Busy) or refused.status >= 500:
                     raise
                 self._older_nodes[node] = None
         return self._older_nodes[node]

@@ -172,6 +172,50 @@ fn the_old_quorum_halts_once_it_reaches_the_survivor_and_doctor_fails_until_then
 }
 
 #[test]
+fn a_former_node_cannot_halt_the_network_with_an_unused_request() {
+    let names = ["acme", "bank", "city", "dune"];
+    let mut network = Network::found(&names);
+    network.ok("tx put owner first --wait certified --timeout 60s");
+    wait_until("dune has the first value", || local_value(&network, "dune", "owner").is_some());
+    names.iter().rev().for_each(|name| network.stop(name));
+    network.daemon("recover --dir dune --request recovery").expect(0);
+    network.ok(&format!("request sign recovery {BOTH}"));
+    names[..3].iter().for_each(|name| network.start(name));
+    network.change("node remove dune --timeout 60s");
+    network.ok("tx put owner current --wait certified --timeout 60s");
+    network.daemon("recover --dir dune --signed recovery").expect(0);
+    network.start("dune");
+    wait_until("dune continues its chain", || value_at(&public_file(&network, "dune").address, "owner").is_some());
+
+    // Alone, acme has no leader, and asks its peers. Each of these reads lasts two seconds.
+    names[..3].iter().for_each(|name| network.stop(name));
+    network.start("acme");
+    wait_until("acme runs", || local_value(&network, "acme", "owner").is_some());
+    (0..5).for_each(|_| assert_eq!(value_at(&public_file(&network, "acme").address, "owner"), None));
+    network.running["acme"].assert_running();
+}
+
+#[test]
+fn a_superseded_recovery_does_not_halt_a_node_that_the_later_one_has_kept() {
+    let names = ["acme", "bank", "city", "dune"];
+    let mut network = Network::found(&names);
+    network.ok("tx put owner first --wait certified --timeout 60s");
+    wait_until("all have the value", || names.iter().all(|name| local_value(&network, name, "owner").is_some()));
+    names.iter().for_each(|name| network.stop(name));
+    recover(&mut network, "dune", "", BOTH);
+    fs::remove_file(network.path("recovery")).unwrap();
+    let [kept, survivor] = by_last_block(&network, ["acme", "bank"]);
+    recover(&mut network, survivor, &format!(" --keep {kept}"), BOTH);
+    let put = format!("tx put later yes --wait certified --timeout 60s --contact {}", contact(&network, survivor));
+    network.ok(&put);
+    network.start(kept);
+    wait_until("the kept node follows", || local_value(&network, kept, "later").is_some());
+    network.ok(&put);
+    network.running[kept].assert_running();
+    network.running[survivor].assert_running();
+}
+
+#[test]
 fn a_recovery_frees_a_chain_whose_rotation_cannot_complete() {
     let mut network = Network::found(&["acme"]);
     network.ok("tx put before yes --wait certified");
