@@ -27,8 +27,8 @@ use quipu_node::config::{
 use quipu_node::help_examples::WithExamples as _;
 use quipu_node::inbox::ExitReason;
 use quipu_node::passphrase::PassphraseArgs;
-use quipu_node::start;
 use quipu_node::start::reload::Reloader;
+use quipu_node::start::{self, StartError};
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
 
@@ -175,7 +175,8 @@ enum ConfigCommand {
     ///
     /// Validates node.toml and the TLS certificates that it names, the node's key, genesis.toml and the incarnation, as
     /// `quipu-node run` does at startup. On success, prints the node's network and listen address. It does not open the
-    /// store or any port, so it is safe to use while the node is running.
+    /// store or any port, so it is safe to use while the node is running. During `systemctl reload`, it
+    /// checks only node.toml and the certificates if it lacks the key's passphrase.
     Check {
         /// The node's directory
         #[arg(long)]
@@ -191,9 +192,10 @@ impl Cli {
     /// # Errors
     /// If the subcommand fails. The message is meant for the operator.
     pub(crate) fn run(self) -> anyhow::Result<()> {
+        quipu_tls::check_setting().map_err(anyhow::Error::msg)?;
         match self.command {
             Command::Init(init) => init.run(),
-            Command::Run { dir, passphrase, log } => run(&dir, passphrase.read(true)?.as_deref(), log.as_deref()),
+            Command::Run { dir, passphrase, log } => run(&dir, &passphrase, log.as_deref()),
             Command::Rotate { dir, address, passphrase } => {
                 owner::check_node(&dir)?;
                 let public = node_dir::generate_next_key(&dir, address, next_passphrase(&dir, &passphrase)?.as_deref());
@@ -215,7 +217,18 @@ impl Cli {
             Command::Completions(completions) => completions.run(),
             Command::Man(man) => man.run(),
             Command::Config { command: ConfigCommand::Check { dir, passphrase } } => {
-                let prepared = start::prepare(&dir, passphrase.read(true)?.as_deref())?;
+                let prepared = match start::prepare(&dir, passphrase.read(true)?.as_deref()) {
+                    // systemd sets this variable for `ExecReload`. A reload needs no key, and the settings come before that.
+                    Err(StartError::Key(KeyFileError::PassphraseNeeded { .. }))
+                        if std::env::var_os("MAINPID").is_some() =>
+                    {
+                        return print_stdout(&format!(
+                            "ok: {CONFIG_FILE} is valid for a reload; without the passphrase, the key, the genesis and \
+                             the archive were not checked"
+                        ));
+                    }
+                    prepared => prepared?,
+                };
                 if let Some(archive) = prepared.extra.archive.as_ref().filter(|archive| archive.ring_peers().is_none())
                 {
                     archive.connect(&dir).context("the [archive] section is not usable")?;
@@ -318,14 +331,17 @@ fn share_next_key(dir: &Path) {
     }
 }
 
-fn run(dir: &Path, passphrase: Option<&str>, log: Option<&str>) -> anyhow::Result<()> {
-    signals::ignore_harmless();
+fn run(dir: &Path, passphrase: &PassphraseArgs, log: Option<&str>) -> anyhow::Result<()> {
+    restore_process_name();
+    signals::cover_start()?;
+    // This may wait for a pipe, so it comes before the signals are blocked.
+    let passphrase = passphrase.read(true)?;
     let stop = signals::StopSignals::block()?;
     owner::check_node(dir)?;
     let runtime = quipu_client::transport::runtime().context("cannot start the async runtime")?;
     // Before the configuration is read, so that no later change to it is missed.
     let hangups = runtime.block_on(async { signals::listen_for_sighup() })?;
-    let mut prepared = start::prepare(dir, passphrase)?;
+    let mut prepared = start::prepare(dir, passphrase.as_deref())?;
     let logs = LogFilter::begin_queued(&prepared.config, log)?;
     print_warnings(&prepared.config);
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
@@ -358,6 +374,13 @@ fn restart_process() -> anyhow::Error {
     let name = arguments.next().unwrap_or_else(|| "quipu-node".into());
     let mut command = std::process::Command::new("/proc/self/exe");
     anyhow::Error::from(command.arg0(name).args(arguments).exec()).context("cannot restart the node")
+}
+
+/// The kernel names a process after the file that it has executed, which is `exe` after [`restart_process`].
+fn restore_process_name() {
+    if rustix::thread::name().is_ok_and(|name| name.as_c_str() == c"exe") {
+        let _best_effort = rustix::thread::set_name(c"quipu-node");
+    }
 }
 
 /// Bypasses the log filter, because a mistyped filter would hide the warning about itself.

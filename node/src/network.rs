@@ -40,7 +40,7 @@ use quipu_client::transport::connect::OutgoingSockets;
 use quipu_client::transport::quic::ConnectionTimeouts;
 use quipu_client::transport::tls::TlsIdentity;
 use quipu_consensus::input::SessionId;
-use quipu_crypto::id::{NetworkId, Slot};
+use quipu_crypto::id::{Height, NetworkId, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::governance::Level;
 use tokio::sync::{mpsc, watch};
@@ -175,9 +175,9 @@ pub trait RequestHandler: Send + Sync + 'static {
         Box::pin(std::future::ready(true))
     }
 
-    /// Whether a forced recovery has removed the node with `key`. That key may then ask for the membership proof.
-    fn is_removed_by_recovery(&self, _key: PublicKey) -> bool {
-        false
+    /// The height of the forced recovery that has removed the node with `key`, if any. That key may ask for its proof.
+    fn removing_recovery(&self, _key: PublicKey) -> Option<Height> {
+        None
     }
 
     /// Handles a request of `quipu-client/2`. By default, a request for sync data is passed to [`Self::call`], and a
@@ -269,13 +269,14 @@ impl Network {
         let (closing, closed) = watch::channel(None);
         let (alive, tasks_exited) = mpsc::channel(1);
         let clients = Arc::<ClientConnections>::default();
-        let outgoing = Arc::<OutgoingSockets>::default();
+        let outgoing = Arc::new(OutgoingSockets::from_ip(address.ip()));
         let drain_timeout = settings.drain_timeout;
         let context = Arc::new(NetworkContext {
             settings,
             identity,
             endpoint: endpoint.clone(),
             outgoing: Arc::clone(&outgoing),
+            source_ports: dial::SourcePorts::default(),
             directory,
             events: peer_events,
             peers: peers.clone(),
@@ -367,7 +368,8 @@ fn listen(
     server
         .transport_config(Arc::new(quipu_client::transport::quic::accept_config(timeouts)))
         .validation_token_config(tokens)
-        .migration(false)
+        // A NAT router or a proxy can give an open connection another port.
+        .migration(true)
         .max_incoming(settings.max_handshakes);
     let runtime = quinn::default_runtime().ok_or(NetworkError::NoRuntime)?;
     let listen_error = |source| NetworkError::Listen { address: settings.listen, source };

@@ -363,12 +363,12 @@ async fn start_and_serve(
     repair_genesis_block(prepared, &store).map_err(from_store)?;
     let mut stop = std::pin::pin!(stop);
     let node_identity = tokio::select! {
-        node_identity = identity::find(prepared, &store) => node_identity?,
+        node_identity = systemd.ready_while("waiting to be added to the network", identity::find(prepared, &store)) => node_identity?,
         () = &mut stop => return Ok(ExitReason::Stopped),
     };
     let own_tip = store.tip();
     let store = tokio::select! {
-        store = state_sync::run(prepared, &node_identity, store) => store?,
+        store = systemd.ready_while("catching up with the network", state_sync::run(prepared, &node_identity, store)) => store?,
         () = &mut stop => return Ok(ExitReason::Stopped),
     };
     let has_synced = store.tip() != own_tip;

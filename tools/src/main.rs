@@ -48,6 +48,9 @@ fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
+    if let Err(message) = quipu_tls::check_setting() {
+        return output.report_error(&error::CliError::usage(message));
+    }
     // The gateway has a log of its own.
     if !matches!(cli.command, cli::Command::Gateway(_)) {
         output.warn_of_logs();

@@ -13,7 +13,24 @@ mod tests;
 
 use rustls::crypto::CryptoProvider;
 
-/// Returns rustls's `ring` provider, with X25519MLKEM768 as its first key exchange.
+/// The environment variable that turns the post-quantum key exchange off, for a firewall that drops its large hello.
+const VARIABLE: &str = "QUIPU_KEY_EXCHANGE";
+
+/// Checks the variable `QUIPU_KEY_EXCHANGE`. A program calls this at its start, because [`provider`] takes an invalid
+/// value for the default.
+///
+/// # Errors
+/// A message for the user.
+pub fn check_setting() -> Result<(), String> {
+    let value = std::env::var_os(VARIABLE).unwrap_or_default();
+    if matches!(value.to_str(), Some("" | "hybrid" | "classical")) {
+        return Ok(());
+    }
+    Err(format!("{VARIABLE} must be `hybrid`, which is post-quantum and the default, or `classical`"))
+}
+
+/// Returns rustls's `ring` provider, with X25519MLKEM768 as its first key exchange, unless the environment has
+/// `QUIPU_KEY_EXCHANGE=classical`. There is no automatic fallback, because anyone on the path could force one.
 ///
 /// A client also sends a plain X25519 share, so a server without the hybrid needs no further round trip. A server takes
 /// the first of the client's groups that it supports. TLS 1.2 never uses the hybrid.
@@ -23,6 +40,8 @@ use rustls::crypto::CryptoProvider;
 #[must_use]
 pub fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
-    provider.kx_groups.insert(0, &hybrid::X25519MlKem768);
+    if std::env::var_os(VARIABLE).is_none_or(|value| value != "classical") {
+        provider.kx_groups.insert(0, &hybrid::X25519MlKem768);
+    }
     provider
 }

@@ -136,6 +136,8 @@ impl Server {
         if !settings.listen.ip().to_canonical().is_loopback() && settings.tls.is_none() && !settings.allow_plain_http {
             return Err(StartError::NeedsTls(settings.listen));
         }
+        // Before the certificate is read, so that no later change to it is missed.
+        let hangups = signal(SignalKind::hangup()).map_err(StartError::Signals)?;
         // The listener warns if the limit stays too low.
         let _best_effort = rlimit::increase_nofile_limit(u64::MAX);
         let dir = settings.dir.as_path();
@@ -172,7 +174,7 @@ impl Server {
             socket,
             stop,
             shutdown: Shutdown::listen().map_err(StartError::Signals)?,
-            hangups: signal(SignalKind::hangup()).map_err(StartError::Signals)?,
+            hangups,
             metrics: Arc::new(Metrics::new()),
             proxy: Proxy::default(),
         })

@@ -16,7 +16,7 @@ use quipu_client::transport::connect::{OutgoingSockets, first_to_connect};
 use quipu_client::transport::frame::{FrameBatch, FrameReader, framed};
 use quipu_client::transport::quic::{self, ConnectionTimeouts};
 use quipu_client::transport::resolve;
-use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
+use quipu_client::transport::tls::TlsIdentity;
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::{PublicKey, SecretKey};
 use tokio::runtime::Runtime;
@@ -296,9 +296,12 @@ impl Transport {
             let (tls, unexpected_key) = self.identity.client(key, ALPN).map_err(CallError::of)?;
             let mut config = quinn::ClientConfig::new(Arc::new(tls));
             config.transport_config(Arc::new(quic::client_config(TIMEOUTS)));
-            let socket = self.sockets.socket_for(address).map_err(CallError::of)?;
-            let connecting = socket.connect_with(config, address, SERVER_NAME).map_err(CallError::of)?;
-            let connected = within(RESPONSE_TIMEOUT, async { connecting.await.map_err(explain) }).await;
+            let connected = match within(RESPONSE_TIMEOUT, self.sockets.connect(config, address)).await {
+                Err(CallError::Timeout) => {
+                    Err(self.sockets.send_error(address).map_or(CallError::Timeout, CallError::of))
+                }
+                connected => connected?.map_err(|error| CallError::of(explain(error))),
+            };
             connected.map_err(|error| unexpected_key.get().map_or(error, |key| CallError::OtherKey(*key)))
         };
         let connected = first_to_connect(addresses.map_err(CallError::of)?, &connect).await;

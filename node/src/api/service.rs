@@ -112,8 +112,8 @@ impl RequestHandler for ClientService {
         Box::pin(async move { is_ended || self.confirm_read(Consistency::Linearizable).await.is_ok() })
     }
 
-    fn is_removed_by_recovery(&self, key: PublicKey) -> bool {
-        !self.members.deny().keys().contains(&key) && self.members.removed.lock().contains(&self.store, &key)
+    fn removing_recovery(&self, key: PublicKey) -> Option<Height> {
+        self.members.removed.lock().height(&self.store, &key).filter(|_| !self.members.deny().keys().contains(&key))
     }
 
     fn call_extended(

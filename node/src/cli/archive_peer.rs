@@ -1,5 +1,6 @@
 //! `quipu-node archive-peer`: runs a peer of the archive that the members hold together.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -70,7 +71,12 @@ pub(super) struct ArchivePeerArgs {
 
 impl ArchivePeerArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
-        signals::ignore_harmless();
+        // Exit code 0 after --leave says that no segment is left.
+        if self.leave {
+            signals::ignore_harmless();
+        } else {
+            signals::cover_start()?;
+        }
         owner::check(&self.dir, "peer.lock")?;
         let address = self.address;
         let listen = self
@@ -97,7 +103,18 @@ impl ArchivePeerArgs {
         let runtime = runtime.context("cannot start the async runtime")?;
         runtime.block_on(async {
             // The handler comes first, and the start has its own thread, because it may wait for a node indefinitely.
-            let mut stop = std::pin::pin!(signals::shutdown_signal()?);
+            let signal = signals::shutdown_signal()?;
+            let is_stopped = Cell::new(false);
+            let mut stop = std::pin::pin!(async {
+                signal.await;
+                is_stopped.set(true);
+            });
+            let check_left = || {
+                let advice =
+                    "stopped before it had handed over all its segments; keep its directory, and repeat --leave";
+                anyhow::ensure!(!(self.leave && is_stopped.get()), "the archive peer was {advice}");
+                Ok(())
+            };
             let (sender, started) = tokio::sync::oneshot::channel();
             std::thread::Builder::new()
                 .spawn(move || drop(sender.send(ArchivePeer::start(settings))))
@@ -105,13 +122,13 @@ impl ArchivePeerArgs {
             let peer = tokio::select! {
                 biased;
                 peer = started => peer.context("the start of the archive peer panicked")??,
-                () = &mut stop => return Ok(()),
+                () = &mut stop => return check_left(),
             };
             let admin = self.operations.map(|listen| PeerAdminServer::start(listen, peer.metrics()));
             let _admin = admin.transpose()?;
             peer.run_until(stop).await?;
             tracing::info!("archive peer stopped");
-            Ok(())
+            check_left()
         })
     }
 }

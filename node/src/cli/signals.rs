@@ -88,6 +88,12 @@ impl StopSignals {
     }
 }
 
+/// Handles the signals of a starting process, until it awaits [`shutdown_signal`] or blocks them.
+pub(super) fn cover_start() -> anyhow::Result<()> {
+    ignore_harmless();
+    Shutdown::cover_start().context(CANNOT_WATCH)
+}
+
 /// Resolves at the first SIGTERM or SIGINT, in a process that never restarts itself.
 pub(super) fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()>> {
     Ok(Shutdown::listen().context(CANNOT_WATCH)?.requested())

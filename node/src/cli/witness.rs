@@ -45,7 +45,12 @@ pub(super) struct WitnessArgs {
 
 impl WitnessArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
-        signals::ignore_harmless();
+        // An interrupted --init has not done its job, so it must not exit with 0.
+        if self.init {
+            signals::ignore_harmless();
+        } else {
+            signals::cover_start()?;
+        }
         let genesis = ceremony::read_complete(&self.genesis)?;
         let network = genesis.network_id();
         let passphrase = self.passphrase.read(true)?;

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write as _};
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use quipu_crypto::key_file::redact;
 
 /// The maximum size of a passphrase file in bytes.
@@ -14,7 +15,8 @@ const MAX_FILE_BYTES: u16 = 4096;
 #[derive(Args, Debug)]
 pub struct PassphraseArgs {
     /// File whose only line is the passphrase that encrypts the key; overrides --passphrase and its variable
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "QUIPU_NODE_PASSPHRASE_FILE", hide_env_values = true)]
+    #[arg(value_parser = OsStringValueParser::new().map(PathBuf::from))]
     passphrase_file: Option<PathBuf>,
     /// The passphrase itself. Other users can see arguments, so set the variable or use --passphrase-file instead
     #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
@@ -36,20 +38,16 @@ impl PassphraseArgs {
     /// The warning for a passphrase that was given as an argument.
     #[must_use]
     pub fn warning(&self) -> Option<&'static str> {
-        // The parsed value does not show whether it came from the variable.
-        let is_option = |word: &[u8]| word == b"--passphrase" || word.starts_with(b"--passphrase=");
-        let is_argument =
-            self.passphrase.is_some() && std::env::args_os().any(|word| is_option(word.as_encoded_bytes()));
-        is_argument.then_some(
+        (self.passphrase.is_some() && has_argument("--passphrase")).then_some(
             "other users can see --passphrase in the process list; use --passphrase-file or QUIPU_NODE_PASSPHRASE",
         )
     }
 
-    /// Whether the passphrase was given with an option, and not with the variable.
+    /// Whether the passphrase was given with an option, and not with a variable.
     #[doc(hidden)] // For the daemon's command line.
     #[must_use]
     pub fn is_option(&self) -> bool {
-        self.passphrase_file.is_some() || self.warning().is_some()
+        (self.passphrase_file.is_some() && has_argument("--passphrase-file")) || self.warning().is_some()
     }
 
     /// Returns the passphrase, if one was given. If `warns` is set and it was an argument, warns on standard error.
@@ -60,12 +58,22 @@ impl PassphraseArgs {
         if let Some(warning) = self.warning().filter(|_| warns) {
             let _best_effort = writeln!(io::stderr(), "warning: {warning}");
         }
-        let Some(path) = self.passphrase_file.clone() else {
+        // An option overrides both variables, and an empty variable counts as unset.
+        let is_used = |path: &PathBuf| {
+            has_argument("--passphrase-file") || !(path.as_os_str().is_empty() || has_argument("--passphrase"))
+        };
+        let Some(path) = self.passphrase_file.clone().filter(is_used) else {
             return Ok(self.passphrase.clone());
         };
         let line = File::open(&path).and_then(read_only_line);
         line.map(Some).map_err(|cause| PassphraseFileError { path, cause })
     }
+}
+
+/// Whether the process has `option` among its arguments. A parsed value does not show whether it came from a variable.
+fn has_argument(option: &str) -> bool {
+    std::env::args_os()
+        .any(|word| matches!(word.as_encoded_bytes().strip_prefix(option.as_bytes()), Some([] | [b'=', ..])))
 }
 
 /// Drops the byte order mark and the line ending that an editor may add. Spaces are part of the passphrase.

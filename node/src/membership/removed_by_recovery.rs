@@ -2,7 +2,7 @@
 //!
 //! Those nodes took no part in the recovery. If they return, they may ask for its proof, and for nothing else.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
@@ -13,15 +13,16 @@ use quipu_ledger::store::Store;
 pub(crate) struct RemovedByRecovery {
     /// The latest membership block that `keys` covers.
     searched_to: Height,
-    keys: BTreeSet<PublicKey>,
+    /// For each key, the height of the recovery block.
+    keys: BTreeMap<PublicKey, Height>,
 }
 
 impl RemovedByRecovery {
-    /// Whether a membership just before a recovery in `store` has a node with `key` that the recovery has not kept.
-    pub(crate) fn contains(&mut self, store: &Store, key: &PublicKey) -> bool {
+    /// The height of the recovery in `store` that has not kept the node with `key`, if there is one.
+    pub(crate) fn height(&mut self, store: &Store, key: &PublicKey) -> Option<Height> {
         // If a block is missing, the next call searches again.
         let _is_complete = self.search(store);
-        self.keys.contains(key)
+        self.keys.get(key).copied()
     }
 
     fn search(&mut self, store: &Store) -> Option<()> {
@@ -40,7 +41,7 @@ impl RemovedByRecovery {
                 let block = store.block(parent.membership).ok()??;
                 let before = block.membership()?;
                 let removed = before.nodes.iter().chain(&before.outgoing).filter(|node| kept.node(node.slot).is_none());
-                self.keys.extend(removed.map(|node| node.key));
+                self.keys.extend(removed.map(|node| (node.key, height)));
             }
             height = parent.membership;
         }

@@ -4,6 +4,7 @@
 //! has only a minimal receive window. An unauthorised connection receives a close code and nothing else. A peer is
 //! identified by its key, never by the contents of its messages.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use quipu_client::protocol::{CLIENT_ALPNS, CloseCode};
 use quipu_client::transport::close::close;
 use quipu_client::transport::quic;
 use quipu_client::transport::tls::{negotiated_protocol, proven_key};
-use quipu_crypto::id::Slot;
+use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -65,6 +66,7 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
     let Ok(connecting) = incoming.accept() else {
         return;
     };
+    // The handshake proves that the caller receives at this address. One to which it moves later is not proven at once.
     let from = connecting.remote_address();
     let connection = match timeout(context.settings.handshake_timeout, connecting).await {
         Ok(Ok(connection)) => connection,
@@ -82,15 +84,15 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
         return;
     };
     let is_client = CLIENT_ALPNS.contains(&alpn.as_slice());
-    let is_removed =
-        is_client && !context.directory.borrow().members.contains(&key) && context.handler.is_removed_by_recovery(key);
+    let is_outsider = is_client && !context.directory.borrow().members.contains(&key);
+    let removed_at = is_outsider.then(|| context.handler.removing_recovery(key)).flatten();
     // The permit also limits the unknown keys that wait here.
-    if is_client && !is_removed && !authorise_client(&context, key, &connection).await {
+    if is_client && removed_at.is_none() && !authorise_client(&context, key, &connection).await {
         return;
     }
     drop(permit);
     match alpn.as_slice() {
-        _ if is_client => serve_client(&context, key, connection, is_removed).await,
+        _ if is_client => serve_client(&context, key, from, connection, removed_at).await,
         PEER_ALPN | PEER_ALPN_2 | PEER_ALPN_3 => {
             if let Some(slot) = authorise_peer(&context, key, &connection) {
                 let dialler = RemotePeer { slot, key, dialled: None };
@@ -147,17 +149,23 @@ async fn authorise_client(context: &NetworkContext, key: PublicKey, connection: 
 }
 
 /// Serves an authorised client, or a node that a recovery has removed, if the connection limits allow it.
-async fn serve_client(context: &Arc<NetworkContext>, key: PublicKey, connection: quinn::Connection, is_removed: bool) {
+async fn serve_client(
+    context: &Arc<NetworkContext>,
+    key: PublicKey,
+    from: SocketAddr,
+    connection: quinn::Connection,
+    removed_at: Option<Height>,
+) {
     let Some(permit) = context.clients.try_acquire(key, context.settings.max_clients) else {
-        tracing::warn!(client = %key, from = %connection.remote_address(), "too many clients; refused");
+        tracing::warn!(client = %key, %from, "too many clients; refused");
         close(&connection, CloseCode::Full);
         return;
     };
     quic::allow_client_stream(&connection);
-    if is_removed {
-        removed_node::run(context, key, connection).await;
+    if let Some(recovery) = removed_at {
+        removed_node::run(context, key, from, recovery, connection).await;
     } else {
-        client_connection::run(context, key, connection).await;
+        client_connection::run(context, key, from, connection).await;
     }
     drop(permit);
 }

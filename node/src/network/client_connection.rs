@@ -97,8 +97,13 @@ struct QueuedResponse {
     _response_permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Serves a client until it disconnects, its key is revoked or the network is closed.
-pub(crate) async fn run(context: &Arc<NetworkContext>, caller: PublicKey, connection: quinn::Connection) {
+/// Serves a client until it disconnects, its key is revoked or the network is closed. `address` is that of its handshake.
+pub(crate) async fn run(
+    context: &Arc<NetworkContext>,
+    caller: PublicKey,
+    address: SocketAddr,
+    connection: quinn::Connection,
+) {
     let stream = tokio::select! {
         stream = connection.accept_bi() => stream,
         code = context.closed() => {
@@ -118,7 +123,8 @@ pub(crate) async fn run(context: &Arc<NetworkContext>, caller: PublicKey, connec
     let mut tasks = JoinSet::new();
     let mut client = ClientConnection {
         caller,
-        address: connection.remote_address(),
+        address,
+        connection: connection.clone(),
         handler: Arc::clone(&context.handler),
         read_log: context.read_log.clone(),
         budget: ConnectionBudget::new(),
@@ -154,6 +160,7 @@ pub(crate) async fn run(context: &Arc<NetworkContext>, caller: PublicKey, connec
 struct ClientConnection {
     caller: PublicKey,
     address: SocketAddr,
+    connection: quinn::Connection,
     handler: Arc<dyn RequestHandler>,
     read_log: Option<ReadLog>,
     budget: ConnectionBudget,
@@ -186,7 +193,13 @@ impl ClientConnection {
 
     /// Starts the request's line in the access log, if there is a log and the request is a read.
     fn begin_access(&self, body: &AnyRequestBody) -> Option<LoggedRead> {
-        self.read_log.as_ref()?.begin(self.caller, self.address, body)
+        let read = self.read_log.as_ref()?.begin(self.caller, self.address, body)?;
+        let current = self.connection.remote_address();
+        if current != self.address {
+            let current = SocketAddr::new(current.ip().to_canonical(), current.port());
+            read.access.line().set("unverified_address", current);
+        }
+        Some(read)
     }
 
     fn dispatch(&self, number: u64, body: AnyRequestBody, permit: RequestPermit, tasks: &mut JoinSet<()>) {

@@ -14,6 +14,7 @@ use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::sync::{mpsc, watch};
 
+use super::dial::SourcePorts;
 use super::peers::Peers;
 use super::{ConnectionDirectory, InboundSender, NetworkSettings, PeerAddress, ReadLog, RequestHandler};
 
@@ -24,10 +25,11 @@ const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 pub(crate) struct NetworkContext {
     pub(crate) settings: NetworkSettings,
     pub(crate) identity: TlsIdentity,
-    /// The listening socket. Peers are dialled from it too, if it has their IP version.
+    /// The listening socket. Peers are usually dialled from it too.
     pub(crate) endpoint: quinn::Endpoint,
-    /// Sockets for dialling peers whose IP version the listening socket lacks.
+    /// Sockets for dialling peers that do not answer the listening socket, or whose IP version it lacks.
     pub(crate) outgoing: Arc<OutgoingSockets>,
+    pub(crate) source_ports: SourcePorts,
     pub(crate) directory: watch::Receiver<Arc<ConnectionDirectory>>,
     pub(crate) events: InboundSender,
     pub(crate) peers: Peers,

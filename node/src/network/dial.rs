@@ -3,12 +3,16 @@
 //! Each pair of nodes connects in one direction only, so the newest connection always replaces the previous one. A
 //! restarted peer is reconnected within about a second: it sends stateless resets for its old connections, and an
 //! unanswered dial is retried almost immediately. A refused dial is retried with exponential backoff.
+//!
+//! A node dials from its listening port, which a firewall may require. While an address does not answer, every other
+//! dial comes from a new port, because a NAT router may keep a dead flow for the listening one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::ClientConfig;
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::connect::{first_to_connect, jittered};
@@ -41,6 +45,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const STABLE_SESSION_TIME: Duration = Duration::from_secs(2);
 /// Maximum number of failure reasons remembered per peer to suppress repeated log lines.
 const MAX_REASONS: usize = 16;
+/// Maximum number of addresses in [`SourcePorts`]. Host names can resolve to ever new ones.
+const MAX_ADDRESSES: usize = 4_096;
 
 /// Why a dial failed.
 #[derive(Debug, thiserror::Error)]
@@ -51,10 +57,38 @@ pub(crate) enum DialError {
     KeyMismatch(SocketAddr, PublicKey),
     #[error("no answer")]
     NoResponse,
+    #[error("no answer, and {0}")]
+    CannotSend(String),
     #[error("closed with {0:?}")]
     Closed(CloseCode),
     #[error("{0}")]
     Refused(String),
+}
+
+/// The addresses that are dialled next from another port than the listening one. Each address alternates by itself,
+/// because a count of a peer's attempts would give each of two addresses the same port every time.
+#[derive(Debug, Default)]
+pub(crate) struct SourcePorts(Mutex<HashSet<SocketAddr>>);
+
+impl SourcePorts {
+    /// Returns whether this dial uses the listening port. Unless it is answered, the next one does the opposite.
+    fn begin_dial(&self, address: SocketAddr) -> bool {
+        let mut addresses = self.0.lock();
+        if addresses.len() >= MAX_ADDRESSES {
+            addresses.clear();
+        }
+        !addresses.remove(&address) && addresses.insert(address)
+    }
+
+    /// Makes the next dial, such as that of the bulk connection, use the kind of port that has got an answer.
+    fn keep(&self, address: SocketAddr, used_listener: bool) {
+        let mut addresses = self.0.lock();
+        if used_listener {
+            addresses.remove(&address);
+        } else {
+            addresses.insert(address);
+        }
+    }
 }
 
 /// Spawns a dial loop for every peer with a higher slot, including peers that are added later.
@@ -105,7 +139,8 @@ async fn maintain_session(context: Arc<NetworkContext>, slot: Slot) {
                 if was_up && start.elapsed() > STABLE_SESSION_TIME { MIN_BACKOFF } else { next_backoff(backoff) }
             }
             Err(error) => {
-                let next = if matches!(error, DialError::NoResponse) { MIN_BACKOFF } else { next_backoff(backoff) };
+                let is_unanswered = matches!(error, DialError::NoResponse | DialError::CannotSend(_));
+                let next = if is_unanswered { MIN_BACKOFF } else { next_backoff(backoff) };
                 log_dial_error(slot, &address, &error, &mut logged);
                 next
             }
@@ -167,7 +202,9 @@ pub(crate) async fn connect(
     let limit = DIAL_TIMEOUT.max(context.settings.handshake_timeout.mul_f64(0.5));
     let dial = |address| async move {
         let result = timeout(limit, handshake(context, address, peer.key, alpns)).await;
-        result.unwrap_or(Err(DialError::NoResponse))
+        result.unwrap_or_else(|_| {
+            Err(context.outgoing.send_error(address).map_or(DialError::NoResponse, DialError::CannotSend))
+        })
     };
     first_to_connect(addresses, dial).await.map_err(|errors| {
         // Prefer an explicit error from one address to a timeout from another.
@@ -188,13 +225,16 @@ async fn handshake(
     config.transport_config(Arc::new(quic::dial_config(context.timeouts())));
     let local_address = context.endpoint.local_addr().map_err(|error| refused(&error))?;
     let is_dual_stack = local_address.is_ipv6() && local_address.ip().is_unspecified();
-    let socket = if is_dual_stack || local_address.is_ipv4() == address.is_ipv4() {
-        context.endpoint.clone()
+    let can_use_listener = is_dual_stack || local_address.is_ipv4() == address.is_ipv4();
+    let uses_listener = context.source_ports.begin_dial(address);
+    let connected = if uses_listener && can_use_listener {
+        context.endpoint.connect_with(config, address, SERVER_NAME).map_err(|error| refused(&error))?.await
     } else {
-        context.outgoing.socket_for(address).map_err(|error| refused(&error))?
+        context.outgoing.connect(config, address).await.map_err(|error| refused(&error))?
     };
-    let connecting = socket.connect_with(config, address, SERVER_NAME);
-    let connected = connecting.map_err(|error| refused(&error))?.await;
+    if !matches!(connected, Err(quinn::ConnectionError::TimedOut)) {
+        context.source_ports.keep(address, uses_listener);
+    }
     connected.map_err(|error| match unexpected_key.get() {
         Some(key) => DialError::KeyMismatch(address, *key),
         None => dial_error(&error),

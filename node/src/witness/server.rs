@@ -58,7 +58,9 @@ pub(super) fn bind(key: &SecretKey, listen: SocketAddr) -> io::Result<Endpoint> 
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls.map_err(io::Error::other)?));
     config
         .transport_config(Arc::new(transport))
-        .migration(false)
+        // A NAT router can give an open connection another port. The limits stay with the handshake's address, because
+        // quinn reports a new one before it has validated that.
+        .migration(true)
         .max_incoming(MAX_HANDSHAKES)
         .incoming_buffer_size(MAX_INCOMING_BYTES);
     let runtime = Arc::new(quinn::TokioRuntime);

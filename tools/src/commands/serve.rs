@@ -2,7 +2,7 @@
 
 pub(crate) mod feeder;
 pub(crate) mod gateway;
-mod hangups;
 mod metrics;
 pub(crate) mod mirror;
 pub(crate) mod relay;
+mod signals;

@@ -297,9 +297,9 @@ impl RemoteNode {
         self.open_connection().is_some()
     }
 
-    /// Connects if necessary, and returns whether the node is connected.
-    pub(crate) async fn connect(&self, dialler: &Dialler) -> bool {
-        self.link(dialler).await.is_ok()
+    /// Connects if necessary.
+    pub(crate) async fn connect(&self, dialler: &Dialler) -> Result<(), AttemptError> {
+        self.link(dialler).await.map(drop)
     }
 
     fn open_connection(&self) -> Option<Arc<NodeConnection>> {

@@ -3,13 +3,14 @@
 //! On a BFT chain the client never moves to the leader. A dishonest leader would get its transactions, and no honest node
 //! would see them wait.
 
-use std::future::{Future, poll_fn};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
@@ -28,10 +29,14 @@ use crate::transport::resolve::pending_error;
 
 /// Initial backoff after a round in which every node failed. It doubles with each round.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
-/// Number of nodes that are dialled concurrently if the preferred node is not connected.
+/// Number of nodes that are dialled at first if the next node to try is not connected.
 const DIAL_CANDIDATES: usize = 3;
 /// Delay between the starts of those connection attempts.
 const DIAL_STAGGER: Duration = Duration::from_millis(75);
+/// How long those have before all further nodes are dialled. A firewall may let a client reach only one of them.
+const FURTHER_DIALS_DELAY: Duration = Duration::from_millis(400);
+/// Delay between the starts of the further attempts.
+const FURTHER_DIAL_STAGGER: Duration = Duration::from_millis(10);
 /// On a BFT chain, the further delay before a node of another organisation is dialled.
 const OWN_NODE_HEAD_START: Duration = Duration::from_millis(500);
 /// Upper limit of the backoff.
@@ -181,33 +186,50 @@ impl RequestRouter {
         let mut permit = None;
         let mut backoff = INITIAL_BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
-        if !self.nodes.get(index).is_none_or(RemoteNode::is_connected) {
-            let fastest = Box::pin(self.connect_fastest(index, deadline)).await;
-            if fastest != index {
-                self.fail_over(index, fastest);
-            }
-            index = fastest;
-            if self.should_follow_key_rotation(follow_from) {
-                return Err(RoutingError::KeysChanged);
-            }
-        }
         let mut nodes_tried = 0_usize;
+        // The nodes that a race of this round could not connect to.
+        let mut failed_dials = BTreeMap::new();
         loop {
+            let count = eligible();
+            index = if index < count { index } else { 0 };
+            let left_in_round = count.saturating_sub(nodes_tried.checked_rem(count).unwrap_or_default());
+            let is_connected = self.nodes.get(index).is_some_and(RemoteNode::is_connected);
+            if !is_connected && left_in_round > 1 && !failed_dials.contains_key(&index) {
+                let candidates = Vec::from_iter((index..count).chain(0..index).take(left_in_round));
+                // A request may begin at any node. Later it passes none, or a distant node would never get its turn.
+                let may_pass = nodes_tried == 0;
+                // A dishonest node can draw its handshake out.
+                let limit = if may_be_censored && !may_pass { deadline.min(instant_after(patience)) } else { deadline };
+                let connected = Box::pin(self.connect_any(&candidates, may_pass, limit, &mut failed_dials)).await;
+                if connected.is_none() && limit < deadline {
+                    failed_dials.entry(index).or_insert(AttemptError::TimedOut(patience));
+                }
+                if let Some(fastest) = connected.filter(|fastest| may_pass && *fastest != index) {
+                    self.fail_over(index, fastest);
+                    index = fastest;
+                }
+                if self.should_follow_key_rotation(follow_from) {
+                    return Err(RoutingError::KeysChanged);
+                }
+            }
             let count = eligible();
             index = if index < count { index } else { 0 };
             let node = self.nodes.get(index).ok_or(RoutingError::GaveUp)?;
             // The request timeout is not enough, because a dishonest node can postpone it with other responses.
-            let overdue = async {
+            let mut overdue = async || {
                 sleep(patience).await;
                 if permit.is_none() {
                     permit = self.overdue.acquire().await.ok();
                 }
             };
             let sent = AtomicBool::new(false);
-            let result = tokio::select! {
-                biased;
-                result = timeout_at(deadline, node.call(&self.dialler, &request, &sent)) => result.ok(),
-                () = overdue, if may_be_censored && count > 1 => Some(Err(AttemptError::TimedOut(patience))),
+            let result = match failed_dials.remove(&index).filter(|_| !node.is_connected()) {
+                Some(error) => Some(Err(error)),
+                None => tokio::select! {
+                    biased;
+                    result = timeout_at(deadline, node.call(&self.dialler, &request, &sent)) => result.ok(),
+                    () = overdue(), if may_be_censored && count > 1 => Some(Err(AttemptError::TimedOut(patience))),
+                },
             };
             let sent = sent.into_inner();
             let Some(result) = result else {
@@ -245,6 +267,7 @@ impl RequestRouter {
                         if attempts.should_give_up(count) {
                             return Err(RoutingError::GaveUp);
                         }
+                        failed_dials.clear();
                         if std::mem::take(&mut timed_out) {
                             request.double_timeout();
                             patience = patience.saturating_mul(2);
@@ -256,46 +279,51 @@ impl RequestRouter {
         }
     }
 
-    /// Chooses the node to start with if `preferred` is not connected: the first of a few staggered attempts to
-    /// succeed.
+    /// Dials the `candidates` in their order, without waiting for each other, and returns the first that connects.
+    /// Unless it `may_pass` the earlier ones, it waits for them too. It adds the errors until then to `failed`.
     ///
-    /// A node that is down then costs [`DIAL_STAGGER`] instead of a whole connect timeout.
-    async fn connect_fastest(&self, preferred: usize, deadline: Instant) -> usize {
-        let candidates = (preferred..self.nodes.len()).chain(0..preferred).take(DIAL_CANDIDATES);
+    /// Nodes that are down or behind a firewall then share one connect timeout, instead of costing one each.
+    async fn connect_any(
+        &self,
+        candidates: &[usize],
+        may_pass: bool,
+        deadline: Instant,
+        failed: &mut BTreeMap<usize, AttemptError>,
+    ) -> Option<usize> {
+        let prefers_own = candidates.first().is_some_and(|first| !self.is_foreign(*first));
         let mut delay = Duration::ZERO;
-        let mut dials: Vec<_> = candidates
-            .map(|index| {
-                // Otherwise a nearby node of another organisation would win against a distant one of the client's.
-                let head_start = if self.is_foreign(index) && !self.is_foreign(preferred) {
-                    OWN_NODE_HEAD_START
-                } else {
-                    Duration::ZERO
-                };
-                let node = self.nodes.get(index);
-                let wait = delay.saturating_add(head_start);
-                delay = delay.saturating_add(DIAL_STAGGER);
-                Box::pin(async move {
+        let mut dials = FuturesUnordered::new();
+        for (position, &index) in candidates.iter().enumerate() {
+            let node = self.nodes.get(index)?;
+            // Otherwise a nearby node of another organisation would win against a distant one of the client's.
+            let head_start = if prefers_own && self.is_foreign(index) { OWN_NODE_HEAD_START } else { Duration::ZERO };
+            let is_further = position >= DIAL_CANDIDATES;
+            let further_delay = if is_further && !node.is_connected() { FURTHER_DIALS_DELAY } else { Duration::ZERO };
+            let wait = delay.saturating_add(head_start).saturating_add(further_delay);
+            delay = delay.saturating_add(if is_further { FURTHER_DIAL_STAGGER } else { DIAL_STAGGER });
+            if !failed.contains_key(&index) {
+                dials.push(async move {
                     sleep(wait).await;
-                    let connected = node?.connect(&self.dialler).await;
-                    connected.then_some(index)
-                })
-            })
-            .collect();
-        let fastest = poll_fn(|context| {
-            let mut winner = None;
-            dials.retain_mut(|dial| match dial.as_mut().poll(context) {
-                Poll::Pending => true,
-                Poll::Ready(connected) => {
-                    winner = winner.or(connected);
-                    false
-                }
-            });
-            match winner {
-                None if !dials.is_empty() => Poll::Pending,
-                winner => Poll::Ready(winner),
+                    // A node has answered, and further handshakes would only queue at the signer before the request.
+                    while is_further && self.dialler.connector.is_signing() {
+                        sleep(DIAL_STAGGER).await;
+                    }
+                    (index, node.connect(&self.dialler).await)
+                });
             }
-        });
-        timeout_at(deadline, fastest).await.ok().flatten().unwrap_or(preferred)
+        }
+        let mut connected = Vec::new();
+        loop {
+            match timeout_at(deadline, dials.next()).await.ok()?? {
+                (index, Ok(())) if may_pass => return Some(index),
+                (index, Ok(())) => connected.push(index),
+                (index, Err(error)) => drop(failed.insert(index, error)),
+            }
+            let next = candidates.iter().find(|index| !failed.contains_key(index))?;
+            if connected.contains(next) {
+                return Some(*next);
+            }
+        }
     }
 
     /// Retries one node until it responds.
@@ -441,8 +469,8 @@ impl RequestRouter {
         };
         // The leader may not be among this client's nodes.
         if let Some(leader) = self.position(status.leader?) {
-            let connected = self.nodes.get(leader)?.connect(&self.dialler).await;
-            connected.then(|| self.preferred.store(leader, Ordering::Relaxed))?;
+            self.nodes.get(leader)?.connect(&self.dialler).await.ok()?;
+            self.preferred.store(leader, Ordering::Relaxed);
         }
         Some(())
     }

@@ -1,48 +1,18 @@
-//! Outgoing connections of nodes and clients: a socket for each IP version, and a race between a name's addresses.
+//! Outgoing connections of nodes and clients: their sockets, and a race between a name's addresses.
 
-use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+mod sockets;
+
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::quic;
+pub use self::sockets::OutgoingSockets;
 
 /// Delay before the next address is tried in parallel (RFC 8305, section 5).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
-
-/// Sockets for outgoing connections only, bound when first needed.
-#[derive(Debug, Default)]
-pub struct OutgoingSockets {
-    ipv4: Mutex<Option<quinn::Endpoint>>,
-    ipv6: Mutex<Option<quinn::Endpoint>>,
-}
-
-impl OutgoingSockets {
-    /// The socket that can reach `address`.
-    pub fn socket_for(&self, address: SocketAddr) -> io::Result<quinn::Endpoint> {
-        let (slot, any) = match address {
-            SocketAddr::V4(_) => (&self.ipv4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
-            SocketAddr::V6(_) => (&self.ipv6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),
-        };
-        let mut slot = slot.lock();
-        if let Some(socket) = &*slot {
-            return Ok(socket.clone());
-        }
-        let runtime = quinn::default_runtime().ok_or_else(|| io::Error::other("no tokio runtime"))?;
-        let socket = quinn::Endpoint::new(quic::client_endpoint(), None, quic::socket(any)?, runtime)?;
-        Ok(slot.insert(socket).clone())
-    }
-
-    /// Takes out the sockets that were bound, so that the caller can close them.
-    pub fn take(&self) -> Vec<quinn::Endpoint> {
-        let take = |slot: &Mutex<Option<quinn::Endpoint>>| slot.lock().take();
-        [&self.ipv4, &self.ipv6].into_iter().filter_map(take).collect()
-    }
-}
 
 /// Connects to the first of `addresses` that works. Each is tried when the previous one has failed or is slow, and slow
 /// attempts continue in parallel. `connect` must have its own timeout.

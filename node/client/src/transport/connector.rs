@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::connect::OutgoingSockets;
-use super::tls::{SERVER_NAME, TlsIdentity};
+use super::tls::TlsIdentity;
 
 /// A timeout is attributed to the signer if a signature has been outstanding for this long.
 const SLOW_SIGNATURE: Duration = Duration::from_millis(250);
@@ -39,7 +39,7 @@ pub enum HandshakeError {
     /// The handshake did not finish within this limit.
     #[error("no connection within {0:?}")]
     TimedOut(Duration),
-    /// A socket, a thread or the TLS configuration could not be created.
+    /// A socket, a thread or the TLS configuration could not be created, or this machine cannot send the packets.
     #[error("{0}")]
     Setup(String),
 }
@@ -104,7 +104,10 @@ impl Connector {
         if let Some(key) = unexpected_key.get() {
             return Err(HandshakeError::KeyMismatch(*key));
         }
-        result.map_err(|_| self.slow_signer().map_or(HandshakeError::TimedOut(limit), HandshakeError::Signer))?
+        result.map_err(|_| match self.slow_signer() {
+            Some(error) => HandshakeError::Signer(error),
+            None => self.sockets.send_error(address).map_or(HandshakeError::TimedOut(limit), HandshakeError::Setup),
+        })?
     }
 
     async fn handshake_on_thread(
@@ -140,6 +143,11 @@ impl Connector {
         self.outstanding_for(SLOW_SIGNATURE)
     }
 
+    /// Whether a handshake is waiting for the signer.
+    pub(crate) fn is_signing(&self) -> bool {
+        !self.outstanding.lock().is_empty()
+    }
+
     fn outstanding_for(&self, at_least: Duration) -> Option<SignerError> {
         let waited = self.outstanding.lock().first()?.elapsed();
         let detail = "a handshake must be signed within the connect timeout";
@@ -162,10 +170,10 @@ async fn handshake(
     config: ClientConfig,
     address: SocketAddr,
 ) -> Result<Connection, HandshakeError> {
-    let socket = sockets.socket_for(address);
-    let socket = socket.map_err(|error| setup_error(format!("no socket for {address}: {error}")))?;
-    let connecting = socket.connect_with(config, address, SERVER_NAME).map_err(setup_error)?;
-    connecting.await.map_err(HandshakeError::Connection)
+    let connected = sockets.connect(config, address).await;
+    connected
+        .map_err(|error| setup_error(format!("cannot dial {address}: {error}")))?
+        .map_err(HandshakeError::Connection)
 }
 
 /// The signer of one handshake. It keeps the error, which quinn would reduce to text.

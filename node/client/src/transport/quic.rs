@@ -29,6 +29,10 @@ const SEND_WINDOW: u64 = 10 * 1024 * 1024;
 const INITIAL_RTT: Duration = Duration::from_millis(20);
 /// Initial congestion window, in bytes. The usual ten packets would delay the first blocks.
 const INITIAL_WINDOW: u64 = 64 * 1024;
+/// How many later packets may overtake one before it counts as lost. Bundled links reorder packets, and with the usual
+/// three, each such packet would cut the rate. A packet still counts as lost if it is late by an eighth of the round
+/// trip. quinn discards one that is later than this anyway, as a possible duplicate.
+const REORDERING_PACKETS: u32 = 128;
 /// Upper bound for path MTU discovery, in bytes. On a path with a smaller MTU, only the probes are lost.
 ///
 /// quinn passes up to [`MAX_GSO_SEGMENTS`] packets to the kernel as one segmented datagram (GSO). The kernel rejects a
@@ -67,6 +71,7 @@ fn base_config(timeouts: ConnectionTimeouts) -> TransportConfig {
         .max_idle_timeout(IdleTimeout::try_from(timeouts.idle).ok())
         .keep_alive_interval(timeouts.keep_alive)
         .initial_rtt(INITIAL_RTT)
+        .packet_threshold(REORDERING_PACKETS)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .send_window(SEND_WINDOW)
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
@@ -181,3 +186,6 @@ impl quinn::ConnectionIdGenerator for RandomIds {
         None
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -82,7 +82,7 @@ pub(super) fn find_node_program() -> Result<PathBuf, CliError> {
 
 /// Keeps this program's standard input and a node's passphrase from a child.
 pub(super) fn without_input(command: &mut Command) -> &mut Command {
-    command.env_remove("QUIPU_NODE_PASSPHRASE").stdin(Stdio::null())
+    command.env_remove("QUIPU_NODE_PASSPHRASE").env_remove("QUIPU_NODE_PASSPHRASE_FILE").stdin(Stdio::null())
 }
 
 impl SpawnedNode {

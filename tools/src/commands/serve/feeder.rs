@@ -24,8 +24,8 @@ use serde::Serialize;
 use tokio::time::MissedTickBehavior;
 
 use self::metrics::WitnessGauges;
-use super::hangups::survive_hangups;
 use super::metrics::serve_metrics;
+use super::signals::handle_signals;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::audit::witness::{FORK_HINT, OTHER_POLICY_HINT, read_policy, require_network};
 use crate::error::{CliError, ExitKind};
@@ -65,12 +65,12 @@ struct StateView<'a> {
 
 impl Feed {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let session = Session::open(global, &self.identity)?;
         if !self.once {
             output.warn_at_once();
             unoptimised::warn_of_service(output);
-            survive_hangups(output)?;
+            handle_signals(output)?;
         }
+        let session = Session::open(global, &self.identity)?;
         session.require_certificates()?;
         let policy = read_policy(&self.witnesses)?;
         require_network(&policy, session.genesis.network_id())?;

@@ -122,6 +122,7 @@ impl Gateway {
         if let Some(GatewayCommand::Token(command)) = self.command {
             return command.run(output);
         }
+        quipu_node::server::Shutdown::cover_start().map_err(StartError::Signals)?;
         let proxy = Proxy::new(self.allow_tls12, self.idle_timeout)
             .ok_or_else(|| CliError::usage("--idle-timeout must be whole seconds, from 1s to 2h"))?;
         let genesis = genesis_of(global)?;

@@ -15,8 +15,8 @@ use quipu_mirror::{FollowError, MirrorError, MirrorOptions, Target, VerifyError}
 use quipu_node::server::Shutdown;
 
 use self::report::Reporter;
-use super::hangups::survive_hangups;
 use super::metrics::serve_metrics;
+use super::signals::handle_signals;
 use crate::args::GlobalArgs;
 use crate::args::archive::S3Args;
 use crate::error::{CliError, ExitKind};
@@ -67,7 +67,7 @@ impl Mirror {
         if self.follow {
             output.warn_at_once();
             unoptimised::warn_of_service(output);
-            survive_hangups(output)?;
+            handle_signals(output)?;
         }
         let mut options = MirrorOptions::default();
         options.follow = self.follow;

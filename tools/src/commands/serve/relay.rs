@@ -16,8 +16,8 @@ use quipu_node::server::metrics::render;
 use serde_json::json;
 
 use self::metrics::{METRICS, RelayStats};
-use super::hangups::survive_hangups;
 use super::metrics::serve_metrics;
+use super::signals::handle_signals;
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::format::read_duration;
@@ -52,7 +52,7 @@ impl Relay {
         if !self.once {
             output.warn_at_once();
             unoptimised::warn_of_service(output);
-            survive_hangups(output)?;
+            handle_signals(output)?;
         }
         self.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
             if self.once {

@@ -60,12 +60,12 @@ fn check_key_permissions(path: &Path) -> Option<Diagnosis> {
 /// Finds the Quipu process that holds a lock on the file `lock`.
 fn lock_holder(lock: &Path) -> Option<Process> {
     // Some file systems report a different device number than `/proc/locks`, so match on the inode and the process
-    // name.
+    // name. A node of release 0.5 is called `exe` once it has restarted itself.
     let inode = fs::metadata(lock).ok()?.ino();
     let locks = procfs::locks().ok()?.into_iter().filter(|lock| lock.inode == inode);
     locks
         .filter_map(|lock| Process::new(lock.pid?).ok())
-        .find(|process| process.stat().is_ok_and(|stat| stat.comm.starts_with("quipu")))
+        .find(|process| process.stat().is_ok_and(|stat| stat.comm.starts_with("quipu") || stat.comm == "exe"))
 }
 
 /// The hard open-file limit, which a node raises its soft limit to. `None` means unlimited.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, maybe_done};
 use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus, SyncPhase};
-use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, ReadError};
+use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, ReadError, SeedNode};
 use quipu_crypto::id::Slot;
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key::SecretKey;
@@ -55,6 +55,8 @@ pub(super) fn run_checks(
 ) -> Result<Vec<Diagnosis>, CliError> {
     let contacts = &prepared.config.contacts;
     let settings = ClientSettings::default;
+    // Why the running node does not respond at its public address, although it does at its local one.
+    let mut public_error = None;
     let timeout = global.timeout.unwrap_or(REQUEST_TIMEOUT);
     let rule = QuorumRule::of(prepared.genesis.format());
     // The founding nodes may all be gone. The node itself would start with those of its store.
@@ -83,7 +85,20 @@ pub(super) fn run_checks(
             }
             None => (stored.unwrap_or_else(|| prepared.genesis.membership().clone()), bootstrap_client.clone()),
         };
-        let probes = join_all(membership.nodes.iter().map(|node| probe_node(&client, node, timeout))).await;
+        let mut probes = join_all(membership.nodes.iter().map(|node| probe_node(&client, node, timeout))).await;
+        let is_own_and_silent = |probe: &&mut NodeProbe| {
+            probe.node.incarnation == prepared.incarnation
+                && matches!(probe.result, Err(ReadError::Client(ClientError::Unreachable { .. })))
+        };
+        if running && let Some(own) = probes.iter_mut().find(is_own_and_silent) {
+            let endpoint = Endpoint { slot: own.node.slot, ..own_endpoint(prepared, &key) };
+            let local_client = Client::new(vec![endpoint], &key, settings())?;
+            let local = probe_node(&local_client, &own.node, timeout).await;
+            local_client.close().await;
+            if local.result.is_ok() {
+                public_error = std::mem::replace(own, local).result.err();
+            }
+        }
         let is_reachable = probes.iter().any(|probe| probe.result.is_ok());
         let unfinished_change = if is_reachable { change::run_check(&bootstrap_client, timeout).await } else { None };
         let statuses = probes.iter().filter_map(|probe| Some(&probe.result.as_ref().ok()?.0));
@@ -105,6 +120,12 @@ pub(super) fn run_checks(
     let (own, others): (Vec<NodeProbe>, Vec<NodeProbe>) =
         probes.into_iter().partition(|probe| probe.node.incarnation == prepared.incarnation);
     let mut diagnoses: Vec<Diagnosis> = own.iter().map(|own| check_local_node(own, running, rule)).collect();
+    let mut contacts = contacts.clone();
+    if let Some((own, error)) = own.first().zip(public_error) {
+        diagnoses.push(check_public_address(&own.node, &error, &others));
+        let local = own_endpoint(prepared, &key);
+        contacts.extend(SeedNode::try_from(format!("{}@{}", local.key, local.address)));
+    }
     if own.is_empty() {
         let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
         diagnoses.push(Diagnosis::warning("membership", "the network does not list this node", advice));
@@ -129,7 +150,7 @@ pub(super) fn run_checks(
         None => Diagnosis::passed("trust", tolerance.to_string()),
     });
     if own.iter().chain(&others).any(|probe| probe.result.is_ok()) {
-        diagnoses.extend(shards::check_node(&prepared.dir, &prepared.genesis, key, contacts, global, identity)?);
+        diagnoses.extend(shards::check_node(&prepared.dir, &prepared.genesis, key, &contacts, global, identity)?);
     }
     Ok(diagnoses)
 }
@@ -267,6 +288,29 @@ fn check_local_node(probe: &NodeProbe, running: bool, rule: QuorumRule) -> Diagn
         Err(_) => {
             Diagnosis::warning(CHECK, "is not running", "start it: systemctl start quipu-node, or quipu-node run")
         }
+    }
+}
+
+/// Judges a node that this machine reaches only at its local address. Many NAT routers do not forward packets from the
+/// inside back to it, so only the `others` can show a fault.
+fn check_public_address(own: &Node, error: &ReadError, others: &[NodeProbe]) -> Diagnosis {
+    const CHECK: &str = "address";
+    let detail = format!("this machine does not reach the node at {}: {error}", own.address);
+    // Only the peers with a lower slot dial that address.
+    let diallers = others.iter().filter(|peer| peer.node.slot < own.slot);
+    let reached =
+        Vec::from_iter(diallers.filter_map(|peer| peer.links.as_ref()?.get(peer.node.slot)?.reaches(own.slot)));
+    if reached.contains(&true) {
+        Diagnosis::passed(
+            CHECK,
+            format!("other nodes reach {}, although this machine does not, as is usual behind NAT", own.address),
+        )
+    } else if reached.is_empty() {
+        Diagnosis::warning(CHECK, detail, "that is usual behind NAT; check it with `quipu network status` from outside")
+    } else {
+        let advice =
+            "the other nodes do not reach it either; check `listen` in node.toml, the port forward and the firewall";
+        Diagnosis::failed(CHECK, detail, advice)
     }
 }
 

@@ -1,17 +1,19 @@
-//! SIGHUP in the daemons that have nothing to reload.
+//! The signals of the daemons that have nothing to reload.
 
+use quipu_node::server::Shutdown;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::CliError;
 use crate::output::Output;
 
-/// Answers each SIGHUP with a warning. By default the signal ends the process, which systemd takes for a clean exit and
-/// does not restart.
+/// Covers the daemon's start, and answers each SIGHUP with a warning. By default that signal ends the process, which
+/// systemd takes for a clean exit and does not restart.
 ///
 /// It has its own thread, so that the caller is also covered before it starts a runtime.
-pub(super) fn survive_hangups(output: Output) -> Result<(), CliError> {
+pub(super) fn handle_signals(output: Output) -> Result<(), CliError> {
     let listen = || {
+        Shutdown::cover_start()?;
         let runtime = Builder::new_current_thread().enable_io().build()?;
         let mut hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         std::thread::Builder::new().spawn(move || {
@@ -20,6 +22,6 @@ pub(super) fn survive_hangups(output: Output) -> Result<(), CliError> {
             }
         })
     };
-    let failed = |error| CliError::general("system", format!("cannot handle SIGHUP: {error}"));
+    let failed = |error| CliError::general("system", format!("cannot handle signals: {error}"));
     listen().map(drop).map_err(failed)
 }
