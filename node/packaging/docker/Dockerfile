@@ -11,7 +11,7 @@ RUN cargo build --release --locked --package quipu-node --package quipu-tools \
         strip --strip-debug -o "/usr/local/bin/$program" "target/release/$program" || exit 1; \
     done
 
-FROM debian:bookworm-slim
+FROM debian:bookworm-slim AS runtime
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates curl libstdc++6 \
     && rm -rf /var/lib/apt/lists/* \
@@ -30,3 +30,15 @@ HEALTHCHECK --interval=10s --timeout=6s --start-period=1h --retries=6 \
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["quipu-node"]
 CMD ["run", "--dir", "/var/lib/quipu"]
+
+# The image of compose.yaml.
+FROM runtime AS trial
+USER root
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends socat \
+    && rm -rf /var/lib/apt/lists/*
+COPY node/packaging/docker/prepare-trial.sh node/packaging/docker/forward.sh /usr/share/quipu/
+USER quipu
+
+# The last stage is the default.
+FROM runtime

@@ -1,8 +1,9 @@
-//! The Helm chart and the image's health check, tested without a container engine.
+//! The Helm chart, the compose file and the image's health check, tested without a container engine.
 
 mod api_server;
 mod full_tier;
 mod pod;
+mod scripts;
 
 use std::fs;
 use std::path::{Path, PathBuf};

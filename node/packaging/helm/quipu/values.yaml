@@ -46,6 +46,9 @@ node:
   replicas: 1
   # An upgrade replaces only the pods with this number or a higher one. Use it to try a change on one node first.
   partition: 0
+  # Numbers of pods that wait in their init container when they next start, so that you can work on their volumes.
+  # Changing this restarts no pod. See "Restore and recover" in docs/kubernetes.md.
+  maintenance: []
   # The Secret with an entry POD.key for each pod. Default: RELEASE-node-keys.
   keySecret: ""
   # For each pod in order, the HOST:PORT at which others reach it. Default: its Service's name inside the cluster.

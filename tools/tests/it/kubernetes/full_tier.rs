@@ -39,6 +39,7 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
     for (option, complaint) in [
         ("--set=node.replica=3", "'replica'"),
         ("--set=node.replicas=65", "/node/replicas"),
+        ("--set=node.maintenance={acme-node-0}", "/node/maintenance/0"),
         ("--set=node.addresses={a.example}", "/node/addresses/0"),
         ("--set=node.addresses={a.example:7400}", "each of the 3 replicas"),
         ("--set=node.http.tlsSecret=", "/node/http/tlsSecret"),
@@ -137,6 +138,9 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
     let scaled = api.desired_pods();
     assert_eq!(scaled.len(), pods.len() + 1);
     assert!(pods.iter().all(|pod| scaled.contains(pod)), "adding a node restarts no other");
+    api.helm("upgrade plain --reuse-values --set=node.maintenance={0,1}");
+    assert_eq!(api.desired_pods(), scaled, "maintenance restarts no pod");
+    assert_eq!(api.kubectl("get configmap plain-node-addresses -o jsonpath={.data.maintenance}").out, "0\n1");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 #!/bin/sh
 # The init container of a node: creates the node directory on a new volume, links the mounted files into it, and waits
-# for the genesis. The output is the node's public file.
+# for the genesis. The output is the node's public file. The arguments are the node's node.extraArgs.
 #
 # The key comes from a Secret, but the incarnation must be created on the volume. Otherwise a node whose volume was lost
 # would start empty under its old identity, and could vote twice in one term.
@@ -13,12 +13,26 @@ secret=/etc/quipu/keys/$POD_NAME.key
 key=/run/quipu/node.key
 cd /var/lib/quipu
 
-if [ ! -f "$secret" ]; then
-    echo "the Secret of node.keySecret has no entry $POD_NAME.key; add one from 'quipu key generate'" >&2
-    exit 1
-fi
 # The node's container sees only this copy, which is in memory, and not the other nodes' keys.
-install -m 0400 "$secret" "$key"
+copy_key() {
+    if [ ! -f "$secret" ]; then
+        echo "the Secret of node.keySecret has no entry $POD_NAME.key; add one from 'quipu key generate'" >&2
+        exit 1
+    fi
+    install -m 0400 "$secret" "$key"
+}
+is_in_maintenance() { grep -qsx "${POD_NAME##*-}" /etc/quipu/addresses/maintenance; }
+
+copy_key
+# This comes before any use of the volume, whose node directory may be damaged.
+if is_in_maintenance; then
+    echo "# Waiting until node.maintenance no longer lists this pod."
+    while is_in_maintenance; do
+        sleep 1
+    done
+    # The operator may have changed the Secret meanwhile.
+    copy_key
+fi
 
 if [ ! -d node ]; then
     rm -rf node.new
@@ -39,7 +53,23 @@ for file in node.key node.next.key; do
 done
 ln -sf /etc/quipu/config/node.toml /etc/quipu/genesis/genesis.toml .
 
-public=$(quipu key show node.key)
+# `quipu` has its own variable for a passphrase, so find the one that the node will use.
+passphrase=${QUIPU_NODE_PASSPHRASE:-}
+passphrase_file=${QUIPU_NODE_PASSPHRASE_FILE:-}
+while [ $# -gt 0 ]; do
+    case $1 in
+    --passphrase=*) passphrase=${1#*=} ;;
+    --passphrase) passphrase=${2:-} ;;
+    --passphrase-file=*) passphrase_file=${1#*=} ;;
+    --passphrase-file) passphrase_file=${2:-} ;;
+    esac
+    shift
+done
+[ -z "$passphrase_file" ] || passphrase=$(sed 's/\r$//' "$passphrase_file")
+if ! public=$(QUIPU_PASSPHRASE=$passphrase quipu key show node.key); then
+    echo "if the node's key is encrypted, set QUIPU_NODE_PASSPHRASE in node.env" >&2
+    exit 1
+fi
 sed -e "s/^key = .*/key = \"$public\"/" -e "s/^address = .*/address = \"$address\"/" node.pub.toml >node.pub.new
 sync node.pub.new
 mv node.pub.new node.pub.toml

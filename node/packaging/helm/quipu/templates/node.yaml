@@ -28,7 +28,8 @@ apiVersion: v1
 kind: ConfigMap
 {{ include "quipu.metadata" (merge (dict "name" (print $name "-addresses")) $this) }}
 data:
-  # These are not in the pod template, so that adding a node does not restart the others.
+  # These are not in the pod template, so that adding a node or holding one back does not restart the others.
+  maintenance: {{ $node.maintenance | default list | join "\n" | quote }}
   addresses: |
     {{- $node.addresses | default $addresses | join "\n" | nindent 4 }}
 ---
@@ -57,6 +58,10 @@ spec:
       initContainers:
         - name: prepare
           command: [sh, /etc/quipu/config/prepare-node.sh]
+          {{- /* They may name the passphrase that encrypts the key. */}}
+          {{- with $node.extraArgs }}
+          args: {{ toJson . }}
+          {{- end }}
           {{- include "quipu.container" $this | nindent 10 }}
             - {name: config, mountPath: /etc/quipu/config, readOnly: true}
             - {name: addresses, mountPath: /etc/quipu/addresses, readOnly: true}
