@@ -43,7 +43,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [checks, tests, api, long-tests, bft, busy, spark, benchmarks, installation, upgrades, soak]
+        part: [checks, tests, api, long-tests, bft, busy, spark, benchmarks, installation, upgrades, hosts, soak]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:

@@ -17,6 +17,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
+use clap::ValueEnum as _;
 use count::Count;
 pub(crate) use part::Part;
 use runner::Binaries;
@@ -25,8 +26,8 @@ use crate::check::Outcome;
 use crate::programs::Profile;
 use crate::setup::Purpose;
 use crate::{
-    api, bench, book, command, demo, dist, install_test, lint, manual_test, monitoring_test, package, released, setup,
-    spark,
+    api, bench, book, command, demo, dist, hosts, install_test, lint, manual_test, monitoring_test, package, released,
+    setup, spark,
 };
 
 const CLIPPY: &str = "clippy --workspace --all-targets --keep-going -- -D warnings";
@@ -148,6 +149,11 @@ impl<'a> Suite<'a> {
             }
             Part::Installation => self.installation(),
             Part::Upgrades => self.upgrades()?,
+            Part::Hosts => {
+                for &step in hosts::Step::value_variants() {
+                    self.check(&format!("{} in a guest", step.name()), |_| hosts::check(root, step, &programs, None));
+                }
+            }
             Part::Soak => self.soak(soak::FULL_TIER_MINUTES)?,
         }
         Ok(())

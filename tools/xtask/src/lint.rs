@@ -70,16 +70,18 @@ pub(crate) fn javascript(root: &Path, environment: &Environment) -> anyhow::Resu
 
 /// The linters of the full tier: the folder and the extension of their files, their name, and a shell line that checks
 /// the file `$1`. Each example is a program of its own. A test compiles those that need a generated client.
-const FULL_TIER: [(&str, &str, &str, &str); 6] = [
+const FULL_TIER: [(&str, &str, &str, &str); 8] = [
     ("", "go", "gofmt", r#"gofmt "$1" | diff "$1" -"#),
     ("tools/clients/", "go", "go", r#"go vet "$1""#),
     ("tools/clients/", "java", "javac", r#"javac -Xlint:all -Werror --release 17 -d "$SCRATCH" "$1""#),
     ("", "java", "checkstyle", r#"checkstyle -c "$SETTINGS/checkstyle.xml" "$1""#),
     ("tools/clients/", "sh", "shellcheck", r#"shellcheck "$1""#),
+    ("node/packaging/", "sh", "shellcheck", r#"shellcheck "$1""#),
+    ("tools/xtask/src/hosts/", "sh", "shellcheck", r#"shellcheck --external-sources "$1""#),
     (".github/workflows/", "yml", "actionlint", r#"actionlint "$1""#),
 ];
 
-/// Checks the Go and Java files, the clients' shell scripts and the workflows of the git checkout at `root`.
+/// Checks the Go and Java files, the workflows, and the shell scripts of the clients, the packaging and the guest.
 pub(crate) fn examples_and_workflows(root: &Path, environment: &Environment) -> anyhow::Result<Outcome> {
     let scratch = tempfile::tempdir()?;
     let settings = settings()?;

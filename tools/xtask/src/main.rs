@@ -19,6 +19,7 @@
 //! | [`released`] | builds the released commits for the compatibility tests |
 //! | [`api`] | checks the public Rust API against its listing and the latest release |
 //! | [`mod@package`] | builds the Debian package, and tests installing it |
+//! | [`hosts`] | runs the package, the compose file and the chart in an emulated machine |
 //! | [`dist`] | makes the files of a release, and tests installing them |
 //! | [`third_party`] | the crates and npm packages in the programs, and their licence notices |
 //! | [`advisories`] | looks up the shipped dependencies in the databases of vulnerabilities |
@@ -42,6 +43,7 @@ mod cleanup;
 mod command;
 mod demo;
 mod dist;
+mod hosts;
 mod install;
 mod install_test;
 mod lint;
@@ -143,6 +145,8 @@ enum Task {
     /// They are a tarball of the programs, the Debian package, the Python wheel, the npm package, the Helm chart, a
     /// software bill of materials and checksums.
     Dist(dist::Options),
+    /// Run the Debian package, the compose file and the Helm chart in an emulated machine. Needs root.
+    Hosts(hosts::Options),
     /// Test the metrics, alert rules and dashboard with Prometheus on a live network.
     Observe {
         /// Use the programs in this folder instead of building them.
@@ -202,6 +206,7 @@ fn run(task: &Task) -> anyhow::Result<()> {
         Task::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),
         Task::Package { programs, play } => package::run(&root, programs.as_deref(), *play),
         Task::Dist(options) => dist::run(&root, options),
+        Task::Hosts(options) => hosts::run(&root, options),
         Task::Observe { programs } => monitoring_test::run(&root, programs.as_deref()),
         Task::Spark { programs } => spark::run(&root, programs.as_deref()),
         Task::Bench(options) => bench::run(&root, options),

@@ -21,7 +21,7 @@ const CREATE_CHROOT: &str = include_str!("package/create_chroot.sh");
 const TEST_INSTALL: &str = include_str!("package/test_install.sh");
 /// The `PATH` inside the chroot.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
-const COMPOSE: &str = "node/packaging/docker/compose.yaml";
+pub(crate) const COMPOSE: &str = "node/packaging/docker/compose.yaml";
 /// The systemd units in `node/packaging`.
 const UNITS: [&str; 7] = [
     "quipu-node.service",
@@ -92,11 +92,16 @@ impl Parts {
 
     /// Writes the Debian package to the file `package`.
     pub(crate) fn build_package(&self, root: &Path, package: &Path) -> anyhow::Result<()> {
+        self.build_package_of(root, root, package)
+    }
+
+    /// Writes a Debian package with the manifest, units and maintainer scripts of the source tree `source`.
+    pub(crate) fn build_package_of(&self, root: &Path, source: &Path, package: &Path) -> anyhow::Result<()> {
         let cargo_deb = setup::downloads::cargo_deb(&setup::target_directory(root)?)
             .context("cargo-deb is missing: run `cargo install --locked cargo-deb`")?;
         // Run it directly, because cargo would look for it only on the `PATH`.
         let mut deb = Command::new(cargo_deb);
-        deb.current_dir(root)
+        deb.current_dir(source)
             .env("CARGO_TARGET_DIR", self.target.path())
             .args([
                 "deb",

@@ -120,16 +120,7 @@ impl Release {
         let Some(folder) = self.unpack(root)? else {
             return Ok(None);
         };
-        let programs = setup::cache_directory()?.join(format!("released-{}", self.commit));
-        if !PROGRAMS.iter().all(|name| programs.join(name).is_file()) {
-            fs::create_dir_all(&programs)?;
-            let target = folder.join("target");
-            let mut cargo = Profile::Test.command(root, environment);
-            select(&mut cargo, root, &folder)?;
-            command::run(cargo.arg("--target-dir").arg(&target))?;
-            install::replace(&Profile::Test.folder(&target), &programs)?;
-            fs::remove_dir_all(target)?;
-        }
+        let programs = self.build_programs(root, &folder, environment)?;
         let source = folder.join("source");
         setup::javascript::install_package(&source.join("tools/clients/typescript"), environment);
         Ok(Some([
@@ -137,6 +128,26 @@ impl Release {
             ("QUIPU_RELEASED_SOURCE", source.into()),
             ("QUIPU_RELEASED_STORE_FORMAT", self.store_format.to_string().into()),
         ]))
+    }
+
+    /// Builds the programs in the `folder` from [`Self::unpack`], unless the cache has them. Returns their folder.
+    pub(crate) fn build_programs(
+        &self,
+        root: &Path,
+        folder: &Path,
+        environment: &setup::Environment,
+    ) -> anyhow::Result<PathBuf> {
+        let programs = setup::cache_directory()?.join(format!("released-{}", self.commit));
+        if !PROGRAMS.iter().all(|name| programs.join(name).is_file()) {
+            fs::create_dir_all(&programs)?;
+            let target = folder.join("target");
+            let mut cargo = Profile::Test.command(root, environment);
+            select(&mut cargo, root, folder)?;
+            command::run(cargo.arg("--target-dir").arg(&target))?;
+            install::replace(&Profile::Test.folder(&target), &programs)?;
+            fs::remove_dir_all(target)?;
+        }
+        Ok(programs)
     }
 
     /// Returns the release's folder, with its files in `source`, or `None` if the clone does not have the commit.

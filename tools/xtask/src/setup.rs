@@ -55,6 +55,8 @@ pub(crate) enum Purpose {
     Etcd,
     /// Comparing the Rust API with a release, which only the full tier and `cargo xtask api` do.
     Semver,
+    /// Running the emulated guest, which only the full tier and `cargo xtask hosts` do.
+    Hosts,
 }
 
 impl Purpose {
@@ -85,6 +87,7 @@ impl Purpose {
             Self::Pkcs11 => &[needs::PKCS11],
             Self::Etcd => &[&[needs::ETCD]],
             Self::Semver => &[needs::SEMVER],
+            Self::Hosts => &[needs::HOSTS],
         };
         lists.iter().copied().flatten().collect()
     }
@@ -147,6 +150,9 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         variables.extend(tool_variables(&target, &folders)?);
         path.extend(interpreters(&target).into_iter().chain(folders));
     }
+    if purpose == Purpose::Hosts {
+        path.extend(tool_folders(&target, purpose));
+    }
     if purpose.is_for_tests() && !check {
         local_config::write(root, &variables)?;
     }
@@ -183,7 +189,7 @@ fn tool_folders(target: &Path, purpose: Purpose) -> Vec<PathBuf> {
     let mut programs = vec![downloads::nginx(target), downloads::seaweedfs(target)];
     if purpose != Purpose::Tests {
         programs.extend(conda::installed(target).map(Some));
-        programs.extend([downloads::etcd(target), downloads::pgbouncer(target)]);
+        programs.extend([downloads::etcd(target), downloads::pgbouncer(target), downloads::qemu(target)]);
     }
     let programs = programs.iter().flatten().filter(|program| program.is_absolute());
     let folders = programs.filter_map(|program| program.parent().map(Path::to_owned));

@@ -25,6 +25,8 @@ pub(crate) enum Part {
     Installation,
     /// The tests with the programs of each release.
     Upgrades,
+    /// The Debian package, the compose file and the Helm chart, in an emulated machine.
+    Hosts,
     /// The seeded tests with new seeds.
     Soak,
 }

@@ -10,6 +10,8 @@ pub(super) struct Tool {
 }
 
 pub(super) const ACTIONLINT: Tool = Tool::new("actionlint", "actionlint=1.7.12");
+pub(super) const COREDNS: Tool = Tool::new("coredns", "coredns=1.8.4");
+pub(super) const DOCKER_COMPOSE: Tool = Tool::new("docker-compose", "docker-compose=2.40.1");
 pub(super) const GO: Tool = Tool::new("go", "go-nocgo=1.26.3");
 pub(super) const HELM: Tool = Tool::new("helm", "kubernetes-helm=4.2.0");
 pub(super) const KUBE_APISERVER: Tool = Tool::new("kube-apiserver", "kubernetes-server=1.34.3");
@@ -37,7 +39,7 @@ impl Tool {
 
 /// The programs that are installed in the target folder.
 pub(super) fn installed(target: &Path) -> impl Iterator<Item = PathBuf> {
-    [ACTIONLINT, GO, HELM, KUBE_APISERVER, KUBECTL, MINIO, SHELLCHECK]
+    [ACTIONLINT, COREDNS, DOCKER_COMPOSE, GO, HELM, KUBE_APISERVER, KUBECTL, MINIO, SHELLCHECK]
         .into_iter()
         .filter_map(|tool| tool.installed(target))
 }

@@ -76,6 +76,11 @@ pub(super) fn pgbouncer(target: &Path) -> Option<PathBuf> {
     find("pgbouncer", &target.join("pgbouncer"))
 }
 
+/// QEMU's emulator of a whole machine.
+pub(super) fn qemu(target: &Path) -> Option<PathBuf> {
+    find("qemu-system-x86_64", &target.join("qemu"))
+}
+
 /// SeaweedFS, the S3 server. Our own copy is preferred, because the options differ between versions.
 pub(super) fn seaweedfs(target: &Path) -> Option<PathBuf> {
     first_that_runs([target.join("seaweedfs/bin/weed"), "weed".into()], "version")
@@ -215,6 +220,19 @@ pub(super) fn install_pgbouncer(target: &Path) {
         printf '%s\n' '#!/bin/sh' 'export LD_LIBRARY_PATH="${0%/*}/usr/lib/$(uname -m)-linux-gnu"' \
             'exec "${0%/*}/usr/sbin/pgbouncer" "$@"' > pgbouncer && chmod +x pgbouncer"#;
     run_apt_script(script, &target.join("pgbouncer"));
+}
+
+/// Unpacks QEMU and what the system lacks for it, and writes a script that runs it from there. Installing it could make
+/// apt remove a newer `qemu-utils`.
+pub(super) fn install_qemu(target: &Path) {
+    let script = r#"apt-get download -qq qemu-system-x86 qemu-system-common qemu-system-data seabios \
+            $(apt-get install --simulate --no-install-recommends qemu-system-x86 | awk '/^Inst lib/ { print $2 }') &&
+        for file in *.deb; do dpkg-deb --extract $file . && rm $file || exit; done &&
+        printf '%s\n' '#!/bin/sh' 'usr=${0%/*}/usr lib=lib/x86_64-linux-gnu' \
+            'export LD_LIBRARY_PATH="$usr/$lib:$usr/../$lib" QEMU_MODULE_DIR="$usr/$lib/qemu"' \
+            'exec "$usr/bin/qemu-system-x86_64" -L "$usr/share/qemu" -L "$usr/share/seabios" "$@"' \
+            > qemu-system-x86_64 && chmod +x qemu-system-x86_64"#;
+    run_apt_script(script, &target.join("qemu"));
 }
 
 /// Unpacks a Debian package into `folder`. Installing it would start its server.

@@ -145,6 +145,8 @@ pub(super) const TESTS: &[Need] = &[
     program!("age", "opens a vault file in a test"),
     program!("strace", "simulates power cuts and disk errors"),
     debian("iproute2", "puts nodes into network namespaces", |_| version("ip", &["-V"])),
+    debian("nftables", "makes a NAT router among those namespaces", |_| version("nft", &["--version"])),
+    debian("conntrack", "makes that router forget its flows", |_| version("conntrack", &["--version"])),
     debian("libfaketime", "gives nodes wrong clocks", |_| faketime()),
     program!("qemu-user", "emulates old processors", "qemu-x86_64"),
     program!("chromium", "tests the explorer"),
@@ -398,6 +400,30 @@ pub(super) const SEMVER: &[Need] = &[Need {
     install: Some((FROM_SOURCE, downloads::install_cargo_semver_checks)),
     optional: true,
 }];
+
+pub(super) const HOSTS: &[Need] = &[
+    Need {
+        name: "QEMU",
+        why: "emulates the guest",
+        advice: "put qemu-system-x86_64 on the PATH",
+        find: |target| location(downloads::qemu(target)),
+        package: None,
+        install: Some((BY_UNPACKING, downloads::install_qemu)),
+        optional: false,
+    },
+    required(program!("debootstrap", "installs the guest's system")),
+    required(debian("e2fsprogs", "makes the guest's disk", |_| location(quipu_testkit::find_program("mke2fs")))),
+    required(debian("iproute2", "connects the guest", |_| version("ip", &["-V"]))),
+    required(debian("openssh-client", "runs commands in the guest", |_| location(quipu_testkit::find_program("ssh")))),
+    required(debian("openssl", "makes the cluster's certificate", |_| version("openssl", &["version"]))),
+    required(program!("curl", "writes through the chart's gateway")),
+    required(conda_forge!(conda::DOCKER_COMPOSE, "runs the compose file in the guest")),
+    required(HELM),
+    required(conda_forge!(conda::KUBE_APISERVER, "comes with the other servers of Kubernetes")),
+    required(conda_forge!(conda::KUBECTL, "operates the chart's pods")),
+    required(conda_forge!(conda::COREDNS, "resolves the names of the chart's Services")),
+    Need { why: "stores the objects of kube-apiserver", ..ETCD },
+];
 
 const fn required(need: Need) -> Need {
     Need { optional: false, ..need }
