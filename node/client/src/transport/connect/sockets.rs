@@ -126,7 +126,9 @@ impl OutgoingSockets {
             io::ErrorKind::PermissionDenied => {
                 "check its own firewall, unless that is meant to pass only a node's listening port"
             }
-            _ if is_too_large(&error) => "QUIC needs an MTU of at least 1,228 bytes, or 1,280 with IPv6",
+            _ if error.raw_os_error() == Some(libc::EMSGSIZE) => {
+                "QUIC needs an MTU of at least 1,228 bytes, or 1,280 with IPv6"
+            }
             _ => "check its routes, and the address from which it sends",
         };
         Some(format!("this machine cannot send to {address}: {error}; {advice}"))
@@ -137,9 +139,4 @@ impl OutgoingSockets {
         let Sockets { ipv4, ipv6, replaced } = std::mem::take(&mut *self.sockets.lock());
         ipv4.into_iter().chain(ipv6).map(|current| current.endpoint).chain(replaced).collect()
     }
-}
-
-/// Whether `error` is `EMSGSIZE`, for which the standard library has no kind.
-fn is_too_large(error: &io::Error) -> bool {
-    rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::MSGSIZE)
 }
