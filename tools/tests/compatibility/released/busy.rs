@@ -37,6 +37,10 @@ fn clients_get_proofs_from_a_busy_released_node() {
 }
 
 fn get_proofs(network: &Network, cli: Version, python_client: PathBuf) {
+    // The background writer may still be connecting, and the rest of this test can take less than a second.
+    let height = || text(&status_of(network, "node1")["height"]).parse::<u64>().unwrap();
+    let start = height();
+    quipu_testkit::wait_until("the ledger is busy", || height() > start + 10);
     for value in ["a", "b", "c", "d", "e"] {
         cli.cli(network, &format!("tx put key {value} --timeout 60s")).expect(0);
         assert_eq!(cli.cli(network, "get key --proof --timeout 60s").expect(0).json()["value"], value);
