@@ -1,9 +1,10 @@
 //! The sockets from which a program dials.
 //!
 //! A NAT router or a firewall tracks each flow, which is a pair of addresses with their ports. It can keep a wrong or
-//! dropped flow for as long as packets use it, so retries from one port may never arrive. After an unanswered dial, the
-//! next one to that address therefore comes from a new socket. Open connections stay on their old one, because a server
-//! of release 0.5 or earlier drops their packets if these come from another port.
+//! dropped flow for as long as packets use it, so retries from one port may never arrive. So a socket dials each address
+//! once: a further dial follows an unanswered one or a lost connection, and comes from a new socket. Open connections stay
+//! on their old one, because a server of release 0.5 or earlier drops their packets if these come from another
+//! port.
 
 use std::collections::HashSet;
 use std::io;
@@ -39,8 +40,8 @@ struct Sockets {
 #[derive(Debug)]
 struct Current {
     endpoint: Endpoint,
-    /// The addresses that have not answered their latest dial from this socket.
-    unanswered: HashSet<SocketAddr>,
+    /// The addresses that this socket has dialled.
+    dialled: HashSet<SocketAddr>,
 }
 
 impl Sockets {
@@ -56,12 +57,12 @@ impl OutgoingSockets {
         Self { source: Some(source), sockets: Mutex::default() }
     }
 
-    /// The socket that can reach `address`. Prefer [`Self::connect`], which replaces one that gets no answer.
+    /// The socket that can reach `address`. Prefer [`Self::connect`], which does not reuse a flow.
     pub fn socket_for(&self, address: SocketAddr) -> io::Result<Endpoint> {
         Ok(self.bind(self.sockets.lock().current(address), address)?.endpoint.clone())
     }
 
-    /// Makes a handshake with `address`. If the caller drops this future, the dial counts as unanswered.
+    /// Makes a handshake with `address`.
     ///
     /// # Errors
     /// The outer error is this machine's, and the inner one that of the handshake.
@@ -71,24 +72,17 @@ impl OutgoingSockets {
         address: SocketAddr,
     ) -> io::Result<Result<Connection, ConnectionError>> {
         let socket = self.socket_for_dial(address)?;
-        let result = socket.connect_with(config, address, SERVER_NAME).map_err(io::Error::other)?.await;
-        if !matches!(result, Err(ConnectionError::TimedOut))
-            && let Some(current) = self.sockets.lock().current(address)
-            && current.endpoint.local_addr().ok() == socket.local_addr().ok()
-        {
-            current.unanswered.remove(&address);
-        }
-        Ok(result)
+        Ok(socket.connect_with(config, address, SERVER_NAME).map_err(io::Error::other)?.await)
     }
 
     fn socket_for_dial(&self, address: SocketAddr) -> io::Result<Endpoint> {
         let mut sockets = self.sockets.lock();
         sockets.replaced.retain(|socket| socket.open_connections() > 0);
         // The old socket stays open until the new one is bound, so the system cannot choose the same port.
-        let old = sockets.current(address).take_if(|current| current.unanswered.contains(&address));
+        let old = sockets.current(address).take_if(|current| current.dialled.contains(&address));
         sockets.replaced.extend(old.map(|old| old.endpoint));
         let current = self.bind(sockets.current(address), address)?;
-        current.unanswered.insert(address);
+        current.dialled.insert(address);
         Ok(current.endpoint.clone())
     }
 
@@ -98,7 +92,7 @@ impl OutgoingSockets {
             None => {
                 let runtime = quinn::default_runtime().ok_or_else(|| io::Error::other("no tokio runtime"))?;
                 let endpoint = Endpoint::new(quic::client_endpoint(), None, quic::socket(self.local(to))?, runtime)?;
-                Current { endpoint, unanswered: HashSet::new() }
+                Current { endpoint, dialled: HashSet::new() }
             }
         };
         Ok(slot.insert(current))
@@ -138,5 +132,36 @@ impl OutgoingSockets {
     pub fn take(&self) -> Vec<Endpoint> {
         let Sockets { ipv4, ipv6, replaced } = std::mem::take(&mut *self.sockets.lock());
         ipv4.into_iter().chain(ipv6).map(|current| current.endpoint).chain(replaced).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quipu_crypto::key::SecretKey;
+
+    use super::*;
+    use crate::transport::tls::TlsIdentity;
+
+    #[tokio::test]
+    async fn a_connection_that_was_answered_is_made_again_from_another_port() {
+        let key = SecretKey::from_seed([1; 32]);
+        let identity = TlsIdentity::new(&key).unwrap();
+        let config = quinn::ServerConfig::with_crypto(Arc::new(identity.server(&[b"test"]).unwrap()));
+        let server = Endpoint::server(config, (Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let sockets = OutgoingSockets::default();
+        let dial = async || {
+            let config = ClientConfig::new(Arc::new(identity.client(key.public(), b"test").unwrap().0));
+            let accept = async { server.accept().await.unwrap().await.unwrap() };
+            let (dialled, accepted) = tokio::join!(sockets.connect(config, server.local_addr().unwrap()), accept);
+            (dialled.unwrap().unwrap(), accepted)
+        };
+        let (first, accepted) = dial().await;
+        assert_ne!(dial().await.1.remote_address(), accepted.remote_address());
+
+        // The first connection still works on its own socket.
+        first.open_uni().await.unwrap().finish().unwrap();
+        accepted.accept_uni().await.unwrap();
     }
 }
