@@ -18,6 +18,7 @@ use std::time::Duration;
 use quipu_client::protocol::{Consistency, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork, ReadBudget, Reader, SeedNode};
 use quipu_crypto::id::Height;
+use quipu_crypto::id::Term;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
@@ -26,6 +27,7 @@ use tokio::runtime::Runtime;
 use self::keys::{SharedKey, connect_key, load_signer};
 use crate::args::{GlobalArgs, IdentityArgs, ReaderArgs};
 use crate::error::{CliError, PROTOCOL_HINT};
+use crate::rpc::recoveries;
 use crate::used_files::{self, Role};
 
 /// The genesis in a network's directory.
@@ -209,14 +211,22 @@ impl Session {
         })
     }
 
-    /// On a BFT chain, only the voters of the saved membership, or a proof that starts there, can confirm a write.
+    /// Names the saved membership if that may be the cause of `error`. On a BFT chain, only its voters, or a proof that starts
+    /// there, can confirm a write. After a forced recovery, it may lack every node that runs.
     pub(crate) fn with_restore_hint(&self, error: CliError) -> CliError {
-        match saved_membership(&self.genesis).filter(|_| error.code == "unresolved" && self.genesis.is_bft()) {
-            Some(file) => {
-                error.add_hint(format_args!("if the network was restored from a backup, delete {}", file.display()))
-            }
-            None => error,
-        }
+        let Some(file) = saved_membership(&self.genesis) else { return error };
+        let is_recovered = || {
+            let saved = std::fs::read(&file).ok().and_then(|bytes| Block::decode(&bytes).ok());
+            saved.is_some_and(|block| recoveries::may_have_recovered(Term::ZERO, block.header().term))
+        };
+        let cause = if error.code == "unresolved" && self.genesis.is_bft() {
+            "restored from a backup"
+        } else if error.code == "unreachable" && is_recovered() {
+            "recovered from another node since this command last reached it"
+        } else {
+            return error;
+        };
+        error.add_hint(format_args!("if the network was {cause}, delete {}", file.display()))
     }
 
     /// The timeout of a read: that of `--timeout`, or the default.

@@ -577,10 +577,12 @@ impl Client {
         response
     }
 
-    /// Closes all connections, and waits briefly until the nodes have been notified.
+    /// Closes all connections, and waits briefly until the nodes have been notified. A client with a
+    /// [cache](KnownNetwork::cached_in) first saves a forced recovery that it has met.
     pub async fn close(&self) {
         self.stop_following_nodes();
         let router = self.router();
+        Box::pin(self.remember_recovery()).await;
         let notified = join_all(router.nodes.iter().map(RemoteNode::disconnect));
         // The sockets would also wait out QUIC's draining period, which is about 90 ms even on loopback.
         tokio::select! {

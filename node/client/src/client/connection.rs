@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
-use quipu_crypto::id::NetworkId;
+use quipu_crypto::id::{NetworkId, Term};
 use quipu_ledger::codec;
 use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -72,6 +72,8 @@ pub(crate) struct NodeConnection {
     pub(crate) connection: quinn::Connection,
     /// The network in the node's status, once the client has asked. `None` if the node has sent another response.
     pub(super) network: OnceCell<Option<NetworkId>>,
+    /// The term in that status.
+    pub(super) term: OnceCell<Term>,
     outgoing: mpsc::Sender<Bytes>,
     in_flight: Arc<InFlightRequests>,
     permits: Semaphore,
@@ -125,6 +127,7 @@ impl NodeConnection {
         Self {
             connection,
             network: OnceCell::new(),
+            term: OnceCell::new(),
             outgoing,
             in_flight,
             permits: Semaphore::new(MAX_IN_FLIGHT),

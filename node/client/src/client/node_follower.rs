@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::membership::Node;
+use quipu_ledger::recovery::RECOVERY_TERM_JUMP;
 use tokio::time::{Instant, timeout_at};
 
 use super::known_network::{fetch_membership, fetch_signer};
@@ -51,6 +52,23 @@ impl Client {
                 let index = router.preferred.load(Ordering::Relaxed);
                 self.check_nodes(&router, index, Height::ZERO).await;
                 tokio::time::sleep(LEARNING_PAUSE).await;
+            }
+        };
+        let _timed_out = tokio::time::timeout(MEMBERSHIP_TIMEOUT, learn).await;
+    }
+
+    /// Caches the nodes that a forced recovery has left, if a node has reported a term that only a later recovery than the
+    /// known ones reaches. Otherwise the next client could reach the removed nodes, and read their discarded chain.
+    pub(super) async fn remember_recovery(&self) {
+        let router = self.router();
+        let terms = router.nodes.iter().enumerate().filter_map(|(index, node)| Some((node.reported_term()?, index)));
+        let Some((term, index)) = terms.max().filter(|(term, _)| term.get() >= RECOVERY_TERM_JUMP) else { return };
+        let learn = async {
+            if let Ok(known) = self.verifier().await
+                && known.cache_file().is_some()
+                && term >= known.membership_block().header().term.plus(RECOVERY_TERM_JUMP)
+            {
+                self.check_nodes(&router, index, Height::ZERO).await;
             }
         };
         let _timed_out = tokio::time::timeout(MEMBERSHIP_TIMEOUT, learn).await;

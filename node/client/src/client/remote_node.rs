@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use quipu_crypto::id::NetworkId;
+use quipu_crypto::id::{NetworkId, Term};
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::signer::SignerError;
 use tokio::time::Instant;
@@ -124,7 +124,10 @@ impl ExpectedNetwork {
             let mut status = EncodedRequest::new(&AnyRequestBody::Base(RequestBody::Status), false);
             status.timeout_multiplier = request.timeout_multiplier;
             match RemoteNode::exchange(connection, dialler, &status, &AtomicBool::new(false)).await? {
-                ResponseBody::Status(status) => Ok(Some(status.network)),
+                ResponseBody::Status(status) => {
+                    let _is_first = connection.term.set(status.term);
+                    Ok(Some(status.network))
+                }
                 _ => Ok::<_, AttemptError>(None),
             }
         };
@@ -290,6 +293,11 @@ impl RemoteNode {
     /// Bytes received on the open connection, or 0 if there is none.
     pub(crate) fn received_bytes(&self) -> u64 {
         self.open_connection().map_or(0, |link| link.connection.stats().udp_rx.bytes)
+    }
+
+    /// The term that the node has reported at the start of the open connection, if it was asked.
+    pub(super) fn reported_term(&self) -> Option<Term> {
+        self.open_connection()?.term.get().copied()
     }
 
     /// Whether there is an open connection.

@@ -144,6 +144,9 @@ fn the_old_quorum_halts_once_it_reaches_the_survivor_and_doctor_fails_until_then
     // A removed node's key gets the proof of the recovery, and no data.
     let as_removed = format!("get owner --key acme/node.key --contact {} --timeout 60s", contact(&network, "dune"));
     network.run(&as_removed).expect(6);
+    fs::remove_dir_all(network.path(".cache")).ok();
+    network.ok(&format!("get owner --contact {} --timeout 60s", contact(&network, "dune")));
+    assert!(network.path(".cache/quipu/networks").exists(), "a short command has not saved the recovery");
 
     // The old nodes get no answer from the survivor, and continue their chain past a change of the membership.
     let deny = format!("deny = {:?}\n", old.map(|name| public_file(&network, name).key.to_string()));
@@ -154,7 +157,9 @@ fn the_old_quorum_halts_once_it_reaches_the_survivor_and_doctor_fails_until_then
         let found = network.run("doctor dune");
         found.code == Some(1) && found.out.contains("has discarded are still served by acme")
     });
+    // A client that has met the recovery does not go back to them.
     network.stop("dune");
+    network.run("get owner --timeout 4s").complains(5, "recovered from another node");
     fs::remove_dir_all(network.path(".cache")).ok();
     network.change("namespace add discarded --writers nobody --timeout 60s");
     network.ok("tx put owner discarded --wait certified --timeout 60s");
