@@ -43,7 +43,7 @@ fn the_init_container_takes_the_passphrase_as_the_node_does() {
     let dir = init_container();
     let run = |script: &str| said(&mut shell(dir.path(), script));
     let key = run("QUIPU_PASSPHRASE='a b' quipu key generate --encrypt etc/quipu/keys/acme-node-1.key").expect(0).out;
-    fs::write(dir.path().join("passphrase"), "a b\n").unwrap();
+    fs::write(dir.path().join("passphrase"), "\u{feff}a b\r\n").unwrap();
     for line in [
         "QUIPU_NODE_PASSPHRASE='a b' sh prepare.sh",
         "QUIPU_NODE_PASSPHRASE_FILE=$PWD/passphrase sh prepare.sh",

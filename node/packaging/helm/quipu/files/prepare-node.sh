@@ -65,7 +65,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[ -z "$passphrase_file" ] || passphrase=$(sed 's/\r$//' "$passphrase_file")
+[ -z "$passphrase_file" ] || passphrase=$(sed -e '1s/^\xef\xbb\xbf//' -e 's/\r$//' "$passphrase_file")
 if ! public=$(QUIPU_PASSPHRASE=$passphrase quipu key show node.key); then
     echo "if the node's key is encrypted, set QUIPU_NODE_PASSPHRASE in node.env" >&2
     exit 1
