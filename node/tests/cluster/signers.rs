@@ -1,5 +1,6 @@
 //! Signers outside the process, through the Rust client: slow, refusing and faulty ones.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use parking_lot::Mutex;
 use quipu_client::change_request::RequestBundle;
 use quipu_client::linked::Ledger;
 use quipu_client::protocol::RequestBody;
-use quipu_client::{Client, ClientSettings, KnownNetwork, WriteError};
+use quipu_client::{Client, ClientSettings, Endpoint, KnownNetwork, WriteError};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::{PublicKey, SecretKey};
@@ -17,7 +18,7 @@ use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Le
 use tokio::sync::Notify;
 
 use crate::governed::WAIT;
-use crate::processes::{Processes, body};
+use crate::processes::{Processes, body, slot};
 
 /// Turns the correct signature into the signer's answer.
 type Answer = fn(Signature) -> Result<Signature, SignerError>;
@@ -32,6 +33,7 @@ const FAULTS: [(Answer, SignerErrorKind); 3] = [
 struct ScriptedSigner {
     key: SecretKey,
     asked: Notify,
+    requests: AtomicUsize,
     answers: Mutex<mpsc::Receiver<Answer>>,
 }
 
@@ -41,10 +43,11 @@ impl ScriptedSigner {
         let key = key.clone();
         let asked = Notify::new();
         let answers = Mutex::new(receiver);
-        (Arc::new(Self { key, asked, answers }), sender)
+        (Arc::new(Self { key, asked, requests: AtomicUsize::new(0), answers }), sender)
     }
 
     fn answer(&self, signature: Signature) -> Result<Signature, SignerError> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         self.asked.notify_one();
         match self.answers.lock().recv_timeout(WAIT) {
             Ok(answer) => answer(signature),
@@ -74,6 +77,27 @@ async fn a_signer_blocks_no_runtime_and_its_errors_reach_the_caller() {
     let network = Processes::start(1);
     check_transactions(&network).await;
     check_handshakes(&network).await;
+    check_further_dials(&network).await;
+}
+
+/// A person may have to approve each signature, so a slow one must not make the client ask for one for every node.
+async fn check_further_dials(network: &Processes) {
+    let (signer, answers) = ScriptedSigner::new(&network.client_key);
+    let only = Endpoint::from(&network.genesis.membership().nodes[0]);
+    let nodes = (0..8).map(|index| Endpoint { slot: slot(index), ..only.clone() }).collect();
+    let settings = ClientSettings { connect_timeout: WAIT, ..ClientSettings::default() };
+    let client = Client::new_with(nodes, signer.clone(), settings).unwrap();
+    let (first, second) = tokio::join!(client.call_node(slot(0), RequestBody::Status, WAIT), async {
+        signer.asked.notified().await;
+        let count = async {
+            // The further dials are due after less than half of this time.
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            assert!(signer.requests.load(Ordering::Relaxed) <= 3);
+            drop(answers);
+        };
+        tokio::join!(client.call(RequestBody::Status, WAIT), count).0
+    });
+    first.and(second).unwrap();
 }
 
 async fn check_transactions(network: &Processes) {

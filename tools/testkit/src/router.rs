@@ -179,8 +179,37 @@ impl Router {
         }
     }
 
+    /// Lets other packets overtake every tenth UDP packet for `host`, which waits in a slow queue while the link is busy.
+    pub fn reorder_packets_to(&self, host: &Host) {
+        let device = device_for(host);
+        let queues = format!(
+            "qdisc add dev {device} root handle 1: htb
+             class add dev {device} parent 1: classid 1:2 htb rate 4mbit burst 1 cburst 1\n"
+        );
+        self.namespace.run("tc", &["-batch", "-"], &queues);
+        let rule = format!(r#"ip daddr {} ip protocol udp numgen inc mod 10 == 0 meta priority set "1:2""#, host.ip);
+        self.add_rule("forward", &rule);
+    }
+
+    /// How often a packet for `host` has had to wait since [`Self::reorder_packets_to`].
+    ///
+    /// # Panics
+    /// If `tc` lists the queue in an unknown form.
+    #[must_use]
+    pub fn late_packets_to(&self, host: &Host) -> u64 {
+        let listing = self.namespace.run("tc", &["-statistics", "qdisc", "show", "dev", &device_for(host)], "");
+        let mut words = listing.split_whitespace().skip_while(|word| *word != "overlimits");
+        words.nth(1).and_then(|count| count.parse().ok()).expect("a queue counts its waits")
+    }
+
     /// Drops the packets that match `condition`, which is in the language of `nft`.
     pub fn block(&self, condition: &str) {
         self.add_rule("forward", &format!("{condition} drop"));
     }
+}
+
+/// The router's device that leads to `host`.
+fn device_for(host: &Host) -> String {
+    let [_, _, number, _] = host.ip.octets();
+    format!("host{number}")
 }

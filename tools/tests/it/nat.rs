@@ -166,6 +166,23 @@ fn connections_outlast_new_source_ports_and_the_access_log_keeps_the_proven_addr
 }
 
 #[test]
+fn large_writes_reach_both_nodes_through_links_that_reorder_packets() {
+    let Some(mut hosts) = Hosts::new(&["a", "b"], None) else { return };
+    hosts.site.found();
+    hosts.hosts.values().for_each(|host| hosts.router.reorder_packets_to(host));
+    hosts.start(&["a", "b"]);
+    let value = "0123456789".repeat(10_000);
+    hosts
+        .site
+        .write("rows.csv", format!("id,value\n{}", String::from_iter((0..10).map(|key| format!("{key},{value}\n")))));
+    wait_until("packets to both nodes have been late", || {
+        hosts.run("client", "tx import rows.csv --key id --value value --timeout 60s").expect(0);
+        ["a", "b"].iter().all(|name| hosts.router.late_packets_to(&hosts.hosts[name]) > 0)
+    });
+    assert_eq!(hosts.run("client", "get 9 --proof --timeout 60s").expect(0).json()["value"], value);
+}
+
+#[test]
 fn a_client_that_may_reach_only_the_last_of_many_nodes_is_served() {
     let Some(mut hosts) = Hosts::new(&["own"], None) else { return };
     hosts.router.block(&format!("ip saddr {} ip daddr != {}", hosts.hosts["client"].ip, hosts.hosts["own"].ip));

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quipu_client::protocol::{
-    ChangeRejection, ExtendedRequestBody, ExtendedResponseBody, Rejection, RequestBody, ResponseBody,
+    ChangeRejection, CloseCode, ExtendedRequestBody, ExtendedResponseBody, Rejection, RequestBody, ResponseBody,
     TransactionStatus, Unavailable,
 };
 use quipu_client::{Client, ClientSettings, KnownNetwork};
@@ -108,6 +108,28 @@ async fn a_client_without_a_node_of_its_own_passes_a_silent_and_a_busy_voter() {
     let (client, transaction) = connect(&network, "e.key").await;
     assert_eq!(client.submit(&transaction, TIMEOUT).await, Ok(executed(&transaction, 1)));
     assert_eq!(client.preferred_index(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_voter_that_draws_out_its_handshake_holds_a_transaction_no_longer_than_a_silent_one() {
+    let network = Network::none();
+    let [_a, b, _c, _d] = voters(&network, |name, request| match (name, request) {
+        ("a", Request::Submit(_)) => None,
+        (_, Request::Submit(transaction)) => Some(executed(&transaction, 1)),
+        (_, Request::Call(RequestBody::Prove { .. })) => Some(ResponseBody::NotCertified),
+        (_, Request::Call(RequestBody::Lookup { .. })) => Some(ResponseBody::NotFound { height: Height::ZERO }),
+        _ => Some(BUSY),
+    });
+    let (_, transaction) = connect(&network, "e.key").await;
+    b.close(CloseCode::Stopping).await;
+    // With these timeouts, the handshake with the closed voter outlasts the submission.
+    let never = TIMEOUT * 2;
+    let settings = ClientSettings { connect_timeout: never, idle_timeout: never, ..ClientSettings::default() };
+    let genesis = network.genesis("");
+    let client =
+        Client::for_network(KnownNetwork::new(genesis.block()), &network.secret_key("e.key"), settings).unwrap();
+    client.call_node(genesis.membership().nodes[0].slot, RequestBody::Status, TIMEOUT).await.unwrap();
+    assert_eq!(client.submit(&transaction, TIMEOUT).await, Ok(executed(&transaction, 1)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

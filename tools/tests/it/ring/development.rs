@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use quipu_testkit::wait_until;
+use quipu_testkit::{Process, wait_until};
 use serde_json::Value;
 
 use super::consortium::{column, segment_files, wait_for_status};
 use super::forgery::damage_frame;
 use crate::load;
-use crate::run::daemon::daemon;
+use crate::run::daemon::{daemon, node_command};
 use crate::run::network::Network;
-use crate::run::{assert_has, text};
+use crate::run::{assert_has, said, text};
 
 /// Waits until `peers` peers hold three sound copies of all blocks up to `last`.
 #[track_caller]
@@ -106,16 +106,16 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     wait_for_copies(&network, 5, last);
     wait_until("no surplus copy is left", || copies(&network, &[1, 2, 3, 4, 5]) == vec![3; segments]);
     network.ok("network stop peer1");
-    let leave = |peer: usize| {
+    let leave = |peer: usize, interval_ms: u32| {
         let index = peer - 1;
         let own = address(peer);
         let line = format!(
             "archive-peer --dir peer{peer} --genesis genesis.toml --key client.key --index {index} --address {own} \
-             --listen {own} --max-size 1GiB --interval-ms 200 --leave"
+             --listen {own} --max-size 1GiB --interval-ms {interval_ms} --leave"
         );
-        daemon(network.dir(), &Vec::from_iter(line.split(' ')))
+        node_command(network.dir(), &Vec::from_iter(line.split(' ')))
     };
-    leave(1).expect(0);
+    said(&mut leave(1, 200)).expect(0);
     assert!(copies(&network, &[1]).is_empty());
     network.ok("network stop peer2 --kill");
     wait_for_copies(&network, 3, last);
@@ -123,7 +123,12 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
 
     // With only two others, a peer keeps its segments.
     network.ok("network stop peer3");
-    assert!(leave(3).expect(1).err.contains("could not be handed over"));
+    said(&mut leave(3, 200)).complains(1, "could not be handed over");
+    // Nor does it claim success if it is stopped while it tries.
+    let leaving = Process::spawn(leave(3, 60_000), &network.path("leaving.log"));
+    leaving.wait_for_log("archive peer started");
+    assert_eq!(leaving.terminate().code(), Some(1));
+    assert_has(&leaving.log(), "repeat --leave");
     assert_eq!(copies(&network, &[3]), vec![1; segments]);
 
     network.down();
