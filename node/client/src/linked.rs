@@ -19,6 +19,7 @@ mod relayer;
 mod repair;
 mod routes;
 mod rules;
+mod salvage;
 mod settle;
 mod shard_reads;
 mod shard_times;

@@ -5,6 +5,7 @@ mod edits;
 mod faults;
 pub(crate) mod give_up;
 mod intents;
+mod lost_shard;
 mod market;
 pub(crate) mod one_network;
 mod outages;

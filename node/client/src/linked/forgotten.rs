@@ -5,12 +5,12 @@
 
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::operation::{Namespace, Version};
-use quipu_ledger::shard::{Bucket, BucketSet, Ring, ShardRecord, Stage};
+use quipu_ledger::shard::{Batch, Bucket, BucketSet, Ring, ShardRecord, Stage};
 use quipu_ledger::system::system_namespace;
 
 use super::routes::held_buckets;
 use super::{Ledger, LinkedError, ShardState, Shards};
-use crate::protocol::Unavailable;
+use crate::protocol::{Consistency, Unavailable};
 use crate::{ReadError, ReadOptions};
 
 /// A message that its target lacks.
@@ -28,6 +28,18 @@ pub(super) struct Message {
 impl Message {
     pub(super) fn buckets(&self) -> impl Iterator<Item = Bucket> {
         self.record.outgoing.iter().flat_map(|outgoing| outgoing.buckets.iter().copied())
+    }
+
+    /// The keys that the message carries.
+    pub(super) async fn batch(&self, namespace: &Namespace) -> Result<Batch, LinkedError> {
+        let Self { source, record, height, .. } = self;
+        if !record.outgoing.as_ref().is_some_and(|outgoing| matches!(outgoing.stage, Stage::Shipped(_))) {
+            return Ok(Batch::default());
+        }
+        let key = Batch::key(namespace);
+        let read = source.reader().get_at(&system_namespace(), &key, Some(*height), Consistency::Linearizable).await;
+        let (entry, _) = read.map_err(|error| source.error(error))?;
+        entry.and_then(|entry| Batch::decode(&entry.value).ok()).ok_or_else(|| source.error(ReadError::Mismatch))
     }
 }
 
@@ -91,7 +103,11 @@ impl Shards {
 
 impl Ledger {
     /// The messages that this shard has sent to `target`, oldest first, unless their blocks are pruned.
-    async fn messages_to(&self, namespace: &Namespace, target: NetworkId) -> Result<Vec<Message>, LinkedError> {
+    pub(super) async fn messages_to(
+        &self,
+        namespace: &Namespace,
+        target: NetworkId,
+    ) -> Result<Vec<Message>, LinkedError> {
         let records = self.versions(&ShardRecord::key(namespace), ShardRecord::decode).await?;
         let rings = self.versions(&Ring::key(namespace), Ring::decode).await?;
         let first_epoch = match rings.first() {

@@ -4,15 +4,13 @@
 //! shard keeps all progress in its own record.
 
 use quipu_crypto::id::NetworkId;
-use quipu_ledger::shard::{Batch, BucketSet, GiveUp, MoveKind, ShardRecord, Stage};
-use quipu_ledger::system::system_namespace;
+use quipu_ledger::shard::{BucketSet, GiveUp, MoveKind, ShardRecord, Stage};
 
 use super::forgotten::Message;
 use super::give_up::{Records, most_received, plan};
 use super::routes::held_buckets;
 use super::{Ledger, LinkedError, MoveProgress, Shards};
 use crate::ReadError;
-use crate::protocol::Consistency;
 
 impl Shards {
     /// Has the shard `restored` receive the moves that it has forgotten, and adds them to `progress`. Their keys get the
@@ -64,14 +62,7 @@ impl Shards {
         let Message { source, record, height, .. } = message;
         let mismatch = || source.error(ReadError::Mismatch);
         let stage = record.outgoing.as_ref().map(|outgoing| &outgoing.stage);
-        let mut batch = Batch::default();
-        if matches!(stage, Some(Stage::Shipped(_))) {
-            let key = Batch::key(&self.namespace);
-            let read =
-                source.reader().get_at(&system_namespace(), &key, Some(*height), Consistency::Linearizable).await;
-            let (entry, _) = read.map_err(|error| source.error(error))?;
-            batch = entry.and_then(|entry| Batch::decode(&entry.value).ok()).ok_or_else(mismatch)?;
-        }
+        let batch = message.batch(&self.namespace).await?;
         let link = shard.require_link(source).await?;
         if shard.ring(&self.namespace).await?.is_none_or(|ring| ring.all_ledgers().all(|it| it != source.network())) {
             return Err(LinkedError::NotLinked(shard.name.clone(), source.name.clone()));

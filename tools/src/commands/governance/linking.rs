@@ -143,7 +143,13 @@ pub(crate) async fn plan_ring(
         check_joinable(&ledger, namespace, exists, ring, current.as_ref(), &policies).await?;
         states.push((ledger, contacts, current));
     }
-    let joining = states.iter().map(|(ledger, _, current)| (ledger, current.is_none()));
+    // A ledger that has adopted lost buckets gets its ring before their keys, and its rules after them.
+    let is_listed_by_other = |network| {
+        let rings = states.iter().filter(|(other, ..)| other.network() != network).filter_map(|(.., it)| it.as_ref());
+        rings.flat_map(Ring::all_ledgers).any(|listed| listed == network)
+    };
+    let is_adopting = |ledger: &Ledger| ring.epoch > 1 && !is_listed_by_other(ledger.network());
+    let joining = states.iter().map(|(ledger, _, current)| (ledger, current.is_none() || is_adopting(ledger)));
     let mut rules = plan_rules(&Vec::from_iter(joining), namespace).await?;
     let mut described = BTreeMap::new();
     let mut plan = ActionPlan::new();

@@ -3,16 +3,17 @@
 //! A change has two parts, and each can be repeated: the administrators of every shard approve the new ring, and then
 //! any member moves the buckets.
 
-use std::path::PathBuf;
+mod lost;
+
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use quipu_client::linked::{Ledgers, Shards};
+use quipu_client::linked::{Ledger, Ledgers, Shards};
 use quipu_crypto::id::NetworkId;
-use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::limits::MAX_SHARDS;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Detail;
-use quipu_ledger::shard::{BucketSet, Ring};
+use quipu_ledger::shard::Ring;
 use serde_json::json;
 
 use super::link::{read_url, report};
@@ -26,7 +27,7 @@ use crate::commands::devnet::shards::{http_urls, is_running, shard_dir, shard_di
 use crate::commands::devnet::start_shard;
 use crate::commands::governance::agreement;
 use crate::commands::governance::linking::{Urls, plan_ring, plan_urls};
-use crate::commands::governance::reconfigure::{ActionArgs, Inheritance};
+use crate::commands::governance::reconfigure::{ActionArgs, ActionPlan, Inheritance};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::read_namespace;
@@ -94,9 +95,6 @@ struct RingArgs {
     approval: ActionArgs,
     #[command(flatten)]
     target: NamespaceArgs,
-    /// The ledger that is joining, and the lost buckets with which it starts.
-    #[arg(skip)]
-    adoption: Option<(NetworkId, BucketSet)>,
 }
 
 #[derive(Args, Debug)]
@@ -115,8 +113,8 @@ pub(crate) struct Add {
     /// development network: a new one).
     #[arg(value_name = "DIR|FILE")]
     shard: Option<PathBuf>,
-    /// Have the new shard start with the buckets that no shard has, without their keys. Use it if `shard repair` cannot
-    /// bring them back.
+    /// Have the new shard start with the buckets that no shard has, and with the keys that the other shards last had in
+    /// them. Use it after `shard remove --lost`, or if `shard repair` cannot bring them back.
     #[arg(long, requires = "shard")]
     adopt_lost_buckets: bool,
     #[command(flatten)]
@@ -127,6 +125,10 @@ pub(crate) struct Add {
 pub(crate) struct Remove {
     /// The shard's name, or its network id.
     name: String,
+    /// The shard can never return: take it out of the ring and unlink it, without moving its buckets. Then use `shard add
+    /// --adopt-lost-buckets`. Writes that only this shard had are lost.
+    #[arg(long)]
+    lost: bool,
     #[command(flatten)]
     ring: RingArgs,
 }
@@ -166,22 +168,33 @@ impl NamespaceArgs {
 }
 
 impl RingArgs {
-    /// Has `members` approve `ring`. Returns whether it is in force, rather than written to request files.
-    async fn approve(
+    /// The directories of the development networks involved.
+    fn dirs(&self, global: &GlobalArgs) -> Vec<PathBuf> {
+        let mut dirs = self.target.ledgers.paths(global);
+        dirs.extend(global.network.iter().flat_map(|root| shard_dirs(root)));
+        dirs
+    }
+
+    /// These options, with further ledgers to open.
+    fn with_ledgers(&self, given: &[PathBuf]) -> Self {
+        let mut args = self.clone();
+        args.target.ledgers = args.target.ledgers.with_ledgers(given);
+        args
+    }
+
+    /// The requests that give `ring` to `members`.
+    async fn plan(
         &self,
         ledgers: &Ledgers,
         members: &[NetworkId],
         ring: &Ring,
-        given: &[PathBuf],
         global: &GlobalArgs,
         output: Output,
-    ) -> Result<bool, CliError> {
+    ) -> Result<ActionPlan, CliError> {
         if ring.ledgers.len() > MAX_SHARDS {
             return Err(CliError::usage(format!("a namespace has at most {MAX_SHARDS} shards")));
         }
-        let mut dirs = self.target.ledgers.clone().with_ledgers(given).paths(global);
-        dirs.extend(global.network.iter().flat_map(|root| shard_dirs(root)));
-        let mut urls = http_urls(&dirs);
+        let mut urls = http_urls(&self.dirs(global));
         let mut named = Urls::new();
         for (name, url) in &self.urls {
             let network = find_ledger(ledgers, name).await?.network();
@@ -190,15 +203,12 @@ impl RingArgs {
         }
         let mut plan = plan_ring(ledgers, members, &self.target.namespace, ring, urls, global, output).await?;
         plan_urls(&mut plan, &named).await?;
-        if let Some((network, buckets)) = &self.adoption {
-            let actions = plan.iter_mut().filter(|(ledger, _)| ledger.network() == *network).flat_map(|(_, it)| it);
-            for action in actions {
-                if let GovernanceAction::Shard(_, _, serving) = action {
-                    serving.clone_from(buckets);
-                }
-            }
-        }
-        let requested = self.approval.request(plan, &dirs, global, output).await?;
+        Ok(plan)
+    }
+
+    /// Has `plan` approved. Returns whether it is in force, rather than written to request files.
+    async fn approve(&self, plan: ActionPlan, global: &GlobalArgs, output: Output) -> Result<bool, CliError> {
+        let requested = self.approval.request(plan, &self.dirs(global), global, output).await?;
         let is_written = self.approval.is_offline() && !requested.json.is_empty();
         if is_written {
             report(&requested, "", output)?;
@@ -206,17 +216,16 @@ impl RingArgs {
         Ok(!is_written)
     }
 
-    /// Has `members` approve `ring`, and moves the buckets.
+    /// Has `plan` approved, and moves the buckets as its `ring` says.
     async fn change(
         &self,
         ledgers: &Ledgers,
-        members: &[NetworkId],
+        plan: ActionPlan,
         ring: &Ring,
-        given: &[PathBuf],
         global: &GlobalArgs,
         output: Output,
     ) -> Result<(), CliError> {
-        if !self.approve(ledgers, members, ring, given, global, output).await? {
+        if !self.approve(plan, global, output).await? {
             output.note("once these requests have been sent, run `quipu shard move`");
             return Ok(());
         }
@@ -317,9 +326,10 @@ impl Init {
         let given = others.iter().map(|path| global.for_ledger(path)).chain([global.clone()]);
         let networks = given.map(|ledger| Ok(genesis_of(&ledger)?.network_id()));
         let ring = Ring::new(networks.collect::<Result<_, CliError>>()?);
-        let opened = self.ring.target.ledgers.clone().with_ledgers(&others);
-        opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
-            if self.ring.approve(ledgers, &ring.ledgers, &ring, &others, global, output).await? {
+        let args = self.ring.with_ledgers(&others);
+        args.target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
+            let plan = args.plan(ledgers, &ring.ledgers, &ring, global, output).await?;
+            if args.approve(plan, global, output).await? {
                 let shards = self.ring.target.open(ledgers).await?;
                 compare_shards(&shards, global, output).await?;
                 shard_list::print(&shards, output).await?;
@@ -336,31 +346,57 @@ impl Add {
             None => self.start_development_shard(global, output)?,
         };
         let network = genesis_of(&global.for_ledger(&path))?.network_id();
-        let given = [path];
-        let opened = self.ring.target.ledgers.clone().with_ledgers(&given);
+        let opened = self.ring.with_ledgers(std::slice::from_ref(&path)).target.ledgers;
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
             let progress = RingProgress::read_for(&shards, network, global).await?;
-            let mut args = self.ring.clone();
+            let joining = ledgers.get(network).await?;
             let mut ring = progress.ring.clone();
+            let mut lost = None;
             if !ring.ledgers.contains(&network) {
+                progress.refuse_stale_claim(&shards, &joining).await?;
                 if self.adopt_lost_buckets {
-                    args.adoption = Some((network, lost_buckets::to_adopt(&shards, output).await?));
+                    lost = Some(lost_buckets::to_adopt(&shards, output).await?);
                 } else if let Err(unsettled) = progress.require_settled() {
                     return Err(lost_buckets::find(&shards).await.unwrap_or(unsettled));
                 }
                 ring = ring.with(network);
             }
-            if !progress.has_admitted(network)
-                && let Some(others) = read_shard_set(ledgers, global).await?
-            {
-                let inheritance = Inheritance::plan(&others, &ledgers.get(network).await?, shards.namespace()).await?;
-                let founder = given.first().filter(|_| self.shard.is_none());
-                args.approval =
-                    args.approval.inheriting(inheritance, founder.map(|dir| dir.join(ADMINISTRATOR_KEY_FILE)));
+            let members = progress.participants(&ring);
+            let mut args = self.ring.with_ledgers(std::slice::from_ref(&path));
+            if !progress.has_admitted(network) {
+                if let Some(lost) = lost {
+                    let args = self.inheriting(&shards, &joining, &path, global).await?;
+                    let plan = args.plan(ledgers, &members, &ring, global, output).await?;
+                    if !args.approve(lost_buckets::heirs_part(plan, &shards, network, &lost), global, output).await? {
+                        output.note("once these requests have been sent, repeat the command");
+                        return Ok(());
+                    }
+                }
+                lost_buckets::salvage(&shards, &joining, output).await?;
+                args = self.inheriting(&shards, &joining, &path, global).await?;
             }
-            args.change(ledgers, &ring.ledgers, &ring, &given, global, output).await
+            let mut plan = args.plan(ledgers, &members, &ring, global, output).await?;
+            lost_buckets::end_moves(&mut plan, &shards, network).await?;
+            args.change(ledgers, plan, &ring, global, output).await
         })
+    }
+
+    /// The options with which `joining`, which is at `path`, also gets what it lacks of the other shards' governance.
+    async fn inheriting(
+        &self,
+        shards: &Shards,
+        joining: &Ledger,
+        path: &Path,
+        global: &GlobalArgs,
+    ) -> Result<RingArgs, CliError> {
+        let mut args = self.ring.with_ledgers(&[path.to_owned()]);
+        if let Some(others) = read_shard_set(shards.ledgers(), global).await? {
+            let inheritance = Inheritance::plan(&others, joining, shards.namespace()).await?;
+            let founder = self.shard.is_none().then(|| path.join(ADMINISTRATOR_KEY_FILE));
+            args.approval = args.approval.inheriting(inheritance, founder);
+        }
+        Ok(args)
     }
 
     /// Starts the next shard of a development network, or the last one again if adding it was interrupted.
@@ -392,6 +428,9 @@ impl Remove {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         self.ring.target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
+            if self.lost {
+                return self.declare_lost(&shards, global, output).await;
+            }
             let ledger = find_ledger(ledgers, &self.name).await?;
             let progress = RingProgress::read(&shards, global).await?;
             let network = ledger.network();
@@ -412,18 +451,25 @@ impl Remove {
             }
             let mut members = ring.ledgers.clone();
             if !progress.is_down(network) && shards.ledger(network).await.is_ok() {
+                if progress.ring.former.contains(&network) {
+                    progress.refuse_stale_claim(&shards, &ledger).await?;
+                }
                 members.push(network);
             } else if let stranded @ 1.. = progress.unserved_without(network) {
-                if !self.ring.approve(ledgers, &members, &ring, &[], global, output).await? {
+                let plan = self.ring.plan(ledgers, &members, &ring, global, output).await?;
+                if !self.ring.approve(plan, global, output).await? {
                     return Ok(());
                 }
                 let text = format!(
                     "'{name}' has left the ring but does not respond; {stranded} buckets are on it or were moving to it"
                 );
-                return Err(CliError::new(ExitKind::Unavailable, "unreachable", text)
-                    .hint("all other keys are available; start or restore that shard, and repeat the command"));
+                return Err(CliError::new(ExitKind::Unavailable, "unreachable", text).hint(
+                    "all other keys are available; start or restore that shard, and repeat the command, or repeat it \
+                           with --lost if the shard can never return",
+                ));
             }
-            self.ring.change(ledgers, &members, &ring, &[], global, output).await
+            let plan = self.ring.plan(ledgers, &members, &ring, global, output).await?;
+            self.ring.change(ledgers, plan, &ring, global, output).await
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::linked::{LinkedError, ShardState, Shards};
+use quipu_client::linked::{Ledger, LinkedError, ShardState, Shards};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{Bucket, Ring, ShardRecord};
@@ -57,7 +57,9 @@ impl RingProgress {
     /// Fails unless every shard has the newest ring, and exactly the buckets that it gives them.
     pub(super) fn require_settled(&self) -> Result<(), CliError> {
         if let Some(error) = self.ring.ledgers.iter().find_map(|network| self.failures.get(network)) {
-            return Err(error.clone().into());
+            let advice = "if that shard can never return, use `quipu shard remove --lost`";
+            let error = CliError::from(error.clone());
+            return Err(if error.exit == ExitKind::Unavailable { error.add_hint(advice) } else { error });
         }
         let is_settled = |network: &NetworkId| {
             self.parts.get(network).is_some_and(|(own, record)| {
@@ -73,6 +75,30 @@ impl RingProgress {
         };
         Err(CliError::refused(Detail::OutOfTurn, "the last change of the shards is not complete")
             .hint(format!("{remedy}; `quipu shard remove` cancels an addition")))
+    }
+
+    /// Fails if `ledger`, which is not a current shard, serves a bucket that another one does. With the newest ring, its
+    /// claim would look current.
+    pub(super) async fn refuse_stale_claim(&self, shards: &Shards, ledger: &Ledger) -> Result<(), CliError> {
+        // This is read after the others' records, so a bucket that it has handed over meanwhile is in only one of them.
+        let Some(own) = ledger.shard_record(shards.namespace()).await? else { return Ok(()) };
+        let mut served = self.others(ledger.network()).flat_map(|(_, (_, record))| record.serving.iter());
+        if !served.any(|bucket| own.serving.contains(bucket)) {
+            return Ok(());
+        }
+        let text = format!("'{}' claims buckets that other shards have", ledger.name);
+        Err(CliError::general("rolled_back", text).hint(
+            "if it was restored from a backup, run `quipu shard repair`; after `quipu shard remove --lost`, it cannot be a \
+             shard again",
+        ))
+    }
+
+    /// The ledgers of `ring`, and the former ones that still have buckets to hand over.
+    pub(super) fn participants(&self, ring: &Ring) -> Vec<NetworkId> {
+        let has_buckets = |network: &NetworkId| {
+            self.parts.get(network).is_some_and(|(_, record)| !record.serving.is_empty() || record.outgoing.is_some())
+        };
+        ring.ledgers.iter().copied().chain(ring.former.iter().copied().filter(has_buckets)).collect()
     }
 
     /// Fails unless the shards are settled, or the removal of `network` cancels its addition.

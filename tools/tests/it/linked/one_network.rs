@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use quipu_client::linked::Shards;
+use quipu_client::linked::{Ledger, Shards};
 use quipu_crypto::id::NetworkId;
-use quipu_ledger::shard::{Bucket, MoveKind, MoveStep, Ring};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::shard::{Batch, Bucket, MoveKind, MoveStep, Ring, ShardRecord};
 use quipu_ledger::step::Step;
 use serde_json::{Value, json};
 
@@ -30,7 +31,7 @@ pub(super) fn stop(net: &Network, ledger: &str) {
     net.ok(&format!("network down --dir {ledger}"));
 }
 
-fn id(net: &Network, ledger: &str) -> NetworkId {
+pub(super) fn id(net: &Network, ledger: &str) -> NetworkId {
     net.genesis(ledger).network_id()
 }
 
@@ -50,7 +51,7 @@ fn settings(net: &Network, ledger: &str) -> Vec<Value> {
     ["member", "namespace", "parameter"].map(list).into()
 }
 
-fn send(net: &Network, request: &Value) {
+pub(super) fn send(net: &Network, request: &Value) {
     net.ok(&format!("request send {} --network {}", text(&request["file"]), text(&request["ledger"])));
 }
 
@@ -116,22 +117,25 @@ fn approve_south(net: &Network, dir: &str) {
     }
 }
 
+/// Sends a step of a move to `ledger`, with a proof of what `peer` has now.
+pub(super) async fn step(ledger: &Ledger, kind: MoveKind, peer: &Ledger, record: Option<ShardRecord>, batch: &Batch) {
+    let namespace = Namespace::new("default").unwrap();
+    let proven = if kind == MoveKind::Freeze { Ring::key(&namespace) } else { ShardRecord::key(&namespace) };
+    let query = quipu_ledger::proof::StateQuery::Key(quipu_ledger::system::system_key(&proven));
+    let proof = peer.prove(&query, (peer.governance().await.unwrap().height, None), 1).await.unwrap();
+    let step =
+        MoveStep { namespace, kind, peer: peer.network(), proof: proof.encode().into(), record: record.unwrap() };
+    let carried = step.batch_operations(batch);
+    let operations = Step::Move(Box::new(step)).operations(ledger.network(), &|_| None);
+    ledger.writer().apply(&[operations, carried].concat()).await.unwrap();
+}
+
 /// Takes the first step of a move from the first shard to `target`, for the bucket of `key`.
 async fn freeze(shards: Shards, target: NetworkId, key: &str) {
     let source = shards.ledgers().first();
-    let namespace = shards.namespace().clone();
-    let peer = shards.ledger(target).await.unwrap();
-    let query = quipu_ledger::proof::StateQuery::Key(quipu_ledger::system::system_key(&Ring::key(&namespace)));
-    let proof = peer.prove(&query, (peer.governance().await.unwrap().height, None), 1).await.unwrap();
-    let record = source.shard_record(&namespace).await.unwrap().unwrap();
-    let step = Step::Move(Box::new(MoveStep {
-        namespace,
-        kind: MoveKind::Freeze,
-        peer: target,
-        proof: proof.encode().into(),
-        record: record.after_freeze(target, &[Bucket::of(key.as_bytes())]).unwrap(),
-    }));
-    source.writer().apply(&step.operations(source.network(), &|_| None)).await.unwrap();
+    let record = source.shard_record(shards.namespace()).await.unwrap().unwrap();
+    let frozen = record.after_freeze(target, &[Bucket::of(key.as_bytes())]);
+    step(source, MoveKind::Freeze, &shards.ledger(target).await.unwrap(), frozen, &Batch::default()).await;
 }
 
 /// A network whose first shard is a copy from before it handed the returned key's bucket to `south`, where the key has

@@ -245,7 +245,7 @@ fn a_new_shard_adopts_the_buckets_whose_source_is_gone() {
         run(line).complains(1, "--adopt-lost-buckets");
     }
     let added = ok("shard add new --adopt-lost-buckets --ledger east");
-    assert_has(&added["warnings"].to_string(), "start again without their keys");
+    assert_has(&added["warnings"].to_string(), "lost buckets start again");
     net.write(
         "keys.csv",
         String::from_iter(["id".to_owned()].into_iter().chain((0..KEYS).map(|it| format!("\nk{it}")))),

@@ -149,7 +149,7 @@ impl DescribeRequest for RequestBundle {
         if let Some(GovernanceAction::GiveUp(_)) = self.policy.as_ref().map(|it| &it.request.action) {
             lines.push(
                 "the ledger deletes its keys in those buckets, and cannot check that another shard has them; approve \
-                 this only for a shard that was restored from an old copy"
+                 this only for a shard that was restored from an old copy, or whose frozen buckets a new shard has adopted"
                     .to_owned(),
             );
         }
