@@ -2,7 +2,7 @@
 
 pub(crate) mod intent;
 pub(crate) mod link;
-mod lost_buckets;
+pub(crate) mod lost_buckets;
 pub(crate) mod shard;
 mod shard_advice;
 mod shard_list;

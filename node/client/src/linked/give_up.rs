@@ -48,7 +48,7 @@ impl Shards {
     }
 
     /// Reads `restored`, the current shards, and the former ones that a shard with the newest ring has not unlinked.
-    pub(super) async fn read_linked_shards(&self, restored: NetworkId) -> Result<Vec<ShardState>, LinkedError> {
+    async fn read_linked_shards(&self, restored: NetworkId) -> Result<Vec<ShardState>, LinkedError> {
         let surveyed = self.survey().await;
         let ring = self.ring();
         let mut states = BTreeMap::new();

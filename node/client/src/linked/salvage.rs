@@ -5,40 +5,44 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::try_join_all;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::shard::{Batch, Bucket, BucketSet};
 
 use super::forgotten::Message;
-use super::mover::{BATCH_BYTES, BATCH_KEYS};
-use super::{Ledger, LinkedError, Shards};
+use super::mover::{BATCH_BYTES, BATCH_KEYS, READ_AT_ONCE};
+use super::{Ledger, LinkedError, ShardState, Shards};
 use crate::ReadOptions;
 
 impl Shards {
-    /// Gives the buckets of `heir` the keys with which they were last handed to a former shard, and those that are still
-    /// frozen for one. Returns the number of keys that this call has written.
+    /// Gives the buckets of `heir` the keys that an unfinished move has left on another shard, and then those with which
+    /// they were last handed to a former shard. Returns the number of keys that this call has written.
     ///
     /// # Errors
     /// If a linked shard does not respond, or the heir refuses a put. Another call resumes.
     #[doc(hidden)] // For the command line.
     pub async fn salvage(&self, heir: &Ledger) -> Result<usize, LinkedError> {
         let adopted = heir.shard_record(&self.namespace).await?.map(|record| record.serving).unwrap_or_default();
-        if adopted.is_empty() {
-            return Ok(0);
-        }
+        let states = self.survey().await;
+        let ring = self.ring();
         let mut written = 0_usize;
         let mut messages = Vec::new();
         let mut frozen_on = BTreeMap::new();
-        for state in self.read_linked_shards(self.ledgers.first().network()).await? {
-            let source = &state.ledger;
-            for target in self.ring().former {
-                messages.extend(source.messages_to(&self.namespace, target).await?);
+        for (network, state) in states.into_iter().filter(|(network, _)| *network != heir.network()) {
+            if state.is_err() && ring.former.contains(&network) && self.ledgers.first().link(network).await?.is_none() {
+                continue;
             }
-            if let Some(outgoing) = state.part.and_then(|(_, record)| record.outgoing) {
-                let frozen = BucketSet::from_iter(outgoing.buckets.into_iter().filter(|it| adopted.contains(*it)));
-                frozen_on.extend(frozen.iter().map(|bucket| (bucket, source.network())));
-                written = written.saturating_add(self.copy_frozen(source, &frozen, heir).await?);
+            let ShardState { ledger: source, part } = state?;
+            for target in &ring.former {
+                messages.extend(source.messages_to(&self.namespace, *target).await?);
             }
+            if let Some(outgoing) = part.and_then(|(_, record)| record.outgoing) {
+                let frozen = Vec::from_iter(outgoing.buckets.into_iter().filter(|bucket| adopted.contains(*bucket)));
+                self.release_locks(&source, &frozen).await?;
+                frozen_on.extend(frozen.into_iter().map(|bucket| (bucket, network)));
+            }
+            written = written.saturating_add(self.copy_present(&source, &adopted, heir).await?);
         }
         let last_moves = last_moves(&messages, &frozen_on);
         for message in &messages {
@@ -52,27 +56,30 @@ impl Shards {
         Ok(written)
     }
 
-    /// Copies the keys that `source` has in its `frozen` buckets, and in the batch that it is shipping.
-    async fn copy_frozen(&self, source: &Ledger, frozen: &BucketSet, heir: &Ledger) -> Result<usize, LinkedError> {
-        self.release_locks(source, &Vec::from_iter(frozen.iter())).await?;
+    /// Copies the keys of the `adopted` buckets that `source` has frozen, is shipping, or has received from a lost shard.
+    async fn copy_present(&self, source: &Ledger, adopted: &BucketSet, heir: &Ledger) -> Result<usize, LinkedError> {
         let in_transit = source.value(&Batch::key(&self.namespace), Batch::decode).await?.unwrap_or_default();
-        let mut written = self.put_missing(heir, entries_in(in_transit, frozen)).await?;
+        let mut written = self.put_missing(heir, entries_in(in_transit, adopted)).await?;
+        let stale = source.buckets_to_discard(&self.namespace).await?;
+        let buckets = Vec::from_iter(adopted.iter().filter(|bucket| !stale.contains(*bucket)));
         let options = ReadOptions::default();
-        for bucket in frozen.iter() {
-            let listing = source.client.scan(&self.namespace, &bucket.prefix(), &options, source.timeout).await;
-            let entries = listing.map_err(|error| source.error(error))?.items.into_iter().map(|it| (it.key, it.value));
+        let scan = async |bucket: &Bucket| {
+            source.client.scan(&self.namespace, &bucket.prefix(), &options, source.timeout).await
+        };
+        for chunk in buckets.chunks(READ_AT_ONCE.0) {
+            let listings = try_join_all(chunk.iter().map(scan)).await.map_err(|error| source.error(error))?;
+            let entries = listings.into_iter().flat_map(|listing| listing.items).map(|it| (it.key, it.value));
             written = written.saturating_add(self.put_missing(heir, entries.collect()).await?);
         }
         Ok(written)
     }
 
-    /// Puts the stored keys, except those that an earlier call with the same `entries` has written.
+    /// Puts the stored keys that `heir` does not have yet.
     async fn put_missing(&self, heir: &Ledger, entries: Vec<(Vec<u8>, Vec<u8>)>) -> Result<usize, LinkedError> {
+        let reader = heir.reader();
         let mut written = 0_usize;
         let mut entries = entries.into_iter().peekable();
-        while let Some((first, _)) = entries.peek() {
-            // A transaction is atomic, so its first key stands for all.
-            let is_done = heir.reader().get(&self.namespace, first).await.map_err(|error| heir.error(error))?.is_some();
+        while entries.peek().is_some() {
             let mut puts = Vec::new();
             let mut bytes = 0_usize;
             while puts.len() < BATCH_KEYS
@@ -84,9 +91,13 @@ impl Shards {
             {
                 puts.push(Operation::Put { namespace: self.namespace.clone(), key, value });
             }
-            if !is_done {
-                heir.submit(&puts).await?;
-                written = written.saturating_add(puts.len());
+            let found = try_join_all(puts.iter().map(|put| reader.get(&self.namespace, put.key()))).await;
+            let found = found.map_err(|error| heir.error(error))?;
+            let missing =
+                Vec::from_iter(puts.into_iter().zip(found).filter(|(_, it)| it.is_none()).map(|(put, _)| put));
+            if !missing.is_empty() {
+                heir.submit(&missing).await?;
+                written = written.saturating_add(missing.len());
             }
         }
         Ok(written)

@@ -3,12 +3,13 @@
 //! A change has two parts, and each can be repeated: the administrators of every shard approve the new ring, and then
 //! any member moves the buckets.
 
+mod adopt;
 mod lost;
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use quipu_client::linked::{Ledger, Ledgers, Shards};
+use quipu_client::linked::{Ledger, Ledgers, LinkedError, MoveProgress, Shards};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::limits::MAX_SHARDS;
 use quipu_ledger::operation::Namespace;
@@ -125,7 +126,7 @@ pub(crate) struct Add {
 pub(crate) struct Remove {
     /// The shard's name, or its network id.
     name: String,
-    /// The shard can never return: take it out of the ring and unlink it, without moving its buckets. Then use `shard add
+    /// Use this if the shard can never return. It leaves the ring and is unlinked, without moving its buckets. Then use `shard add
     /// --adopt-lost-buckets`. Writes that only this shard had are lost.
     #[arg(long)]
     lost: bool,
@@ -271,11 +272,11 @@ pub(super) async fn read_shard_set(ledgers: &Ledgers, global: &GlobalArgs) -> Re
     ShardSet::read(&Session::of_ledger(first, global), &keys, first.timeout).await
 }
 
-async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-    let warnings = compare_shards(shards, global, output).await?;
+/// Moves buckets until the shards match their ring, and shows the progress.
+async fn rebalance(shards: &Shards, output: Output) -> Result<MoveProgress, CliError> {
     let bar = Progress::new(output, "buckets", 0);
     let mut noted = 0;
-    let show = |progress: quipu_client::linked::MoveProgress| {
+    let show = |progress: MoveProgress| {
         let done = progress.buckets;
         let total = progress.buckets.saturating_add(progress.remaining);
         bar.set(done.try_into().unwrap_or(u64::MAX), total.try_into().unwrap_or(u64::MAX));
@@ -285,21 +286,30 @@ async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> R
             output.note(format_args!("moved {done} of {total} buckets"));
         }
     };
-    let moved = shards.rebalance(shards.ledgers().first().timeout, show).await.map_err(|error| {
-        let is_permanent = error.is_permanent();
-        let error = CliError::from(error);
-        let resume = "frozen buckets wait; resume with `quipu shard move`, or check the shards with `quipu doctor`";
-        if error.is_from_agent() {
-            error.add_hint(resume)
-        } else if is_permanent {
-            error
-        } else {
-            error.hint(resume)
-        }
-    })?;
-    drop(bar);
-    let buckets = moved.buckets;
-    let keys = moved.keys;
+    let error = match shards.rebalance(shards.ledgers().first().timeout, show).await {
+        Ok(moved) => return Ok(moved),
+        Err(error) => error,
+    };
+    if matches!(error, LinkedError::UnknownLedger(_) | LinkedError::NotServed)
+        && let Some(lost) = lost_buckets::find(shards).await
+    {
+        return Err(lost);
+    }
+    let is_permanent = error.is_permanent();
+    let error = CliError::from(error);
+    let resume = "frozen buckets wait; resume with `quipu shard move`, or check the shards with `quipu doctor`";
+    Err(if error.is_from_agent() {
+        error.add_hint(resume)
+    } else if is_permanent {
+        error
+    } else {
+        error.hint(resume)
+    })
+}
+
+async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+    let warnings = compare_shards(shards, global, output).await?;
+    let MoveProgress { buckets, keys, .. } = rebalance(shards, output).await?;
     let (json, table, _) = shard_list::describe(shards, output).await?;
     let moved = json!({"buckets": buckets.to_string(), "keys": keys.to_string()});
     let json = crate::output::format::with_fields(json, [("moved", moved), ("warnings", warnings.into())]);
@@ -349,35 +359,28 @@ impl Add {
         let opened = self.ring.with_ledgers(std::slice::from_ref(&path)).target.ledgers;
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let progress = RingProgress::read_for(&shards, network, global).await?;
             let joining = ledgers.get(network).await?;
+            if self.adopt_lost_buckets
+                && !shards.ring().ledgers.contains(&network)
+                && !self.adopt(&shards, &joining, &path, global, output).await?
+            {
+                return Ok(());
+            }
+            let progress = RingProgress::read_for(&shards, network, global).await?;
             let mut ring = progress.ring.clone();
-            let mut lost = None;
             if !ring.ledgers.contains(&network) {
                 progress.refuse_stale_claim(&shards, &joining).await?;
-                if self.adopt_lost_buckets {
-                    lost = Some(lost_buckets::to_adopt(&shards, output).await?);
-                } else if let Err(unsettled) = progress.require_settled() {
+                if let Err(unsettled) = progress.require_settled() {
                     return Err(lost_buckets::find(&shards).await.unwrap_or(unsettled));
                 }
                 ring = ring.with(network);
             }
-            let members = progress.participants(&ring);
-            let mut args = self.ring.with_ledgers(std::slice::from_ref(&path));
-            if !progress.has_admitted(network) {
-                if let Some(lost) = lost {
-                    let args = self.inheriting(&shards, &joining, &path, global).await?;
-                    let plan = args.plan(ledgers, &members, &ring, global, output).await?;
-                    if !args.approve(lost_buckets::heirs_part(plan, &shards, network, &lost), global, output).await? {
-                        output.note("once these requests have been sent, repeat the command");
-                        return Ok(());
-                    }
-                }
-                lost_buckets::salvage(&shards, &joining, output).await?;
-                args = self.inheriting(&shards, &joining, &path, global).await?;
-            }
-            let mut plan = args.plan(ledgers, &members, &ring, global, output).await?;
-            lost_buckets::end_moves(&mut plan, &shards, network).await?;
+            let args = if progress.has_admitted(network) {
+                self.ring.with_ledgers(std::slice::from_ref(&path))
+            } else {
+                self.inheriting(&shards, &joining, &path, global).await?
+            };
+            let plan = args.plan(ledgers, &ring.ledgers, &ring, global, output).await?;
             args.change(ledgers, plan, &ring, global, output).await
         })
     }

@@ -88,8 +88,8 @@ impl RingProgress {
         }
         let text = format!("'{}' claims buckets that other shards have", ledger.name);
         Err(CliError::general("rolled_back", text).hint(
-            "if it was restored from a backup, run `quipu shard repair`; after `quipu shard remove --lost`, it cannot be a \
-             shard again",
+            "if it was restored from a backup, run `quipu shard repair`; if another ledger has adopted its buckets, it \
+             cannot be a shard again",
         ))
     }
 
@@ -123,6 +123,11 @@ impl RingProgress {
     /// Whether another shard has approved a ring with `network`.
     pub(super) fn has_admitted(&self, network: NetworkId) -> bool {
         self.others(network).any(|(_, (own, _))| own.ledgers.contains(&network))
+    }
+
+    /// Like [`Self::has_admitted`], also as a former shard.
+    pub(super) fn has_listed(&self, network: NetworkId) -> bool {
+        self.others(network).any(|(_, (own, _))| own.all_ledgers().any(|listed| listed == network))
     }
 
     /// Whether `network` has not responded in time.

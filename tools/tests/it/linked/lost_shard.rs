@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_client::linked::{Ledger, Shards};
 use quipu_crypto::id::NetworkId;
-use quipu_ledger::shard::{Batch, Bucket, MoveKind, Ring, stored_key};
+use quipu_ledger::shard::{Batch, Bucket, BucketSet, MoveKind, Ring, stored_key};
 
 use super::one_network::{SHORT, id, send, start, step, stop};
 use crate::run::network::Network;
@@ -15,6 +15,12 @@ const WAIT: &str = "--timeout 90s";
 fn scan(net: &Network) -> BTreeMap<String, String> {
     let page = net.ok(&format!("scan --limit 1000 {WAIT}"));
     page["entries"].rows().iter().map(|entry| (text(&entry["key"]), text(&entry["value"]))).collect()
+}
+
+/// A tag whose bucket is in all `sets`.
+fn tag_in(sets: &[BucketSet]) -> String {
+    let is_in_all = |tag: &String| sets.iter().all(|set| set.contains(Bucket::of(tag.as_bytes())));
+    (0..u32::MAX).map(|number| format!("{{{number}}}")).find(is_in_all).unwrap()
 }
 
 /// Freezes the bucket of `keys`. The first arrives on the target, and the second only leaves the source.
@@ -40,12 +46,8 @@ fn a_new_shard_takes_over_what_the_others_have_of_a_lost_one() {
     start(&net, "south");
     let [shard1, shard2, south] = ["shard1", "shard2", "south"].map(|name| id(&net, name));
     let all = Ring::new(vec![shard1, shard2, south]);
-    let find_key = |sets: &[quipu_ledger::shard::BucketSet]| {
-        let is_in_all = |key: &String| sets.iter().all(|set| set.contains(Bucket::of(key.as_bytes())));
-        (0..u32::MAX).map(|number| format!("{{{number}}}")).find(is_in_all).unwrap()
-    };
-    let on_south = find_key(&[all.buckets_of(south)]);
-    let tag = find_key(&[all.buckets_of(shard2), all.without(shard2).buckets_of(south)]);
+    let on_south = tag_in(&[all.buckets_of(south)]);
+    let tag = tag_in(&[all.buckets_of(shard2), all.without(shard2).buckets_of(south)]);
     let moving = ["arrived", "in-transit", "frozen"].map(|name| format!("{tag}{name}"));
     let keys =
         Vec::from_iter((0..60).map(|number| format!("k{number}")).chain(moving.clone()).chain([on_south.clone()]));
@@ -80,7 +82,10 @@ fn a_new_shard_takes_over_what_the_others_have_of_a_lost_one() {
     net.run_text(&format!("shard remove south {SHORT}")).complains(5, "--lost");
     let removed = net.ok("shard remove south --lost --timeout 10s");
     assert_has(&removed["warnings"].to_string(), "--adopt-lost-buckets");
-    net.run_text("shard list --timeout 10s").complains(1, "--adopt-lost-buckets");
+    for line in ["shard list", "shard move"] {
+        net.run_text(&format!("{line} --timeout 10s")).complains(1, "--adopt-lost-buckets");
+    }
+    assert_has(&net.run_text("doctor .").expect(1).out, "--adopt-lost-buckets");
 
     // No client finds the new shard before it has the keys.
     start(&net, "new");
@@ -89,9 +94,9 @@ fn a_new_shard_takes_over_what_the_others_have_of_a_lost_one() {
     }
     net.run(&format!("get {on_south} {SHORT}")).expect(5);
     let copy = net.run_text(&format!("shard add new --adopt-lost-buckets --sign unused {WAIT}")).expect(0);
-    assert_has(&copy.err, "keys of the lost buckets to");
+    assert!(copy.err.contains("copied ") && !copy.err.contains("copied 0 keys"), "{}", copy.err);
     let added = net.run_text(&format!("shard add new --adopt-lost-buckets {WAIT}")).expect(0);
-    assert!(!added.err.contains("keys of the lost buckets to"), "{}", added.err);
+    assert_has(&added.err, "copied 0 keys");
     assert_eq!(scan(&net), expected);
     net.ok(&format!("tx put {} third", moving[2]));
     net.run("tx put another key").expect(6);
@@ -101,4 +106,31 @@ fn a_new_shard_takes_over_what_the_others_have_of_a_lost_one() {
     start(&net, "south");
     assert_eq!(net.ok(&format!("get {on_south}"))["value"], "second");
     net.run_text("shard add south").complains(1, "cannot be a shard again");
+}
+
+#[test]
+fn keys_that_a_lost_source_has_handed_over_are_kept_and_stay_deleted() {
+    let net = Network::ledgers(&["shard1", "shard2", "south", "new"]);
+    net.ok("network up --shards 2 --nodes 1 --detach");
+    ["south", "new"].iter().for_each(|name| start(&net, name));
+    net.ok_all(&[&format!("shard add south {WAIT}"), &format!("shard remove south {WAIT}")]);
+    let [shard1, shard2, new] = ["shard1", "shard2", "new"].map(|name| id(&net, name));
+    // In the end the bucket belongs to the new shard, and not to the target of the unfinished move.
+    let tag =
+        tag_in(&[Ring::new(vec![shard1, shard2]).buckets_of(shard2), Ring::new(vec![shard1, new]).buckets_of(new)]);
+    let keys = ["arrived", "in-transit"].map(|name| format!("{tag}{name}"));
+    keys.iter().for_each(|key| drop(net.ok(&format!("tx put {key} second"))));
+    for request in net.ok("shard remove shard2 --sign removal")["requests"].rows() {
+        send(&net, request);
+    }
+    let runtime = quipu_client::transport::runtime().unwrap();
+    runtime.block_on(async { begin_move(super::shards::connect(&net).await, shard2, shard1, &keys).await });
+    stop(&net, "shard2");
+    net.ok("shard remove shard2 --lost --timeout 10s");
+
+    net.run_text(&format!("shard add south --adopt-lost-buckets {WAIT}")).complains(2, "has never been a shard");
+    net.ok(&format!("shard add new --adopt-lost-buckets {WAIT}"));
+    assert_eq!(scan(&net), [(keys[0].clone(), "second".to_owned())].into());
+    net.ok_all(&[&format!("tx delete {}", keys[0]), &format!("shard remove new {WAIT}")]);
+    assert_eq!(scan(&net), BTreeMap::new());
 }

@@ -1,6 +1,6 @@
 //! `shard remove --lost`: takes a shard that can never return out of the ring, and unlinks it.
 //!
-//! Without a link, no move from that shard can bring outdated keys if it returns after all.
+//! Without a link, that shard cannot finish a move with outdated keys if it returns after all.
 
 use quipu_client::linked::{Ledger, Shards};
 use quipu_crypto::id::NetworkId;
@@ -73,7 +73,7 @@ impl Remove {
         if let stranded @ 1.. = progress.unserved_without(network) {
             output.warn(format_args!(
                 "{stranded} buckets stay unavailable until a new ledger takes them over, with `quipu shard add FILE \
-                 --adopt-lost-buckets`"
+                 --adopt-lost-buckets`; that loses the writes which only '{name}' had"
             ));
         }
         let requested = self.ring.approval.request(plan, &self.ring.dirs(global), global, output).await?;

@@ -12,6 +12,7 @@ use quipu_genesis::Genesis;
 use super::Diagnosis;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::agreement;
+use crate::commands::linked::lost_buckets;
 use crate::error::CliError;
 use crate::rpc::shard_set::{Shard, ShardSet};
 use crate::session::keys::{SharedKey, load_signer};
@@ -93,8 +94,8 @@ async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError>
 }
 
 /// The shards that have forgotten keys which they had received. Such a shard may have forgotten the ring too, or only a
-/// part of a move, so the present records do not always show it.
-async fn lost_buckets(set: &ShardSet) -> Vec<String> {
+/// part of a move, so the present records do not always show it. The second list has the other buckets that no shard has.
+async fn missing_buckets(set: &ShardSet) -> (Vec<String>, Vec<String>) {
     let timeout = set.given.session.read_timeout();
     let ledger = |shard: &Shard| {
         let mut ledger = shard.session.unnamed_ledger(timeout);
@@ -103,14 +104,21 @@ async fn lost_buckets(set: &ShardSet) -> Vec<String> {
     };
     let ledgers = Ledgers::new(ledger(&set.given));
     set.others.iter().for_each(|shard| drop(ledgers.add(ledger(shard))));
-    let mut lines = Vec::new();
+    let mut forgotten = Vec::new();
+    let mut unheld = Vec::new();
     for (namespace, ring) in &set.rings {
         let shards = Shards::new(ledgers.clone(), namespace.clone(), ring.clone());
-        if let Err(lost @ LinkedError::LostBuckets(..)) = shards.refuse_rolled_back(&shards.survey().await).await {
-            lines.push(format!("{namespace}: {lost}"));
+        let states = shards.survey().await;
+        let all_respond = states.iter().all(|(network, state)| state.is_ok() || ring.former.contains(network));
+        match shards.refuse_rolled_back(&states).await {
+            Err(lost @ LinkedError::LostBuckets(..)) => forgotten.push(format!("{namespace}: {lost}")),
+            Ok(()) if all_respond => {
+                unheld.extend(lost_buckets::find(&shards).await.map(|lost| format!("{namespace}: {}", lost.message)));
+            }
+            _ => {}
         }
     }
-    lines
+    (forgotten, unheld)
 }
 
 /// The shards are read one after another, so a move may hand a bucket over between two reads. A real fault is still
@@ -136,6 +144,7 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
     let Some(shards) = ShardSet::read(session, keys, session.read_timeout()).await? else {
         return Ok(Vec::new());
     };
+    let (forgotten, unheld) = missing_buckets(&shards).await;
     let findings = [
         (
             Failed,
@@ -149,7 +158,8 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
             confirmed_bucket_faults(&shards, session, keys).await,
             "a shard was restored from before a move; rebuild it from a newer copy, or run `quipu shard repair`",
         ),
-        (Failed, lost_buckets(&shards).await, "rebuild it from a newer copy, or run `quipu shard repair`"),
+        (Failed, forgotten, "rebuild it from a newer copy, or run `quipu shard repair`"),
+        (Failed, unheld, lost_buckets::ADVICE),
         // A restored shard has an old ring too, and the advice for the restore comes first.
         (Failed, agreement::rings(&shards), "run `quipu shard move` for that namespace, which names the next command"),
         (Warning, agreement::stale_links(&shards), "have the administrators of that shard repeat `quipu link add`"),
