@@ -56,9 +56,10 @@ impl Shards {
     ) -> Result<MoveProgress, LinkedError> {
         let mut progress = MoveProgress::default();
         let mut backoff = Backoff::new(patience);
+        let mut gone = None;
         loop {
             let before = (progress.buckets, progress.keys);
-            let result = match self.plan_move(&mut progress).await {
+            let result = match self.plan_move(&mut progress, &mut gone).await {
                 Ok(None) => return Ok(progress),
                 Ok(Some(planned)) => {
                     report(progress);
@@ -76,13 +77,23 @@ impl Shards {
         }
     }
 
-    /// The move that is under way, or else the next one. Updates the number of remaining buckets.
-    async fn plan_move(&self, progress: &mut MoveProgress) -> Result<Option<PlannedMove>, LinkedError> {
+    /// The move that is under way, or else the next one. Updates the number of remaining buckets. `gone` keeps a former
+    /// shard that is unlinked and silent, so that not every move waits for it.
+    async fn plan_move(
+        &self,
+        progress: &mut MoveProgress,
+        gone: &mut Option<NetworkId>,
+    ) -> Result<Option<PlannedMove>, LinkedError> {
         let mut states = self.survey_briefly().await;
         let ring = self.ring();
         // A former shard may have handed over its last buckets, and not yet closed that move.
-        if let Some(last) = ring.former.last().filter(|last| states.iter().all(|(read, _)| read != *last)) {
-            states.push((*last, self.read_state_briefly(*last).await));
+        let is_due = |last: &NetworkId| *gone != Some(*last) && states.iter().all(|(read, _)| read != last);
+        if let Some(last) = ring.former.last().copied().filter(is_due) {
+            let state = self.read_state_briefly(last).await;
+            if state.is_err() && self.ledgers.first().link(last).await?.is_none() {
+                *gone = Some(last);
+            }
+            states.push((last, state));
         }
         self.refuse_rolled_back(&states).await?;
         let responding = Vec::from_iter(states.iter().filter(|(_, state)| state.is_ok()).map(|(network, _)| *network));

@@ -10,7 +10,8 @@ use super::one_network::{SHORT, id, send, start, step, stop};
 use crate::run::network::Network;
 use crate::run::{Rows as _, assert_has, text};
 
-const WAIT: &str = "--timeout 90s";
+/// The lost shard costs each survey a fifteenth of this timeout.
+const WAIT: &str = "--timeout 30s";
 
 fn scan(net: &Network) -> BTreeMap<String, String> {
     let page = net.ok(&format!("scan --limit 1000 {WAIT}"));
