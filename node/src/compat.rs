@@ -960,7 +960,7 @@ mod unwind_safety {
 
     use crate::api::http::HttpServer;
     use crate::collections::drop_oldest::DropOldestQueue;
-    use crate::membership::CurrentMembership;
+    use crate::membership::{CurrentMembership, MembershipPublisher};
     use crate::mempool::ingress::{IngressGauge, IngressReceiver, IngressSender};
     use crate::network::{ClientCount, Peers};
     use crate::start::PreparedNode;
@@ -970,6 +970,8 @@ mod unwind_safety {
     impl RefUnwindSafe for Failures {}
     impl UnwindSafe for CurrentMembership {}
     impl RefUnwindSafe for CurrentMembership {}
+    impl UnwindSafe for MembershipPublisher {}
+    impl RefUnwindSafe for MembershipPublisher {}
     impl UnwindSafe for IngressSender {}
     impl RefUnwindSafe for IngressSender {}
     impl UnwindSafe for IngressGauge {}

@@ -861,6 +861,7 @@ fn unwind_safe_types() {
     check::<quipu_node::door::DoorLoad>();
     check::<quipu_node::door::Inside>();
     check::<quipu_node::http::Http>();
+    check::<quipu_node::membership::MembershipPublisher>();
     check::<quipu_node::network::ClientCount>();
     check::<quipu_node::network::Peers>();
     check::<quipu_node::start::Prepared>();
