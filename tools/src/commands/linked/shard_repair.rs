@@ -75,9 +75,14 @@ impl Repair {
                 requested.json.extend(next.json);
             }
             if [discarded, received] == [MoveProgress::default(); 2] {
-                shards.refuse_rolled_back(&shards.survey().await).await?;
-                let lost = lost_buckets::find(&shards).await;
-                return Err(lost.unwrap_or_else(|| LinkedError::NotRolledBack(name.clone()).into()));
+                let is_sound = CliError::from(LinkedError::NotRolledBack(name.clone()));
+                return Err(match shards.refuse_rolled_back(&shards.survey().await).await {
+                    Ok(()) => lost_buckets::find(&shards).await.unwrap_or(is_sound),
+                    Err(LinkedError::RolledBack(other, _) | LinkedError::LostBuckets(other, _)) if other != *name => {
+                        is_sound.hint(format!("nothing was changed; run `quipu shard repair {}`", shell_word(&other)))
+                    }
+                    Err(error) => error.into(),
+                });
             }
             if let Err(error) = self.warn_of_differences(&shards, global, output).await {
                 output.warn(format_args!("shards not compared: {}", error.message));
