@@ -47,7 +47,7 @@ import {
   requiresOf,
   withError,
 } from "./rules.js";
-import { BadResponse, checkEventStream, checkShape, describeForeign, problemOf } from "./shapes.js";
+import { BadResponse, OtherNetwork, checkEventStream, checkShape, describeForeign, problemOf } from "./shapes.js";
 import { type Signer, SigningFailed, publicKeyOf, signWith } from "./signer.js";
 import { type Period, type When, atParameter, periodQuery } from "./time.js";
 import {
@@ -1069,7 +1069,7 @@ export class Client {
     // Every node sends this header. A proxy's error or a program's stand-in for a node has no status to ask for.
     if (found === null && headers.has("Cross-Origin-Resource-Policy")) found = await this.#networkOfOlder(node, timeoutMs);
     if (typeof found === "string" && found !== this.#network.toLowerCase()) {
-      throw new BadResponse(`${node} belongs to another network, '${found.slice(0, 64)}'; check the URL`);
+      throw new OtherNetwork(node, found.slice(0, 64));
     }
   }
 

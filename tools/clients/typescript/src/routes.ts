@@ -4,6 +4,7 @@ import { Backoff } from "./backoff.js";
 import { type Client, Failed, Refused, isPassing } from "./client.js";
 import { expect } from "./encoding.js";
 import { ALL_BUCKETS, type Ring, decodeBuckets, ringOwners } from "./ring.js";
+import { OtherNetwork } from "./shapes.js";
 import { baseUrl } from "./transport.js";
 
 const MOST_SHARDS = 64;
@@ -220,7 +221,10 @@ export class Routes {
     const client = this.#clientFor({ network, name, urls: this.#urls.get(network) ?? this.#urls.get(name) ?? urls });
     const opened = { shard: { network, name, client }, impatient: client.impatient() };
     // Another ledger would report the shard's keys as absent.
-    const found = (await opened.impatient.network({ members: false })).network;
+    const { network: found } = await opened.impatient.network({ members: false }).catch((error: unknown) => {
+      if (error instanceof OtherNetwork) return { network: error.found };
+      throw error;
+    });
     if (found !== network) throw new NoRoute(`the URL of shard '${name}' is a node of network ${found}; correct it`);
     this.#shards.set(network, opened);
     return opened;

@@ -5,6 +5,16 @@ export class BadResponse extends Error {
   override name = "BadResponse";
 }
 
+/** The answer is from a node of the network `found`, which is not the client's. */
+export class OtherNetwork extends BadResponse {
+  readonly found: string;
+
+  constructor(node: string, found: string) {
+    super(`${node} belongs to another network, '${found}'; check the URL`);
+    this.found = found;
+  }
+}
+
 /** A test for a value, a list with the shape of its items, or an object with those of its fields. */
 type Shape = ((value: unknown) => boolean) | [Shape] | { [field: string]: Shape };
 

@@ -237,7 +237,13 @@ class Routes:
     ) -> None:
         # Another ledger would report the shard's keys as absent.
         hasty = client if name is None else impatient(client, wait)
-        found = hasty._network_summary()
+        try:
+            found = hasty._network_summary()
+        except quipu.BadResponse:
+            # From a node of another network, the client takes only the status.
+            found = hasty.ask("/v1/status")
+            if found.get("network", network) == network:
+                raise
         if found["network"] != network:
             raise NoRoute(f"{client.nodes[0]} is a node of network {found['network']}, not {network}; correct its URL")
         client.id = client.id or network
