@@ -163,6 +163,7 @@ mod full_tier {
         site.start("a");
         site.put("key");
         site.ok("archive create a --to share/a --segment-blocks 1");
+        quipu_testkit::wait_until("the node has found its archive", || site.path("a/archive.place").exists());
         site.kill("a");
         site.write("hang", "");
         wait_for_doctor(&site, "wrong", "check for a hung mount");
@@ -170,6 +171,8 @@ mod full_tier {
         fs::remove_file(site.path("share/a/000000000001-000000000001.qseg")).unwrap();
         wait_for_doctor(&site, "wrong", "no segment of the archive has it");
         fs::remove_dir_all(site.path("share/a")).unwrap();
+        wait_for_doctor(&site, "wrong", "is gone");
+        fs::remove_file(site.path("a/archive.place")).unwrap();
         wait_for_doctor(&site, "doubtful", "has no blocks yet");
     }
 }

@@ -114,12 +114,15 @@ fn keys_that_a_lost_source_has_handed_over_are_kept_and_stay_deleted() {
     let net = Network::ledgers(&["shard1", "shard2", "south", "new"]);
     net.ok("network up --shards 2 --nodes 1 --detach");
     ["south", "new"].iter().for_each(|name| start(&net, name));
-    net.ok_all(&[&format!("shard add south {WAIT}"), &format!("shard remove south {WAIT}")]);
-    let [shard1, shard2, new] = ["shard1", "shard2", "new"].map(|name| id(&net, name));
-    // In the end the bucket belongs to the new shard, and not to the target of the unfinished move.
-    let tag =
-        tag_in(&[Ring::new(vec![shard1, shard2]).buckets_of(shard2), Ring::new(vec![shard1, new]).buckets_of(new)]);
+    let [shard1, shard2, south, new] = ["shard1", "shard2", "south", "new"].map(|name| id(&net, name));
+    // The bucket comes to the lost shard from south. In the end it belongs to the new shard, and not to the target of the
+    // unfinished move.
+    let two = Ring::new(vec![shard1, shard2]);
+    let last = Ring::new(vec![shard1, new]);
+    let tag = tag_in(&[two.with(south).buckets_of(south), two.buckets_of(shard2), last.buckets_of(new)]);
     let keys = ["arrived", "in-transit"].map(|name| format!("{tag}{name}"));
+    net.ok(&format!("shard add south {WAIT}"));
+    net.ok_all(&[&format!("tx put {} first", keys[0]), &format!("shard remove south {WAIT}")]);
     keys.iter().for_each(|key| drop(net.ok(&format!("tx put {key} second"))));
     for request in net.ok("shard remove shard2 --sign removal")["requests"].rows() {
         send(&net, request);

@@ -192,11 +192,12 @@ fn a_former_node_cannot_halt_the_network_with_an_unused_request() {
     network.start("dune");
     wait_until("dune continues its chain", || value_at(&public_file(&network, "dune").address, "owner").is_some());
 
-    // Alone, acme has no leader, and asks its peers. Each of these reads lasts two seconds.
+    // Alone, acme has no leader, and asks its peers. A round takes three seconds for each set of silent ones.
     names[..3].iter().for_each(|name| network.stop(name));
     network.start("acme");
     wait_until("acme runs", || local_value(&network, "acme", "owner").is_some());
-    (0..5).for_each(|_| assert_eq!(value_at(&public_file(&network, "acme").address, "owner"), None));
+    std::thread::sleep(Duration::from_secs(20));
+    assert_eq!(value_at(&public_file(&network, "acme").address, "owner"), None);
     network.running["acme"].assert_running();
 }
 
