@@ -11,6 +11,7 @@ pub(crate) mod connectivity;
 pub(crate) mod id_prefix;
 pub(crate) mod levels;
 pub(crate) mod locks;
+pub(crate) mod lost_buckets;
 pub(crate) mod membership;
 pub(crate) mod origin;
 pub(crate) mod queried_node;

@@ -18,16 +18,15 @@ use std::time::Duration;
 use quipu_client::protocol::{Consistency, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork, ReadBudget, Reader, SeedNode};
 use quipu_crypto::id::Height;
-use quipu_crypto::id::Term;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
+use quipu_ledger::recovery::RECOVERY_TERM_JUMP;
 use tokio::runtime::Runtime;
 
 use self::keys::{SharedKey, connect_key, load_signer};
 use crate::args::{GlobalArgs, IdentityArgs, ReaderArgs};
 use crate::error::{CliError, PROTOCOL_HINT};
-use crate::rpc::recoveries;
 use crate::used_files::{self, Role};
 
 /// The genesis in a network's directory.
@@ -217,7 +216,7 @@ impl Session {
         let Some(file) = saved_membership(&self.genesis) else { return error };
         let is_recovered = || {
             let saved = std::fs::read(&file).ok().and_then(|bytes| Block::decode(&bytes).ok());
-            saved.is_some_and(|block| recoveries::may_have_recovered(Term::ZERO, block.header().term))
+            saved.is_some_and(|block| block.header().term.get() >= RECOVERY_TERM_JUMP)
         };
         let cause = if error.code == "unresolved" && self.genesis.is_bft() {
             "restored from a backup"

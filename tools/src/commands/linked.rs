@@ -2,7 +2,6 @@
 
 pub(crate) mod intent;
 pub(crate) mod link;
-pub(crate) mod lost_buckets;
 pub(crate) mod shard;
 mod shard_advice;
 mod shard_list;

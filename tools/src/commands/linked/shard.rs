@@ -18,7 +18,6 @@ use quipu_ledger::shard::Ring;
 use serde_json::json;
 
 use super::link::{read_url, report};
-use super::lost_buckets;
 use super::shard_advice::old_ring_warning;
 use super::shard_list;
 use super::shard_progress::RingProgress;
@@ -33,6 +32,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::read_namespace;
 use crate::output::progress::Progress;
+use crate::rpc::lost_buckets;
 use crate::rpc::shard_set::ShardSet;
 use crate::session::ledgers::{LedgerArgs, find_ledger};
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, genesis_of};
@@ -468,7 +468,7 @@ impl Remove {
                 );
                 return Err(CliError::new(ExitKind::Unavailable, "unreachable", text).hint(
                     "all other keys are available; start or restore that shard, and repeat the command, or repeat it \
-                           with --lost if the shard can never return",
+                     with --lost if the shard can never return",
                 ));
             }
             let plan = self.ring.plan(ledgers, &members, &ring, global, output).await?;

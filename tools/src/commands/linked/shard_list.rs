@@ -4,10 +4,10 @@ use futures_util::future::try_join_all;
 use quipu_client::linked::{LinkedError, ShardState, Shards};
 use serde_json::{Value, json};
 
-use super::lost_buckets;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
+use crate::rpc::lost_buckets;
 use crate::rpc::shards::with_missing;
 
 /// Prints the shards that respond, and then fails if another does not, or if buckets are lost.

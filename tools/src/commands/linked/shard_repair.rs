@@ -9,7 +9,6 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::link::report;
-use super::lost_buckets;
 use super::shard::{NamespaceArgs, read_shard_set};
 use super::shard_advice::{old_ring_warning, path_word};
 use crate::args::GlobalArgs;
@@ -19,6 +18,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::to_json;
 use crate::output::progress::Progress;
+use crate::rpc::lost_buckets;
 use crate::session::SUBMIT_TIMEOUT;
 use crate::session::ledgers::{find_ledger, shard_dirs};
 

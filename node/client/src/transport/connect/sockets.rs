@@ -1,10 +1,9 @@
 //! The sockets from which a program dials.
 //!
 //! A NAT router or a firewall tracks each flow, which is a pair of addresses with their ports. It can keep a wrong or
-//! dropped flow for as long as packets use it, so retries from one port may never arrive. So a socket dials each address
+//! dropped flow for as long as packets use it, so retries from one port may never arrive. A socket thus dials each address
 //! once: a further dial follows an unanswered one or a lost connection, and comes from a new socket. Open connections stay
-//! on their old one, because a server of release 0.5 or earlier drops their packets if these come from another
-//! port.
+//! on their old one, because a server of release 0.5 or earlier drops their packets if these come from another port.
 
 use std::collections::HashSet;
 use std::io;

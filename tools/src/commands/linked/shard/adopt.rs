@@ -12,11 +12,12 @@ use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::shard::{BucketSet, GiveUp};
 
-use super::{Add, RingProgress, lost_buckets, rebalance};
+use super::{Add, RingProgress, rebalance};
 use crate::args::GlobalArgs;
 use crate::commands::governance::reconfigure::ActionPlan;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
+use crate::rpc::lost_buckets;
 
 impl Add {
     /// Gives the lost buckets back to the current shards, through `heir`, which is at `path`. Returns false if requests

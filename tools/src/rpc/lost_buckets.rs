@@ -14,7 +14,7 @@ pub(crate) const ADVICE: &str = "if a lost shard is back, run `quipu shard remov
     with the keys that the remaining shards still have";
 
 /// The buckets that no shard has, or that are frozen for one that is gone. Fails unless every shard that could have one responds.
-pub(super) async fn read(shards: &Shards) -> Result<BucketSet, CliError> {
+pub(crate) async fn read(shards: &Shards) -> Result<BucketSet, CliError> {
     let first = read_once(shards).await?;
     if first.is_empty() {
         return Ok(first);
