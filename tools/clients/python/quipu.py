@@ -106,6 +106,7 @@ class Refused(Error):
 
     def __init__(self, status, problem):
         self.status, self.code, self.hint = status, problem.get("code", "unknown"), problem.get("hint")
+        self._unknown_parameter = problem.get("unknown_parameter")
         text = problem.get("detail") or problem.get("title") or f"the node answered with status {status}"
         super().__init__(f"{text} ({self.hint})" if self.hint else text)
 
@@ -268,13 +269,16 @@ def _checked_bound(when: int | str | date, what: str) -> int | str:
     """The value of the parameter `since` or `until`."""
     if isinstance(when, date):
         return _time_text(when, what)
-    if type(when) is int or _is_time(when):
+    if type(when) is int or isinstance(when, str):
         return when
     raise _wrong_type(what, 'a datetime, milliseconds since 1970, or text such as "2030-01-31"', when)
 
 
 def _is_time(at: object) -> bool:
-    return isinstance(at, date) or (isinstance(at, str) and re.match(r"\d{4}-", at) is not None)
+    """A number of up to 12 digits is a height. A longer one is milliseconds, and any other text is a time too."""
+    if isinstance(at, str):
+        return re.fullmatch(r"\s*\+?\d{1,12}\s*", at) is None
+    return isinstance(at, date) or (isinstance(at, numbers.Integral) and at >= 10**12)
 
 
 def _checked_flag(flag: bool, what: str) -> bool:
@@ -496,8 +500,8 @@ def _describe_rule(rule: Mapping[str, Any], outcome: str) -> str:
     """The rule's message, followed by its name and the `outcome`. Control characters are escaped."""
     namespace = f" of namespace {rule['namespace']}" if rule.get("namespace") else ""
     message, error = rule.get("message") or "refused", rule.get("error", "")
-    if _EXHAUSTED in error:
-        message = error  # the message would blame a check that has not ended
+    if rule["error_code"] == "budget_exhausted" if rule.get("error_code") else _EXHAUSTED in error:
+        message = error or _EXHAUSTED  # the message would blame a check that has not ended
     elif error:
         outcome = f"evaluation error: {error}; {outcome}"
     text = f"{message} (rule '{rule['name']}'{namespace}; {outcome})"
@@ -748,6 +752,13 @@ def _fragile_key(path: str) -> bytes | None:
     route = re.fullmatch("/v1/(?:state|history|proof|owners)/[^/?]+/([^/?]+)", path)
     key = urllib.parse.unquote_to_bytes(route[1]) if route else b""
     return key if re.search(rb"//|/\.\.?(/|\Z)", b"/" + key) else None
+
+
+def _lacks_parameter(refused: Refused, name: str) -> bool:
+    """Whether a route has refused a parameter as unknown. A node of release 0.5 or older says so only in words."""
+    if refused._unknown_parameter is not None:
+        return refused._unknown_parameter == name
+    return f"no parameter '{name}'" in str(refused)
 
 
 def _check_key(content: Any, path: str) -> None:
@@ -1010,6 +1021,7 @@ class Client:
     _reading_until = -math.inf  # the monotonic time at which that is outdated
     _listed: frozenset[str] | None = None  # the namespaces that the client has heard of
     _ordinary: frozenset[str] = frozenset()  # those of `_reading` that are not private
+    _membership: Any = None  # the last one that `quipu.assets` has read
     _is_strict = False  # whether an unknown namespace is an error
     _reported: frozenset[str] = frozenset()  # the unknown namespaces that the client has warned of
     _is_local = False  # whether the nodes run on this machine, where a proxy cannot reach them
@@ -1295,7 +1307,7 @@ class Client:
             with self._open_at(self.nodes[0], _TRY_RULES, {}, *request) as answer:
                 again = _rule_of(read_answer(answer, raw=False))
             if again and "error" in again and all(again[field] == rule[field] for field in ("namespace", "name")):
-                return rule | {"error": again["error"]}
+                return rule | {field: again[field] for field in ("error", "error_code") if field in again}
         return rule
 
     def _may_read(self, operations: list[Any], *, is_blind: bool = False) -> bool:
@@ -1445,7 +1457,7 @@ class Client:
 
     def get(self, key, namespace="default", at=None):
         """The value of a key and its version, now or at `at`; None if it has none. `at` is a height, a `datetime` with
-        a time zone, a `date` (its start in UTC), or one of them as text."""
+        a time zone, a `date` (its start in UTC), milliseconds since 1970, or text, which the node parses."""
         at = _checked_at(at)
         return self.find(f"/v1/state/{in_url(checked_namespace(namespace))}/{in_url(key)}", at=at)
 
@@ -1462,7 +1474,7 @@ class Client:
 
     def history(self, key, namespace="default", *, reverse=False, since=None, until=None):
         """Each value that the key has had, the oldest first unless `reverse` is set. `since` (inclusive) and `until`
-        (exclusive) are times as in `get`, or milliseconds since 1970."""
+        (exclusive) are times as in `get`. The node reads a number of ten digits as Unix seconds."""
         # Older nodes refuse these parameters, so they are sent only if they are set.
         period = {"since": since, "until": until}
         query = {name: _checked_bound(when, name) for name, when in period.items() if when is not None}
@@ -1555,7 +1567,7 @@ class Client:
                 return self.open(f"{path.rpartition('/')[0]}/-", {**query, "exact_key": key}, *request)
             return self.open(path, query, *request)
         except Refused as refused:
-            if key is not None and refused.status == 400 and "no parameter 'exact_key'" in str(refused):
+            if key is not None and refused.status == 400 and _lacks_parameter(refused, "exact_key"):
                 return self.open(path, query, *request)  # an older node
             # An older node refuses the parameter, and so may a proxy that passes on only the URLs that it knows.
             if path == "/v1/network" and query.get("members") == "false" and refused.status in (400, 403, 404):

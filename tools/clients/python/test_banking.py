@@ -67,6 +67,34 @@ class Live(unittest.TestCase):
         bank("py-aio")
         asyncio.run(main())
 
+    def test_asyncio_reviews_each_instruction_after_the_earlier_ones(self):
+        async def main():
+            client = aio.Client(NODE, key=connect("mint").key, genesis=GENESIS)
+            build = aio.Asset(client, "bank", "py-review").operations
+            parts = [
+                await build.freeze("alice"),
+                await build.freeze("alice", debits_only=True),
+                await build.freeze("bob"),
+                await build.freeze("bob", debits_only=True, replace=True),
+                await build.unfreeze("bob"),
+                await build.set_issuer("bob"),
+                await build.set_issuer(None),
+            ]
+            with self.assertLogs("quipu") as logs:
+                [warning] = (await client.submit_instructions(*parts))["warnings"]
+            self.assertRegex(warning, "^alice .* frozen in full")
+            self.assertEqual([record.getMessage() for record in logs.records], [warning])
+            self.assertNotIn("warnings", await client.submit_instructions(*parts))
+
+        bank("py-review")
+        asyncio.run(main())
+
+    def test_a_failed_review_does_not_stop_the_instruction(self):
+        mint, _, bob = bank("py-blind")
+        with mock.patch.object(mint.client, "get", side_effect=quipu.Refused(403, {})), self.assertLogs("quipu"):
+            self.assertRegex(mint.freeze("alice")["warnings"][0], "^cannot check whether alice was frozen")
+        self.assertEqual(bob.balance("alice")["status"], "frozen")
+
     def paid(self, *results):
         """The payments that receipts prove. Each receipt must read as the node reads its transaction."""
         client, payments = connect("bob"), []
@@ -187,7 +215,7 @@ class Live(unittest.TestCase):
         totals = ["0.00"] + [line["balance"] for line in lines]
         balances = tuple(totals[sum(int(line["time"]) < time for line in lines)] for time in (since, until))
         self.assertEqual(alice.statement_balances("bob", **period), balances)
-        for name, value in [("since", "today"), ("until", datetime.now()), ("reverse", "no"), ("after", "x")]:
+        for name, value in [("since", 1.5), ("until", datetime.now()), ("reverse", "no"), ("after", "x")]:
             self.assertRaisesRegex(quipu.Error, f"^{name} ", bob.statement, "bob", **{"reverse": True, name: value})
         record = bytes.fromhex(alice.balance("bob")["record_key"]), "bank.balance"
         self.assertEqual(list(bob.client.history(*record, reverse=True)), list(bob.client.history(*record))[::-1])

@@ -13,7 +13,7 @@ from typing import Any
 from unittest import mock
 
 import quipu
-from quipu import _owners, policies, verify
+from quipu import _owners, assets, policies, verify
 
 DIR = Path(os.environ.get("QUIPU_DIR", "."))
 NODE = os.environ.get("QUIPU_NODES", "").split(",")[0]
@@ -64,6 +64,42 @@ def refuse(status: int, code: str) -> Any:
 
 def connect(*urls: str) -> quipu.Client:
     return quipu.Client(*urls, key=quipu.read_key(DIR / "client.key"), genesis=DIR)
+
+
+class Releases(unittest.TestCase):
+    """Responses that differ between releases. These tests need no node."""
+
+    def setUp(self) -> None:
+        self.client = quipu.Client("http://127.0.0.1:1")
+
+    def test_payments_are_found_although_a_gateway_has_removed_operations(self) -> None:
+        def transfer(payer: str, payee: str) -> Any:
+            accounts = [(("member", name), None) for name in (payer, payee)]
+            key = verify.encode(verify.InstructionId, (("member", payer), "invoice"))
+            return quipu.put(key, verify.encode(verify.Instruction, ("EUR", ("transfer", (*accounts, 1)))), "cash")
+
+        shown = [transfer("ann", "eve"), transfer("cat", "bob")]
+        records = [{"kind": "put", "namespace": "cash", "key": key, "value": value} for _, (_, key, value) in shown]
+        for hidden in ([], [quipu.put("key", "value", "hidden")]):
+            event = {"status": "applied", "operations": records, "instructions": assets.instructions_in(hidden + shown)}
+            with mock.patch.object(self.client, "watch", return_value=[("transaction", event)]):
+                payments = assets.Asset(self.client, "cash", "EUR").payments("member:bob")
+                self.assertEqual([(found["from"], found["to"]) for found, _ in payments], [("cat", "bob")])
+
+    def test_an_exhausted_budget_is_recognised_by_its_code_or_else_by_its_text(self) -> None:
+        for error in [{"error": "reworded", "error_code": "budget_exhausted"}, {"error": quipu._EXHAUSTED}]:
+            rule = {"namespace": "default", "name": "limit", "message": "Too much."}
+            with mock.patch.object(self.client, "open"), mock.patch("quipu.read_answer") as answer:
+                answer.return_value = {"rule": rule | error}
+                rule = self.client._with_error(rule, "00", [])
+            failed = quipu.Failed({"id": "00", "reason": "requirement_failed", "rule": rule})
+            self.assertRegex(str(failed), f"^{error['error']}")
+
+    def test_an_unknown_parameter_is_recognised_by_its_field_or_else_by_its_text(self) -> None:
+        for problem in [{"unknown_parameter": "exact_key"}, {"detail": "this route has no parameter 'exact_key'"}]:
+            refusals = [quipu.Refused(400, problem), quipu.Refused(404, {"code": "not_found"})]
+            with mock.patch.object(self.client, "open", side_effect=refusals):
+                self.assertIsNone(self.client.get("a//b"))
 
 
 @unittest.skipUnless(NODE, "QUIPU_NODES names no network")

@@ -9,13 +9,16 @@ import type { Client } from "./client.js";
 import { decode, fromHex, toHex } from "./encoding.js";
 import { type Guarded, allowanceKey, decodePuts, guards, issuerOf, paymentOf, subjectOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
-import { put, require } from "./operations.js";
+import { put, require, toBytes } from "./operations.js";
 import { type Directory, accountText, checkedName, isSameAccount, ownerText } from "./owners.js";
 import { checkedFlag, toMilliseconds } from "./parameters.js";
 import type { Account, Action, Owner, Payment } from "./records.js";
 import { AllowanceRecord, Instruction, InstructionId } from "./records.js";
 import type { Allowance } from "./responses.js";
+import { replacingFreezes } from "./review.js";
 import { readInstruction } from "./submit.js";
+
+const LONGEST_ID_BYTES = 64;
 
 /** An instruction cannot be built, and nothing was sent. */
 export class UnknownRecord extends Error {
@@ -43,7 +46,12 @@ export interface PaymentOptions {
   id: string;
 }
 
-export interface HoldOptions extends PaymentOptions {
+export interface TransferOptions extends PaymentOptions {
+  /** With "account", each account of the owner can use `id` once, and the ledger stores `LABEL:ID`. */
+  idScope?: "owner" | "account";
+}
+
+export interface HoldOptions extends TransferOptions {
   /** A date, or milliseconds since 1970. A retry must have the same deadline. */
   deadline: Date | number;
 }
@@ -77,6 +85,8 @@ export interface SettleOptions {
 export interface FreezeOptions {
   /** Lets the account still receive payments. */
   debitsOnly?: boolean;
+  /** Confirms that `debitsOnly` may replace a full freeze, which otherwise causes a warning. */
+  replace?: boolean;
   id?: string;
 }
 
@@ -94,16 +104,16 @@ export const INSTRUCTIONS = {
   define: [0, ["decimals", "issuer", "cap", "id"]],
   open: [1, ["id"]],
   issue: [1, ["payee", "id"]],
-  transfer: [1, ["payer", "payee", "id"]],
+  transfer: [1, ["payer", "payee", "id", "idScope"]],
   allow: [1, ["spender", "deadline", "id", "account", "replaces"]],
   revoke: [1, ["account", "id"]],
   draw: [1, ["payer", "payee", "id", "spender"]],
-  hold: [1, ["payer", "payee", "id", "deadline"]],
+  hold: [1, ["payer", "payee", "id", "deadline", "idScope"]],
   post: [1, ["payer", "amount", "id"]],
   void: [1, ["payer", "id"]],
   refund: [1, ["owner", "amount", "id"]],
   close: [1, ["id"]],
-  freeze: [1, ["debitsOnly", "id"]],
+  freeze: [1, ["debitsOnly", "replace", "id"]],
   unfreeze: [1, ["id"]],
   forceTransfer: [1, ["payer", "payee", "id"]],
   setIssuer: [1, ["id"]],
@@ -162,19 +172,18 @@ export class AssetOperations {
   async issue(amount: Amount, { payee, id }: Omit<PaymentOptions, "payer">): Promise<Operation[]> {
     const asset = await this.#asset("current");
     const payment = await this.#payment(amount, issuerOf(asset), payee, asset);
-    for (const { action, height } of await this.#earlierUses(checkedName(id, "an id"), asset)) {
-      if (action[0] !== "transfer") continue;
-      const { payer } = action[1];
-      if (isSameAccount(payer, issuerOf(asset)) || (await this.#reader.wasIssuer(payer, height))) payment.payer = payer;
+    const earlier = await this.#earlierPayment(checkedName(id, "an id"), "transfer", payment, asset);
+    if (earlier) {
+      // The guard also names the former issuer, so a node cannot invent one and have it debited.
+      const guarded = { ...asset, laterIssuer: earlier.payment.payer };
+      return this.#instruct(earlier.owner, id, ["transfer", earlier.payment], guarded);
     }
-    // The guard names the payer even if that is a former issuer, so a node cannot invent one and have it debited.
-    const guarded = { ...asset, laterIssuer: asset.laterIssuer && payment.payer };
-    return this.#instruct(payment.payer.owner, id, ["transfer", payment], guarded);
+    return this.#instruct(payment.payer.owner, await this.#scopedId(id, payment.payer), ["transfer", payment], asset);
   }
 
-  async transfer(amount: Amount, { payer, payee, id }: PaymentOptions): Promise<Operation[]> {
+  async transfer(amount: Amount, { payer, payee, id, idScope }: TransferOptions): Promise<Operation[]> {
     const account = await this.#account(payer);
-    return this.#pay("transfer", account.owner, id, amount, account, payee);
+    return this.#pay("transfer", account.owner, await this.#scopedId(id, account, idScope), amount, account, payee);
   }
 
   async allow(limit: Amount, { spender, deadline, id, account, replaces }: AllowOptions): Promise<Operation[]> {
@@ -214,11 +223,11 @@ export class AssetOperations {
     return this.#pay("draw", owner, id, amount, account, payee);
   }
 
-  async hold(amount: Amount, { payer, payee, id, deadline }: HoldOptions): Promise<Operation[]> {
+  async hold(amount: Amount, { payer, payee, id, deadline, idScope }: HoldOptions): Promise<Operation[]> {
     const [time, asset] = [toMilliseconds(deadline, "a deadline"), await this.#asset("cached")];
     const payment = await this.#payment(amount, await this.#account(payer), payee, asset);
     const action: Action = ["hold", { payment, deadline: BigInt(time) }];
-    return this.#instruct(payment.payer.owner, checkedName(id, "an id"), action, asset);
+    return this.#instruct(payment.payer.owner, await this.#scopedId(id, payment.payer, idScope), action, asset);
   }
 
   async post(hold: string, { payer, amount, id }: SettleOptions & { amount?: Amount }): Promise<Operation[]> {
@@ -257,9 +266,12 @@ export class AssetOperations {
     return this.#instruct(closed.owner, id, ["close", closed], await this.#asset("cached"));
   }
 
-  async freeze(account: string, { debitsOnly, id }: FreezeOptions = {}): Promise<Operation[]> {
+  async freeze(account: string, { debitsOnly, replace, id }: FreezeOptions = {}): Promise<Operation[]> {
     const status = checkedFlag(debitsOnly, "debitsOnly") ? "debits_frozen" : "frozen";
-    return this.#asIssuer(id, ["freeze", { account: await this.#directory.account(account), status }]);
+    const action: Action = ["freeze", { account: await this.#directory.account(account), status }];
+    const operations = await this.#asIssuer(id, action);
+    if (checkedFlag(replace, "replace")) replacingFreezes.add(operations[0]!);
+    return operations;
   }
 
   async unfreeze(account: string, { id }: { id?: string } = {}): Promise<Operation[]> {
@@ -269,7 +281,8 @@ export class AssetOperations {
   async forceTransfer(amount: Amount, { payer, payee, id }: Required<PaymentOptions>): Promise<Operation[]> {
     const asset = await this.#asset("current");
     const payment = await this.#payment(amount, await this.#directory.account(payer), payee, asset);
-    return this.#instructOnce(issuerOf(asset).owner, checkedName(id, "an id"), ["order", payment], asset);
+    const earlier = await this.#earlierPayment(checkedName(id, "an id"), "order", payment, asset);
+    return this.#instruct(earlier?.owner ?? issuerOf(asset).owner, id, ["order", payment], asset);
   }
 
   async setIssuer(account: string | null, { id }: { id?: string } = {}): Promise<Operation[]> {
@@ -348,6 +361,58 @@ export class AssetOperations {
     return (await Promise.all(owners.map((owner) => this.#stored({ owner, id })))).flatMap((use) => use ?? []);
   }
 
+  /**
+   * The same issue or forced transfer under this id, if the asset has been taken over. The caller sends that
+   * instruction unchanged: the ledger refuses it, and `submitInstructions` then finds the transaction that made it.
+   */
+  async #earlierPayment(id: string, kind: "transfer" | "order", wanted: Payment, asset: Guarded) {
+    const current = asset.laterIssuer;
+    if (current === null) return null;
+    const isSame = async ({ payer, payee, amount }: Payment, height: string) => {
+      if (amount !== wanted.amount || !isSameAccount(payee, wanted.payee)) return false;
+      if (isSameAccount(payer, wanted.payer)) return true;
+      return kind === "transfer" && this.#reader.wasIssuer(payer, height);
+    };
+    for (const { owner, action, height } of await this.#earlierUses(id, asset)) {
+      if (action[0] === kind && (await isSame(action[1], height))) return { owner, payment: action[1] };
+    }
+    // The ledger refuses any other signer, and that is the error to show.
+    if (this.#client.publicKey && !(await this.#directory.actsFor(current.owner))) return null;
+    if (await readInstruction(this.#client, this.#namespace, { owner: current.owner, id })) return null;
+    for (const owner of await this.#reader.formerOwners(asset)) {
+      const stored = await this.#stored({ owner, id });
+      if (stored?.action[0] !== kind) continue;
+      const payment = stored.action[1] as Payment;
+      if (await isSame(payment, stored.height)) return { owner, payment };
+    }
+    return null;
+  }
+
+  /**
+   * The id that the ledger stores. An account with a label has two forms of each id, `ID` and `LABEL:ID`. If it has
+   * used only the form of the other scope, that one is taken, so that a repetition does not pay twice.
+   */
+  async #scopedId(written: string, payer: Account, scope: TransferOptions["idScope"] = "owner"): Promise<string> {
+    if (scope !== "owner" && scope !== "account") {
+      throw new RangeError(`idScope must be "owner" or "account", not '${scope}'`);
+    }
+    checkedName(written, "an id");
+    if (payer.label === null) return written;
+    const labelled = `${payer.label}:${written}`;
+    if (scope === "owner" && toBytes(labelled).length > LONGEST_ID_BYTES) return written;
+    checkedName(labelled, "with the account's label, an id");
+    const [own, other] = scope === "account" ? [labelled, written] : [written, labelled];
+    return (await this.#hasPaid(payer, other)) && !(await this.#hasPaid(payer, own)) ? other : own;
+  }
+
+  /** Whether `id` is that of a transfer or a hold from this account, in any asset of the namespace. */
+  async #hasPaid(payer: Account, id: string): Promise<boolean> {
+    const record = await readInstruction(this.#client, this.#namespace, { owner: payer.owner, id });
+    if (record === null) return false;
+    const { action } = decode(Instruction, fromHex(record.value));
+    return ["transfer", "hold"].includes(action[0]) && isSameAccount(paymentOf(action).payer!, payer);
+  }
+
   /** The spender of an earlier draw with this id and payer, so that the id pays once, or else the signer. */
   async #defaultSpender(id: string, payer: Account): Promise<Owner> {
     const { member, organisation } = await this.#directory.signer();
@@ -388,7 +453,9 @@ export class AssetOperations {
     const { action } = (await this.#stored({ owner: account.owner, id: checkedName(hold, "a hold's id") })) ?? {};
     if (action?.[0] === "hold" && isSameAccount(action[1].payment.payer, account)) return action[1].payment;
     const [who, id, asset] = [accountText(account), hold, this.#name].map((name) => JSON.stringify(name));
-    throw new UnknownRecord("unknown_hold", `${who} has no hold ${id} in ${asset}`);
+    const labelled = JSON.stringify(`${account.label}:${hold}`);
+    const advice = account.label === null ? "" : `; if its id has the scope of the account, write ${labelled}`;
+    throw new UnknownRecord("unknown_hold", `${who} has no hold ${id} in ${asset}${advice}`);
   }
 
   /** The payment of a transfer, a draw or a post, and the sum of its refunds. */

@@ -1,25 +1,32 @@
 /** Reads and caches what instructions must know about their asset. */
 
-import type { Client } from "./client.js";
+import { type Client, Refused, isPassing } from "./client.js";
 import { decode, fromHex } from "./encoding.js";
-import { type Guarded, issuerOf } from "./instructions.js";
+import { type Guarded, issuerKey, issuerOf } from "./instructions.js";
+import { toBytes } from "./operations.js";
 import { isSameAccount, segment } from "./owners.js";
-import { Account, Definition } from "./records.js";
+import { Account, Definition, type Owner } from "./records.js";
 import type { AssetRecord } from "./responses.js";
 
 /** The first take-over makes no guard fail, so only another read reveals it. */
 const MAX_AGE_MS = 5_000;
 
 export type AssetState = Guarded & Pick<AssetRecord, "issued" | "controls">;
+type Query = Record<string, string | undefined>;
+
+export const assetPath = (namespace: string, name: string) => `/v1/assets/${segment(namespace)}/${segment(name)}`;
 
 export class AssetReader {
   readonly #client: Client;
-  readonly #path: string;
+  readonly #namespace: string;
+  readonly #name: string;
   #state: AssetState | null = null;
   #readAt = 0;
 
   constructor(client: Client, namespace: string, name: string) {
-    [this.#client, this.#path] = [client, `/v1/assets/${segment(namespace)}/${segment(name)}`];
+    this.#client = client;
+    this.#namespace = namespace;
+    this.#name = name;
   }
 
   /** Null if the asset is not defined. */
@@ -29,13 +36,38 @@ export class AssetReader {
     return this.#state;
   }
 
-  /** Whether `account` was the issuer before or after this block. */
-  async wasIssuer(account: Account, height: string): Promise<boolean> {
-    for (const at of [height, String(BigInt(height) - 1n)]) {
-      const state = await this.#read(at);
-      if (state && isSameAccount(issuerOf(state), account)) return true;
+  /**
+   * The owners of the former issuers, except the current issuer's. Any but the first is missing if the node has pruned
+   * its take-over, or does not serve the history.
+   */
+  async formerOwners(asset: Guarded): Promise<Owner[]> {
+    const found = [asset.definition.issuer];
+    const changes = this.#client.history(issuerKey(this.#name), `${this.#namespace}.balance`, { reverse: true });
+    try {
+      for await (const { value } of changes) if (value !== null) found.push(decode(Account, toBytes(value)));
+    } catch (error) {
+      if (!(error instanceof Refused) || isPassing(error)) throw error;
     }
-    return false;
+    const owners = new Map(found.map(({ owner }) => [owner.join(":"), owner]));
+    owners.delete(issuerOf(asset).owner.join(":"));
+    return [...owners.keys()].sort().map((name) => owners.get(name)!);
+  }
+
+  /**
+   * Whether `account` was the issuer before or after this block. If that state is pruned, the answer is yes, because a
+   * second payment cannot be taken back.
+   */
+  async wasIssuer(account: Account, height: string): Promise<boolean> {
+    try {
+      for (const at of [height, String(BigInt(height) - 1n)]) {
+        const state = await this.#read(at);
+        if (state && isSameAccount(issuerOf(state), account)) return true;
+      }
+      return false;
+    } catch (error) {
+      if (error instanceof Refused && error.code === "not_known_here") return true;
+      throw error;
+    }
   }
 
   /** Like `current`, but it may be a few seconds old. */
@@ -45,7 +77,7 @@ export class AssetReader {
 
   async #read(at?: string): Promise<AssetState | null> {
     type Found = AssetRecord & { definition: string; issuer_record?: string | null };
-    const found = await this.#client.find<Found>(this.#path, { at });
+    const found = await this.#client.find<Found>(assetPath(this.#namespace, this.#name), { at });
     if (!found) return null;
     // Only these bytes are guarded, so the decimal places and the issuer must come from them.
     return {
@@ -54,5 +86,17 @@ export class AssetReader {
       issued: found.issued,
       controls: found.controls ?? false,
     };
+  }
+}
+
+/** The items of a list in the HTTP API, all at one height. */
+export async function* pages<T>(client: Client, path: string, field: string, query: Query): AsyncGenerator<T> {
+  type Page = Record<string, T[]> & { next: string | null; height: string };
+  for (let page = await client.ask<Page>(path, query); ;) {
+    yield* page[field]!;
+    const { next, height } = page;
+    if (next === null) return;
+    page = await client.ask<Page>(path, { ...query, after: next });
+    if (page.height !== height) throw new Error(`a list at height ${height} got a page of height ${page.height}`);
   }
 }

@@ -18,12 +18,15 @@ import {
   type PaymentOptions,
   type RefundOptions,
   type SettleOptions,
+  type TransferOptions,
 } from "./asset-operations.js";
+import { assetPath, pages } from "./asset-state.js";
 import { type Client, Failed } from "./client.js";
 import { decode, expect, same } from "./encoding.js";
 import { submitGrant } from "./grants.js";
 import {
   ASSETS_POLICY,
+  type InstructionPut,
   SYSTEM_NAMESPACE,
   assetKey,
   decodePuts,
@@ -131,7 +134,7 @@ export class Asset {
     ...surplus: never[]
   ) {
     checkOptions("new Asset", [], undefined, ...surplus);
-    this.#path = `/v1/assets/${segment(checkedNamespace(namespace))}/${segment(checkedName(name, "an asset's name"))}`;
+    this.#path = assetPath(checkedNamespace(namespace), checkedName(name, "an asset's name"));
     this.#directory = new Directory(client);
     this.operations = new AssetOperations(client, this.#directory, namespace, name);
   }
@@ -152,7 +155,7 @@ export class Asset {
   }
 
   /** Pays at once. */
-  transfer(amount: Amount, options: PaymentOptions & SubmitOptions): Promise<Applied> {
+  transfer(amount: Amount, options: TransferOptions & SubmitOptions): Promise<Applied> {
     return this.#submit(this.operations.transfer(amount, options), options);
   }
 
@@ -321,9 +324,10 @@ export class Asset {
     const filter = { ...start, namespace: this.namespace, asset: this.name, ...(account && { account }) };
     for await (const { kind, data: transaction } of this.client.watch(filter)) {
       if (kind !== "transaction" || transaction.status !== "applied") continue;
-      for (const payment of transaction.instructions ?? []) {
-        if (payment.namespace !== this.namespace || payment.asset !== this.name || !isPayment(payment)) continue;
-        if (account === undefined || account === payeeOf(payment, transaction)) yield { payment, transaction };
+      for (const [payment, { action }] of withPuts(transaction, this.namespace)) {
+        if (payment.asset !== this.name || !isPayment(payment)) continue;
+        // The text of an account depends on the membership at its block, so the bytes are compared.
+        if (account === undefined || account === explicitText(paymentOf(action).payee!)) yield { payment, transaction };
       }
     }
   }
@@ -388,21 +392,15 @@ export class Asset {
   }
 }
 
-/** The payee as `explicitText` writes it. The text in an event depends on the membership at its block. */
-function payeeOf({ operation }: Instruction, { operations }: TransactionRecord): string | undefined {
-  const record = operations[Number(operation)];
-  const [decoded] = record?.kind === "put" ? decodePuts([put(record.key, record.value)]) : [];
-  const payee = decoded && paymentOf(decoded.action).payee;
-  return payee && explicitText(payee);
-}
-
-async function* pages<T>(client: Client, path: string, field: string, query: Record<string, string | undefined>) {
-  type Page = Record<string, T[]> & { next: string | null; height: string };
-  for (let page = await client.ask<Page>(path, query); ;) {
-    yield* page[field]!;
-    const { next, height } = page;
-    if (next === null) return;
-    page = await client.ask<Page>(path, { ...query, after: next });
-    if (page.height !== height) throw new Error(`a list at height ${height} got a page of height ${page.height}`);
+/**
+ * The instructions in a namespace, each with its put. They are matched by id and order, because a gateway of release
+ * 0.5 removes the operations in other namespaces, and does not correct an instruction's `operation`.
+ */
+function* withPuts(transaction: TransactionRecord, namespace: string): Generator<[Instruction, InstructionPut]> {
+  const records = transaction.operations.filter((record) => record.namespace === namespace);
+  const puts = decodePuts(records.flatMap((record) => (record.kind === "put" ? [put(record.key, record.value)] : [])));
+  for (const found of transaction.instructions ?? []) {
+    const index = found.namespace === namespace ? puts.findIndex(({ id }) => id.id === found.id) : -1;
+    if (index >= 0) yield [found, puts.splice(index, 1)[0]!];
   }
 }

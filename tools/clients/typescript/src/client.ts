@@ -66,17 +66,21 @@ import { WATCH_OPTIONS, Watch, type WatchOptions } from "./watch.js";
 export { put, remove, require } from "./operations.js";
 export type * from "./responses.js";
 
+/** For each refusal of an unknown parameter, its name. A node of release 0.5 or older gives it only in words. */
+const unknownParameters = new WeakMap<Refused, string>();
+
 /** A node has refused a request. `code` is stable; the message says what to do. */
 export class Refused extends Error {
   override name = "Refused";
   readonly code: string;
   constructor(
     readonly status: number,
-    { code, detail, title, hint }: Record<string, string | undefined>,
+    { code, detail, title, hint, unknown_parameter }: Record<string, string | undefined>,
   ) {
     const text = detail ?? title ?? `the node answered with status ${status}`;
     super(hint ? `${text} (${hint})` : text);
     this.code = code ?? "unknown";
+    if (unknown_parameter !== undefined) unknownParameters.set(this, unknown_parameter);
   }
 }
 
@@ -214,7 +218,8 @@ const namespaceInUrl = (namespace: string): string => encodeURIComponent(checked
 /** The namespace in a path of the form `/v1/ROUTE/NAMESPACE/...`. */
 const namespaceIn = (path: string): string => decodeURIComponent(path.split(/[/?]/)[3]!);
 /** `fetch` drops a part of a path that is `.` or `..`, also where it is percent-encoded. */
-const isDropped = (key: Data): boolean => /^(%2e){1,2}$/.test(inUrl(key));
+const DROPPED = /^(%2e){1,2}$/;
+const isDropped = (key: Data): boolean => DROPPED.test(inUrl(key));
 
 /** The key in a path, as `inUrl` writes it, if a proxy that merges slashes or resolves dots would change it. */
 function fragileKey(path: string): string | undefined {
@@ -229,8 +234,11 @@ async function withExactKey<T>(path: string, open: (target: string) => Promise<T
   try {
     return await open(`${path.slice(0, -key.length)}-?exact_key=${key}`);
   } catch (error) {
-    if (error instanceof Refused && error.message.includes("no parameter 'exact_key'")) return open(path);
-    throw error;
+    if (!(error instanceof Refused)) throw error;
+    const unknown = unknownParameters.get(error) ?? /no parameter '(.*?)'/.exec(error.message)?.[1];
+    if (unknown !== "exact_key") throw error;
+    if (!DROPPED.test(key)) return open(path);
+    throw new Error("`fetch` cannot ask a node of this release for this key; use the quipu command", { cause: error });
   }
 }
 
@@ -770,7 +778,6 @@ export class Client {
    * a time, the node chooses the height, and the proof does not show that it chose right.
    */
   async proof(key: Data, options: Reading & { maxAgeMs?: number } = {}): Promise<Uint8Array> {
-    if (isDropped(key)) throw new Error("`fetch` cannot ask for the proof of this key; run: quipu get KEY --proof");
     const namespace = namespaceInUrl(options.namespace ?? "default");
     const path = `/v1/proof/${namespace}/${inUrl(key)}`;
     const query = { at: atParameter(options.at), max_age: inSeconds(options.maxAgeMs) };
@@ -807,12 +814,8 @@ export class Client {
     return this.#scanPages(`/v1/state/${namespaceInUrl(namespace)}?prefix=${inUrl(prefix)}${order}`, atParameter(at));
   }
 
-  /**
-   * Each value that the key has had, the oldest first unless `reverse` is set. Not for the keys `.` and `..`, which
-   * `fetch` cannot ask for.
-   */
+  /** Each value that the key has had, the oldest first unless `reverse` is set. */
   history(key: Data, namespace = "default", options: Period & { reverse?: boolean } = {}): AsyncGenerator<Change> {
-    if (isDropped(key)) throw new Error("`fetch` cannot ask for the history of this key; run: quipu history KEY");
     const query = { ...reverseQuery(options.reverse), ...periodQuery(options) };
     return this.#historyPages(`/v1/history/${namespaceInUrl(namespace)}/${inUrl(key)}`, query);
   }

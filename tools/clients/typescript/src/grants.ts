@@ -8,13 +8,13 @@
 
 import { type Client, Failed, Refused } from "./client.js";
 import { type Of, decode, toHex } from "./encoding.js";
-import { type InstructionPut, decodePuts } from "./instructions.js";
+import { type InstructionPut, combine, decodePuts } from "./instructions.js";
 import type { Operation } from "./ledger.js";
 import { put, require, toBytes } from "./operations.js";
 import { type Action, AllowanceRecord, Instruction, InstructionId } from "./records.js";
 import type { Applied } from "./responses.js";
 import { BadResponse } from "./shapes.js";
-import { type SubmitOptions, submitInstructions } from "./submit.js";
+import { type SubmitOptions, submitInstructions, submitUnreviewed } from "./submit.js";
 
 type Allowance = Of<typeof AllowanceRecord>;
 type Allow = Extract<Action, ["allow", unknown]>[1];
@@ -36,7 +36,8 @@ export async function submitGrant(client: Client, operations: Operation[], optio
   // The grant goes along for two reasons. If the ledger refuses it, the old allowance stays. And it uses up the
   // caller's id, so a repetition of the call grants nothing.
   const present = require(key, "present", namespace);
-  const revoked = await submitInstructions(client, [present, grant, withGrant(instruction, null), guards], options);
+  const revocation = combine(present, grant, withGrant(instruction, null), guards);
+  const revoked = await submitUnreviewed(client, revocation, options);
   try {
     const last = await allowanceBefore(client, record, revoked);
     if (last === null) {

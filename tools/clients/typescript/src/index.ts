@@ -12,6 +12,7 @@ export {
   type PaymentOptions,
   type RefundOptions,
   type SettleOptions,
+  type TransferOptions,
   UnknownRecord,
 } from "./asset-operations.js";
 export { Asset, type ProvenBalance, type StatementOptions, listAssets } from "./assets.js";

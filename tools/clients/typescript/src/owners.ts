@@ -70,13 +70,26 @@ export function explicitText({ owner, label }: Account): string {
 
 export const isSameAccount = (a: Account, b: Account): boolean => explicitText(a) === explicitText(b);
 
+const isSameOwner = (a: Owner, b: Owner): boolean => a[0] === b[0] && a[1] === b[1];
+
+type Cached = Digested & { time: number };
+/** The last membership that any directory of a client has read. */
+const lastRead = new WeakMap<Client, Cached>();
+
 /** Resolves names by the network's membership, which it caches, and revalidates after a few seconds. */
 export class Directory {
   readonly #client: Client;
-  #cached: (Digested & { time: number }) | undefined;
+  #cached: Cached | undefined;
 
   constructor(client: Client) {
     this.#client = client;
+  }
+
+  /** A directory that continues from the last read of another one. */
+  static continued(client: Client): Directory {
+    const directory = new Directory(client);
+    directory.#cached = lastRead.get(client);
+    return directory;
   }
 
   /** The member whose key the client signs with, and its organisation. */
@@ -126,6 +139,36 @@ export class Directory {
     };
   }
 
+  /** Whether the signer is `owner` or belongs to it. */
+  async actsFor(owner: Owner): Promise<boolean> {
+    return Object.values(await this.signer()).some((own) => isSameOwner(own, owner));
+  }
+
+  /** Whether `owner` is an organisation or a member in force. Only a yes may be a few seconds old. */
+  async includes([kind, name]: Owner): Promise<boolean> {
+    return (await this.#search((membership) => membership[`${kind}s`].find((one) => one.name === name))) !== undefined;
+  }
+
+  /** Whether they are a member and its organisation. A revoked member counts, because a new key brings it back. */
+  async areRelated(one: Owner, other: Owner): Promise<boolean> {
+    if (one[0] === other[0]) return false;
+    const [[, member], [, organisation]] = one[0] === "member" ? [one, other] : [other, one];
+    const listed = await this.#search((membership) => listedMembers(membership).find(({ name }) => name === member));
+    return listed?.organisation === organisation;
+  }
+
+  /** Writes an owner as a node does: without its prefix, unless the bare name would mean another. */
+  async shown(owner: Owner): Promise<string> {
+    const [kind, name] = owner;
+    const membership = (await this.#search((membership) => membership))!;
+    try {
+      if (!name.includes(":") && isSameOwner(resolve(name, membership) ?? ["member", name], owner)) return name;
+    } catch {
+      // The bare name is ambiguous.
+    }
+    return `${kind}:${name}`;
+  }
+
   /** Looks in the cached membership, and then in the current one. */
   async #search<T>(find: (membership: Membership) => T | undefined): Promise<T | undefined> {
     if (this.#cached && performance.now() - this.#cached.time <= MEMBERSHIP_MAX_AGE_MS) {
@@ -134,6 +177,7 @@ export class Directory {
     }
     const current = await this.#read();
     this.#cached = { ...current, time: performance.now() };
+    lastRead.set(this.#client, this.#cached);
     return find(current.membership);
   }
 

@@ -78,6 +78,8 @@ export interface RefusingRule {
   message: string | null;
   /** Why the rule could not be evaluated, such as an exhausted budget. Only in errors that the client throws. */
   error?: string;
+  /** The stable code of some errors: `budget_exhausted`. */
+  error_code?: string;
 }
 
 export type Policy = "write-once" | "owned" | "assets";
@@ -137,6 +139,8 @@ export interface Applied extends Version {
   id: string | null;
   /** Whether it is an earlier transaction, so that this call changed nothing. */
   repeated: boolean;
+  /** Those that the call has logged about its instructions. Never empty. */
+  warnings?: string[];
 }
 
 export interface AssetRecord {

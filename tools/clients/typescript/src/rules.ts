@@ -10,7 +10,7 @@ export const TRY_RULES = "/v1/rules/try";
 export const MOST_DECLARATIONS = 5;
 /** The time after which the client may ask again which namespaces have rules that read. */
 const MAX_AGE_MS = 60_000;
-/** Part of the `error` of a rule. */
+/** Part of the `error` of a rule. A node of release 0.5 or older sends no `error_code`. */
 const EXHAUSTED = "the budget of steps is exhausted";
 
 /** The result of a dry run. */
@@ -130,7 +130,8 @@ export function ruleOf({ rule, steps, budget }: Trial): RefusingRule | null {
 export function withError(rule: RefusingRule, trial: Trial): RefusingRule {
   const again = ruleOf(trial);
   const isSame = again?.namespace === rule.namespace && again?.name === rule.name;
-  return isSame && again.error ? { ...rule, error: again.error } : rule;
+  if (!isSame || !again.error) return rule;
+  return { ...rule, error: again.error, ...(again.error_code && { error_code: again.error_code }) };
 }
 
 /** A text that is equal for equal operations. */
@@ -145,10 +146,15 @@ export function needsOtherReads(result: Result, operation: Operation, given: num
 }
 
 /** The rule's message, followed by its name and the `outcome`. Control characters are escaped. */
-export function describeRule({ namespace, name, message, error }: RefusingRule, outcome: string): string {
+export function describeRule({ namespace, name, message, error, error_code }: RefusingRule, outcome: string): string {
   // If the budget has run out, the message would blame a check that has not ended.
-  if (error?.includes(EXHAUSTED)) message = error;
+  if (error_code ? error_code === "budget_exhausted" : error?.includes(EXHAUSTED)) message = error || EXHAUSTED;
   else if (error) outcome = `evaluation error: ${error}; ${outcome}`;
   const text = `${message || "refused"} (rule '${name}'${namespace ? ` of namespace ${namespace}` : ""}; ${outcome})`;
+  return escaped(text);
+}
+
+/** Escapes the control characters in a text for people. */
+export function escaped(text: string): string {
   return text.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, (letter) => `\\u{${letter.codePointAt(0)!.toString(16)}}`);
 }

@@ -14,7 +14,7 @@ import { type RouteOptions, Routes, type Shard, type Table } from "./routes.js";
 import { MOST_DECLARATIONS, contentOf } from "./rules.js";
 import { fetchShardProof } from "./shard-proofs.js";
 import type { SubmitOptions } from "./submit.js";
-import { type When, isTime } from "./time.js";
+import { type Period, type When, isTime, periodQuery } from "./time.js";
 
 const LONGEST_VALUE = 128 * 1024;
 const PAGE_SIZE = 1000;
@@ -82,7 +82,7 @@ export class Shards {
       delete: [1, SUBMIT_OPTIONS],
       apply: [1, SUBMIT_OPTIONS],
       scan: [1, ["at", "end", "reverse"], "throws"],
-      history: [1, ["former"]],
+      history: [1, ["former", "since", "until"]],
     });
   }
 
@@ -202,9 +202,11 @@ export class Shards {
    * The versions of a key on all shards, by block time. History stays on the ledger where it was made, so this also
    * needs the shards that were removed, unless `former` is false.
    */
-  async history(key: Data, { former = true }: { former?: boolean } = {}): Promise<ShardChange[]> {
+  async history(key: Data, options: Period & { former?: boolean } = {}): Promise<ShardChange[]> {
+    const { former = true } = options;
+    const period = periodQuery(options);
     const [stored, ring] = [storedKey(key), await this.ring()];
-    const read = (network: string) => this.#routes.retry(() => this.#historyOn(network, stored));
+    const read = (network: string) => this.#routes.retry(() => this.#historyOn(network, stored, period));
     // No key has moved yet.
     if (ring.epoch === 1n) return read((await this.#routes.table()).owners[bucketOf(key)]!);
     const histories = await Promise.all([...ring.ledgers, ...(former ? ring.former : [])].map(read));
@@ -325,12 +327,19 @@ export class Shards {
     });
   }
 
-  async #historyOn(shard: string, stored: Uint8Array): Promise<ShardChange[]> {
+  async #historyOn(shard: string, stored: Uint8Array, period: Period): Promise<ShardChange[]> {
     const changes: ShardChange[] = [];
-    const steps: Data[] = [`step/move/${this.namespace}`, `step/discard/${this.namespace}`];
-    for await (const change of (await this.#routes.client(shard)).history(stored, this.namespace)) {
+    for await (const change of (await this.#routes.client(shard)).history(stored, this.namespace, period)) {
       const first = change.operations?.[0];
-      const moved = first?.namespace === "quipu.system" && steps.includes(first.key);
+      const step = first?.namespace === "quipu.system" ? first.key : undefined;
+      const isDiscard = step === `step/discard/${this.namespace}`;
+      if (isDiscard) {
+        console.warn(
+          `shard '${(await this.#routes.shard(shard)).name}' was restored, and has discarded its copy of the key; it ` +
+            "lacks the writes after its backup, and any between the restore and the discard are lost",
+        );
+      }
+      const moved = isDiscard || step === `step/move/${this.namespace}`;
       changes.push({ ...change, key: toData(stored.subarray(2)), shard, moved });
     }
     return changes;

@@ -6,10 +6,11 @@ import { type Client, Failed, PrecheckFailed, Refused, VERIFIER } from "./client
 import { toHex } from "./encoding.js";
 import { combine, decodePuts, guardedIssuer, identity, isReplacedBy, issuerGuard, levelOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
-import { put, remove } from "./operations.js";
+import { deepCopy, put, remove } from "./operations.js";
 import { explicitText, isSameAccount, segment } from "./owners.js";
 import type { InstructionId } from "./records.js";
 import type { Applied, Data, Result, StoredInstruction } from "./responses.js";
+import { Review, isOfFormerIssuer } from "./review.js";
 import { findUndone } from "./undone.js";
 
 /** How often one call renews an issuer guard. Each renewal follows a take-over. */
@@ -30,6 +31,8 @@ export interface SubmitOptions {
  * If one earlier transaction has applied the same instructions, and all other puts and deletes, the result is that
  * transaction with `repeated` set. So after any error, and after a crash, it is safe to make the same call again.
  * The call throws instead if a later transaction has undone its change to an allowance, a freeze or a nominee.
+ *
+ * What `quipu tx apply` would warn of goes to `console.warn`, and into the result's `warnings`.
  */
 export async function submitInstructions(
   client: Client,
@@ -42,6 +45,19 @@ export async function submitInstructions(
     throw new RangeError('wait must be "committed" or "certified"; use Client.submit to not wait');
   }
   const operations = combine(...parts);
+  // Copied, because the caller may reuse its buffers while the review reads.
+  const copy = deepCopy(operations);
+  const review = new Review(client, operations);
+  await review.readReplaced();
+  return review.report(await submitUnreviewed(client, copy, options));
+}
+
+/** `submitInstructions` without its warnings, for the result of `combine`. */
+export async function submitUnreviewed(
+  client: Client,
+  operations: Operation[],
+  options: SubmitOptions,
+): Promise<Applied> {
   try {
     const { id, height, position } = await submitWithCurrentIssuers(client, operations, options);
     return { id, height, position, repeated: false };
@@ -57,8 +73,11 @@ export async function submitInstructions(
       if (undone) throw new PrecheckFailed("id_used", undone);
       if (earlier) return earlier;
     }
-    if (!(error instanceof Failed) || error.result.reason !== "requirement_failed") throw error;
-    const { detail, operation, result } = error;
+    if (!(error instanceof Failed)) throw error;
+    const isFormer = await repeatsFormerIssuer(client, operations, error);
+    if (!isFormer && error.result.reason !== "requirement_failed") throw error;
+    const { detail, operation } = error;
+    const result = isFormer ? { ...error.result, detail: "id_used" } : error.result;
     const explained = (message: string) => new Failed({ ...result, detail_message: message }, operations);
     const [level = 1] = decodePuts(operation ? [operation] : []).map(levelOf);
     if (detail === "malformed" && level > 1) {
@@ -67,7 +86,7 @@ export async function submitInstructions(
     }
     // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
     let earlier = await findEarlier(client, operations);
-    const isIdUsed = earlier !== null || error.detail === "id_used";
+    const isIdUsed = earlier !== null || result.detail === "id_used";
     if (earlier && options.wait === "certified") {
       if (client[VERIFIER].isEnabled) earlier = await proveEarlier(client, earlier.id, operations);
       // A receipt waits for a certificate, which covers all earlier blocks too.
@@ -112,6 +131,13 @@ async function submitWithCurrentIssuers(client: Client, given: Operation[], opti
       );
     }
   }
+}
+
+/** Whether the ledger has refused a payment of a former issuer that exists. It checks the signer before the id. */
+async function repeatsFormerIssuer(client: Client, operations: Operation[], failed: Failed): Promise<boolean> {
+  const [put] = failed.operation && failed.detail === "not_owner" ? decodePuts([failed.operation]) : [];
+  if (!put || !(await isOfFormerIssuer(client, operations, put))) return false;
+  return (await readInstruction(client, put.namespace, put.id)) !== null;
 }
 
 /** The stored instruction with this id, or null. */

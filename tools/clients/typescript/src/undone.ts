@@ -29,7 +29,8 @@ export async function findUndone(client: Client, operations: Operation[]): Promi
   return null;
 }
 
-function replacedRecord({ asset, action: [kind, content] }: InstructionPut): Uint8Array | null {
+/** The key of the record that an instruction sets or removes, whatever its value was. */
+export function replacedRecord({ asset, action: [kind, content] }: InstructionPut): Uint8Array | null {
   if (kind === "allow") return allowanceKey(asset, content);
   if (kind === "freeze") return RecordKey.write(["status", { account: content.account, asset }]);
   if (kind === "nominate" || kind === "takeover") return RecordKey.write(["nominee", asset]);

@@ -176,10 +176,36 @@ test("statements and histories are filtered and reversed across pages", live, as
   assert.deepEqual(await statement({ since, until, reverse: true }), within.toReversed());
   const before = (end) => lines.findLast(({ time }) => Number(time) < end)?.balance ?? "0.00";
   assert.deepEqual(await bob.statementBalances("bob", { since, until }), [since, until].map(before));
-  for (const [name, value] of Object.entries({ since: "today", until: new Date(NaN), reverse: "no", after: "x" })) {
+  for (const [name, value] of Object.entries({ since: 1.5, until: new Date(NaN), reverse: "no", after: "x" })) {
     await assert.rejects(statement({ reverse: true, [name]: value }), new RegExp(`Error: ${name} must`));
   }
   const key = quipu.fromHex((await bob.balance("bob")).record_key);
   const history = (reverse) => take(bob.client.history(key, "bank.balance", { reverse }));
   assert.deepEqual(await history(true), (await history(false)).reverse());
+});
+
+test("each instruction is reviewed after the earlier ones", live, async (t) => {
+  const { mock } = t.mock.method(console, "warn", () => {});
+  const { client, operations: build } = (await bank("ts-review")).mint;
+  const parts = [
+    await build.freeze("alice"),
+    await build.freeze("alice", { debitsOnly: true }),
+    await build.freeze("bob"),
+    await build.freeze("bob", { debitsOnly: true, replace: true }),
+    await build.unfreeze("bob"),
+    await build.setIssuer("bob"),
+    await build.setIssuer(null),
+  ];
+  const { warnings } = await quipu.submitInstructions(client, parts);
+  assert.match(String(warnings), /^alice .* frozen in full/);
+  assert.deepEqual(mock.calls.map((call) => call.arguments[0]), [warnings[0]]);
+  assert.ok(!("warnings" in (await quipu.submitInstructions(client, parts))));
+});
+
+test("a failed review does not stop the instruction", live, async (t) => {
+  t.mock.method(console, "warn", () => {});
+  const { mint, bob } = await bank("ts-blind");
+  t.mock.method(mint.client, "get", () => Promise.reject(new quipu.Refused(403, {})));
+  assert.match(String((await mint.freeze("alice")).warnings), /^cannot check whether alice was frozen/);
+  assert.equal((await bob.balance("alice")).status, "frozen");
 });

@@ -5,12 +5,14 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import test from "node:test";
 
-import { Client, Failed, OwnedKeys, Unsettled, put, readKey, require } from "quipu-client";
+import { Asset, Client, Failed, OwnedKeys, Unsettled, instructionsIn, put, readKey, require } from "quipu-client";
 
 import { Source, u64 } from "../dist/encoding.js";
 import { TransactionBody, readHeader } from "../dist/ledger.js";
 import { Directory } from "../dist/owners.js";
 import { Attested } from "../dist/receipt.js";
+import { Instruction, InstructionId } from "../dist/records.js";
+import { withError } from "../dist/rules.js";
 import { LOCKED, claim, refuse, startGateway } from "./gateway.js";
 
 const { QUIPU_NODES, QUIPU_DIR } = process.env;
@@ -30,6 +32,47 @@ async function behind(t, lies, ...others) {
   Object.assign(gateway.lies, lies);
   return Object.assign(client, { gateway });
 }
+
+test("payments are found although a gateway has removed operations", async (t) => {
+  const transfer = (...names) => {
+    const [payer, payee] = names.map((name) => ({ owner: ["member", name], label: null }));
+    const value = Instruction.write({ asset: "EUR", action: ["transfer", { payer, payee, amount: 1n }] });
+    return put(InstructionId.write({ owner: payer.owner, id: "invoice" }), value, "cash");
+  };
+  const shown = [transfer("ann", "eve"), transfer("cat", "bob")];
+  const operations = shown.map(([kind, fields]) => ({ kind, ...fields }));
+  for (const hidden of [[], [put("key", "value", "hidden")]]) {
+    const client = new Client("http://127.0.0.1:1");
+    const data = { status: "applied", operations, instructions: instructionsIn([...hidden, ...shown]) };
+    t.mock.method(client, "watch", () => [{ kind: "transaction", data }]);
+    const found = [];
+    for await (const { payment } of new Asset(client, "cash", "EUR").payments({ payee: "member:bob" })) {
+      found.push([payment.from, payment.to]);
+    }
+    assert.deepEqual(found, [["cat", "bob"]]);
+  }
+});
+
+test("an exhausted budget is recognised by its code or else by its text", () => {
+  const errors = [{ error: "reworded", error_code: "budget_exhausted" }, { error: "the budget of steps is exhausted" }];
+  const refusing = { namespace: "default", name: "limit", message: "Too much." };
+  for (const error of errors) {
+    const rule = withError(refusing, { rule: { ...refusing, ...error } });
+    assert.match(new Failed({ id: "00", reason: "requirement_failed", rule }).message, new RegExp(`^${error.error}`));
+  }
+});
+
+test("an unknown parameter is recognised by its field or else by its text", async (t) => {
+  const responses = [];
+  t.mock.method(globalThis, "fetch", async () => responses.shift());
+  const client = new Client("http://127.0.0.1:1");
+  for (const problem of [{ unknown_parameter: "exact_key" }, { detail: "this route has no parameter 'exact_key'" }]) {
+    const refusal = () => Response.json({ code: "invalid_request", ...problem }, { status: 400 });
+    responses.push(refusal(), Response.json({ code: "not_found" }, { status: 404 }), refusal());
+    assert.equal(await client.get("a//b"), null);
+    await assert.rejects(client.history(".").next(), /cannot ask a node of this release/);
+  }
+});
 
 test("a rejected expiry is not signed again, and a false time is not followed", live, async (t) => {
   function postdate(data) {

@@ -75,7 +75,8 @@ test("keys that paths lose are read", live, async () => {
   await client.submit([put(".", "one"), put("..", "two"), put("...", "three"), remove("..")]);
   const values = await Promise.all([".", "..", "..."].map(async (key) => (await client.get(key))?.value));
   assert.deepEqual(values, ["one", undefined, "three"]);
-  assert.throws(() => client.history("."), /cannot ask/);
+  assert.equal((await client.history("..", "default", { reverse: true }).next()).value.deleted, true);
+  assert.equal(verifyProof(await client.proof("."), await client.genesis(), ".").value, "one");
 });
 
 test("a scan goes over all pages", live, async () => {

@@ -175,6 +175,7 @@ class Client:
     _is_impatient: bool
     _is_local: bool
     _zero: Any
+    _membership: Any
     _connection_pool: object
     def __init__(
         self,

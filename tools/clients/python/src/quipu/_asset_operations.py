@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias, cast
 
 import quipu
 from blake3 import blake3
@@ -12,10 +12,14 @@ from quipu._amounts import Amount, parse_amount, parse_total
 from quipu._asset_state import AssetReader, AssetState
 from quipu._instructions import allowance_key, guards, kind_name
 from quipu._owners import Account, Directory, Owner, account_text, checked_name, owner_text
+from quipu._review import ReplacingFreeze
 from quipu._submit import read_instruction
 from quipu.responses import Allowance, Condition, Operation
 
 _Action: TypeAlias = tuple[str, Any]
+_Payment: TypeAlias = tuple[Account, Account, int]  # the payer, the payee and the amount
+
+_LONGEST_ID = 64  # bytes
 
 
 class _Stored(NamedTuple):
@@ -55,18 +59,24 @@ class AssetOperations:
 
     def issue(self, amount: Amount, *, payee: str, id: str) -> list[Operation]:
         asset = self._asset(is_fresh=True)
-        for earlier in self._earlier_uses(checked_name(id, "an id"), "transfer", asset):
-            payer, height = earlier.content.payer, int(earlier.record["version"]["height"])
-            if payer == asset.issuer or self._reader.was_issuer(payer, height):
-                # The guard also names the former issuer, so a node cannot invent one and have it debited.
-                asset = asset._replace(later_issuer=payer)
-                break
         payment = self._payment(amount, asset.issuer, payee, asset)
-        return self._instruct(asset.issuer[0], id, ("transfer", payment), asset)
+        if earlier := self._earlier_payment(checked_name(id, "an id"), "transfer", payment, asset):
+            # The guard also names the former issuer, so a node cannot invent one and have it debited.
+            asset = asset._replace(later_issuer=earlier.content.payer)
+            return self._instruct(earlier.owner, id, ("transfer", earlier.content), asset)
+        return self._instruct(asset.issuer[0], self._scoped_id(id, "owner", asset.issuer), ("transfer", payment), asset)
 
-    def transfer(self, amount: Amount, *, payee: str, id: str, payer: str | None = None) -> list[Operation]:
+    def transfer(
+        self,
+        amount: Amount,
+        *,
+        payee: str,
+        id: str,
+        payer: str | None = None,
+        id_scope: Literal["owner", "account"] = "owner",
+    ) -> list[Operation]:
         account = self._account(payer)
-        return self._pay("transfer", account[0], id, amount, account, payee)
+        return self._pay("transfer", account[0], self._scoped_id(id, id_scope, account), amount, account, payee)
 
     def allow(
         self,
@@ -106,12 +116,19 @@ class AssetOperations:
         return self._pay("draw", owner, id, amount, account, payee)
 
     def hold(
-        self, amount: Amount, *, payee: str, id: str, deadline: datetime | int, payer: str | None = None
+        self,
+        amount: Amount,
+        *,
+        payee: str,
+        id: str,
+        deadline: datetime | int,
+        payer: str | None = None,
+        id_scope: Literal["owner", "account"] = "owner",
     ) -> list[Operation]:
         asset = self._asset()
         payment = self._payment(amount, self._account(payer), payee, asset)
         action = "hold", (payment, milliseconds(deadline, "a deadline"))
-        return self._instruct(payment[0][0], checked_name(id, "an id"), action, asset)
+        return self._instruct(payment[0][0], self._scoped_id(id, id_scope, payment[0]), action, asset)
 
     def post(self, hold: str, *, payer: str, amount: Amount | None = None, id: str | None = None) -> list[Operation]:
         asset, held = self._asset(), self._held(hold, payer)
@@ -143,9 +160,14 @@ class AssetOperations:
         closed = self._account(account)
         return self._instruct(closed[0], id, ("close", closed), self._asset())
 
-    def freeze(self, account: str, *, debits_only: bool = False, id: str | None = None) -> list[Operation]:
+    def freeze(
+        self, account: str, *, debits_only: bool = False, replace: bool = False, id: str | None = None
+    ) -> list[Operation]:
         status = "debits_frozen" if quipu._checked_flag(debits_only, "debits_only") else "frozen"
-        return self._as_issuer(id, ("freeze", (self._directory.account(account), status)))
+        operations = self._as_issuer(id, ("freeze", (self._directory.account(account), status)))
+        if quipu._checked_flag(replace, "replace"):
+            operations[0] = cast(Operation, ReplacingFreeze(operations[0]))
+        return operations
 
     def unfreeze(self, account: str, *, id: str | None = None) -> list[Operation]:
         return self._as_issuer(id, ("freeze", (self._directory.account(account), None)))
@@ -153,7 +175,8 @@ class AssetOperations:
     def force_transfer(self, amount: Amount, *, payer: str, payee: str, id: str) -> list[Operation]:
         asset = self._asset(is_fresh=True)
         payment = self._payment(amount, self._directory.account(payer), payee, asset)
-        return self._instruct_once(asset.issuer[0], checked_name(id, "an id"), ("order", payment), asset)
+        earlier = self._earlier_payment(checked_name(id, "an id"), "order", payment, asset)
+        return self._instruct(earlier.owner if earlier else asset.issuer[0], id, ("order", payment), asset)
 
     def set_issuer(self, account: str | None, *, id: str | None = None) -> list[Operation]:
         return self._as_issuer(id, ("nominate", None if account is None else self._directory.account(account)))
@@ -204,6 +227,54 @@ class AssetOperations:
         owners = self._directory.signer() if asset.later_issuer and self._client.key else ()
         return filter(None, (self._stored(owner, id, kind) for owner in owners))
 
+    def _earlier_payment(self, id: str, kind: str, payment: _Payment, asset: AssetState) -> _Stored | None:
+        """The same issue or forced transfer under this id, if the asset has been taken over. The caller sends that
+        instruction unchanged: the ledger refuses it, and `submit` then finds the transaction that made it."""
+        if asset.later_issuer is None:
+            return None
+
+        def is_same(stored: _Stored) -> bool:
+            if kind == "order":
+                return bool(stored.content == payment)
+            if stored.content[1:] != payment[1:]:
+                return False
+            payer, height = stored.content.payer, int(stored.record["version"]["height"])
+            return payer == asset.issuer or self._reader.was_issuer(payer, height)
+
+        if own := next(filter(is_same, self._earlier_uses(id, kind, asset)), None):
+            return own
+        # The ledger refuses any other signer, and that is the error to show.
+        if self._client.key and asset.issuer[0] not in self._directory.signer():
+            return None
+        if read_instruction(self._client, self._namespace, asset.issuer[0], id):
+            return None
+        for owner in self._reader.former_owners(asset):
+            if (stored := self._stored(owner, id, kind)) and is_same(stored):
+                return stored
+        return None
+
+    def _scoped_id(self, written: str, scope: Literal["owner", "account"], payer: Account) -> str:
+        """The id that the ledger stores. An account with a label has two forms of each id, `ID` and `LABEL:ID`. If it
+        has used only the form of the other scope, that one is taken, so that a repetition does not pay twice."""
+        if scope not in ("owner", "account"):
+            raise InvalidValue(f'id_scope must be "owner" or "account", not {scope!r}')
+        checked_name(written, "an id")
+        if payer[1] is None:
+            return written
+        labelled = f"{payer[1]}:{written}"
+        if scope == "owner" and len(labelled.encode()) > _LONGEST_ID:
+            return written
+        checked_name(labelled, "with the account's label, an id")
+        own, other = (labelled, written) if scope == "account" else (written, labelled)
+        return other if self._has_paid(payer, other) and not self._has_paid(payer, own) else own
+
+    def _has_paid(self, payer: Account, id: str) -> bool:
+        """Whether `id` is that of a transfer or a hold from this account, in any asset of the namespace."""
+        if not (record := read_instruction(self._client, self._namespace, payer[0], id)):
+            return False
+        _, (kind, content) = verify.decode(verify.Instruction, bytes.fromhex(record["value"]))
+        return kind in ("transfer", "hold") and (content.payment if kind == "hold" else content).payer == payer
+
     def _default_spender(self, id: str, payer: Account) -> Owner:
         """The spender of an earlier draw with this id and payer, so that the id pays once, or else the signer."""
         owners = self._directory.signer()
@@ -215,7 +286,7 @@ class AssetOperations:
     def _account(self, text: str | None) -> Account:
         return (self._directory.signer()[0], None) if text is None else self._directory.account(text)
 
-    def _payment(self, amount: Amount, payer: Account, payee: str, asset: AssetState) -> tuple[Account, Account, int]:
+    def _payment(self, amount: Amount, payer: Account, payee: str, asset: AssetState) -> _Payment:
         return payer, self._directory.account(payee), parse_amount(amount, asset.definition.decimals)
 
     def _asset(self, is_fresh: bool = False) -> AssetState:
@@ -245,7 +316,10 @@ class AssetOperations:
         stored = self._stored(account[0], checked_name(hold, "a hold's id"), "hold")
         if stored and stored.content.payment.payer == account:
             return stored.content.payment
-        raise UnknownRecord("unknown_hold", f"{account_text(account)!r} has no hold {hold!r} in {self._name!r}")
+        cause = f"{account_text(account)!r} has no hold {hold!r} in {self._name!r}"
+        if account[1] is not None:
+            cause += f"; if its id has the scope of the account, write {f'{account[1]}:{hold}'!r}"
+        raise UnknownRecord("unknown_hold", cause)
 
 
 class UnknownRecord(InvalidValue):

@@ -1,11 +1,14 @@
 """Reads and caches what instructions must know about their asset."""
 
 import time
+from collections.abc import Iterator
+from datetime import date
 from typing import Any, NamedTuple
 
 import quipu
 from quipu import verify
-from quipu._owners import Account, segment
+from quipu._instructions import issuer_key
+from quipu._owners import Account, Owner, segment
 
 # In seconds. The first take-over makes no guard fail, so only another read reveals it.
 _MAX_AGE = 5
@@ -24,7 +27,8 @@ class AssetState(NamedTuple):
 
 class AssetReader:
     def __init__(self, client: quipu.Client, namespace: str, name: str) -> None:
-        self._client, self._path = client, f"/v1/assets/{segment(namespace)}/{segment(name)}"
+        self._client, self._path = client, asset_path(namespace, name)
+        self._issuer_record = issuer_key(name), f"{namespace}.balance"
         self._state: AssetState | None = None
         self._read_at = 0.0
 
@@ -34,10 +38,30 @@ class AssetReader:
         self._state = state = self._read()
         return state
 
+    def former_owners(self, asset: AssetState) -> list[Owner]:
+        """The owners of the former issuers, except the current issuer's. Any but the first is missing if the node has
+        pruned its take-over, or does not serve the history."""
+        owners = {asset.definition.issuer.owner}
+        try:
+            for change in self._client.history(*self._issuer_record, reverse=True):
+                if change["value"] is not None:
+                    owners.add(verify.decode(verify.Account, quipu.as_bytes(change["value"])).owner)
+        except quipu.Busy:
+            raise
+        except quipu.Refused:
+            pass
+        return sorted(owners - {asset.issuer[0]})
+
     def was_issuer(self, account: Account, height: int) -> bool:
-        """Whether `account` was the issuer before or after this block."""
-        states = (self._read(at=at) for at in (height, height - 1))
-        return any(state and state.issuer == account for state in states)
+        """Whether `account` was the issuer before or after this block. If that state is pruned, the answer is yes,
+        because a second payment cannot be taken back."""
+        try:
+            states = (self._read(at=at) for at in (height, height - 1))
+            return any(state and state.issuer == account for state in states)
+        except quipu.Refused as refused:
+            if refused.code == "not_known_here":
+                return True
+            raise
 
     def cached(self) -> AssetState | None:
         """Like `current`, but it may be a few seconds old."""
@@ -51,3 +75,21 @@ class AssetReader:
         record = found.get("issuer_record")
         issuer = verify.decode(verify.Account, bytes.fromhex(record)) if record else None
         return AssetState(definition, issuer, found.get("issued", "0"), found.get("controls", False))
+
+
+def asset_path(namespace: str, name: str) -> str:
+    return f"/v1/assets/{segment(namespace)}/{segment(name)}"
+
+
+def pages(client: quipu.Client, path: str, field: str, at: int | str | date | None, **query: Any) -> Iterator[Any]:
+    """The items of a list in the HTTP API, all at one height."""
+    at = quipu._checked_at(at)
+    page = client.ask(path, at=at, **query)
+    while True:
+        yield from page[field]
+        if page["next"] is None:
+            return
+        height = page["height"]
+        page = client.ask(path, at=at, **query | {"after": page["next"]})
+        if page["height"] != height:
+            raise quipu.BadResponse(f"a list at height {height} got a page of height {page['height']}")

@@ -12,8 +12,8 @@ from typing import Any
 
 import quipu
 from quipu import verify
-from quipu._instructions import InstructionPut, decode_puts
-from quipu._submit import Options, submit
+from quipu._instructions import InstructionPut, combine, decode_puts
+from quipu._submit import Options, submit, submit_unreviewed
 from quipu.responses import Applied, Operation
 
 
@@ -33,7 +33,7 @@ def submit_grant(client: quipu.Client, operations: list[Operation], options: Opt
     # The grant goes along for two reasons. If the ledger refuses it, the old allowance stays. And it uses up the
     # caller's id, so a repetition of the call grants nothing.
     present = quipu.require(key, "present", namespace)
-    revoked = submit(client, present, grant, _with_limit(put, None), guards, **options)
+    revoked = submit_unreviewed(client, combine(present, grant, _with_limit(put, None), guards), options)
     try:
         last = _allowance_before(client, namespace, key, (int(revoked["height"]), int(revoked["position"])))
         if last is None:

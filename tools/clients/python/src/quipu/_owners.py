@@ -4,6 +4,7 @@ import hashlib
 import itertools
 import json
 import time
+from contextlib import suppress
 from typing import TypeAlias
 
 from quipu import Client, InvalidType, InvalidValue, as_bytes, in_url, public_key
@@ -12,6 +13,7 @@ from quipu.responses import Member, Network
 Owner: TypeAlias = tuple[str, str]  # "member" or "organisation", and a name
 Account: TypeAlias = tuple[Owner, str | None]  # with its label
 _Digests: TypeAlias = tuple[str, str | None]  # of the members in force, and of the revoked ones if there are any
+_Cached: TypeAlias = tuple[float, Network, _Digests]  # with the monotonic time of the read
 
 _MEMBERSHIP_MAX_AGE = 5  # seconds
 
@@ -51,9 +53,10 @@ def explicit_text(account: Account) -> str:
 class Directory:
     """Resolves names by the network's membership, which it caches, and revalidates after a few seconds."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, cached: _Cached | None = None) -> None:
+        """Pass `client._membership` as `cached` to continue from the last read of another directory."""
         self._client = client
-        self._cached: tuple[float, Network, _Digests] | None = None
+        self._cached = cached
 
     def signer(self) -> tuple[Owner, Owner]:
         """The member whose key the client signs with, and its organisation."""
@@ -100,9 +103,31 @@ class Directory:
         owner, slash, label = text.partition("/")
         return self.owner(owner), checked_name(label, "an account's label") if slash else None
 
+    def includes(self, owner: Owner) -> bool:
+        """Whether `owner` is an organisation or a member in force. Only a yes may be a few seconds old."""
+        kind, name = owner
+        networks = map(self._network, (False, True))
+        listings = (network["members"] if kind == "member" else network["organisations"] for network in networks)
+        return any(one["name"] == name for listing in listings for one in listing)
+
+    def are_related(self, one: Owner, other: Owner) -> bool:
+        """Whether they are a member and its organisation. A revoked member counts, because a new key brings it back."""
+        network = self._network(False)
+        listed = itertools.chain(network["members"], network.get("revoked_members", []))
+        return any({one, other} == {("member", it["name"]), ("organisation", it["organisation"])} for it in listed)
+
+    def shown(self, owner: Owner) -> str:
+        """Writes an owner as a node does: without its prefix, unless the bare name would mean another."""
+        kind, name = owner
+        with suppress(InvalidValue):
+            if ":" not in name and (_resolve(name, self._network(False)) or ("member", name)) == owner:
+                return name
+        return f"{kind}:{name}"
+
     def _network(self, is_fresh: bool) -> Network:
         if is_fresh or self._cached is None or time.monotonic() - self._cached[0] > _MEMBERSHIP_MAX_AGE:
             self._cached = time.monotonic(), *self._read_network()
+            self._client._membership = self._cached
         return self._cached[1]
 
     def _read_network(self) -> tuple[Network, _Digests]:

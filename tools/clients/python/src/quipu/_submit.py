@@ -7,6 +7,7 @@ import quipu
 from quipu._asset_state import AssetReader
 from quipu._instructions import Operations, combine, decode_puts, guarded_issuer, issuer_guard
 from quipu._owners import Owner, explicit_text, segment
+from quipu._review import Review, is_of_former_issuer
 from quipu._undone import find_undone
 from quipu.responses import Applied, Operation, Result
 
@@ -42,11 +43,19 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
 
     If one earlier transaction has applied the same instructions, and all other puts and deletes, the result is that
     transaction with `repeated` set. So after any error, and after a crash, it is safe to make the same call again.
-    The call raises instead if a later transaction has undone its change to an allowance, a freeze or a nominee."""
+    The call raises instead if a later transaction has undone its change to an allowance, a freeze or a nominee.
+
+    What `quipu tx apply` would warn of is logged, and listed in the result's `warnings`."""
     refuse_asyncio(client, "Client.submit_instructions")
     if options.get("wait", "committed") not in ("committed", "certified"):
         raise quipu.InvalidValue('wait must be "committed" or "certified"; use Client.submit to not wait')
     operations = combine(*parts)
+    review = Review(client, operations)
+    return review.report(submit_unreviewed(client, operations, options))
+
+
+def submit_unreviewed(client: quipu.Client, operations: list[Operation], options: Options) -> Applied:
+    """`submit` without its warnings, for the result of `combine`."""
     try:
         result = _submit_with_current_issuers(client, operations, options)
     except quipu.PrecheckFailed:
@@ -66,8 +75,11 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
         if failed.detail == "malformed" and failed.operation:
             if (puts := decode_puts([failed.operation])) and puts[0].level() > 1:
                 raise _explained(failed, _NEEDS_LEVEL.format(puts[0].level()), operations) from None
+        if _repeats_former_issuer(client, operations, failed):
+            failed.detail = failed.result["detail"] = "id_used"
         # Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
-        if failed.result["reason"] == "requirement_failed" and (earlier := _find_earlier(client, operations)):
+        may_repeat = failed.detail == "id_used" or failed.result["reason"] == "requirement_failed"
+        if may_repeat and (earlier := _find_earlier(client, operations)):
             if options.get("wait") == "certified":
                 if client._verifies():
                     earlier = _prove_earlier(client, earlier["id"], operations)
@@ -106,6 +118,15 @@ def _submit_with_current_issuers(client: quipu.Client, operations: list[Operatio
                 raise _explained(failed, "the payer is no longer the asset's issuer", operations) from None
             operations = [issuer_guard(namespace, name, asset.issuer) if old in cause else old for old in operations]
     return client.submit(operations, **options)
+
+
+def _repeats_former_issuer(client: quipu.Client, operations: list[Operation], failed: quipu.Failed) -> bool:
+    """Whether the ledger has refused a payment of a former issuer that exists. It checks the signer before the id."""
+    puts = decode_puts([failed.operation]) if failed.operation and failed.detail == "not_owner" else []
+    return any(
+        is_of_former_issuer(client, operations, put) and read_instruction(client, put.namespace, *put.id)
+        for put in puts
+    )
 
 
 def _explained(failed: quipu.Failed, message: str, operations: list[Operation]) -> quipu.Failed:

@@ -12,19 +12,21 @@ def find_undone(client: quipu.Client, operations: list[Operation]) -> str | None
     last_puts = {}
     for put in decode_puts(operations):
         # Without a guard, the put may be ordinary data.
-        if (key := _replaced_record(put)) and f"{put.namespace}.balance" in namespaces:
+        if (key := replaced_record(put)) and f"{put.namespace}.balance" in namespaces:
             last_puts[put.namespace, key] = put
     for (_, key), put in last_puts.items():
-        if change := _change_since(put, _read(client, put, key)):
+        if change := _change_since(put, read_record(client, put, key)):
             # A nomination that its nominee has accepted has had its effect.
-            if put.kind == "nominate" and put.content and _read(client, put, issuer_key(put.asset)) == _nominee(put):
+            is_nomination = put.kind == "nominate" and put.content
+            if is_nomination and read_record(client, put, issuer_key(put.asset)) == _nominee(put):
                 continue
             advice = "to make it again, give it a new id"
             return f"{put.id.id} was made earlier, but has since been undone: {change}; {advice}"
     return None
 
 
-def _read(client: quipu.Client, put: InstructionPut, key: bytes) -> bytes | None:
+def read_record(client: quipu.Client, put: InstructionPut, key: bytes) -> bytes | None:
+    """Reads a key of the namespace that has the balances for `put`."""
     entry = client.get(key, f"{put.namespace}.balance")
     return None if entry is None else bytes(quipu.as_bytes(entry["value"]))
 
@@ -33,7 +35,8 @@ def _nominee(put: InstructionPut) -> bytes | None:
     return None if put.content is None else bytes(verify.encode(verify.Account, put.content))
 
 
-def _replaced_record(put: InstructionPut) -> bytes | None:
+def replaced_record(put: InstructionPut) -> bytes | None:
+    """The key of the record that an instruction sets or removes, whatever its value was."""
     if put.kind in ("nominate", "takeover"):
         return bytes(verify.encode(verify.RecordKey, ("nominee", put.asset)))
     if put.kind == "allow":

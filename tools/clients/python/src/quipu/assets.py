@@ -12,16 +12,18 @@ import os
 from collections.abc import Generator, Iterator
 from datetime import date, datetime
 from itertools import takewhile
-from typing import Any, NamedTuple, Unpack
+from typing import Any, Literal, NamedTuple, Unpack
 
 import quipu
 from quipu import verify
 from quipu._amounts import Amount, format_amount, parse_amount
 from quipu._asset_operations import AssetOperations, UnknownRecord, milliseconds
+from quipu._asset_state import asset_path, pages
 from quipu._grants import submit_grant
 from quipu._instructions import (
     ASSETS_POLICY,
     SYSTEM_NAMESPACE,
+    InstructionPut,
     ProvenPayments,
     asset_key,
     combine,
@@ -63,6 +65,7 @@ __all__ = [
 
 _LAST_POSITION = 2**32 - 1
 _TAKEOVER_ATTEMPTS = 5
+_SMALLEST_MILLISECONDS = 10**12  # in 2001; a node could take a shorter number for seconds or for a date
 
 
 class ProvenBalance(NamedTuple):
@@ -79,7 +82,7 @@ class ProvenBalance(NamedTuple):
 
 def list_assets(client: quipu.Client, namespace: str, at: int | str | date | None = None) -> Iterator[AssetRecord]:
     """The assets of a namespace, now or after the block `at`."""
-    return _pages(client, f"/v1/assets/{segment(quipu.checked_namespace(namespace))}", "assets", at)
+    return pages(client, f"/v1/assets/{segment(quipu.checked_namespace(namespace))}", "assets", at)
 
 
 class Asset:
@@ -93,7 +96,7 @@ class Asset:
         self.client = client
         self.namespace, self.name = quipu.checked_namespace(namespace), checked_name(name, "an asset's name")
         self._directory = Directory(client)
-        self._path = f"/v1/assets/{segment(namespace)}/{segment(name)}"
+        self._path = asset_path(namespace, name)
         self.operations = AssetOperations(client, self._directory, namespace, name)
 
     def define(
@@ -117,10 +120,19 @@ class Asset:
         return submit(self.client, self.operations.issue(amount, payee=payee, id=id), **options)
 
     def transfer(
-        self, amount: Amount, *, payee: str, id: str, payer: str | None = None, **options: Unpack[Options]
+        self,
+        amount: Amount,
+        *,
+        payee: str,
+        id: str,
+        payer: str | None = None,
+        id_scope: Literal["owner", "account"] = "owner",
+        **options: Unpack[Options],
     ) -> Applied:
-        """Pays at once. The payer's owner can use `id`, such as an invoice's number, once in the namespace."""
-        return submit(self.client, self.operations.transfer(amount, payee=payee, id=id, payer=payer), **options)
+        """Pays at once. The payer's owner can use `id`, such as an invoice's number, once in the namespace. With
+        `id_scope="account"`, each of its accounts can, and the ledger stores `LABEL:ID`."""
+        operations = self.operations.transfer(amount, payee=payee, id=id, payer=payer, id_scope=id_scope)
+        return submit(self.client, operations, **options)
 
     def allow(
         self,
@@ -166,11 +178,12 @@ class Asset:
         id: str,
         deadline: datetime | int,
         payer: str | None = None,
+        id_scope: Literal["owner", "account"] = "owner",
         **options: Unpack[Options],
     ) -> Applied:
         """Reserves an amount until `deadline`, a datetime or milliseconds since 1970. `id` names the hold. A retry must
-        have the same deadline."""
-        operations = self.operations.hold(amount, payee=payee, id=id, deadline=deadline, payer=payer)
+        have the same deadline. `id_scope` is as in `transfer`."""
+        operations = self.operations.hold(amount, payee=payee, id=id, deadline=deadline, payer=payer, id_scope=id_scope)
         return submit(self.client, operations, **options)
 
     def post(
@@ -197,11 +210,18 @@ class Asset:
         return submit(self.client, self.operations.close(account, id=id), **options)
 
     def freeze(
-        self, account: str, *, debits_only: bool = False, id: str | None = None, **options: Unpack[Options]
+        self,
+        account: str,
+        *,
+        debits_only: bool = False,
+        replace: bool = False,
+        id: str | None = None,
+        **options: Unpack[Options],
     ) -> Applied:
         """Stops payments from an account, and also those to it unless `debits_only` is set. Only the issuer can, and
-        only in a namespace with controls."""
-        return submit(self.client, self.operations.freeze(account, debits_only=debits_only, id=id), **options)
+        only in a namespace with controls. If `debits_only` replaces a full freeze, it warns unless `replace` is set."""
+        operations = self.operations.freeze(account, debits_only=debits_only, replace=replace, id=id)
+        return submit(self.client, operations, **options)
 
     def unfreeze(self, account: str, *, id: str | None = None, **options: Unpack[Options]) -> Applied:
         """Makes a frozen account active again."""
@@ -255,16 +275,16 @@ class Asset:
         was never opened.
 
         `after` selects the blocks after that height. `since` (inclusive) and `until` (exclusive) are times as in
-        `Client.get`, or milliseconds since 1970."""
+        `Client.history`."""
         start = None if quipu._checked_height(after, "after") is None else f"{after}.{_LAST_POSITION}"
         period = _period(since=since, until=until)
         path = f"{self._account_path(account)}/statement"
         if not quipu._checked_flag(reverse, "reverse"):
-            return _pages(self.client, path, "postings", at, after=start, **period)
+            return pages(self.client, path, "postings", at, after=start, **period)
         if after is not None and not str(after).isdecimal():
             raise quipu.InvalidValue("after must be a height, such as 7")
         # In reverse, the node's `after` would select the older blocks.
-        postings = _pages(self.client, path, "postings", at, reverse="true", **period)
+        postings = pages(self.client, path, "postings", at, reverse="true", **period)
         return takewhile(lambda posting: int(posting["version"]["height"]) > int(after or 0), postings)
 
     def statement_balances(
@@ -283,17 +303,17 @@ class Asset:
     def accounts(self, owner: str | None = None, at: int | str | date | None = None) -> Iterator[AccountRecord]:
         """All accounts, or those of one owner, at one height."""
         named = None if owner is None else explicit_text((self._directory.owner(owner), None))
-        return _pages(self.client, f"{self._path}/accounts", "accounts", at, owner=named)
+        return pages(self.client, f"{self._path}/accounts", "accounts", at, owner=named)
 
     def holds(self, account: str | None = None, at: int | str | date | None = None) -> Iterator[Hold]:
         """All open holds, or those from or to one account."""
         named = None if account is None else explicit_text(self._directory.account(account))
-        return _pages(self.client, f"{self._path}/holds", "holds", at, account=named)
+        return pages(self.client, f"{self._path}/holds", "holds", at, account=named)
 
     def allowances(self, account: str | None = None, at: int | str | date | None = None) -> Iterator[Allowance]:
         """All allowances, or those on one account, including those that have expired or are used up."""
         named = None if account is None else explicit_text(self._directory.account(account))
-        return _pages(self.client, f"{self._path}/allowances", "allowances", at, account=named)
+        return pages(self.client, f"{self._path}/allowances", "allowances", at, account=named)
 
     def instruction(self, owner: str, id: str) -> StoredInstruction | None:
         """The instruction for which an owner has used `id`, in any asset of the namespace. None if the id is unused."""
@@ -312,13 +332,9 @@ class Asset:
         for event in self.client.watch(since, self.namespace, asset=self.name, account=named, after=after):
             if event[0] != "transaction" or event[1]["status"] != "applied":
                 continue
-            for found in event[1].get("instructions", []):
-                if (found["namespace"], found["asset"]) != (self.namespace, self.name) or not is_payment(found):
-                    continue
+            for found, put in _with_puts(event[1], self.namespace):
                 # The text of an account depends on the membership at its block, so the bytes are compared.
-                put = event[1]["operations"][int(found["operation"])]
-                [decoded] = decode_puts([quipu.put(put["key"], put["value"])])
-                if account in (None, decoded.payment()[1]):
+                if found["asset"] == self.name and is_payment(found) and account in (None, put.payment()[1]):
                     yield found, event[1]
 
     def proven_balance(
@@ -374,22 +390,23 @@ class Asset:
         return f"{self._path}/accounts/{segment(explicit_text(self._directory.account(account)))}"
 
 
+def _with_puts(transaction: TransactionEvent, namespace: str) -> Iterator[tuple[Instruction, InstructionPut]]:
+    """The instructions in a namespace, each with its put. They are matched by id and order, because a gateway of
+    release 0.5 removes the operations in other namespaces, and does not correct an instruction's `operation`."""
+    records = (record for record in transaction["operations"] if record["namespace"] == namespace)
+    puts = decode_puts([quipu.put(record["key"], record["value"]) for record in records if record["kind"] == "put"])
+    for found in transaction.get("instructions", []):
+        if found["namespace"] == namespace and (put := next((put for put in puts if put.id.id == found["id"]), None)):
+            puts.remove(put)
+            yield found, put
+
+
 def _period(**times: int | str | date | None) -> dict[str, Any]:
     def bound(time: int | str | date, name: str) -> int | str:
-        # Older nodes take milliseconds, but no text.
-        return milliseconds(time, name) if isinstance(time, datetime | int) else quipu._checked_bound(time, name)
+        if not isinstance(time, datetime | int):
+            return quipu._checked_bound(time, name)
+        # Older nodes take milliseconds, but no text. No block is as old as the short numbers, so 0 selects the same.
+        number = milliseconds(time, name)
+        return 0 if isinstance(time, datetime) and number < _SMALLEST_MILLISECONDS else number
 
     return {name: bound(time, name) for name, time in times.items() if time is not None}
-
-
-def _pages(client: quipu.Client, path: str, field: str, at: int | str | date | None, **query: Any) -> Iterator[Any]:
-    at = quipu._checked_at(at)
-    page = client.ask(path, at=at, **query)
-    while True:
-        yield from page[field]
-        if page["next"] is None:
-            return
-        height = page["height"]
-        page = client.ask(path, at=at, **query | {"after": page["next"]})
-        if page["height"] != height:
-            raise quipu.BadResponse(f"a list at height {height} got a page of height {page['height']}")

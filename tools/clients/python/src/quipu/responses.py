@@ -140,6 +140,7 @@ class Applied(TypedDict):
     height: str
     position: str
     repeated: bool  # whether it is an earlier transaction, so that this call changed nothing
+    warnings: NotRequired[list[str]]  # those that the call has logged about its instructions; never empty
 
 
 class AssetRecord(TypedDict):
@@ -215,6 +216,7 @@ class RefusingRule(TypedDict):
     name: str
     message: str | None
     error: NotRequired[str]  # why the rule could not be evaluated, such as an exhausted budget; only in exceptions
+    error_code: NotRequired[str]  # the stable code of some errors: `budget_exhausted`
 
 
 class _PolicyFields(TypedDict, total=False):

@@ -7,6 +7,7 @@
 """
 
 import heapq
+import logging
 from collections.abc import Iterable, Iterator
 from datetime import date
 from functools import partial
@@ -45,6 +46,10 @@ _LONGEST_VALUE = 128 * 1024
 _PAGE_SIZE = 1000
 # Details of a failure after which `Routes.retry` has the operations signed again.
 _TEMPORARY = ("locked", "wrong_shard")
+_DISCARDED = (
+    "shard %r was restored, and has discarded its copy of the key; it lacks the writes after its backup, and any "
+    "between the restore and the discard are lost"
+)
 
 
 class ShardEntry(Entry):
@@ -181,15 +186,24 @@ class Shards:
             raise quipu.InvalidValue("at needs a prefix with a {tag}; for any other prefix, use `quipu scan --at TIME`")
         return self._scan_at(prefix, at, end, reverse)
 
-    def history(self, key: Data, *, former: bool = True) -> list[ShardChange]:
+    def history(
+        self,
+        key: Data,
+        *,
+        former: bool = True,
+        since: int | str | date | None = None,
+        until: int | str | date | None = None,
+    ) -> list[ShardChange]:
         """The versions of a key on all shards, by block time. History stays on the ledger where it was made, so this
-        also needs the shards that were removed, unless `former` is False."""
+        also needs the shards that were removed, unless `former` is False. `since` and `until` are as in
+        `Client.history`."""
         stored, ring = stored_key(key), self.ring()
         networks = ring.ledgers + (ring.former if former else ())
         if ring.epoch == 1:
             # No key has moved yet.
             networks = (self._routes.table()[1][bucket_of(key)],)
-        histories = [self._routes.retry(partial(self._history_on, network, stored)) for network in networks]
+        read = partial(self._history_on, stored=stored, since=since, until=until)
+        histories = [self._routes.retry(partial(read, network)) for network in networks]
         return list(heapq.merge(*histories, key=lambda change: int(change.get("time") or 0)))
 
     def _scan_at(self, prefix: bytes, at: int | str | date, end: bytes | None, reverse: bool) -> Iterator[ShardEntry]:
@@ -319,11 +333,13 @@ class Shards:
         if missing:
             raise quipu.Refused(409, {"code": "wrong_shard", "detail": f"{len(missing)} buckets are not served"})
 
-    def _history_on(self, network: str, stored: bytes) -> list[ShardChange]:
+    def _history_on(self, network: str, stored: bytes, since: Any, until: Any) -> list[ShardChange]:
         key = quipu._as_data(stored[2:])
-        steps = [("quipu.system", f"step/{kind}/{self.namespace}") for kind in ("move", "discard")]
+        move, discard = (("quipu.system", f"step/{kind}/{self.namespace}") for kind in ("move", "discard"))
         changes: list[ShardChange] = []
-        for change in self._routes.client(network).history(stored, self.namespace):
-            is_moved = any((put["namespace"], put["key"]) in steps for put in (change.get("operations") or [])[:1])
-            changes.append({**change, "key": key, "shard": network, "moved": is_moved})
+        for change in self._routes.client(network).history(stored, self.namespace, since=since, until=until):
+            step = next(((put["namespace"], put["key"]) for put in change.get("operations") or []), None)
+            if step == discard:
+                logging.getLogger("quipu").warning(_DISCARDED, self._routes.shard(network).name)
+            changes.append({**change, "key": key, "shard": network, "moved": step in (move, discard)})
         return changes
