@@ -63,6 +63,11 @@ pub trait Engine {
         EngineKind::Raft
     }
 
+    /// Whether [`Self::status`] goes on naming a leader while this node reaches no quorum.
+    fn keeps_leader_without_quorum(&self) -> bool {
+        false
+    }
+
     /// Like [`Self::step`], for a Paxos message from a peer. An engine of another kind ignores it.
     fn receive_paxos(
         &mut self,

@@ -3,10 +3,11 @@
 //! Each `read_` function accepts the output of the matching `write_` function, and its error describes the expected
 //! syntax. Checks that depend on other entries are done later, during validation.
 
+mod time;
+
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use jiff::Timestamp;
-use jiff::fmt::temporal::Pieces;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Incarnation, NetworkId, TimeMs};
 use quipu_crypto::key::PublicKey;
@@ -14,6 +15,7 @@ use quipu_crypto::signature::{SIGNATURE_LENGTH, Signature};
 use quipu_ledger::membership::{Grant, NodeRole};
 use quipu_ledger::operation::Namespace;
 
+pub use self::time::{read_date_or_time, read_period_bound};
 use crate::diagnostic::GenesisProblem;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_NAME_BYTES};
 
@@ -30,23 +32,6 @@ fn parse_error(found: &str, expected: &'static str) -> GenesisProblem {
 pub fn write_time(time: TimeMs) -> String {
     let timestamp = i64::try_from(time.get()).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     timestamp.map_or_else(|| time.to_string(), |timestamp| timestamp.to_string())
-}
-
-/// Parses a date, which starts at midnight UTC, or a time with its offset. No block is older than 1970, so an earlier
-/// time gives zero. A space may stand for the plus of the offset, which is what the query of a URL makes of it.
-#[must_use]
-pub fn read_date_or_time(text: &str) -> Option<TimeMs> {
-    // A `Timestamp` ends before 9999-12-31, which often stands for "no end".
-    let with_plus = text.rsplit_once(' ').map(|(time, offset)| format!("{time}+{offset}")).unwrap_or_default();
-    let pieces = Pieces::parse(text).or_else(|_| Pieces::parse(with_plus.as_str())).ok()?;
-    let offset = match pieces.time() {
-        Some(_) => pieces.to_numeric_offset()?,
-        None if pieces.time_zone_annotation().is_some() => return None,
-        None => jiff::tz::Offset::UTC,
-    };
-    let time = pieces.date().to_datetime(pieces.time().unwrap_or_default());
-    let elapsed = time.duration_since(offset.to_datetime(Timestamp::UNIX_EPOCH));
-    Some(TimeMs(elapsed.as_millis().try_into().unwrap_or(0)))
 }
 
 /// Parses an RFC 3339 time with an offset, or Unix milliseconds.

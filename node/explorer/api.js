@@ -26,6 +26,18 @@ const STALL = 20_000;
  */
 export const url = (path) => `.${path}`;
 
+/**
+ * Moves a key into the query if a proxy could change it in the path, as it does `a//b`.
+ * @param {string} path
+ * @returns {string}
+ */
+function withExactKey(path) {
+  const [, route, key, query] = path.match(/^(\/v1\/(?:state|history|owners)\/[^/?]+\/)([^?]+)\??(.*)$/) ?? [];
+  const segments = key?.replace(/%2f/gi, "/").replace(/%2e/gi, ".");
+  if (!key || !/^\/|\/\/|(^|\/)\.\.?(\/|$)/.test(segments) && !/%00/.test(key)) return path;
+  return `${route}-?exact_key=${key}${query && `&${query}`}`;
+}
+
 async function ask(path, signal, accept) {
   signal?.throwIfAborted();
   const stalled = new AbortController();
@@ -35,7 +47,7 @@ async function ask(path, signal, accept) {
   let response;
   const chunks = [];
   try {
-    response = await fetch(url(path), { signal: stalled.signal, headers: { Accept: accept } });
+    response = await fetch(url(withExactKey(path)), { signal: stalled.signal, headers: { Accept: accept } });
     const date = Date.parse(response.headers.get("Date"));
     if (Math.abs(date - now()) > 2000) ahead = date - Date.now();
     for (const reader = response.body.getReader(); ;) {

@@ -275,6 +275,11 @@ impl Replica {
         self.engine.kind()
     }
 
+    /// Whether the status goes on naming a leader while this node reaches no quorum.
+    pub(crate) fn keeps_leader_without_quorum(&self) -> bool {
+        self.engine.keeps_leader_without_quorum()
+    }
+
     /// Returns whether this node is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {

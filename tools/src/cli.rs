@@ -6,6 +6,7 @@
 mod groups;
 #[cfg(test)]
 mod help_tests;
+mod read_budget;
 mod sharded;
 mod witness;
 
@@ -30,7 +31,6 @@ use crate::commands::serve::{gateway, mirror, relay};
 use crate::commands::{bench, devnet, docs};
 use crate::error::CliError;
 use crate::output::{Output, OutputFormat};
-use crate::session::read_budget;
 
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification failed, 4 not found, \
     5 unavailable or timed out, 6 rejected by the ledger, 7 the chain needs a later version of quipu.";
@@ -393,7 +393,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
                 private::refuse_identities(&args).map_err(|error| output.report_error(&error))?;
             }
             if let Some(timeout) = cli.global.timeout {
-                cli.global.read_budget = read_budget::of_command(&subcommand(&matches).0, timeout);
+                cli.global.read_budget = cli.command.read_budget(timeout);
             }
             sharded::resolve(&mut cli.global, &matches, output).map_err(|error| output.report_error(&error))?;
             return Ok((cli, output));

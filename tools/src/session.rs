@@ -318,7 +318,7 @@ pub(crate) fn known_network(genesis: Block, contacts: &[SeedNode]) -> KnownNetwo
 
 /// The file in which earlier commands have saved a membership of the network, if they have.
 pub(crate) fn saved_membership(genesis: &Genesis) -> Option<PathBuf> {
-    Some(cache_dir()?.join(format!("{}.membership", genesis.network_id()))).filter(|file| file.exists())
+    Some(KnownNetwork::cache_file_in(&cache_dir()?, genesis.network_id())).filter(|file| file.exists())
 }
 
 /// The directory in which commands remember the node keys that they have learned.
@@ -355,4 +355,10 @@ pub(crate) fn unexpected_response(response: &ResponseBody) -> CliError {
     let mut text = format!("{response:?}");
     text.truncate(text.char_indices().nth(120).map_or(text.len(), |(index, _)| index));
     CliError::general("protocol", format!("the node sent an unexpected response: {text}")).hint(PROTOCOL_HINT)
+}
+
+/// Whether the operator lets a freeze of only the debits replace a full one. It is a variable and not an option, because it
+/// serves programs of release 0.4 whose commands cannot be changed.
+pub(crate) fn allows_weaker_freeze() -> bool {
+    std::env::var("QUIPU_ALLOW_WEAKER_FREEZE").is_ok_and(|value| matches!(value.as_str(), "true" | "1"))
 }

@@ -203,4 +203,9 @@ impl<B: BftBlock, R: BftRules> Engine for Bft<B, R> {
     fn kind(&self) -> EngineKind {
         EngineKind::Bft
     }
+
+    /// A term ends only with a quorum.
+    fn keeps_leader_without_quorum(&self) -> bool {
+        true
+    }
 }

@@ -207,6 +207,15 @@ impl From<Grant> for Allowance {
 }
 
 impl AssetAction {
+    /// The payment, if a refund can pay it back.
+    #[must_use]
+    pub const fn refundable_payment(&self) -> Option<&Payment> {
+        match self {
+            Self::Transfer(payment) | Self::Draw(payment) | Self::Post { payment, .. } => Some(payment),
+            _ => None,
+        }
+    }
+
     /// The lowest protocol level that has the action.
     #[must_use]
     pub const fn level(&self) -> Level {

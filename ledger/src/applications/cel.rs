@@ -43,7 +43,7 @@ mod value;
 pub use self::budget::Budget;
 pub(crate) use self::calls::{Call, Function};
 pub use self::decimal::Decimal;
-pub use self::error::{CompileError, Error, ErrorKind, JsonError};
+pub use self::error::{BUDGET_EXHAUSTED, CompileError, Error, ErrorKind, JsonError, error_code};
 pub use self::evaluator::Evaluator;
 pub use self::host::{Binding, Host, ReadError, Stored};
 pub use self::program::Program;

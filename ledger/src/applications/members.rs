@@ -158,3 +158,13 @@ impl<'m> InForce<'m> {
         owner.is_among(self.members, self.membership)
     }
 }
+
+/// The number of zero bytes at the start of a [placeholder](is_placeholder). Finding a key pair with as many takes 2^128
+/// attempts, so an approver can see that nobody has the secret key.
+pub const PLACEHOLDER_ZERO_BYTES: usize = 16;
+
+/// Whether `key` is a *placeholder*: the key with which a new shard lists a member that was revoked on the others.
+#[must_use]
+pub fn is_placeholder(key: &PublicKey) -> bool {
+    key.as_bytes().starts_with(&[0; PLACEHOLDER_ZERO_BYTES])
+}

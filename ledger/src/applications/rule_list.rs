@@ -203,6 +203,12 @@ pub struct RuleListError {
 }
 
 impl RuleList {
+    /// Whether the list has the rule of a private namespace that admits only hashes as values.
+    #[must_use]
+    pub fn admits_only_hashes(&self) -> bool {
+        self.find("private-value").is_some_and(|rule| rule.check.contains("^sha256:"))
+    }
+
     /// The key in the system namespace of the rules of `namespace`.
     #[must_use]
     pub fn key(namespace: &Namespace) -> Vec<u8> {

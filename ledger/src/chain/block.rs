@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 pub use header::{BFT_HEADER_VERSION, BlockKind, ExecutionCommitment, HEADER_VERSION, HEADER_VERSIONS, Header};
 use quipu_crypto::hash::{Context, Hash};
-use quipu_crypto::id::BlockId;
+use quipu_crypto::id::{BlockId, Height};
 use quipu_crypto::merkle;
 use quipu_crypto::signature::Signature;
 use serde::{Deserialize, Serialize};
@@ -366,6 +366,16 @@ impl Block {
             Items::Transactions(transactions) => transactions,
             Items::Votes(_) | Items::Membership(_) => &[],
         }
+    }
+
+    /// The height of the membership block before this one. `None` for the genesis, and for a block without a membership.
+    /// It is always lower than this block's, so that a faulty node cannot make a walk endless.
+    #[must_use]
+    pub fn previous_membership(&self) -> Option<Height> {
+        let Items::Membership(record) = &self.body().items else {
+            return None;
+        };
+        record.before().filter(|before| *before < self.header().height)
     }
 
     /// The new membership, if this is a membership block.

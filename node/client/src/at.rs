@@ -4,10 +4,13 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_genesis::text::read_date_or_time;
+use quipu_genesis::text::read_period_bound;
 
 /// A read waits for a time that is at most this far ahead of the server's clock, so a client can pass its own time.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(2);
+
+/// The smallest number that is a time, in September 2001. A chain with 1,000 blocks a second needs 31 years to reach it.
+const FIRST_TIME: u64 = 1_000_000_000_000;
 
 /// A past state of a ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,16 +24,17 @@ pub enum At {
 impl FromStr for At {
     type Err = String;
 
-    /// A number is a height. A time includes the blocks of that millisecond, so that the time of a version selects it.
+    /// A number is a height or, from 13 digits on, Unix milliseconds. A time includes the blocks of that millisecond, so that the time of a version selects it.
     /// A date is the state with which that day begins, so it includes no block of the day.
     fn from_str(text: &str) -> Result<Self, String> {
         const EXPECTED: &str =
             "give a height, a date such as 2030-01-31, or a time with its offset, such as 2030-01-31T17:00:00Z";
-        if let Ok(height) = text.parse() {
+        let number = text.parse::<Height>().ok();
+        if let Some(height) = number.filter(|height| height.0 < FIRST_TIME) {
             return Ok(Self::Height(height));
         }
-        let time = read_date_or_time(text).ok_or_else(|| EXPECTED.to_owned())?;
-        let is_date = !text.contains(['T', 't', ' ']);
+        let time = read_period_bound(text).map_err(|_| EXPECTED.to_owned())?;
+        let is_date = number.is_none() && !text.contains(['T', 't', ' ']);
         Ok(Self::Before(if is_date { time } else { time.next() }))
     }
 }
@@ -67,6 +71,7 @@ mod tests {
         for text in ["1970-01-01T02:00:00+01:00", "1970-01-01T02:00:00 01:00", "1970-01-01 02:00:00 01:00"] {
             assert_eq!(text.parse::<At>(), before(3_600_001), "{text}");
         }
+        assert_eq!("1799020800000".parse::<At>(), before(1_799_020_800_001));
         assert!("99999999999999999999".parse::<At>().is_err());
         for text in ["", "-1", " 1", "12.0", "now", "2030-02-30", "2030-01-31T17:00:00", "2030-01-31 17:00"] {
             assert!(text.parse::<At>().is_err(), "{text}");

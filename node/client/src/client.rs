@@ -34,6 +34,7 @@ mod assets;
 mod block_reader;
 mod claim;
 pub(crate) mod claims;
+pub(crate) mod concurrent_reads;
 mod connection;
 mod contacts;
 mod copies;
@@ -106,7 +107,6 @@ pub use self::submit::SendError;
 #[cfg(feature = "private")]
 pub(crate) use self::verified::invalid as invalid_proof;
 pub use self::verified::{FailureCheck, ProofError};
-#[cfg(feature = "plan")]
 pub(crate) use self::writer::draw_on_same_account;
 pub use self::writer::{Applied, Delivery, Draft, Ending, Note, WriteError, Writer};
 pub(crate) use self::writer::{decision, run_signer, wall_time};

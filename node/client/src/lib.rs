@@ -93,7 +93,6 @@ pub mod change_request;
 mod client;
 mod file_hash;
 pub mod linked;
-#[cfg(feature = "plan")]
 pub mod plan;
 #[cfg(feature = "private")]
 pub mod private;

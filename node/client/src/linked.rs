@@ -13,6 +13,7 @@ mod give_up;
 mod intents;
 mod ledger;
 mod ledgers;
+mod leftovers;
 mod mover;
 mod proofs;
 mod relayer;

@@ -2,7 +2,7 @@
 //! `quipu asset` and the gateway.
 //!
 //! A [`Step`] names accounts, amounts and holds in text. Build one from a [`Draft`], or parse the JSON of `tx apply`
-//! with [`parse_file`] or [`parse_operation`]. A [`Plan`] looks up what the steps leave out, and appends each guard once.
+//! with `parse_file` or `parse_operation`, which need the feature `plan`. A [`Plan`] looks up what the steps leave out, and appends each guard once.
 //! A *guard* is a condition that fails the transaction if an asset is not as the plan assumed. Planning sends no write,
 //! and checks neither ownership nor funds: the ledger refuses, and a [`Refusal`] explains why. The ledger also
 //! applies some instructions that achieve nothing, so show the user the plan's [warnings](Plan::warnings).
@@ -29,8 +29,11 @@ mod context;
 mod draft;
 mod error;
 mod explain;
+#[cfg(feature = "plan")]
 mod file;
+mod former_issuer;
 mod id_scope;
+mod instruct;
 mod owners;
 mod prepared;
 mod refund;
@@ -52,6 +55,7 @@ pub use self::context::{AssetContext, shell_word};
 pub use self::draft::{Deadline, Draft, DraftAction, DraftDefinition, DraftPayment, HoldReference};
 pub use self::error::PlanError;
 pub use self::explain::Refusal;
+#[cfg(feature = "plan")]
 pub use self::file::{ParseError, parse_field, parse_file, parse_operation};
 pub use self::id_scope::{IdScope, adopt_used_form, payer};
 pub use self::owners::{Kinds, namesakes, owners_in};
@@ -61,7 +65,8 @@ pub use self::repeat::Record;
 pub use self::review::Replaced;
 use self::review::{Review, replaced_record};
 use self::text::read_owner;
-use crate::client::claims::{CONCURRENT_READS, owners_of};
+use crate::client::claims::owners_of;
+use crate::client::concurrent_reads::CONCURRENT_READS;
 use crate::{Delivery, Ending, SendError, Writer};
 
 /// How often a take-over is sent again because payments have changed the amount issued.
@@ -168,6 +173,9 @@ impl Plan {
                 }
                 context.check_namesake(draft, &prepared).await?;
                 review = Box::pin(Review::of(context, &prepared, &earlier, draft.replaces_freeze)).await?;
+                if prepared.is_former_issuers {
+                    review.precondition = Some(former_issuer::precondition(&prepared.namespace, &prepared.id));
+                }
                 (review.precondition.take().into_iter().chain([prepared.to_put()]).collect(), Some(prepared))
             }
             Step::HandOver { namespace, key, to } => {
@@ -302,7 +310,7 @@ impl Plan {
         for batch in instructions.chunks(CONCURRENT_READS) {
             let mut lookups = Vec::new();
             for prepared in batch {
-                if !self.context.acts_for(&prepared.id.owner) {
+                if !prepared.is_former_issuers && !self.context.acts_for(&prepared.id.owner) {
                     return Ok(None);
                 }
                 lookups.push(repeat::record_of(self.context.assets(&prepared.namespace).await?, prepared));
@@ -373,9 +381,10 @@ impl Plan {
             format!("the owner of {payee} is no longer in the network, so nobody can spend from it: {cause}")
         }));
         warnings.extend(self.steps.iter().flat_map(|step| step.review.warnings()).cloned());
+        warnings.extend(all.iter().filter(|it| it.is_former_issuers).map(|it| former_issuer::warning(&it.id)));
         if all.iter().any(|it| it.is_take_over()) {
             warnings.insert("programs of earlier releases still name the first issuer, and issue from it".to_owned());
-            let ids = "each owner has its own ids, so repeating another owner's issue or forced transfer pays again";
+            let ids = "programs of release 0.5 or earlier pay again if they repeat a former issuer's issue or forced transfer";
             warnings.insert(ids.to_owned());
         }
         warnings

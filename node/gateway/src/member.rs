@@ -157,7 +157,7 @@ impl Member {
         let read_at = Instant::now();
         let rules = Box::pin(first.client.rules(namespace, None, first.timeout)).await;
         let rules = rules.map_err(|error| reply::problem(&LinkedError::Read(first.name.clone(), error)))?;
-        let is_private = rules.find("private-value").is_some();
+        let is_private = rules.admits_only_hashes();
         if let Some(layout) = self.layouts.lock().get_mut(namespace) {
             layout.privacy = Some((read_at, is_private));
         }

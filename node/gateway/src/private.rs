@@ -2,6 +2,7 @@
 //!
 //! `read` serves GET, and `write::private` serves PUT and DELETE.
 
+pub(crate) mod path_alias;
 pub(crate) mod read;
 
 use std::io::ErrorKind;

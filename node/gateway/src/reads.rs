@@ -11,6 +11,7 @@ mod past;
 mod reader;
 mod settings;
 mod sharded;
+mod sharded_history;
 mod target;
 mod visibility;
 
@@ -100,10 +101,12 @@ pub(crate) const RESPONSE_HEADERS: [(&str, &str); 2] =
     [("cache-control", "no-store"), ("x-content-type-options", "nosniff")];
 
 /// The schema, name, type and description of each field that the gateway adds to a node's answers.
-const ADDED_FIELDS: [(&str, &str, Type, &str); 3] = [
+const ADDED_FIELDS: [(&str, &str, Type, &str); 5] = [
     ("Transaction", "redacted", Type::Boolean, "True if the operations in other namespaces are omitted."),
     ("ValueView", "shard", Type::String, "The shard to which the heights refer."),
-    ("HistoryPage", "shard", Type::String, "The shard to which the heights refer."),
+    ("HistoryPage", "shard", Type::String, "The shard to which the heights refer, unless an entry names its own."),
+    ("HistoryPage", "warning", Type::String, "Why versions of a key that has moved between shards may be missing."),
+    ("VersionView", "shard", Type::String, "The shard that has this version, if the key has moved between shards."),
 ];
 
 impl Kind {
@@ -114,7 +117,7 @@ impl Kind {
     /// What the parameter `shard` does, if the route has it.
     const fn shard_parameter(self) -> Option<&'static str> {
         match self {
-            Self::History => Some("The name or network id of a shard; default: the one that has the key now"),
+            Self::History => Some("The name or network id of a shard; default: all that have had the key"),
             Self::Transaction => Some("The name or network id of a shard; default: all are searched"),
             Self::Events => Some("The name or network id of a shard; required if `namespace` is sharded"),
             _ => None,
@@ -229,7 +232,7 @@ async fn read(
                 Kind::Value => return sharded::value(&shards, params, reader.memory).await,
                 Kind::Scan => return sharded::scan(&shards, params, reader).await,
                 Kind::Proof => return sharded::proof(&shards, params, reader.memory).await,
-                Kind::History => return sharded::history(&shards, params, reader, has_shard).await,
+                Kind::History => return sharded_history::serve(&shards, params, reader, has_shard).await,
                 _ if has_shard => {}
                 _ => return Err(reader.shard_required().await?),
             }

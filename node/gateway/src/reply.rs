@@ -280,7 +280,7 @@ impl IntoResponse for Reply {
         let mut response =
             (status, [(header::CONTENT_TYPE, HeaderValue::from_static(kind))], self.body).into_response();
         if lacks_scope {
-            let challenge = HeaderValue::from_static(r#"Bearer error="insufficient_scope""#);
+            let challenge = HeaderValue::from_static(Problem::SCOPE_CHALLENGE);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         if matches!(status, StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE) {

@@ -94,8 +94,6 @@ use crate::threads::panics::guard_task;
 const WORKER_THREADS: usize = 2;
 /// Maximum number of blocking threads. It bounds the requests that wait for the disk at the same time.
 const MAX_BLOCKING_THREADS: usize = 16;
-/// The `nice` increment of the HTTP threads.
-const NICENESS: i32 = 5;
 /// How long a request waits for the certificate that its proof needs, and the polling interval. A certificate is
 /// normally complete and stored soon after its block.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
@@ -253,7 +251,7 @@ impl HttpServer {
             .worker_threads(WORKER_THREADS)
             .max_blocking_threads(MAX_BLOCKING_THREADS.saturating_add(archive_threads))
             .thread_name("http")
-            .on_thread_start(lower_thread_priority)
+            .on_thread_start(crate::threads::priority::yield_to_writes)
             .enable_all()
             .build()
             .map_err(HttpError::Threads)?;
@@ -311,11 +309,6 @@ impl Drop for HttpServer {
             listener::shut_down(runtime, self.stop.clone());
         }
     }
-}
-
-fn lower_thread_priority() {
-    // Best effort: if this fails, the thread keeps its normal priority.
-    let _niceness = rustix::process::nice(NICENESS);
 }
 
 fn router(settings: &HttpSettings, api: &Api) -> Router {

@@ -47,11 +47,11 @@ impl StatusPublisher {
         }
     }
 
-    /// The replica's status. A BFT term ends only with a quorum, so the engine keeps its leader throughout an outage.
+    /// The replica's status. An engine may keep its leader throughout an outage.
     /// Readiness and alerts must not, so a node that reaches no quorum shows none, as with the other engines.
     fn status_to_show(&self, replica: &Replica, membership: &MembershipPublisher) -> EngineStatus {
         let mut status = replica.status();
-        if replica.engine_kind() != EngineKind::Bft {
+        if !replica.keeps_leader_without_quorum() {
             return status;
         }
         let links = self.shared.links();

@@ -34,6 +34,10 @@ use crate::membership::in_force::is_known_key;
 use crate::protocol::peer::TransactionBytes;
 use crate::protocol::responder::Responder;
 
+/// Limits the submissions that wait for the node to catch up, because no sender's quota covers them. Further ones are
+/// judged by what the node knows.
+const MAX_CATCHING_UP: usize = 64;
+
 /// The client or peer that submitted a transaction.
 #[derive(Debug)]
 pub enum Submitter {
@@ -132,6 +136,8 @@ pub struct IngressSender {
     members: CurrentMembership,
     queue: Arc<Mutex<IngressState>>,
     wakeup: SyncSender<()>,
+    /// Has a permit for each submission that may wait for the node to catch up.
+    pub(crate) catching_up: Arc<tokio::sync::Semaphore>,
 }
 
 /// Reports the size of the ingress queue. Unlike a sender, it does not keep the queue open.
@@ -168,7 +174,8 @@ impl IngressSender {
         let (wakeup_sender, wakeup_receiver) = mpsc::sync_channel(1);
         let receiver =
             IngressReceiver { queue: Arc::clone(&queue), wakeup: wakeup_receiver, readers: Mutex::default() };
-        let sender = Self { members, queue, wakeup: wakeup_sender };
+        let catching_up = Arc::new(tokio::sync::Semaphore::new(MAX_CATCHING_UP));
+        let sender = Self { members, queue, wakeup: wakeup_sender, catching_up };
         (sender, receiver)
     }
 

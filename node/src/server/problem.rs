@@ -32,13 +32,19 @@ pub struct Problem {
     hint: &'static str,
     /// How long to wait before retrying, in milliseconds. The `Retry-After` header has this in whole seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    retry_after_ms: Option<u64>,
+    #[schema(value_type = Option<u64>)]
+    retry_after_ms: Option<u32>,
     /// With `not_known_here`: the height from which this node has every block.
     #[serde(skip_serializing_if = "Option::is_none")]
     known_from: Option<Box<Number>>,
     /// With `not_found`: the intent that has locked the key, and may yet give it a value.
     #[serde(skip_serializing_if = "Option::is_none")]
     in_doubt: Option<Box<Digest>>,
+    /// With `invalid_request`: the query parameter that this route does not have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    #[expect(clippy::box_collection, reason = "a thin pointer keeps each `Result` small")]
+    unknown_parameter: Option<Box<String>>,
     /// Whether the request had a token that is not valid. Only the `WWW-Authenticate` header shows this.
     #[serde(skip)]
     has_invalid_token: bool,
@@ -226,6 +232,7 @@ impl Problem {
             retry_after_ms: None,
             known_from: None,
             in_doubt: None,
+            unknown_parameter: None,
             has_invalid_token: false,
         }
     }
@@ -235,6 +242,15 @@ impl Problem {
         self.status
     }
 
+    /// The `WWW-Authenticate` header of a problem with the code `forbidden`.
+    pub const SCOPE_CHALLENGE: &'static str = r#"Bearer error="insufficient_scope""#;
+
+    /// Clients of release 0.5 match the text, so it must not change.
+    pub(crate) fn unknown_parameter(name: &str) -> Self {
+        let problem = Self::invalid(format!("this route has no parameter '{name}'"));
+        Self { unknown_parameter: Some(Box::new(name.to_owned())), ..problem }
+    }
+
     /// A 400 `invalid_request` problem.
     pub fn invalid(detail: impl Into<String>) -> Self {
         Self::new(INVALID_REQUEST, detail)
@@ -242,7 +258,7 @@ impl Problem {
 
     /// Tells the client to retry after `ms` milliseconds.
     pub fn with_retry_after(mut self, ms: u64) -> Self {
-        self.retry_after_ms = Some(ms);
+        self.retry_after_ms = Some(ms.try_into().unwrap_or(u32::MAX));
         self
     }
 
@@ -262,7 +278,7 @@ impl Problem {
     fn challenge(&self) -> Option<&'static str> {
         match self.code {
             "unauthorized" if self.has_invalid_token => Some(r#"Bearer error="invalid_token""#),
-            "forbidden" => Some(r#"Bearer error="insufficient_scope""#),
+            "forbidden" => Some(Self::SCOPE_CHALLENGE),
             _ => (self.status == StatusCode::UNAUTHORIZED).then_some("Bearer"),
         }
     }

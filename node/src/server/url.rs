@@ -4,7 +4,10 @@
 //! fails, because the log also describes the requests that a route refuses.
 
 use axum::http::Uri;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+
+/// All but the unreserved characters of RFC 3986.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The query parameter that carries a key past proxies and URL libraries, which normalise a path but not a query.
 pub(crate) const EXACT_KEY: &str = "exact_key";
@@ -13,6 +16,11 @@ pub(crate) const EXACT_KEY: &str = "exact_key";
 pub(crate) fn query_fields(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
     let fields = uri.query().unwrap_or_default().split('&').filter(|field| !field.is_empty());
     fields.map(|field| field.split_once('=').unwrap_or((field, "")))
+}
+
+/// Percent-encodes a segment of a path.
+pub(crate) fn encode(bytes: &[u8]) -> String {
+    percent_encode(bytes, RESERVED).to_string()
 }
 
 /// Percent-decodes a part of the path. A `%` without two hex digits stays as it is.

@@ -9,7 +9,7 @@ pub(crate) use quipu_client::plan::text::{read_duration, read_version};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key_file;
-use quipu_genesis::text::read_date_or_time;
+use quipu_genesis::text::read_period_bound;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::Namespace;
 use quipu_node::api::http::view::Text;
@@ -69,10 +69,13 @@ pub(crate) fn read_namespace(text: &str) -> Result<Namespace, DecodeError> {
     Namespace::new(text)
 }
 
-/// Reads a date, or a time with its offset. No block is older than 1970.
+/// Reads a date or a time. A short number is refused, because options beside this one take heights.
 pub(crate) fn read_time(text: &str) -> Result<TimeMs, &'static str> {
-    const EXPECTED: &str = "give a date such as 2030-01-31, or a time with its offset, such as 2030-01-31T17:00:00Z";
-    read_date_or_time(text).ok_or(EXPECTED)
+    let time = read_period_bound(text)?;
+    if time.0 > 1 && text.len() < 10 && text.parse() == Ok(time) {
+        return Err("this takes a time, not a height; give a date such as 2030-01-31, or a time with its offset");
+    }
+    Ok(time)
 }
 
 /// The seed nodes in one `--contact` value.

@@ -17,7 +17,7 @@ use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::transaction::SignedTransaction;
 
 use super::CONCURRENT_LARGE_READS;
-use super::membership::{previous_height, system_records};
+use super::membership::system_records;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::session::Session;
@@ -139,7 +139,7 @@ async fn read_membership_changes(
             && let Some(height) = next
         {
             let block = reader.block(height).await?.block().clone();
-            next = previous_height(&block);
+            next = block.previous_membership();
             window.insert(height, block);
         }
         let Some((height, block)) = window.pop_last() else { break };

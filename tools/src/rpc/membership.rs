@@ -30,15 +30,6 @@ pub(crate) struct FetchedMembership {
     members: Members,
 }
 
-/// The height of the membership block before the one in `block`. `None` for the genesis.
-pub(super) fn previous_height(block: &Block) -> Option<Height> {
-    let Items::Membership(record) = &block.body().items else {
-        return None;
-    };
-    // Heights must decrease, so that a faulty node cannot cause an endless loop.
-    record.before().filter(|before| *before < block.header().height)
-}
-
 impl FetchedMembership {
     /// Extracts the membership from `block`. Fails if it is not a membership block.
     pub(crate) fn from_block(block: Block) -> Result<Self, CliError> {
@@ -146,12 +137,12 @@ impl FetchedMembership {
 
     /// Reads the membership before this one. `None` for the genesis.
     pub(crate) async fn previous(&self, client: &Client, timeout: Duration) -> Result<Option<Self>, CliError> {
-        let Some(height) = previous_height(&self.block) else {
+        let Some(height) = self.block.previous_membership() else {
             return Ok(None);
         };
-        match client.reader(timeout).block(height).await {
+        match client.past_membership(height, timeout).await {
             Err(ReadError::NotExecuted { .. }) => Err(Unavailable::NotKnownHere { from: height.next() }.into()),
-            recorded => Self::from_block(recorded?.block().clone()).map(Some),
+            block => Self::from_block(block?).map(Some),
         }
     }
 

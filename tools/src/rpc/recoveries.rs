@@ -17,7 +17,6 @@ use serde_json::{Value, json};
 
 use crate::error::CliError;
 use crate::output::format::time_text;
-use crate::rpc::membership::previous_height;
 
 /// Returns the recoveries up to the membership block at `in_force`, oldest first. `term` is that of a block under this
 /// membership. The reader's timeout bounds all requests together.
@@ -46,7 +45,7 @@ pub(crate) async fn up_to(
         };
         let block = membership.block();
         recoveries.extend(RecoverySummary::of(block));
-        next = previous_height(block).filter(|_| may_have_recovered(Term::ZERO, block.header().term));
+        next = block.previous_membership().filter(|_| may_have_recovered(Term::ZERO, block.header().term));
     }
     recoveries.reverse();
     Ok(recoveries)

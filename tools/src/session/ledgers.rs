@@ -248,7 +248,7 @@ impl From<RulesError> for CliError {
             RulesError::WouldFail { reason, detail, ref rule, .. } => {
                 let failure = Self::new(ExitKind::Rejected, reason.code(), &error).detail(detail);
                 let Some(rule) = rule.as_deref() else { return failure };
-                let text = format!("nothing was sent, because the ledger would refuse it: {rule}");
+                let text = format!("{}: {rule}", RulesError::NOT_SENT);
                 failure.with_message(text).hint("`quipu rules try` shows why a rule refuses").rule(Some(rule))
             }
             RulesError::UnknownTransaction(_) => Self::not_found(error),
@@ -328,6 +328,11 @@ impl From<LinkedError> for CliError {
                     "rebuild that shard from a copy that is newer than its last move or, if there is none, run \
                      `quipu shard repair {name}`, which fetches the keys again as they were handed over"
                 ),
+            ),
+            LinkedError::KeyCameBack(..) => with(
+                ExitKind::Failure,
+                "key_came_back",
+                "run `quipu shard move` with a --key that may delete it, or first delete or overwrite it yourself",
             ),
             LinkedError::NotRolledBack(_) => with(
                 ExitKind::Failure,

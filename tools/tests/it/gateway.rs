@@ -7,6 +7,7 @@ pub(crate) mod once;
 mod openapi;
 mod private;
 mod reads;
+mod released_requests;
 mod server;
 mod writes;
 

@@ -85,6 +85,7 @@ mod rotation;
 mod rule_recipes;
 mod rules;
 mod rust_client;
+mod scenarios;
 mod shard_copies;
 mod sharded_data;
 mod slow_links;

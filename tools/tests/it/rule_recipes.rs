@@ -66,12 +66,19 @@ fn install(network: &Network, namespace: &str, rules: &str) {
     network.ok(&format!("rules set rules.toml --namespace {namespace}"));
 }
 
-/// Asserts that `rules check` fails, and that the commands that install the rules warn, each with `part`.
+/// Asserts that `rules check` fails with `options` and only warns without them, and that the commands that install the rules warn, each with `part`.
 #[track_caller]
-fn assert_caught(network: &Network, namespace: &str, rules: &str, part: &str) {
+fn assert_caught(network: &Network, namespace: &str, rules: &str, part: &str, options: &str) {
     network.write("rules.toml", rules);
-    let check =
-        |file: &str| network.run(&format!("rules check{file} --namespace {namespace}")).fails(1, "unsafe_rules");
+    if !options.is_empty() {
+        assert_has(
+            &network.ok(&format!("rules check rules.toml --namespace {namespace}"))["warnings"].to_string(),
+            part,
+        );
+    }
+    let check = |file: &str| {
+        network.run(&format!("rules check{file} --namespace {namespace} {options}")).fails(1, "unsafe_rules")
+    };
     assert_has(&check(" rules.toml"), part);
     let set = format!("rules set rules.toml --namespace {namespace}");
     let sign = format!("{set} --sign copy.request");
@@ -118,7 +125,7 @@ fn the_short_recipes_need_no_change_for_a_second_namespace() {
     refused_by(draw("1000.01"), "payment-limit");
     draw("1000").expect(0);
     let (rules, _) = with_allowances.split_once("[[test]]").unwrap();
-    assert_caught(&network, "bank", &rules.replace("!has(new.spender) && ", ""), "in a draw");
+    assert_caught(&network, "bank", &rules.replace("!has(new.spender) && ", ""), "in a draw", "--strict");
 }
 
 #[test]
@@ -126,12 +133,12 @@ fn a_copy_of_the_coins_cannot_mint_unnoticed() {
     let _writes = quipu_testkit::beside_writes();
     let network = network_with(&["gold"]);
     let coins = parts("coins").concat();
-    assert_caught(&network, "gold", &coins, "writes only 'gold'");
+    assert_caught(&network, "gold", &coins, "writes only 'gold'", "");
     network.ok("namespace add coins --writers everyone");
     install(&network, "coins", &coins);
     network.write("none.toml", "[rule]");
     network.ok("rules set none.toml --namespace gold");
-    assert_caught(&network, "gold", &coins, "writes only 'gold'");
+    assert_caught(&network, "gold", &coins, "writes only 'gold'", "");
 
     install(&network, "gold", &coins.replace("'coins'", "'gold'"));
     for namespace in ["coins", "gold"] {
@@ -145,11 +152,11 @@ fn a_copy_of_the_coins_cannot_mint_unnoticed() {
 fn a_copy_of_the_auction_has_its_own_bids() {
     let network = network_with(&["sale"]);
     let auction = parts("auction").concat();
-    assert_caught(&network, "sale", &auction, "'sale' in place of 'auction'");
+    assert_caught(&network, "sale", &auction, "'sale' in place of 'auction'", "");
     network.ok("namespace add auction --writers everyone");
     install(&network, "auction", &auction);
     let half_edited = auction.replacen("'auction'", "'sale'", 1);
-    assert_caught(&network, "sale", &half_edited, "'sale' in place of 'auction'");
+    assert_caught(&network, "sale", &half_edited, "'sale' in place of 'auction'", "");
     install(&network, "sale", &auction.replace("'auction'", "'sale'"));
 
     let lot = |namespace: &str, closes: u64, winner: &str, price: u64| {
@@ -172,7 +179,7 @@ fn one_delivery_releases_one_hold() {
     let network = network_with(&["deliveries", "parcels", "cash --policy assets", "bank --policy assets"]);
     let rules = parts("cash")[..2].concat();
     install(&network, "bank", &rules);
-    assert_caught(&network, "cash", &rules, "one record counts");
+    assert_caught(&network, "cash", &rules, "one record counts", "--strict");
     install(&network, "cash", &rules.replace("'deliveries'", "'parcels'"));
 
     network.ok("tx put member:bob/cod/1 signed --namespace deliveries");
@@ -190,7 +197,7 @@ fn one_payment_buys_one_paper_and_is_never_sent_alone() {
     let network = network_with(&["paper", "bills", "cash --policy assets"]);
     let paper = parts("paper").concat();
     install(&network, "bills", &paper);
-    assert_caught(&network, "paper", &paper, "one payment counts in both");
+    assert_caught(&network, "paper", &paper, "one payment counts in both", "--strict");
     install(&network, "bills", &paper.replace("paper/", "bills/"));
     install(&network, "paper", &paper);
     let guard = parts("cash").remove(2);

@@ -44,6 +44,23 @@ fn an_answer_that_takes_seconds_to_arrive_is_waited_for() {
     assert_eq!(scan["entries"].as_array().unwrap().len(), count);
 }
 
+/// The search for the request reads two blocks for each later change, which together take longer than the timeout.
+#[test]
+fn a_request_that_is_sent_again_after_many_changes_is_found_applied() {
+    let mut site = Site::new();
+    let links = Links::new();
+    let direct = init_behind(&mut site, &links, "a", Quality::lossless(300, 100_000_000));
+    site.found();
+    site.start_all();
+    let nearby = format!("--contact {}@{direct} --administrator administrator.key", site.key("a"));
+    site.ok(&format!("namespace add first --writers everyone --sign first.request {nearby}"));
+    site.ok("request send first.request");
+    for number in 0..12 {
+        site.ok(&format!("namespace add later{number} --writers everyone {nearby}"));
+    }
+    site.ok("request send first.request --timeout 4s");
+}
+
 #[test]
 fn a_network_with_round_trips_above_the_default_election_timeout_works_with_longer_timeouts() {
     let mut site = Site::new();

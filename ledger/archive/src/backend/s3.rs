@@ -71,6 +71,7 @@ pub(super) struct S3 {
     location: Location,
     /// The start of every key: empty, or the prefix and a slash.
     folder: String,
+    is_unversioned: bool,
     /// `None` only while the backend is dropped.
     runtime: Option<Runtime>,
 }
@@ -79,6 +80,7 @@ impl S3 {
     pub(super) fn connect(bucket: &str, prefix: &str, settings: S3Settings) -> Result<Self, ArchiveError> {
         // A caller can build a location without parsing it.
         let location = parse_location(&format!("{bucket}/{prefix}"))?;
+        let is_unversioned = settings.is_unversioned;
         let builder = settings.into_builder(bucket)?;
         let store = builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
         let store = store
@@ -94,6 +96,7 @@ impl S3 {
             without_checksums: OnceLock::new(),
             location,
             folder: format!("{prefix}{separator}"),
+            is_unversioned,
             runtime: Some(runtime),
         })
     }

@@ -118,6 +118,28 @@ fn without_a_listing_of_versions_only_a_bucket_that_never_had_them_is_erased() {
 }
 
 #[test]
+fn the_operators_word_counts_only_if_the_server_refuses_to_tell() {
+    let erase = |versions: (u16, &'static str), versioning: (u16, &'static str)| {
+        let server = ScriptedServer::start(move |_, head| {
+            let (status, body) = match head {
+                _ if head.contains("?versions=") => versions,
+                _ if head.contains("?versioning=") => versioning,
+                _ => PLAIN,
+            };
+            Some(ScriptedServer::answer(status, "", body))
+        });
+        let mut settings = settings(&server.unwrap().endpoint, "id", "secret");
+        settings.retries = 0;
+        settings.is_unversioned = true;
+        connect("s3://bucket/v", settings).erase("a")
+    };
+    erase(DENIED, DENIED).unwrap();
+    erase(UNKNOWN, UNKNOWN).unwrap();
+    erase(DENIED, SUSPENDED).unwrap_err();
+    erase(BUSY, DENIED).unwrap_err();
+}
+
+#[test]
 fn a_failed_listing_of_versions_does_not_pass_for_a_missing_vault() {
     scripted(BUSY, SUSPENDED).exists().unwrap_err();
     assert!(!scripted(UNKNOWN, NEVER).exists().unwrap());

@@ -157,11 +157,7 @@ impl Instruction {
     /// The amount of the stored instruction `original`, if `refund` pays it back.
     fn refundable(&self, refund: &Payment, original: &Record) -> Result<Amount, Detail> {
         let original: Self = optional(original)?.ok_or(Detail::UnknownPayment)?;
-        let (AssetAction::Transfer(payment) | AssetAction::Draw(payment) | AssetAction::Post { payment, .. }) =
-            original.action
-        else {
-            return Err(Detail::UnknownPayment);
-        };
+        let payment = original.action.refundable_payment().ok_or(Detail::UnknownPayment)?;
         let is_reversed = original.asset == self.asset && payment.from == refund.to && payment.to == refund.from;
         ensure(is_reversed, Detail::RefundMismatch)?;
         Ok(payment.amount)

@@ -49,6 +49,14 @@ pub struct StatementLine {
     pub original: Option<InstructionId>,
 }
 
+impl Posting {
+    /// The sum of the account's available and held amounts before this posting.
+    #[must_use]
+    pub const fn total_before(&self) -> i128 {
+        self.available.saturating_add(self.held).saturating_sub(self.amount)
+    }
+}
+
 impl From<Posting> for StatementLine {
     fn from(posting: Posting) -> Self {
         let memo = Vec::new();

@@ -116,9 +116,20 @@ impl Fault {
             Self::Expected(needed, found) => format!("expected {needed}, found {}", name(found)),
             Self::Operands(a, b) => format!("the operation is not defined for {} and {}", name(a), name(b)),
             Self::Json(error) => format!("the value is not valid JSON: {error}"),
-            Self::Budget => "the budget of steps is exhausted; use a simpler check or smaller values".into(),
+            Self::Budget => format!("{BUDGET_TEXT}; use a simpler check or smaller values"),
             Self::UndeclaredRead => "the transaction does not name the key that is read; add a `require` for it".into(),
             Self::Fatal => "a stored value could not be read".into(),
         }
     }
+}
+
+/// The [code](error_code) of an evaluation that has run out of steps.
+pub const BUDGET_EXHAUSTED: &str = "budget_exhausted";
+/// Clients of release 0.5 match this text, so it must not change.
+const BUDGET_TEXT: &str = "the budget of steps is exhausted";
+
+/// The stable code for the text of an [`Error`], if it has one.
+#[must_use]
+pub fn error_code(text: &str) -> Option<&'static str> {
+    text.contains(BUDGET_TEXT).then_some(BUDGET_EXHAUSTED)
 }

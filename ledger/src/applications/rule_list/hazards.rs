@@ -31,8 +31,21 @@ const DRAW: Known<'_> = Known {
 pub struct Hazard {
     /// Names the rule, the effect and the remedy. It is safe to print.
     pub text: String,
-    /// Whether it is so unlikely to be meant that a check of the rules should fail.
+    /// Whether it is so unlikely to be meant that a strict check of the rules should fail.
     pub is_serious: bool,
+    /// Whether the rule surely fails to protect its namespace, so that any check should fail.
+    pub is_certain: bool,
+}
+
+impl Hazard {
+    /// A hazard that sound rules can have too, such as those of two namespaces that share a list.
+    const fn suspected(text: String, is_serious: bool) -> Self {
+        Self { text, is_serious, is_certain: false }
+    }
+
+    const fn certain_if(text: String, is_certain: bool) -> Self {
+        Self { text, is_serious: is_certain, is_certain }
+    }
 }
 
 impl CompiledRules {
@@ -60,11 +73,14 @@ impl CompiledRules {
                 found.extend(one_payment_for_all(rule, call));
             }
             found.extend(review.sender_of_draw(rule));
-            for Hazard { text, is_serious } in found {
+            for Hazard { text, is_serious, is_certain } in found {
                 let text = format!("rule '{}' {text}", rule.source.name);
                 match hazards.iter_mut().find(|earlier| earlier.text == text) {
-                    Some(earlier) => earlier.is_serious |= is_serious,
-                    None => hazards.push(Hazard { text, is_serious }),
+                    Some(earlier) => {
+                        earlier.is_serious |= is_serious;
+                        earlier.is_certain |= is_certain;
+                    }
+                    None => hazards.push(Hazard { text, is_serious, is_certain }),
                 }
             }
         }
@@ -129,7 +145,7 @@ impl<'a> Review<'a> {
         let is_missing = !Namespace::new(name).is_ok_and(|name| exists(&name));
         if is_missing {
             let text = format!("reads the namespace {named}, which does not exist, so it finds nothing there");
-            hazards.push(Hazard { text, is_serious: call.tests_absence });
+            hazards.push(Hazard::certain_if(text, call.tests_absence));
         }
         // The rules of the named namespace from which this one may have been copied.
         let mut originals = Vec::new();
@@ -147,17 +163,17 @@ impl<'a> Review<'a> {
                 "calls `changes` for {named} and not for '{own}', so it passes a transaction that writes only '{own}'; \
                  {remedy}"
             );
-            hazards.push(Hazard { text, is_serious: is_confirmed && !names_own });
+            hazards.push(Hazard::certain_if(text, is_confirmed && !names_own));
         } else if is_read && let Some(sibling) = self.rule_on_keys(rule, call) {
             let text = format!("reads from {named} the keys that rule '{sibling}' checks in '{own}'; {remedy}");
-            hazards.push(Hazard { text, is_serious: is_confirmed });
+            hazards.push(Hazard::certain_if(text, is_confirmed));
         } else if (is_changes || is_read && depends_on_write(call))
             && !names_own
             && originals.iter().any(|original| original.source.check == rule.source.check)
         {
             let text = format!("is also a rule of {named}, and reads that namespace instead of '{own}'; {remedy}");
             let follows_key = call.key.variables.iter().any(|index| variable(*index) == "key");
-            hazards.push(Hazard { text, is_serious: follows_key || call.tests_absence });
+            hazards.push(Hazard::suspected(text, follows_key || call.tests_absence));
         }
         hazards
     }
@@ -189,7 +205,7 @@ impl<'a> Review<'a> {
                     )
                 };
                 // A fee with a fixed id may be meant to cover the whole transaction.
-                hazards.push(Hazard { text, is_serious: rule.resembles(rival) && depends_on_write(call) });
+                hazards.push(Hazard::suspected(text, rule.resembles(rival) && depends_on_write(call)));
             }
         }
         hazards
@@ -207,7 +223,7 @@ impl<'a> Review<'a> {
         let limits_grants = grants.iter().any(|it| ["limit", "account", "sender"].iter().any(|name| it.mentions(name)));
         let text = "uses `sender`, who in a draw is the spender and not the payer, so a payer gets around the rule by \
                     granting an allowance; tell draws apart with `has(new.spender)`";
-        Some(Hazard { text: text.to_owned(), is_serious: !limits_draws && !limits_grants })
+        Some(Hazard::suspected(text.to_owned(), !limits_draws && !limits_grants))
     }
 }
 
@@ -217,7 +233,7 @@ fn one_payment_for_all(rule: &Rule<'_>, call: &Call<'_>) -> Option<Hazard> {
     let text = "calls `paid` with an id that does not depend on the write, so one payment counts for every write of a \
                 transaction; put `key` into the id";
     (call.function == Function::Paid && is_for_each_write && !depends_on_write(call))
-        .then(|| Hazard { text: text.to_owned(), is_serious: false })
+        .then(|| Hazard::suspected(text.to_owned(), false))
 }
 
 fn variable(index: usize) -> &'static str {

@@ -260,6 +260,14 @@ impl Assets {
         self.value(&RecordKey::Issuer(asset.clone()), at).await
     }
 
+    /// The accounts that have taken the asset over in blocks that are not pruned.
+    pub(crate) async fn later_issuers(&self, asset: &Name) -> Result<Vec<Account>, ReadError> {
+        let key = codec::encode(&RecordKey::Issuer(asset.clone()));
+        let history = self.client.kept_history(&self.balances, &key, self.timeout).await?;
+        let values = history.versions.iter().filter(|it| it.version.height > self.since).flat_map(|it| &it.value);
+        values.map(|value| codec::decode(value, value.len()).map_err(|_| ReadError::Mismatch)).collect()
+    }
+
     /// Reads the account that may take the asset over.
     pub async fn nominee(&self, asset: &Name) -> Result<Option<Account>, ReadError> {
         self.value(&RecordKey::Nominee(asset.clone()), None).await

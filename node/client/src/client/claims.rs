@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::display::quoted;
 use quipu_ledger::limits::MAX_OPERATIONS;
@@ -13,11 +12,9 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Name, Owner, OwnerError, Policy};
 use quipu_ledger::state::StateKey;
 
+use super::concurrent_reads::{CONCURRENT_READS, read_all};
 use crate::protocol::Rejection;
 use crate::{Client, ClientError, ReadError};
-
-/// Maximum number of reads that await a response.
-pub(crate) const CONCURRENT_READS: usize = 128;
 
 /// Adds the claims that a sender's puts need.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +33,13 @@ pub struct Claimed {
     pub operations: Vec<Operation>,
     /// How many of the operations are claims.
     pub added: usize,
+}
+
+impl Claimed {
+    /// The first `count` of `operations`, which begin with `added` claims.
+    pub(crate) fn first_of(operations: &[Operation], count: usize, added: usize) -> Self {
+        Self { operations: operations.iter().take(count).cloned().collect(), added }
+    }
 }
 
 /// Why no claims were added. Nothing has been sent.
@@ -132,12 +136,8 @@ impl Client {
             }
             return Ok(values.iter().map(Option::is_some).collect());
         }
-        let mut found = Vec::with_capacity(keys.len());
-        for keys in keys.chunks(CONCURRENT_READS) {
-            let owners = try_join_all(keys.iter().map(|key| self.owner(namespace, key, None, timeout))).await?;
-            found.extend(owners.iter().map(Option::is_some));
-        }
-        Ok(found)
+        let owners = read_all(Vec::from_iter(keys.iter().map(|key| self.owner(namespace, key, None, timeout)))).await?;
+        Ok(owners.iter().map(Option::is_some).collect())
     }
 
     /// Reads the current values of many keys of a namespace that is not sharded, in few requests.

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::signature::Signature;
@@ -27,7 +26,7 @@ use quipu_ledger::state::{DigestMode, PriorValue, StateKey, StoredValue};
 use quipu_ledger::system::{SYSTEM_NAMESPACE, system_key};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 
-use super::claims::CONCURRENT_READS;
+use super::concurrent_reads::read_all;
 use super::members::MembersOfKeys;
 use super::values::Values;
 use crate::protocol::ChainGovernance;
@@ -83,12 +82,10 @@ impl<'a> Forecast<'a> {
             }
         }
         let mut state = Fetched::default();
-        for batch in versioned.chunks(CONCURRENT_READS) {
-            let reads = Vec::from_iter(batch.iter().map(|&(namespace, key)| reader.get(namespace, key)));
-            let entries = try_join_all(reads).await?;
-            for (&(namespace, key), entry) in batch.iter().zip(entries) {
-                state.versions.extend(entry.map(|entry| (StateKey::new(namespace, key), entry.version)));
-            }
+        let entries =
+            read_all(Vec::from_iter(versioned.iter().map(|&(namespace, key)| reader.get(namespace, key)))).await?;
+        for (&(namespace, key), entry) in versioned.iter().zip(entries) {
+            state.versions.extend(entry.map(|entry| (StateKey::new(namespace, key), entry.version)));
         }
         Ok(Self { client, body, timeout, header: block.header().clone(), members, chain, state })
     }

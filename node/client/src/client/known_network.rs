@@ -129,6 +129,13 @@ impl KnownNetwork {
         self
     }
 
+    /// The first of the files that [`Self::cached_in`] keeps for `network`.
+    #[doc(hidden)] // For the command line.
+    #[must_use]
+    pub fn cache_file_in(dir: &Path, network: quipu_crypto::id::NetworkId) -> PathBuf {
+        dir.join(format!("{network}.membership"))
+    }
+
     /// Caches the latest verified membership in a file in `dir`, and starts from that file if it exists. A second
     /// file saves the download of a large membership that has not changed.
     ///
@@ -136,7 +143,7 @@ impl KnownNetwork {
     /// invalid file is ignored.
     #[must_use]
     pub fn cached_in(mut self, dir: &Path) -> Self {
-        let file = dir.join(format!("{}.membership", self.genesis.header().network));
+        let file = Self::cache_file_in(dir, self.genesis.header().network);
         if let Some(block) = read_block(&file) {
             self = self.with_trusted_membership(block);
         }

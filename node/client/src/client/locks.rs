@@ -12,7 +12,7 @@ use quipu_ledger::policy::Policy;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_namespace;
 
-use super::claims::CONCURRENT_READS;
+use super::concurrent_reads::CONCURRENT_READS;
 use crate::Reader;
 use crate::protocol::Consistency;
 

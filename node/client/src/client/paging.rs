@@ -46,6 +46,38 @@ impl<C> ReadOptions<C> {
     }
 }
 
+/// The versions of a key in the blocks that are not pruned, oldest first.
+pub(crate) struct KeptHistory {
+    pub(crate) versions: Vec<VersionEntry>,
+    /// Whether the nodes lack blocks that may have earlier versions.
+    #[cfg_attr(not(feature = "private"), expect(dead_code, reason = "only a vault's sync reports it"))]
+    pub(crate) is_pruned: bool,
+}
+
+impl Client {
+    /// Like [`Self::history`], but begins at the first block that a node has.
+    pub(crate) async fn kept_history(
+        &self,
+        namespace: &Namespace,
+        key: &[u8],
+        timeout: Duration,
+    ) -> Result<KeptHistory, ReadError> {
+        let mut options = ReadOptions::default();
+        loop {
+            let error = match self.history(namespace, key, &options, timeout).await {
+                Ok(history) => return Ok(KeptHistory { versions: history.items, is_pruned: options.after.is_some() }),
+                Err(error) => error,
+            };
+            let last_pruned = match error {
+                ReadError::Unavailable(Unavailable::NotKnownHere { from }) => from.previous(),
+                _ => None,
+            };
+            let after = last_pruned.map(|height| Version { height, position: u32::MAX });
+            options.after = Some(after.filter(|_| after > options.after).ok_or(error)?);
+        }
+    }
+}
+
 /// The result of a scan or a history read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::cel;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::governance::{Level, system_namespace};
 use quipu_ledger::operation::{Namespace, Operation};
@@ -33,8 +34,6 @@ pub const MAX_ATTEMPTS: usize = 5;
 pub const MAX_LOADED_BYTES: usize = 32 * 1024 * 1024;
 /// The longest wait for a rule's message. No node may have it, and the refusal is known without it.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Part of the error of a rule that has run out of steps.
-const BUDGET_ERROR: &str = "the budget of steps is exhausted";
 
 /// The rule that refused a write. It is displayed with control characters escaped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -99,8 +98,14 @@ pub enum RulesError {
     },
 }
 
+impl RulesError {
+    /// What the text of [`Self::WouldFail`] says about the outcome.
+    #[doc(hidden)] // For the command line.
+    pub const NOT_SENT: &'static str = "nothing was sent, because the ledger would refuse it";
+}
+
 fn would_fail_text(reason: Reason, detail: Option<Detail>, rule: Option<&RuleRefusal>) -> String {
-    const OUTCOME: &str = "nothing was sent, because the ledger would refuse it";
+    const OUTCOME: &str = RulesError::NOT_SENT;
     match (rule, detail) {
         (Some(rule), _) => rule.error_text(OUTCOME),
         (None, Some(detail)) => format!("{OUTCOME}: {detail}"),
@@ -130,7 +135,7 @@ impl RuleRefusal {
     /// The text of an error. It begins with the message, which is what an application's user can act on. A rule
     /// that has run out of steps has not found what its message says, so that text begins with the cause.
     pub(crate) fn error_text(&self, outcome: impl fmt::Display) -> String {
-        if self.error.as_ref().is_some_and(|error| error.contains(BUDGET_ERROR)) {
+        if self.error.as_deref().and_then(cel::error_code) == Some(cel::BUDGET_EXHAUSTED) {
             return format!("{outcome}: {}", Self { message: None, ..self.clone() });
         }
         let mut rule = self.clone();

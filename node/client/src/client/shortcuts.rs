@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::block::Items;
+use quipu_ledger::block::Block;
 use quipu_ledger::membership::Member;
 
 use crate::backoff::Backoff;
@@ -110,15 +110,23 @@ impl Client {
         let mut found = BTreeMap::new();
         let mut next = Some(up_to);
         while let Some(height) = next.filter(|_| !unseen.is_empty()) {
-            let block = self.read_block(height, timeout).await?;
-            let Items::Membership(record) = &block.body().items else {
-                return Err(ReadError::Mismatch);
-            };
-            let listed = Listed::all_in(record.membership()).filter(|entry| unseen.remove(entry));
+            let block = self.past_membership(height, timeout).await?;
+            let listed = block.membership().into_iter().flat_map(Listed::all_in).filter(|entry| unseen.remove(entry));
             found.extend(listed.map(|entry| (entry, height)));
-            // Heights must decrease, so that a faulty node cannot cause an endless loop.
-            next = record.before().filter(|before| *before < height);
+            next = block.previous_membership();
         }
         Ok(found)
+    }
+
+    /// Reads the membership block at `height`, as one step of a walk along [`Block::previous_membership`]. A walk is as
+    /// long as the chain's history, so each step renews the [read budget](Self::set_read_budget).
+    ///
+    /// # Errors
+    /// [`ReadError::Mismatch`] if that block has no membership.
+    #[doc(hidden)] // For the command line and the gateway.
+    pub async fn past_membership(&self, height: Height, timeout: Duration) -> Result<Block, ReadError> {
+        let block = self.reader(timeout).block(height).await?.block().clone();
+        self.on_page();
+        block.membership().is_some().then_some(block).ok_or(ReadError::Mismatch)
     }
 }

@@ -14,7 +14,7 @@ use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
 
 use super::Checked;
-use super::claims::CONCURRENT_READS;
+use super::concurrent_reads::CONCURRENT_READS;
 use crate::protocol::{Consistency, ExtendedRequestBody, ExtendedResponseBody, MAX_REQUEST_BYTES, MAX_VALUE_KEYS};
 use crate::{Client, ClientError, ReadError};
 

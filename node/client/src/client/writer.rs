@@ -25,7 +25,7 @@ use self::decision::Retries;
 pub use self::draft::Draft;
 pub use self::driver::{Delivery, Ending};
 pub(crate) use self::signing::run_signer;
-use super::claims::CONCURRENT_READS;
+use super::concurrent_reads::CONCURRENT_READS;
 use super::expiry::Lifetime;
 use super::journal::Journal;
 use super::rules::{RuleRefusal, RulesError};
@@ -261,8 +261,9 @@ impl Writer {
     /// earlier draw with the same id and payer keeps its spender. A draw on the account of `asset`'s issuer is not sent
     /// again if the issuer's guard fails, because it would spend the former issuer's own money.
     ///
-    /// It does not read what the instruction replaces, so a revocation that ends nothing succeeds, and a freeze can weaken
-    /// another. The planner (`plan::Plan`, with the feature `plan`) checks that, and returns warnings.
+    /// Like a [`Plan`](crate::plan::Plan), it recognises a payment under the other [form](crate::plan::IdScope) of its id,
+    /// and a former issuer's. It also reads what the instruction replaces, but refuses nothing: it logs a `tracing` warning,
+    /// for example if a freeze has weakened another.
     ///
     /// # Errors
     /// [`WriteError`].
@@ -285,9 +286,14 @@ impl Writer {
             None => self.choose_owner(asset, id, instruction).await?,
         };
         let owner = owner.ok_or_else(|| WriteError::Unsigned("the instruction has no acting owner".to_owned()))?;
-        let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id: id.clone() });
+        let id = InstructionId { owner, id: id.clone() };
+        let (operations, warnings) = Box::pin(self.check_instruction(asset, &id, instruction)).await?;
         let issuer = asset.issuer_guard().filter(|_| !matches!(instruction.action, AssetAction::TakeOver { .. }));
-        self.apply(&[&[put][..], asset.guards(), issuer.as_slice()].concat()).await
+        let applied = self.apply(&[operations.as_slice(), asset.guards(), issuer.as_slice()].concat()).await?;
+        for warning in warnings {
+            tracing::warn!("{warning}");
+        }
+        Ok(applied)
     }
 
     /// Submits `operations` as one atomic transaction, and waits for its outcome.

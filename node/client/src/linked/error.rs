@@ -85,6 +85,9 @@ pub enum LinkedError {
     /// The shard has forgotten moves to it, which had this many buckets.
     #[error("shard '{0}' has lost the keys of {1} buckets that it had received: it was restored from an older copy")]
     LostBuckets(String, usize),
+    /// An unfinished move had left this key on a shard. It was deleted since, and the mover cannot delete it there.
+    #[error("an unfinished move has brought back the deleted key '{0}', which could not be deleted again: {1}")]
+    KeyCameBack(String, Box<LinkedError>),
 }
 
 fn write_text(ledger: &str, error: &WriteError) -> String {
@@ -148,6 +151,7 @@ impl LinkedError {
             | Self::NotJoined(_)
             | Self::NoResponse(_) => false,
             Self::InDoubt(_, cause) => cause.as_ref().is_some_and(|cause| cause.is_permanent()),
+            Self::KeyCameBack(_, cause) => cause.is_permanent(),
             _ => true,
         }
     }

@@ -4,14 +4,14 @@
 //! record's `sent`. The source sends the next one only with a proof that the target has received the last.
 
 use quipu_crypto::id::{Height, NetworkId};
-use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::shard::{Batch, Bucket, BucketSet, Ring, ShardRecord, Stage};
 use quipu_ledger::system::system_namespace;
 
 use super::routes::held_buckets;
 use super::{Ledger, LinkedError, ShardState, Shards};
-use crate::protocol::{Consistency, Unavailable};
-use crate::{ReadError, ReadOptions};
+use crate::ReadError;
+use crate::protocol::Consistency;
 
 /// A message that its target lacks.
 pub(super) struct Message {
@@ -132,25 +132,13 @@ impl Ledger {
     }
 
     /// Each value that a record of the system namespace has had in the blocks that are not pruned, with its block's height.
-    async fn versions<T, E>(
+    pub(super) async fn versions<T, E>(
         &self,
         key: &[u8],
         decode: fn(&[u8]) -> Result<T, E>,
     ) -> Result<Vec<(T, Height)>, LinkedError> {
-        let system = system_namespace();
-        let mut options = ReadOptions::default();
-        let versions = loop {
-            let error = match self.client.history(&system, key, &options, self.timeout).await {
-                Ok(history) => break history.items,
-                Err(error) => error,
-            };
-            let kept = match error {
-                ReadError::Unavailable(Unavailable::NotKnownHere { from }) => from.previous(),
-                _ => None,
-            };
-            let after = kept.map(|height| Version { height, position: u32::MAX });
-            options.after = Some(after.filter(|_| after > options.after).ok_or_else(|| self.error(error))?);
-        };
+        let versions = self.client.kept_history(&system_namespace(), key, self.timeout).await;
+        let versions = versions.map_err(|error| self.error(error))?.versions;
         let decoded =
             versions.iter().filter_map(|it| Some(decode(it.value.as_ref()?).map(|value| (value, it.version.height))));
         decoded.collect::<Result<_, _>>().map_err(|_| self.error(ReadError::Mismatch))

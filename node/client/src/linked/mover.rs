@@ -172,6 +172,9 @@ impl Shards {
         let key = ShardRecord::key(&self.namespace);
         // A shard with stale keys refuses every step, so buckets that were frozen for it would stay frozen.
         tokio::try_join!(self.discard(source, drop), self.discard(target, drop))?;
+        // The frozen buckets, and the height at which the target confirmed them.
+        let mut freeze = None;
+        let mut leftovers: Option<(u64, Vec<Entry>)> = None;
         loop {
             let (ours, theirs, forward, backward) = tokio::try_join!(
                 source.record(&key, ShardRecord::decode),
@@ -202,7 +205,17 @@ impl Shards {
                 // Another mover is ahead, or the target has just been restored. The next plan tells which.
                 return Err(LinkedError::NotServed);
             }
-            if theirs.received_from(from) < ours.sent {
+            let is_received = theirs.received_from(from) >= ours.sent;
+            if outgoing.stage == Stage::Frozen && is_received {
+                freeze = Some((outgoing.buckets.clone(), theirs_at));
+            }
+            // Another mover may have ended the move that this one began, and begun the next.
+            leftovers = leftovers.filter(|(sent, _)| *sent == ours.sent);
+            if outgoing.stage == Stage::Emptied && leftovers.is_none() {
+                let began = freeze.as_ref().filter(|(buckets, _)| *buckets == outgoing.buckets).map(|(_, at)| *at);
+                leftovers = Some((ours.sent, self.find_leftovers(source, target, &ours, began).await?));
+            }
+            if !is_received {
                 let batch = source.value(&Batch::key(&self.namespace), Batch::decode).await?.unwrap_or_default();
                 let proof = target.proof_from(source, backward, &key, ours_at).await?;
                 let record = theirs.after_receive(to, from, &ours, &batch);
@@ -211,7 +224,9 @@ impl Shards {
                 continue;
             }
             let proof = source.proof_from(target, forward, &key, theirs_at);
-            if outgoing.stage == Stage::Emptied {
+            if let Some((_, leftovers)) = &leftovers {
+                // Before the close, so that a mover which takes over deletes the rest.
+                self.delete_leftovers(target, leftovers).await?;
                 let proof = proof.await?;
                 self.send_step(source, MoveKind::Close, to, proof, ours.after_close(), &Batch::default()).await?;
                 progress.buckets = progress.buckets.saturating_add(outgoing.buckets.len());

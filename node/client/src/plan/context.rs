@@ -29,6 +29,8 @@ pub struct AssetContext {
     pub sender: PublicKey,
     /// The timeout of each read.
     pub timeout: Duration,
+    /// Whether a freeze of only the debits replaces a full freeze with a warning, instead of being refused.
+    pub allows_weaker_freeze: bool,
     /// `None` if the context is offline.
     pub(super) client: Option<Client>,
     /// The height of the block that holds `membership`.
@@ -67,6 +69,7 @@ impl AssetContext {
             members,
             sender,
             timeout: Duration::ZERO,
+            allows_weaker_freeze: false,
             client: None,
             membership_height: Height::ZERO,
             former_owners: BTreeMap::new(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::id::TimeMs;
 use quipu_ledger::asset::{
     Account, AssetAction, AssetDefinition, Decimals, FreezeScope, Instruction, InstructionId, OpenHold, Payment,
 };
@@ -13,7 +13,8 @@ use quipu_ledger::policy::{Detail, Name};
 use super::PlanError;
 use super::allowance::{DraftAllowance, read_spender};
 use super::context::AssetContext;
-use super::id_scope::{self, IdScope};
+use super::former_issuer;
+use super::id_scope::IdScope;
 use super::prepared::Prepared;
 use super::refund::DraftRefund;
 use super::text::read_amount;
@@ -208,8 +209,8 @@ impl Draft {
         Ok(prepared)
     }
 
-    /// If the owner of the id depends on the state, keeps that of an earlier attempt. Otherwise a signer who acts for both
-    /// the old and the new issuer would pay twice by repeating a command after a take-over.
+    /// If the owner of the id depends on the state, keeps that of an earlier attempt. Otherwise a command that is
+    /// repeated after a take-over would pay twice.
     async fn follow_earlier_attempt(
         &self,
         context: &mut AssetContext,
@@ -219,46 +220,37 @@ impl Draft {
         if context.is_offline() || (prepared.instruction.acting_owner().is_some() && !is_later_issue) {
             return Ok(());
         }
-        let is_same = |made: &Instruction| match (&made.action, &prepared.instruction.action) {
-            (AssetAction::Transfer(old), AssetAction::Transfer(new)) => {
-                made.asset == prepared.instruction.asset && (&old.to, old.amount) == (&new.to, new.amount)
-            }
-            _ => *made == prepared.instruction,
-        };
-        let mut attempts = self.earlier_attempts(context).await?;
+        let attempts = self.earlier_attempts(context).await?;
         // Under the other spender's ids, a draw with a changed amount or payee would pay as well.
         if matches!(self.action, DraftAction::Draw(_, None))
             && let Some((id, _)) = attempts.iter().find(|(_, made)| draw_on_same_account(made, &prepared.instruction))
         {
             prepared.id = id.clone();
         }
-        attempts.retain(|(_, made)| is_same(made));
+        let assets = context.assets(&self.namespace).await?;
+        let first = &prepared.definition.issuer;
         for (id, made) in attempts {
-            if made == prepared.instruction || self.was_issue(context, &id).await? {
+            let is_repeated = made == prepared.instruction
+                || former_issuer::is_same_transfer(&made, &prepared.instruction)
+                    && match assets.instruction(&id).await? {
+                        Some(stored) => former_issuer::was_issue(&assets, first, &stored).await?,
+                        None => false,
+                    };
+            if is_repeated {
                 prepared.id = id;
                 prepared.instruction = made;
-                break;
+                return Ok(());
             }
+        }
+        let is_later_order = matches!(self.action, DraftAction::Order(_)) && prepared.later_issuer.is_some();
+        if (is_later_issue || is_later_order)
+            && context.acts_for(&prepared.id.owner)
+            && let Some(made) = former_issuer::find(&assets, first, &prepared.id, &prepared.instruction).await?
+        {
+            (prepared.id, prepared.instruction) = made;
+            prepared.is_former_issuers = true;
         }
         Ok(())
-    }
-
-    /// Whether the payer of the stored transfer `id` was the issuer before or after its block.
-    async fn was_issue(&self, context: &mut AssetContext, id: &InstructionId) -> Result<bool, PlanError> {
-        let assets = context.assets(&self.namespace).await?;
-        let Some(stored) = assets.instruction(id).await? else {
-            return Ok(false);
-        };
-        let asset = &stored.value.asset;
-        let height = stored.version.height;
-        let first = context.definition(&self.namespace, asset).await?.issuer;
-        for at in [height, Height(height.0.saturating_sub(1))] {
-            let later = assets.later_issuer(asset, Some(at)).await?;
-            if id_scope::payer(&stored.value) == Some(later.as_ref().unwrap_or(&first)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     async fn resolve(

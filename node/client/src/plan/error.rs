@@ -69,7 +69,11 @@ impl PlanError {
                 spell("owner")
             ),
             Self::WeakensFreeze(..) => {
-                format!("nothing was sent; an account has only one freeze, and {} replaces it", spell("replace"))
+                format!(
+                    "nothing was sent; an account has only one freeze, and {} replaces it; for a program that cannot \
+                     say so, set QUIPU_ALLOW_WEAKER_FREEZE=true where `quipu` runs",
+                    spell("replace")
+                )
             }
             _ => String::new(),
         }

@@ -11,7 +11,7 @@ use quipu_ledger::policy::Name;
 
 use super::PlanError;
 use super::prepared::Prepared;
-use crate::client::Assets;
+use crate::{Assets, ReadError};
 
 /// Within what the id of a payment is unique.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,18 +60,30 @@ pub async fn adopt_used_form(
     written: &Name,
     rows: &BTreeMap<InstructionId, Instruction>,
 ) -> Result<(), PlanError> {
-    let forms = [IdScope::Owner, IdScope::Account].map(|scope| scope.apply(written, &prepared.instruction));
-    let Some(id) = forms.into_iter().flatten().find(|id| *id != prepared.id.id) else {
-        return Ok(());
-    };
-    let other = InstructionId { id, ..prepared.id.clone() };
-    let made = async |id: &InstructionId| {
-        let stored = assets.instruction(id).await;
-        stored.map(|stored| stored.filter(|stored| payer(&stored.value) == payer(&prepared.instruction)))
-    };
-    let is_unclaimed = made(&other).await?.is_some_and(|it| rows.get(&other) != Some(&it.value));
-    if is_unclaimed && made(&prepared.id).await?.is_none() {
-        prepared.id = other;
+    let is_claimed = |id: &InstructionId, made: &Instruction| rows.get(id) == Some(made);
+    if let Some(used) = used_form(assets, &prepared.id, written, &prepared.instruction, &is_claimed).await? {
+        prepared.id = used;
     }
     Ok(())
+}
+
+/// The other form of `written` than `own`, if the payer of `instruction` has used only that one, and it is not claimed.
+pub(super) async fn used_form(
+    assets: &Assets,
+    own: &InstructionId,
+    written: &Name,
+    instruction: &Instruction,
+    is_claimed: &(dyn Fn(&InstructionId, &Instruction) -> bool + Sync),
+) -> Result<Option<InstructionId>, ReadError> {
+    let forms = [IdScope::Owner, IdScope::Account].map(|scope| scope.apply(written, instruction));
+    let Some(id) = forms.into_iter().flatten().find(|id| *id != own.id) else {
+        return Ok(None);
+    };
+    let other = InstructionId { id, ..own.clone() };
+    let made = async |id: &InstructionId| {
+        let stored = assets.instruction(id).await;
+        stored.map(|stored| stored.filter(|stored| payer(&stored.value) == payer(instruction)))
+    };
+    let is_unclaimed = made(&other).await?.is_some_and(|it| !is_claimed(&other, &it.value));
+    Ok((is_unclaimed && made(own).await?.is_none()).then_some(other))
 }

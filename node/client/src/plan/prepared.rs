@@ -28,6 +28,8 @@ pub struct Prepared {
     pub has_random_id: bool,
     /// The deadline was given as a duration, so a repetition computes another one.
     pub(super) has_relative_deadline: bool,
+    /// The id and the instruction are those of a former issuer, whose payment the user has asked for again.
+    pub(super) is_former_issuers: bool,
 }
 
 /// The owner under whose ids the signer gives `instruction`.
@@ -91,6 +93,7 @@ impl Prepared {
             instruction,
             has_random_id: true,
             has_relative_deadline: false,
+            is_former_issuers: false,
         })
     }
 

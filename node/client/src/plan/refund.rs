@@ -14,7 +14,7 @@ use super::draft::Draft;
 use super::owners::owners_in;
 use super::prepared::Prepared;
 use super::text::{read_amount, read_owner};
-use crate::client::claims::CONCURRENT_READS;
+use crate::client::concurrent_reads::CONCURRENT_READS;
 
 /// A refund as the user writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,12 +169,7 @@ impl DraftRefund {
 }
 
 fn refundable(id: InstructionId, Instruction { asset, action }: Instruction) -> Option<Refundable> {
-    match action {
-        AssetAction::Transfer(payment) | AssetAction::Draw(payment) | AssetAction::Post { payment, .. } => {
-            Some(Refundable { id, asset, payment })
-        }
-        _ => None,
-    }
+    Some(Refundable { id, asset, payment: action.refundable_payment()?.clone() })
 }
 
 /// What is left of the payment `id`, after the refunds in the ledger and those among `earlier`.

@@ -97,6 +97,12 @@ impl Review {
     }
 }
 
+/// Whether the review of this action can find anything.
+pub(super) const fn replaces_record(action: &AssetAction) -> bool {
+    use AssetAction::{Allow, Close, Freeze, Nominate};
+    matches!(action, Freeze(..) | Allow { .. } | Nominate(_) | Close(_))
+}
+
 /// The record that an instruction sets or removes, whatever its value was.
 pub(super) fn replaced_record(prepared: &Prepared) -> Option<RecordKey> {
     let asset = || prepared.instruction.asset.clone();
@@ -148,7 +154,12 @@ impl Reviewer<'_> {
             let state = format!("the status is now {}", AccountStatus::name(stored));
             review.undone = (stored != new).then(|| self.undone(&state));
         } else if old == Some(AccountStatus::Frozen) && new == Some(AccountStatus::DebitsFrozen) && !may_weaken {
-            return Err(PlanError::WeakensFreeze(account.clone(), asset.clone()));
+            if !self.context.allows_weaker_freeze {
+                return Err(PlanError::WeakensFreeze(account.clone(), asset.clone()));
+            }
+            review.warnings.push(format!(
+                "{account} was frozen in full, and this weaker freeze of only its debits lets it receive {asset} again"
+            ));
         } else if old == new {
             review.warnings.push(match new {
                 Some(_) => format!("{account} was already frozen; one unfreeze ends both freezes"),

@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "plan")]
 use encoding_rs::{UTF_16BE, UTF_16LE};
 use quipu_crypto::id::TimeMs;
+use quipu_genesis::text::read_period_bound;
 use quipu_ledger::asset::{Amount, AmountError, Decimals};
 use quipu_ledger::display::quoted;
 use quipu_ledger::membership::Membership;
@@ -28,6 +30,7 @@ pub enum EncodingError {
 
 /// Decodes UTF-8 or UTF-16, with or without a byte order mark. JSON and TOML start with an ASCII character, so a zero
 /// byte in the first two shows UTF-16 and its byte order.
+#[cfg(feature = "plan")]
 pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     let encoding = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => UTF_16LE,
@@ -85,14 +88,13 @@ pub fn read_decimals(text: &str) -> Result<Decimals, String> {
     decimals.ok_or_else(|| "an asset has 0 to 18 decimal places".to_owned())
 }
 
-/// Reads a duration or a time. A bare number is refused, because it could be either.
+/// Reads a duration or a time. A bare number could be either, so only the 13 digits of a time in milliseconds are taken.
 pub fn read_deadline(text: &str) -> Result<Deadline, String> {
     let has_unit = text.ends_with(char::is_alphabetic);
     let duration = read_duration(text).ok().filter(|it| has_unit && !it.is_zero());
-    let time = || {
-        let time: jiff::Timestamp = text.parse().ok()?;
-        Some(Deadline::At(TimeMs(time.as_millisecond().try_into().ok()?)))
-    };
+    // A date does not say when on that day the deadline is.
+    let has_time_of_day = text.contains(['T', 't', ' ']) || text.len() == 13;
+    let time = || read_period_bound(text).ok().filter(|time| has_time_of_day && *time > TimeMs::ZERO).map(Deadline::At);
     duration.map(Deadline::After).or_else(time).ok_or_else(|| {
         "a deadline is a duration such as 30s, 10min, 2h or 7d, or a time with its offset, such as \
          2030-01-31T17:00:00Z"

@@ -36,6 +36,10 @@ pub struct SyncReport {
     pub damaged: Vec<String>,
     /// Likewise, the keys with such a file of another version.
     pub damaged_earlier: Vec<String>,
+    /// Likewise, the keys with no file of an earlier version that was put while this organisation was a reader.
+    pub missing_earlier: Vec<String>,
+    /// Whether the nodes have pruned blocks, so that the versions in those could not be looked for.
+    pub is_history_pruned: bool,
     /// Whether this organisation has published a post-quantum recipient.
     pub post_quantum: bool,
     /// The number of this organisation's X25519 files that were replaced with post-quantum ones.
@@ -117,7 +121,7 @@ struct SyncRun<'a> {
 
 impl PrivateNamespace {
     /// Deletes the files of erased keys, copies this organisation's valid files of other keys from the vault `from`, and
-    /// checks its files. It deletes no other file, because a put may still be on its way. `progress` gets the
+    /// checks its files against each key's history. It deletes no other file, because a put may still be on its way. `progress` gets the
     /// number of keys that are done, and their total. Keys and file names are held in memory.
     ///
     /// If the organisation's recipient is post-quantum, this also encrypts its X25519 files for that recipient, and deletes
@@ -204,6 +208,8 @@ impl PrivateNamespace {
             report.missing.extend(part.missing);
             report.damaged.extend(part.damaged);
             report.damaged_earlier.extend(part.damaged_earlier);
+            report.missing_earlier.extend(part.missing_earlier);
+            report.is_history_pruned |= part.is_history_pruned;
             report.reencrypted = report.reencrypted.saturating_add(part.reencrypted);
             report.exposed.extend(part.exposed);
             report.exposed_by.extend(part.exposed_by);
@@ -305,13 +311,40 @@ impl SyncRun<'_> {
                 }
             }
         }
+        let (lacks_earlier, is_history_pruned) = self.lacks_earlier_version(&value, &(&own | &valid)).await?;
+        report.missing_earlier.extend(lacks_earlier.then(|| key.key.clone()));
         if report != SyncReport::default() && self.seems_erased(&key.key).await? {
-            (report.missing, report.damaged, report.damaged_earlier) = Default::default();
+            (report.missing, report.damaged, report.missing_earlier, report.damaged_earlier) = Default::default();
             report.deleted = self.namespace.finish_erase(self.vault, &key.key).await?;
         } else {
             self.report_exposure(&value, own.difference(&valid).cloned().collect(), offered, &mut report).await?;
         }
-        Ok(SyncReport { checked: 1, ..report })
+        Ok(SyncReport { checked: 1, is_history_pruned, ..report })
+    }
+
+    /// Whether `files` lack an earlier version that this organisation could read, and whether that history is pruned. It is
+    /// a node's word, which is enough for a warning.
+    async fn lacks_earlier_version(&self, value: &Readable, files: &BTreeSet<String>) -> Result<(bool, bool)> {
+        let Writer { client, timeout, .. } = &self.namespace.writer;
+        let namespace = &self.namespace.namespace;
+        let reader = self.namespace.organisation();
+        let key = &value.key.key;
+        let history = client.kept_history(namespace, key.as_bytes(), *timeout).await?;
+        let puts =
+            history.versions.iter().filter_map(|it| Some((it.version, decode_hash(key, it.value.as_ref()?).ok()?)));
+        // A put may have come after the scan.
+        let mut earlier = Vec::from_iter(puts);
+        earlier.truncate(earlier.iter().position(|(_, hash)| *hash == value.current).unwrap_or_default());
+        // Readers are only ever added, so the last version without a file decides.
+        let Some((lost, _)) = earlier.iter().rfind(|(_, hash)| !files.contains(&value.key.file_name(hash, reader)))
+        else {
+            return Ok((false, history.is_pruned));
+        };
+        // Each put also writes the access record.
+        let records = client.kept_history(namespace, [ACCESS_PREFIX, key].concat().as_bytes(), *timeout).await?;
+        let record = records.versions.iter().rfind(|it| it.version <= *lost).and_then(|it| it.value.as_ref());
+        let access = record.and_then(|record| Access::decode(key, record).ok());
+        Ok((access.is_some_and(|access| access.readers.iter().any(|name| name == reader)), history.is_pruned))
     }
 
     /// This organisation's valid file of one version, with its opening. `vault` is `None` if its listing lacks the file.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use quipu_crypto::id::Height;
 use quipu_crypto::random;
+use quipu_ledger::display::{quote_word, short_list};
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::Reason;
 
@@ -31,6 +32,10 @@ pub struct PreparedPut {
     pub access: Access,
     /// The readers whose files are not post-quantum, because they have an X25519 recipient.
     pub exposed_by: Vec<String>,
+    /// The readers in `access` that get no file of this version, because they have no usable recipient.
+    pub left_out: Vec<String>,
+    /// What the user should know about those two lists, safe to print.
+    pub warnings: Vec<String>,
 }
 
 /// The result of [`PrivateNamespace::put`].
@@ -45,6 +50,10 @@ pub struct Stored {
     pub access: Access,
     /// As [`PreparedPut::exposed_by`].
     pub exposed_by: Vec<String>,
+    /// As [`PreparedPut::left_out`].
+    pub left_out: Vec<String>,
+    /// As [`PreparedPut::warnings`].
+    pub warnings: Vec<String>,
 }
 
 /// The result of [`PrivateNamespace::share`].
@@ -57,6 +66,8 @@ pub struct Shared {
     pub access: Access,
     /// The organisation, if its files are not post-quantum, because it has an X25519 recipient.
     pub exposed_by: Vec<String>,
+    /// What the user should know about that, safe to print.
+    pub warnings: Vec<String>,
 }
 
 /// The result of [`PrivateNamespace::erase`].
@@ -71,7 +82,8 @@ pub struct Erased {
 
 impl PrivateNamespace {
     /// Stores a new version. `readers` are organisations, and are added to the owner and the key's earlier readers.
-    /// An earlier reader that has left the network or withdrawn its recipient gets no file, so it cannot block the key.
+    /// An earlier reader that has left the network or withdrawn its recipient gets no file, so it cannot block the key;
+    /// see [`Stored::left_out`].
     /// The files are deleted if the transaction is not signed, provably fails, or reaches neither a node nor a journal.
     /// After other errors they stay until the erasure.
     ///
@@ -105,8 +117,8 @@ impl PrivateNamespace {
         }
         let applied = applied.map_err(|error| write_error(key, error));
         let applied = self.clean_up(vault, key, applied).await?;
-        let PreparedPut { hash, access, exposed_by, .. } = put;
-        Ok(Stored { applied, hash, access, exposed_by })
+        let PreparedPut { hash, access, exposed_by, left_out, warnings, .. } = put;
+        Ok(Stored { applied, hash, access, exposed_by, left_out, warnings })
     }
 
     /// The first half of [`Self::put`], for a caller that signs and sends the transaction itself. If that fails, call
@@ -148,6 +160,9 @@ impl PrivateNamespace {
             self.check_reader(reader.ok_or_else(|| PrivateError::NoRecipient(required.clone()))?, identity)?;
         }
         let exposed_by = classic_readers(&recipients);
+        let mut left_out = access.readers.clone();
+        left_out.retain(|reader| recipients.iter().all(|(name, _)| name != reader));
+        let warnings = exposure_warning(identity, &exposed_by).into_iter().chain(left_out_warning(&left_out)).collect();
         let salt = random::bytes().map_err(|error| WriteError::Unsigned(error.to_string()))?;
         let qualified = self.qualify(key)?;
         let opening = Opening::new(&qualified, salt, value);
@@ -160,7 +175,7 @@ impl PrivateNamespace {
         let record = self.put_operation(ACCESS_PREFIX, key, access.encode());
         let mut operations = vec![unchanged, record, self.put_operation("", key, hash.as_str())];
         operations.extend(conditions);
-        Ok(PreparedPut { operations, hash, access, exposed_by })
+        Ok(PreparedPut { operations, hash, access, exposed_by, left_out, warnings })
     }
 
     /// Deletes the files of the prepared put with this hash. They may be for a replaced recipient, or of a key that
@@ -229,7 +244,9 @@ impl PrivateNamespace {
                 let opening = self.get(vault, identity, key, at).await?.opening;
                 vault.store(&self.qualify(key)?, opening, Arc::clone(&readers)).await?;
             }
-            Ok(Shared { applied, access, exposed_by: classic_readers(&readers) })
+            let exposed_by = classic_readers(&readers);
+            let warnings = Vec::from_iter(exposure_warning(identity, &exposed_by));
+            Ok(Shared { applied, access, exposed_by, warnings })
         };
         let stored = Box::pin(store).await;
         self.finish_put(vault, key).await?;
@@ -375,4 +392,25 @@ fn write_error(key: &str, error: WriteError) -> PrivateError {
         }
         error => error.into(),
     }
+}
+
+/// An organisation with a post-quantum key expects its values to be safe, but each reader's key decides that too.
+fn exposure_warning(identity: &Identity, readers: &[String]) -> Option<String> {
+    (identity.is_post_quantum() && !readers.is_empty()).then(|| {
+        format!(
+            "the files for {} use X25519, so a quantum computer could read this value; each such reader should run \
+             `quipu private init --post-quantum`, and then `sync`",
+            short_list(readers, ", ", |name| quote_word(name))
+        )
+    })
+}
+
+fn left_out_warning(readers: &[String]) -> Option<String> {
+    (!readers.is_empty()).then(|| {
+        format!(
+            "this version has no file for {}: a reader needs to be in the network and to have a recipient; once it has run \
+             `quipu private init`, give it the version with `quipu private share`",
+            short_list(readers, ", ", |name| quote_word(name))
+        )
+    })
 }

@@ -26,6 +26,7 @@ pub struct MemberPlanner {
     ledgers: Ledgers,
     sender: PublicKey,
     read_timeout: Duration,
+    allows_weaker_freeze: bool,
     cache: Mutex<Option<AssetCache>>,
 }
 
@@ -61,7 +62,15 @@ impl MemberPlanner {
     /// `read_timeout` applies to each read of the membership or of an asset.
     #[must_use]
     pub fn new(ledgers: Ledgers, read_timeout: Duration) -> Self {
-        Self { sender: ledgers.first().signer().public(), ledgers, read_timeout, cache: Mutex::default() }
+        let sender = ledgers.first().signer().public();
+        Self { sender, ledgers, read_timeout, allows_weaker_freeze: false, cache: Mutex::default() }
+    }
+
+    /// Sets [`AssetContext::allows_weaker_freeze`] for all plans.
+    #[must_use]
+    pub const fn with_weaker_freezes(mut self, is_allowed: bool) -> Self {
+        self.allows_weaker_freeze = is_allowed;
+        self
     }
 
     /// The cache and when it was read, unless this caller should read it again.
@@ -155,7 +164,8 @@ impl Steps<'_> {
         Ok(planned)
     }
 
-    async fn build(&self, context: AssetContext, options: &PlanOptions<'_>) -> Result<Plan, PlanError> {
+    async fn build(&self, mut context: AssetContext, options: &PlanOptions<'_>) -> Result<Plan, PlanError> {
+        context.allows_weaker_freeze = self.planner.allows_weaker_freeze;
         let mut plan = Plan::new(context);
         for (number, step) in self.steps.iter().enumerate() {
             if step.needs_memo() && !options.has_memo {
@@ -186,7 +196,8 @@ fn convert(error: &plan::PlanError, message: String) -> PlanError {
         plan::PlanError::Refused(detail, ..) => PlanError::Refused(detail.code(), message),
         plan::PlanError::WrongPolicy(_) => PlanError::Refused("wrong_policy", message),
         plan::PlanError::WeakensFreeze(..) => {
-            PlanError::Refused("weakens_freeze", format!("{message}; confirm that with `replace`"))
+            let advice = "confirm that with `replace`, or start the gateway with QUIPU_ALLOW_WEAKER_FREEZE=true";
+            PlanError::Refused("weakens_freeze", format!("{message}; {advice}"))
         }
         plan::PlanError::LevelTooLow(_) | plan::PlanError::LevelLacksAllowances(_) => {
             PlanError::Refused("level_too_low", message)

@@ -1,8 +1,6 @@
 //! Reads of a sharded namespace by plain keys. A node knows only its own stored keys, so the Rust client routes these.
 
-use axum::http::StatusCode;
 use axum::response::Response;
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use quipu_client::linked::{Ledger, LinkedError, PastShard, Shards};
 use quipu_client::protocol::{Consistency, Entry};
 use quipu_client::{At, ReadError};
@@ -13,15 +11,14 @@ use quipu_ledger::shard::{Bucket, SHARD_PROOF_VERSION, ShardProof, ShardRecord, 
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_key;
 use quipu_node::api::http::Params;
-use quipu_node::api::http::view::{EntryView, Text};
+use quipu_node::api::http::view::EntryView;
 use quipu_node::server::{Digest, MemoryReservation, NOT_FOUND, Number, Problem};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::past::{read_problem, shard_before};
 use super::reader::Reader;
-use super::visibility::parse;
 use crate::reply;
 
 /// Limits of a page. The first bounds the memory for merging, because a value can have 128 KiB.
@@ -151,44 +148,6 @@ async fn prove_on(ledger: &Ledger, shards: &Shards, key: &[u8], height: Height) 
     let ownership = ledger.prove(&record, (height, None), 1).await?;
     let keys = ledger.prove(&stored, (height, None), 1).await?;
     Ok(ShardProof { version: SHARD_PROOF_VERSION, ownership, keys })
-}
-
-/// The versions that one shard has: the one that `reader` is directed to if `has_shard`, or else the key's.
-pub(super) async fn history(
-    shards: &Shards,
-    mut params: Params,
-    mut reader: Reader,
-    has_shard: bool,
-) -> Result<Response, Problem> {
-    let consistency = params.take_consistency()?;
-    let key = params.segment(3, "key")?;
-    if !has_shard {
-        let (_, ledger, _) = shards.get(key, None, consistency).await.map_err(problem)?;
-        reader.select_shard(&ledger.network().to_string()).await?;
-    }
-    let stored = percent_encode(&stored_key(key), NON_ALPHANUMERIC).to_string();
-    if reader.target.has_parameter("exact_key") {
-        reader.target.set_parameter("exact_key", &stored);
-    } else {
-        reader.target.path = format!("/v1/history/{}/{stored}", shards.namespace());
-    }
-    let answer = reader.fetch().await?;
-    if answer.status != StatusCode::OK {
-        return answer.into_response(reader.memory);
-    }
-    let mut page = parse(&reader.visibility.listing(&answer.body).await?)?;
-    let entries = page.get_mut("entries").and_then(Value::as_array_mut).into_iter().flatten();
-    for stored in entries.filter_map(|entry| entry.get_mut("key")) {
-        *stored = json!(Text::from(key));
-    }
-    if let Some(fields) = page.as_object_mut() {
-        fields.insert("shard".to_owned(), shards.ledgers().name(reader.nodes.network).into());
-    }
-    let mut response = reader.memory.json(&page)?;
-    if answer.is_unconfirmed {
-        super::nodes::warn_of_unconfirmed(&mut response);
-    }
-    Ok(response)
 }
 
 /// Refuses unknown parameters, and `unsupported`, which the route takes for other namespaces.

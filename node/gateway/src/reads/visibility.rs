@@ -124,6 +124,7 @@ impl Visibility {
         if let Some(index) = transaction.get_mut("failed_operation") {
             *index = index_without(index, &removed).into();
         }
+        renumber_instructions(&mut transaction, &removed);
         Ok(Some(transaction.to_string().into_bytes()))
     }
 
@@ -154,7 +155,11 @@ impl Visibility {
         }
         let mut value = parse(json)?;
         let hidden = self.hidden_among(namespaces_in(&mut value)).await?;
+        let operations = value.get("operations").and_then(Value::as_array).into_iter().flatten().enumerate();
+        let is_hidden = |operation| namespace_of(operation, "operations").is_some_and(|name| hidden.contains(name));
+        let removed = Vec::from_iter(operations.filter(|(_, operation)| is_hidden(operation)).map(|(index, _)| index));
         retain(&mut value, "", &mut |name| !hidden.contains(name));
+        renumber_instructions(&mut value, &removed);
         Ok((!hidden.is_empty()).then_some(value))
     }
 
@@ -176,6 +181,14 @@ fn index_without(index: &Value, removed: &[usize]) -> Option<String> {
     let index = index.as_str()?.parse::<usize>().ok().filter(|index| !removed.contains(index))?;
     let earlier = removed.iter().filter(|other| **other < index).count();
     Some(index.checked_sub(earlier)?.to_string())
+}
+
+/// Makes the instructions of `transaction` name their puts again, once the operations at `removed` are gone.
+fn renumber_instructions(transaction: &mut Value, removed: &[usize]) {
+    let instructions = transaction.get_mut("instructions").and_then(Value::as_array_mut).into_iter().flatten();
+    for index in instructions.filter_map(|instruction| instruction.get_mut("operation")) {
+        *index = index_without(index, removed).into();
+    }
 }
 
 fn namespaces_in(value: &mut Value) -> BTreeSet<String> {

@@ -9,8 +9,9 @@ use std::io;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
-use quipu_client::private::{Identity, PrivateError};
+use quipu_client::private::PrivateError;
 use quipu_ledger::codec;
+use quipu_ledger::display::quoted;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_node::server::{Problem, RequestIds, body_format};
 
@@ -18,7 +19,7 @@ use super::request::PrivatePutRequest;
 use super::{Write, WriteRequest};
 use crate::config::Access;
 use crate::delivery::fingerprint;
-use crate::private::PrivateRequest;
+use crate::private::{PrivateRequest, path_alias};
 use crate::reply::{Reply, unavailable};
 
 impl WriteRequest {
@@ -54,8 +55,7 @@ impl WriteRequest {
             let put = values.prepare_put(vault, identity, key, &value, &readers);
             let put = request.call(put).await?;
             *last_hash.lock() = Some(put.hash.clone());
-            let warnings = Vec::from_iter(exposure_warning(identity, &put.exposed_by));
-            Ok(Write { hash: Some(put.hash), warnings, ..write(put.operations) })
+            Ok(Write { hash: Some(put.hash), warnings: put.warnings, ..write(put.operations) })
         };
         let public = fingerprint(self.params.path(), true, &codec::encode(&readers));
         let (reply, is_replay) = self.deliver(&request.member, &[].into(), public, with_hash, plan).await?;
@@ -92,6 +92,15 @@ impl WriteRequest {
         let path = &request.path;
         let plan = || {
             request.call(async {
+                if !self.params.has_exact_key()
+                    && let Some(other) = path_alias::find(request.member.ledgers.first(), path).await?
+                {
+                    return Err(PrivateError::Invalid(format!(
+                        "a proxy may have changed the key {} into this path, and an erasure is final; write '-' in the \
+                         key's place, and send the key as 'exact_key' in the query",
+                        quoted(&other)
+                    )));
+                }
                 let mut operations = values.prepare_erase(&path.key).await?;
                 // Another organisation's files may be in another vault, so a 200 would be false.
                 values.check_identity(&request.identity).await?;
@@ -135,13 +144,6 @@ impl WriteRequest {
 /// No operation has an origin in the request, so a failed condition leads to a new plan.
 fn write(operations: Vec<Operation>) -> Write {
     Write { operations, ..Write::default() }
-}
-
-/// An organisation with a post-quantum key expects its values to be safe, but each reader's key decides that too.
-fn exposure_warning(identity: &Identity, readers: &[String]) -> Option<String> {
-    (identity.is_post_quantum() && !readers.is_empty()).then(|| {
-        format!("the files for {} use X25519, so a quantum computer could read this value", readers.join(", "))
-    })
 }
 
 /// Adds the hash that `operations` have put to the reply.

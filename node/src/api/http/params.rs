@@ -31,6 +31,7 @@ pub struct Params {
     encoded_path: String,
     path: Vec<Vec<u8>>,
     query: Vec<(String, Vec<u8>)>,
+    has_exact_key: bool,
     /// Whether the `Accept` header prefers raw bytes to JSON.
     pub raw: bool,
 }
@@ -45,7 +46,10 @@ impl<S: Sync> FromRequestParts<S> for Params {
         let fields = url::query_fields(&parts.uri);
         let query = fields.map(|(name, value)| parse_field(name, value)).collect::<Result<_, _>>()?;
         let raw = accept::prefers_raw(&parts.headers);
-        let mut params = Self { encoded_path: parts.uri.path().to_owned(), path, query, raw };
+        let encoded_path = parts.uri.path().to_owned();
+        // A proxy that changes a path first decodes it.
+        let has_exact_key = encoded_path.contains("%2F") || encoded_path.contains("%2f");
+        let mut params = Self { encoded_path, path, query, has_exact_key, raw };
         if matches!(params.path.as_slice(), [_, route, _, _] if KEY_ROUTES.contains(&route.as_slice())) {
             params.resolve_key()?;
         }
@@ -61,19 +65,6 @@ fn has_merged_slashes(key: &[u8]) -> bool {
         let scheme = before.rsplit(|character: char| !character.is_ascii_alphanumeric()).next().unwrap_or_default();
         URL_SCHEMES.contains(&scheme) && !rest.starts_with("://")
     })
-}
-
-fn percent_encode(bytes: &[u8]) -> String {
-    let mut encoded = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push('%');
-            encoded.push_str(&hex::encode_upper([byte]));
-        }
-    }
-    encoded
 }
 
 fn parse_field(name: &str, value: &str) -> Result<(String, Vec<u8>), Problem> {
@@ -120,9 +111,16 @@ impl Params {
         };
         let route = self.encoded_path.strip_suffix('-').filter(|_| key.as_slice() == b"-");
         let route = route.ok_or_else(|| Problem::invalid(format!("with '{EXACT_KEY}', the path's key must be '-'")))?;
-        self.encoded_path = format!("{route}{}", percent_encode(&exact));
+        self.encoded_path = format!("{route}{}", url::encode(&exact));
         *key = exact;
+        self.has_exact_key = true;
         Ok(())
+    }
+
+    /// Whether no proxy can have changed the key, because it came in the query or still has an encoded slash.
+    #[must_use]
+    pub const fn has_exact_key(&self) -> bool {
+        self.has_exact_key
     }
 
     /// The percent-encoded path. It has the key even if the request has that in `exact_key`.
@@ -227,7 +225,7 @@ impl Params {
     pub fn reject_unknown(&self) -> Result<(), Problem> {
         match self.query.first() {
             None => Ok(()),
-            Some((name, _)) => Err(Problem::invalid(format!("this route has no parameter '{name}'"))),
+            Some((name, _)) => Err(Problem::unknown_parameter(name)),
         }
     }
 }
@@ -284,7 +282,7 @@ mod tests {
     #[tokio::test]
     async fn the_query_can_carry_any_key() {
         for key in [&b"https://a/../b"[..], b"/", b"..", b"=.", b"-", b"\0\xff+ %&"] {
-            let encoded = percent_encode(key);
+            let encoded = url::encode(key);
             let asked = asked(&format!("/v1/owners/a/-?exact_key={encoded}")).await.unwrap();
             assert_eq!(asked.segment(3, "key").unwrap(), key);
             assert_eq!(asked.dotted_key().unwrap(), key);

@@ -60,6 +60,9 @@ pub(super) struct RuleRefusalView {
     /// Why the rule gave neither true nor false, such as an exhausted budget. Only a trial of operations has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
+    /// `budget_exhausted` if that is the error. Programs should match on this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) error_code: Option<&'static str>,
 }
 
 impl From<&NamedRule> for RuleView {
@@ -115,6 +118,7 @@ impl RuleMessages {
             namespace: rule.namespace.map(String::from),
             name: rule.name,
             error: None,
+            error_code: None,
         })
     }
 }

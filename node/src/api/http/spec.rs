@@ -63,7 +63,7 @@ pub(super) struct At {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Period {
-    /// Only from this block time on: milliseconds since the Unix epoch, an RFC 3339 time, or a date (midnight UTC)
+    /// Only from this block time on: Unix milliseconds or seconds, an RFC 3339 time, or a date (midnight UTC)
     since: Option<String>,
     /// Only before this block time, in the same forms
     until: Option<String>,

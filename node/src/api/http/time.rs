@@ -10,24 +10,21 @@ use std::time::Instant;
 use quipu_client::At;
 use quipu_client::protocol::{Consistency, Unavailable};
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_genesis::text::read_date_or_time;
+use quipu_genesis::text::read_period_bound;
 
 use super::Api;
 use super::freshness::{FRESH_BLOCK_TIMEOUT, POLL_INTERVAL};
 use super::params::Params;
 use crate::server::problem::Problem;
 
-/// The value of `since` or `until`. A number is milliseconds since the Unix epoch.
+/// The value of `since` or `until`.
 struct Bound(TimeMs);
 
 impl FromStr for Bound {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let expected = "give milliseconds since 1970, a date such as 2030-01-31, or a time with its offset, such as \
-                        2030-01-31T17:00:00Z";
-        let time = text.parse::<TimeMs>().ok().or_else(|| read_date_or_time(text));
-        time.map(Self).ok_or_else(|| expected.to_owned())
+        read_period_bound(text).map(Self).map_err(str::to_owned)
     }
 }
 

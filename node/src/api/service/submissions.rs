@@ -3,23 +3,20 @@
 //! A client that has seen an edit or a delegation applied may use it at once, at any node. If this node does not know a
 //! sender, it therefore catches up with the chain before admission rejects the transaction.
 
+use std::sync::Arc;
+
 use quipu_client::protocol::{ResponseBody, Unavailable};
 use quipu_crypto::id::Height;
 use quipu_ledger::governance::Level;
 use quipu_ledger::transaction::SignedTransaction;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::ClientService;
 use crate::inbox::LoopEvent;
 use crate::membership::in_force::is_known_key;
 use crate::mempool::ingress::IngressSender;
 use crate::protocol::responder::Responder;
-
-/// Limits the submissions that wait for the node to catch up, because no sender's quota covers them. Further ones are
-/// judged by what the node knows. It is static because outside code builds `ClientService`, which so cannot gain
-/// fields.
-static CATCHING_UP: Semaphore = Semaphore::const_new(64);
 
 impl ClientService {
     /// Calls `offer` at once, or after catching up if the transaction's sender may be new.
@@ -32,7 +29,8 @@ impl ClientService {
         if !self.may_have_new_sender(&transaction) {
             return offer(&self.door, transaction, reply);
         }
-        let (Ok(permit), Ok(runtime)) = (CATCHING_UP.try_acquire(), Handle::try_current()) else {
+        let (Ok(permit), Ok(runtime)) = (Arc::clone(&self.door.catching_up).try_acquire_owned(), Handle::try_current())
+        else {
             return offer(&self.door, transaction, reply);
         };
         let (confirm, confirmed) = oneshot::channel();

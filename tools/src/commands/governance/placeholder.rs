@@ -4,27 +4,19 @@
 //! list the member, or a later edit could not bring the member back there. So it lists a key that nobody holds.
 
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::members::Members;
+use quipu_ledger::members::{Members, PLACEHOLDER_ZERO_BYTES, is_placeholder};
 use quipu_ledger::membership::Member;
 use quipu_ledger::state::value_hash;
-
-/// The number of zero bytes at the start of a placeholder. Finding a key pair with as many takes 2^128 attempts, so an
-/// approver can see that nobody has the secret key.
-const ZERO_BYTES: usize = 16;
 
 /// The placeholder of the member with this name. It is the same on every shard, and whenever a command is repeated.
 pub(super) fn key_for(name: &str) -> PublicKey {
     let candidate = |attempt: u32| {
         let mut bytes = *value_hash(format!("{attempt} {name}").as_bytes()).as_bytes();
-        bytes[..ZERO_BYTES].fill(0);
+        bytes[..PLACEHOLDER_ZERO_BYTES].fill(0);
         PublicKey::from_bytes(bytes)
     };
     let mut candidates = (0..u32::MAX).map(candidate);
     candidates.find(|key| key.check_enrolment().is_ok()).expect("about one candidate in 16 is a valid key")
-}
-
-pub(super) fn is_placeholder(key: &PublicKey) -> bool {
-    key.as_bytes().starts_with(&[0; ZERO_BYTES])
 }
 
 /// Each listed member, and the key with which it can sign. That is `None` if it is revoked or has a placeholder.

@@ -25,6 +25,7 @@ mod outcome;
 mod private;
 mod report;
 mod reserve;
+mod returning_keys;
 mod review;
 mod sender;
 mod shared;
@@ -261,7 +262,8 @@ impl ChangeArgs {
                     file.as_mut_os_string().push(".policy");
                 }
                 let expiry = time_text(bundle.expires_at());
-                write_request(&file, before.clone(), bundle, &private, self.append).map_err(|error| {
+                let comments = [private.comments(), summary.comments()].concat();
+                write_request(&file, before.clone(), bundle, &comments, self.append).map_err(|error| {
                     if self.append || !file.is_file() {
                         return error;
                     }
@@ -316,12 +318,12 @@ fn write_request(
     file: &Path,
     before: FetchedMembership,
     bundle: RequestBundle,
-    private: &PrivateImpact,
+    comments: &[String],
     replaces: bool,
 ) -> Result<(), CliError> {
     let mismatch = "the node sent a membership block that does not match the request";
     let request =
         RequestFile::new_bundle(before.block, bundle).ok_or_else(|| CliError::general("protocol", mismatch))?;
     let write = if replaces { RequestFile::replace_bundle } else { RequestFile::create_bundle };
-    Ok(write(&request, file, &[request_file_header(&request), private.comments()].concat())?)
+    Ok(write(&request, file, &[&request_file_header(&request), comments].concat())?)
 }

@@ -156,7 +156,8 @@ impl Sign {
             reviewed.signed.announce(&before, key, output);
             request.signed.approve_with(organisation, key)?;
         }
-        let header = [reconfigure::request_file_header(&request), review.private.comments()].concat();
+        let header =
+            [reconfigure::request_file_header(&request), review.private.comments(), review.summary.comments()].concat();
         request.replace_bundle(&self.file, &header)?;
         print_request(&request, &review.summary, Some(&review.status), output)
     }

@@ -211,7 +211,9 @@ fn connector(global: &GlobalArgs, genesis: Genesis) -> Result<Connect, CliError>
         let session = Session::connect(genesis.clone(), connection_key, global.contacts(), global.timeout)?;
         let ledgers = session.signing_with(key).ledgers(&global, global.timeout.unwrap_or(SUBMIT_TIMEOUT));
         let read_timeout = global.read_timeout();
-        Ok(Box::new(MemberPlanner::new(ledgers, read_timeout)))
+        Ok(Box::new(
+            MemberPlanner::new(ledgers, read_timeout).with_weaker_freezes(crate::session::allows_weaker_freeze()),
+        ))
     };
     let text = |error: CliError| match error.hint.as_str() {
         "" => error.message,

@@ -283,3 +283,24 @@ fn a_new_vault_in_s3_is_logged_and_keeps_nothing_of_an_unsigned_put_or_an_erased
     assert_refused(&unsigned, 503, "signer_unavailable");
     assert_eq!(server.count_versions("vault"), 0);
 }
+
+#[test]
+fn an_erasure_by_a_path_that_a_proxy_may_have_changed_is_refused() {
+    let (_network, gateway) = start();
+    let send = |method, key: &str| {
+        let body: &[u8] = if method == "PUT" { br#"{"value": "x"}"# } else { b"" };
+        gateway.send(method, &format!("/v1/private/deals/{key}"), &[], body)
+    };
+    for (other, path) in [("files%2F%2F7", "files/7"), ("x%2F..%2F8", "8")] {
+        for key in [&format!("-?exact_key={other}"), path] {
+            send("PUT", key).expect(200);
+        }
+        // nginx makes the second path of the first. A repeated erasure arrives in the same way.
+        for _ in 0..2 {
+            assert!(text(&send("DELETE", path).expect(400)["detail"]).contains("exact_key"));
+            send("DELETE", other).expect(200);
+        }
+        send("GET", path).expect(200);
+        send("DELETE", &format!("-?exact_key={path}")).expect(200);
+    }
+}

@@ -66,6 +66,11 @@ mod full_tier {
             [false, false, true]
         );
         net.ok("doctor .");
+        // The new shard lists the revoked member with a placeholder.
+        let url = crate::run::text(&net.ok("network status --dir south")["nodes"][0]["http"]);
+        let shown = quipu_testkit::http::get(url.trim_start_matches("http://"), "/v1/network").expect(200);
+        assert_eq!(shown["revoked_members"][0]["name"], "temp");
+        assert!(!shown["members"].to_string().contains("temp"));
         assert_eq!(net.ok("member list --network south")["revoked_members"][0]["name"], "temp");
 
         // The new shard has no record of the edit that ended this key.

@@ -138,3 +138,37 @@ fn keys_that_a_lost_source_has_handed_over_are_kept_and_stay_deleted() {
     net.ok_all(&[&format!("tx delete {}", keys[0]), &format!("shard remove new {WAIT}")]);
     assert_eq!(scan(&net), BTreeMap::new());
 }
+
+#[test]
+fn a_key_that_is_deleted_during_an_adoption_stays_deleted() {
+    let net = Network::ledgers(&["shard1", "shard2", "new"]);
+    net.ok("network up --shards 2 --nodes 1 --detach");
+    start(&net, "new");
+    let [shard1, shard2, new] = ["shard1", "shard2", "new"].map(|name| id(&net, name));
+    let two = Ring::new(vec![shard1, shard2]);
+    let stays = Ring::new(vec![shard1, new]).buckets_of(shard1);
+    let tag = tag_in(&[two.buckets_of(shard2), stays]);
+    let keys = ["arrived", "in-transit"].map(|name| format!("{tag}{name}"));
+    keys.iter().for_each(|key| drop(net.ok(&format!("tx put {key} second"))));
+    net.ok_all(&["key generate viewer.key", "member add viewer viewer.key"]);
+    net.write("rules.toml", "[rule.own]\non = ['delete']\ncheck = \"sender.member != 'viewer'\"\nmessage = 'No.'\n");
+    net.ok(&format!("rules set rules.toml --namespace default {WAIT}"));
+    for request in net.ok("shard remove shard2 --sign removal")["requests"].rows() {
+        send(&net, request);
+    }
+    let runtime = quipu_client::transport::runtime().unwrap();
+    runtime.block_on(async { begin_move(super::shards::connect(&net).await, shard2, shard1, &keys).await });
+    stop(&net, "shard2");
+    net.ok("shard remove shard2 --lost --timeout 10s");
+    for round in ["first", "second"] {
+        let requests = net.ok(&format!("shard add new --adopt-lost-buckets --sign {round} {WAIT}"));
+        requests["requests"].rows().iter().for_each(|request| send(&net, request));
+    }
+
+    // The new shard serves the bucket, and the target of the unfinished move still has the key.
+    net.ok(&format!("tx delete {} {WAIT}", keys[0]));
+    net.run_text(&format!("shard move --key viewer.key {WAIT}")).complains(1, &keys[0]);
+    // This mover has not seen the move begin.
+    net.ok(&format!("shard add new --adopt-lost-buckets {WAIT}"));
+    assert_eq!(scan(&net), BTreeMap::new());
+}

@@ -98,6 +98,10 @@ fn an_ended_key_is_refused_by_the_nodes_or_draws_a_warning() {
     let warning = format!("member 'cid' gets the key {returning}, which was revoked");
     for line in [
         format!("member add --file staff.csv {ADMIN} --sign staff.request"),
+        // Without a network, only the file tells, and each command that rewrites it must keep that.
+        format!("request sign staff.request {ADMIN} --network absent.toml"),
+        "request merge staff.request --out merged.request".to_owned(),
+        "request show merged.request --network absent.toml".to_owned(),
         format!("request sign staff.request {ADMIN}"),
         "request send staff.request".to_owned(),
     ] {

@@ -1,5 +1,9 @@
 //! Mistakes that would expose a value, or make it permanent: plain writes, retired keys and governance.
 
+use std::fs;
+
+use serde_json::json;
+
 use super::{Consortium, MARKER};
 use crate::provenance::prune_below;
 use crate::run::network::Network;
@@ -98,4 +102,22 @@ fn the_removal_of_a_shard_names_the_private_namespace_that_stays_behind() {
     network.ok("private init --namespace deals --identity identity");
     let removed = network.ok("shard remove shard1");
     assert_has(&removed["warnings"].to_string(), "'deals' do not move");
+}
+
+#[test]
+fn a_put_names_a_reader_without_a_file_and_sync_names_a_lost_version() {
+    let test = Consortium::up();
+    test.private("acme", "put price --value-file value").expect(0);
+    let second = test.put("price");
+    test.put("price");
+    // The bank was no reader of the first version.
+    let lacking = |organisation| test.private(organisation, "sync").expect(0).json()["missing_earlier"].clone();
+    assert_eq!(lacking("bank"), json!([]));
+    fs::remove_file(test.path(&test.file_of(&second, "bank"))).unwrap();
+    assert_eq!([lacking("acme"), lacking("bank")], [json!([]), json!(["price"])]);
+
+    test.ok("tx delete .reader/bank --namespace deals --key bank.key");
+    let put = test.private("acme", "put price --value-file value").expect(0).json();
+    assert_eq!(put["left_out"], json!(["bank"]));
+    assert_has(&put["warnings"].to_string(), "no file for bank");
 }

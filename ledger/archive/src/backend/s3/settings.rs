@@ -52,6 +52,8 @@ pub struct S3Settings {
     pub encryption: Option<S3Encryption>,
     /// The id, alias or ARN of the KMS key for uploads. Without [`Self::encryption`], it implies SSE-KMS.
     pub kms_key_id: Option<String>,
+    /// The operator's word that the bucket has never had versioning. It counts only if the server refuses to tell.
+    pub is_unversioned: bool,
 }
 
 /// Where a request to S3 names the bucket.
@@ -161,6 +163,7 @@ impl S3Settings {
     const DEFAULT_RETRIES: u8 = 10;
 
     /// Settings with the endpoint in `AWS_ENDPOINT_URL` and the region in `AWS_REGION`, if those are set.
+    /// `QUIPU_S3_UNVERSIONED=true` sets [`Self::is_unversioned`].
     #[must_use]
     pub fn new(credentials: S3Credentials) -> Self {
         let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
@@ -173,6 +176,7 @@ impl S3Settings {
             addressing: None,
             encryption: None,
             kms_key_id: None,
+            is_unversioned: variable("QUIPU_S3_UNVERSIONED").is_some_and(|value| value == "true" || value == "1"),
         }
     }
 

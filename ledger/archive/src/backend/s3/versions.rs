@@ -59,7 +59,7 @@ pub(super) struct Version {
 
 impl S3 {
     /// The versions and delete markers of the files whose names start with `prefix`. If they cannot be listed, it
-    /// succeeds only if the server states that the bucket has never had versioning.
+    /// succeeds only if the server, or else the operator, states that the bucket has never had versioning.
     pub(super) fn versions(&self, prefix: &str) -> io::Result<Vec<Version>> {
         let error = match self.list_versions(prefix) {
             Ok(versions) => return Ok(versions),
@@ -68,9 +68,10 @@ impl S3 {
         let advice = match self.has_had_versioning() {
             Ok(false) => return Ok(Vec::new()),
             Ok(true) => "the bucket may keep old versions, and finding them needs s3:ListBucketVersions",
+            Err(cause) if self.is_unversioned && is_refusal(&error) && is_refusal(&cause) => return Ok(Vec::new()),
             Err(_) => {
                 "the bucket may keep old versions; finding them needs s3:ListBucketVersions, and ruling them out needs \
-                 s3:GetBucketVersioning"
+                 your word, as QUIPU_S3_UNVERSIONED=true, or s3:GetBucketVersioning"
             }
         };
         Err(with_advice(&error, advice))

@@ -152,6 +152,30 @@ impl ReadView<'_> {
     /// [`StoreError::NotHere`] if the answer depends on blocks that were pruned or not fetched yet. Other errors if a
     /// record or block is corrupt.
     pub fn get_at(&self, namespace: &Namespace, key: &[u8], height: Height) -> Result<Option<StateEntry>, StoreError> {
+        let unknown = match self.get_from_history(namespace, key, height) {
+            Err(unknown @ StoreError::NotHere { .. }) => unknown,
+            known => return known,
+        };
+        // The current state has the answer if the key has not changed since.
+        let state_key = StateKey::new(namespace, key);
+        let current = self.get(namespace, key)?;
+        let is_unchanged = match &current {
+            Some(entry) => entry.version.height <= height,
+            None => {
+                self.unknown_writes(&state_key)?.check(height.next(), self.height()).is_ok()
+                    && self.store.check_known(height.next(), self.height()).is_ok()
+                    && self.first_written(&state_key, height)?.is_none()
+            }
+        };
+        if is_unchanged { Ok(current) } else { Err(unknown) }
+    }
+
+    fn get_from_history(
+        &self,
+        namespace: &Namespace,
+        key: &[u8],
+        height: Height,
+    ) -> Result<Option<StateEntry>, StoreError> {
         let state_key = StateKey::new(namespace, key);
         let prefix = schema::history_prefix(&state_key);
         let last = schema::history_key(&state_key, Version { height, position: u32::MAX });
@@ -161,19 +185,7 @@ impl ReadView<'_> {
         records.status()?;
         let written = found.map(|(bytes, _)| decoded(Family::History, bytes, schema::decode_history_key(bytes)));
         let written = written.transpose()?.map_or(Height::ZERO, |(_, version)| version.height);
-        let unknown_writes = self.unknown_writes(&state_key)?;
-        if let Err(unknown) = unknown_writes.check(written, height) {
-            // The current state has the answer if the key has not changed since.
-            let current = self.get(namespace, key)?;
-            let is_unchanged = match &current {
-                Some(entry) => entry.version.height <= height,
-                None => {
-                    unknown_writes.check(height.next(), self.height()).is_ok()
-                        && self.first_written(&state_key, height)?.is_none()
-                }
-            };
-            return if is_unchanged { Ok(current) } else { Err(unknown) };
-        }
+        self.unknown_writes(&state_key)?.check(written, height)?;
         let Some((bytes, value)) = found else {
             // The companion of an assets namespace was empty when it became one.
             let empty_at = self.balances_from(namespace.as_str())?.filter(|from| *from <= height.next());

@@ -76,7 +76,7 @@ impl Assets {
             let options = ReadOptions { at: Some(at), limit: 1, ..ReadOptions::default() };
             let later = self.statement_lines(account, asset, filter, &options).await?;
             if let Some(StatementLine { posting, .. }) = later.as_ref().and_then(|later| later.items.first()) {
-                return Ok(posting.available.saturating_add(posting.held).saturating_sub(posting.amount));
+                return Ok(posting.total_before());
             }
         }
         let found = self.balance(account, asset, Some(at)).await?;

@@ -18,7 +18,6 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::RuleRefusal;
-use super::plain::admits_only_hashes;
 use crate::client::values::Values;
 use crate::{Client, ReadError};
 
@@ -104,7 +103,7 @@ impl RuleCache {
 
     /// Remembers and returns whether the rules in `list` make `namespace` private.
     pub(super) fn note_privacy(&self, namespace: &Namespace, list: &RuleList) -> bool {
-        let is_private = admits_only_hashes(list);
+        let is_private = list.admits_only_hashes();
         if is_private {
             self.ordinary.write().remove(namespace);
         } else {

@@ -14,11 +14,6 @@ use super::RulesError;
 use crate::protocol::Consistency;
 use crate::{Client, ReadError};
 
-/// Whether `list` has the rule that admits only hashes as values.
-pub(super) fn admits_only_hashes(list: &RuleList) -> bool {
-    list.find("private-value").is_some_and(|rule| rule.check.contains("^sha256:"))
-}
-
 /// Whether `operation` puts or compares a value that is none of the public records of a private namespace.
 fn has_plain_value(operation: &Operation) -> bool {
     let (Operation::Put { key, value, .. } | Operation::Require { key, condition: Condition::Value(value), .. }) =

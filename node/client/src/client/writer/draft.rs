@@ -83,7 +83,7 @@ impl Draft {
     /// The operations without the declared reads.
     #[must_use]
     pub fn claimed(&self) -> Claimed {
-        Claimed { operations: self.operations().iter().take(self.given).cloned().collect(), added: self.claims }
+        Claimed::first_of(self.operations(), self.given, self.claims)
     }
 
     pub(super) fn operations(&self) -> &[Operation] {

@@ -57,7 +57,7 @@ impl Delivery {
     /// The operations without the declared reads.
     #[must_use]
     pub fn claimed(&self) -> Claimed {
-        Claimed { operations: self.operations().iter().take(self.given).cloned().collect(), added: self.claims }
+        Claimed::first_of(self.operations(), self.given, self.claims)
     }
 
     /// The operation at which the transaction has failed.

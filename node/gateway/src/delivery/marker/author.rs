@@ -8,7 +8,7 @@ use quipu_client::protocol::{Listed, Unavailable};
 use quipu_client::{ReadError, Reader};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::block::{Block, Header, Items};
+use quipu_ledger::block::{Block, Header};
 use quipu_ledger::codec;
 use quipu_ledger::limits::MAX_HEADER_BYTES;
 use quipu_ledger::membership::{Member, Membership};
@@ -123,14 +123,10 @@ impl Markers {
             self.own.lock().searches.insert(key, next);
         }
         while let Some(height) = next {
-            let recorded = reader.block(height).await?;
-            let Items::Membership(record) = &recorded.block().body().items else {
-                return Err(ReadError::Mismatch);
-            };
+            let block = reader.client().past_membership(height, reader.timeout()).await?;
             let mut own = self.own.lock();
-            // Heights must decrease, so that a faulty node cannot cause an endless loop.
-            next = record.before().filter(|before| *before < height);
-            if let Some(member) = record.membership().member(&key) {
+            next = block.previous_membership();
+            if let Some(member) = block.membership().and_then(|membership| membership.member(&key)) {
                 own.names.insert(names(member));
                 own.unlisted_keys.insert(key);
                 next = None;

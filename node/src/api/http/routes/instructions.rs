@@ -1,6 +1,6 @@
 //! The route that finds the instruction that has used an id.
 
-use quipu_ledger::asset::{self, Amount, AssetAction, Instruction, InstructionId, RecordKey};
+use quipu_ledger::asset::{self, Amount, Instruction, InstructionId, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::step::is_step;
 use quipu_ledger::store::StoreError;
@@ -78,8 +78,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let put = instruction.to_put(&namespace.name, &id);
     let mut found = asset::instructions_in(&[put]).pop().ok_or_else(unexpected_response)?;
     let (definition, _) = namespace.definition(&records, &instruction.asset)?;
-    let is_refundable =
-        matches!(instruction.action, AssetAction::Transfer(_) | AssetAction::Draw(_) | AssetAction::Post { .. });
+    let is_refundable = instruction.action.refundable_payment().is_some();
     let refunded_key = codec::encode(&RecordKey::Refunded(id));
     let refunded = records.get::<Amount>(&namespace.balances, &refunded_key)?;
     let refunded = Decimal::new(definition.decimals, refunded.map_or(0, |(sum, _)| sum.units()));

@@ -12,7 +12,7 @@ use quipu_client::protocol::{
 };
 use quipu_crypto::id::Slot;
 use quipu_ledger::governance::Level;
-use quipu_ledger::members::Members;
+use quipu_ledger::members::{Members, is_placeholder};
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
 use quipu_ledger::policy::Policy;
 use quipu_ledger::rule_list::CompiledRules;
@@ -237,8 +237,9 @@ pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, m
         leader: leader == Some(node.slot),
     };
     let members = Members::new(Arc::clone(&membership), records);
-    let revoked = || members.listed().filter(|(_, key)| key.is_none()).map(|(member, _)| member);
-    let has_revoked = members.listed().any(|(_, key)| key.is_none());
+    let revoked =
+        || members.listed().filter(|(_, key)| key.as_ref().is_none_or(is_placeholder)).map(|(member, _)| member);
+    let has_revoked = revoked().next().is_some();
     memory.json(&NetworkView {
         network: api.node_info.network.into(),
         name: api.node_info.name.clone(),
@@ -249,7 +250,7 @@ pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, m
         organisations: membership.organisations.iter().map(OrganisationView::from).collect(),
         nodes: membership.nodes.iter().map(node).collect(),
         members: if lists_members { views_in_force(&members) } else { Vec::new() },
-        members_digest: (!lists_members).then(|| members_digest(members.iter())),
+        members_digest: (!lists_members).then(|| members_digest(in_force(&members))),
         revoked_members: if lists_members { revoked().map(MemberView::from).collect() } else { Vec::new() },
         revoked_digest: (!lists_members && has_revoked).then(|| members_digest(revoked())),
         namespaces: membership.namespaces.iter().map(namespace).collect(),
@@ -264,7 +265,11 @@ fn views_in_force(members: &Members) -> Vec<MemberView> {
         listed_key: listed_keys.get(&member.key).copied().map(Digest::from),
         ..MemberView::from(member)
     };
-    members.iter().map(view).collect()
+    in_force(members).map(view).collect()
+}
+
+fn in_force(members: &Members) -> impl Iterator<Item = &Member> {
+    members.iter().filter(|member| !is_placeholder(&member.key))
 }
 
 /// The hash with which a client revalidates its copy of the members. The membership's height would not do: an edit does

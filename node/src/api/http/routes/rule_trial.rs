@@ -286,6 +286,7 @@ impl TrialView {
                 name: refusal.rule.name.clone(),
                 message: Some(refusal.rule.message.clone()),
                 error: refusal.error.clone(),
+                error_code: refusal.error.as_deref().and_then(quipu_ledger::cel::error_code),
             }),
             failed_operation: refusal.map(|refusal| refusal.operation.into()),
             reads: reads.collect(),

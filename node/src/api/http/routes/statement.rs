@@ -141,7 +141,7 @@ fn total_before(
         && let Some(page) = view.statement_lines(&namespace.name, (account, asset), filter, (after, at), 1)?
     {
         if let Some(StatementLine { posting, .. }) = page.items.first() {
-            return Ok(posting.available.saturating_add(posting.held).checked_sub(posting.amount));
+            return Ok(Some(posting.total_before()));
         }
         after = page.next;
         has_more = page.next.is_some();

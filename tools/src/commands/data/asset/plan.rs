@@ -22,12 +22,14 @@ use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::claims::ClaimArgs;
 use crate::rpc::refusal::{self, ALLOWANCES_HINT, LEVEL_4_HINT};
-use crate::session::Session;
+use crate::session::{Session, allows_weaker_freeze};
 
 /// Reads the current membership, for instructions of the session's key.
 pub(crate) async fn online_context(session: &Session) -> Result<AssetContext, CliError> {
     let timeout = session.read_timeout();
-    Ok(AssetContext::online(&session.client, session.key.public(), timeout).await?)
+    let mut context = AssetContext::online(&session.client, session.key.public(), timeout).await?;
+    context.allows_weaker_freeze = allows_weaker_freeze();
+    Ok(context)
 }
 
 /// Like [`online_context`], but with --offline it reads nothing, and has the membership of the genesis.

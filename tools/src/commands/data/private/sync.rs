@@ -44,6 +44,7 @@ struct SyncView<'a> {
     missing: &'a [String],
     damaged: &'a [String],
     damaged_earlier: &'a [String],
+    missing_earlier: &'a [String],
     post_quantum: bool,
     reencrypted: String,
     exposed: &'a [String],
@@ -69,9 +70,14 @@ impl SyncVault {
         if identity.is_err() && from.is_none() {
             output.warn("no identity was given, so the files of erased keys were deleted, but no value was checked");
         }
-        if !report.damaged_earlier.is_empty() {
-            let keys = counted(report.damaged_earlier.len(), "key");
-            output.warn(format_args!("an earlier version of {keys} is damaged; {REPAIR}, with --at"));
+        for (keys, problem) in [(&report.missing_earlier, "missing"), (&report.damaged_earlier, "damaged")] {
+            if !keys.is_empty() {
+                let keys = counted(keys.len(), "key");
+                output.warn(format_args!("an earlier version of {keys} is {problem}; {REPAIR}, with --at"));
+            }
+        }
+        if report.is_history_pruned {
+            output.warn("the nodes have pruned blocks, so a lost file of a version in those blocks goes unnoticed");
         }
         if !report.post_quantum && matches!(&identity, Ok(Ok(identity)) if identity.is_post_quantum()) {
             output.warn(UNPUBLISHED_WARNING);
@@ -90,6 +96,7 @@ impl SyncVault {
             missing: &report.missing,
             damaged: &report.damaged,
             damaged_earlier: &report.damaged_earlier,
+            missing_earlier: &report.missing_earlier,
             post_quantum: report.post_quantum,
             reencrypted: report.reencrypted.to_string(),
             exposed: &report.exposed,
@@ -105,6 +112,7 @@ impl SyncVault {
         for (label, keys) in [
             ("missing", report.missing.as_slice()),
             ("damaged", report.damaged.as_slice()),
+            ("missing earlier", report.missing_earlier.as_slice()),
             ("damaged earlier", report.damaged_earlier.as_slice()),
             ("exposed", exposed),
         ] {

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quipu_client::private::{Identity, MAX_VALUE_BYTES, PrivateError};
+use quipu_client::private::{MAX_VALUE_BYTES, PrivateError};
 use quipu_client::protocol::Consistency;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::args::{PrivateArgs, warn_if_new};
-use super::view::{access_json, access_text, names_text, print_write};
+use super::view::{access_json, access_text, print_write};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::input;
@@ -51,9 +51,9 @@ impl Put {
             warn_if_new(&vault, output, "a put creates a new one").await;
             private.put(&vault, &identity, &self.key, &value, &readers).await
         })?;
-        warn_if_exposed(output, &identity, &stored.exposed_by);
+        output.warn_all(&stored.warnings);
         let json = access_json(&self.args.namespace, &self.key, &stored.access);
-        let json = with_fields(json, [("hash", to_json(stored.hash))]);
+        let json = with_fields(json, [("hash", to_json(stored.hash)), ("left_out", to_json(stored.left_out))]);
         print_write(output, Some(stored.applied), json, &access_text(&stored.access))
     }
 }
@@ -86,20 +86,9 @@ impl Share {
             }
             private.share_versions(&vault, &identity, &self.key, &self.with, &heights).await
         })?;
-        warn_if_exposed(output, &identity, &shared.exposed_by);
+        output.warn_all(&shared.warnings);
         let json = access_json(&self.args.namespace, &self.key, &shared.access);
         print_write(output, shared.applied, json, &access_text(&shared.access))
-    }
-}
-
-/// An organisation with a post-quantum key expects its values to be safe, but each reader's key decides that too.
-fn warn_if_exposed(output: Output, identity: &Identity, readers: &[String]) {
-    if identity.is_post_quantum() && !readers.is_empty() {
-        output.warn(format_args!(
-            "the files for {} use X25519, so a quantum computer could read this value; each such reader should run \
-             `quipu private init --post-quantum`, and then `sync`",
-            names_text(readers)
-        ));
     }
 }
 

@@ -51,6 +51,9 @@ pub(crate) struct Check {
     /// The namespace whose values are checked.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
+    /// Also fail if a way around the rules is only likely, such as a list that two namespaces share.
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     identity: IdentityArgs,
 }
@@ -114,7 +117,7 @@ impl Check {
             view.warnings.extend(bypass_warnings(rules.list()));
             let exists = |other: &Namespace| is_known(&current.membership, other);
             for hazard in read_hazards(&session.client, namespace, &rules, exists, timeout).await? {
-                if hazard.is_serious {
+                if hazard.is_certain || self.strict && hazard.is_serious {
                     view.hazards.push(hazard.text.clone());
                 }
                 view.warnings.push(hazard.text);

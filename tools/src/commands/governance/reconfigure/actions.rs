@@ -142,7 +142,7 @@ impl ActionArgs {
             let mut height = None;
             if let Some(path) = &self.sign {
                 let path = if is_single { path.clone() } else { numbered_file(path, number, name)? };
-                write_request(&path, before, bundle, &private, false)?;
+                write_request(&path, before, bundle, &private.comments(), false)?;
                 file = Some(path);
             } else {
                 let session = Session::of_ledger(&ledger, global);

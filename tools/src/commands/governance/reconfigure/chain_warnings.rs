@@ -70,7 +70,8 @@ impl RequestSummary {
             summary.add_warnings(delegation::warnings(list, old, Some(before.members().records().delegations())));
         }
         summary.add_warnings(edits::warnings(client, before.members(), new, timeout).await?);
-        summary.add_warnings(key_warnings::read(session, before, new, timeout).await?);
+        summary.read_returning_keys(session, before, new, timeout).await?;
+        summary.add_warnings(key_warnings::read(session, before, new).await?);
         let after = edits::after_change(before.members(), new);
         summary.add_warnings(leftovers::read(session, &leftovers::affected(before.members(), &after), timeout).await);
         let mut roles = unknown_roles(old, new);

@@ -1,16 +1,14 @@
-//! Warnings about the keys that a membership change gives out, and about the addresses that it ends.
+//! Warnings about the node keys that a membership change gives out, and about the addresses that it ends.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quipu_client::ReadOptions;
-use quipu_client::protocol::{Consistency, Listed};
-use quipu_crypto::key::PublicKey;
+use quipu_client::protocol::Consistency;
 use quipu_ledger::governance::system_namespace;
 use quipu_ledger::link::LINK_PREFIX;
 use quipu_ledger::membership::Membership;
 
-use super::{key_holder, printable};
+use super::printable;
 use crate::error::CliError;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::Session;
@@ -23,10 +21,8 @@ pub(super) async fn read(
     session: &Session,
     before: &FetchedMembership,
     after: &Membership,
-    timeout: Duration,
 ) -> Result<Vec<String>, CliError> {
-    let mut lines = returning_keys(session, before, after, timeout).await?;
-    lines.extend(missing_node_keys(session, &before.membership, after).await?);
+    let mut lines = missing_node_keys(session, &before.membership, after).await?;
     let ends_address =
         before.membership.nodes.iter().any(|old| after.nodes.iter().all(|new| new.address != old.address));
     if ends_address && has_links(session).await {
@@ -46,54 +42,6 @@ async fn has_links(session: &Session) -> bool {
     first.consistency = Consistency::Local;
     let links = session.client.scan(&system_namespace(), LINK_PREFIX.as_bytes(), &first, QUESTION_TIMEOUT).await;
     links.is_ok_and(|links| !links.items.is_empty())
-}
-
-fn keys_in(membership: &Membership) -> BTreeSet<PublicKey> {
-    let key = |entry| match entry {
-        Listed::MemberKey(key) | Listed::NodeKey(key) | Listed::Administrator(_, key) => Some(key),
-        _ => None,
-    };
-    Listed::all_in(membership).filter_map(key).collect()
-}
-
-/// The keys that an earlier change has taken out, perhaps because they were stolen.
-async fn returning_keys(
-    session: &Session,
-    before: &FetchedMembership,
-    after: &Membership,
-    timeout: Duration,
-) -> Result<Vec<String>, CliError> {
-    let old = keys_in(&before.membership);
-    let mut new = keys_in(after);
-    new.retain(|key| !old.contains(key));
-    // A former administrator's key is recorded with its organisation's name. A large file of members is checked only
-    // against those of the members and the nodes.
-    let organisations =
-        BTreeSet::from_iter(before.membership.organisations.iter().chain(&after.organisations).map(|it| &it.name));
-    let is_administrator = |key: &PublicKey| after.organisations.iter().any(|listed| listed.key == *key);
-    let is_small = new.len().saturating_mul(organisations.len()) <= quipu_client::protocol::MAX_VALUE_KEYS;
-    let mut uses = Vec::new();
-    for key in &new {
-        uses.extend([Listed::MemberKey(*key), Listed::NodeKey(*key)]);
-        if is_small || is_administrator(key) {
-            uses.extend(organisations.iter().map(|name| Listed::Administrator((*name).clone(), *key)));
-        }
-    }
-    let found = session.client.ever_listed(&uses, before.height(), timeout).await?;
-    let lines = found.into_iter().filter_map(|(entry, height)| {
-        let (key, former) = match entry {
-            Listed::MemberKey(key) => (key, "a member".to_owned()),
-            Listed::NodeKey(key) => (key, "a node".to_owned()),
-            Listed::Administrator(name, key) => (key, format!("the administrator of '{name}'")),
-            _ => return None,
-        };
-        Some(format!(
-            "{} gets the key {key}, which was revoked or replaced after it had belonged to {former} in block {height}; if \
-             it was stolen, the thief can use it again",
-            key_holder(after, &key)?
-        ))
-    });
-    Ok(lines.collect())
 }
 
 /// The nodes that could not switch to the key that `after` gives them, or that cannot be asked.

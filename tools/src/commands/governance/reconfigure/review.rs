@@ -52,6 +52,7 @@ impl Review {
         review.private = review.private.with_file(file);
         let bundle = &request.signed;
         let before = request.membership();
+        review.summary.add_keys_named_in(file, bundle, before);
         let warning = review.status.warning().map(str::to_owned);
         review.summary.add_warnings(warning.or_else(|| closing_warning(bundle, before)));
         output.warn_all(review.private.warnings(bundle, before));

@@ -3,9 +3,12 @@
 //! The summary is always derived from the signed request and the membership it references, never from the text in a
 //! file.
 
+use std::collections::BTreeSet;
+
 use quipu_client::change_request::{AdminRequest as _, RequestBundle, RequestFile};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::TimeMs;
+use quipu_crypto::key::PublicKey;
 use quipu_crypto::signature::{self, Signature};
 use quipu_genesis::changes::{membership_lines, recovery_lines, request_lines, upgrade_line};
 use quipu_ledger::governance::{Approved, GovernanceAction, Level};
@@ -66,13 +69,15 @@ pub(crate) trait DescribeRequest {
 pub(crate) struct RequestSummary {
     pub(super) changes: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// The keys that the request brings back. Each has a warning.
+    pub(super) returning_keys: BTreeSet<PublicKey>,
 }
 
 impl RequestSummary {
     pub(crate) fn of(request: &impl DescribeRequest, before: &Membership, rule: QuorumRule) -> Self {
         let changes = request.changes(before);
         let warnings = request.warnings(before, rule);
-        let mut summary = Self { changes, warnings };
+        let mut summary = Self { changes, warnings, ..Self::default() };
         for (hash, approvals) in request.signed_hashes() {
             let warning = |name| format!("the approval of '{name}' is not valid, so the request will be refused");
             summary.add_warnings(invalid_approvals(&hash, approvals, before).map(warning));

@@ -86,7 +86,9 @@ fn merge_bundles(
         *list = approvals;
     }
     let private = inputs.iter().fold(PrivateImpact::default(), |private, input| private.with_file(input.path));
-    let header = [request_file_header(&merged), private.comments()].concat();
+    let mut summary = RequestSummary::of_file(&merged);
+    inputs.iter().for_each(|input| summary.add_keys_named_in(input.path, &merged.signed, merged.membership()));
+    let header = [request_file_header(&merged), private.comments(), summary.comments()].concat();
     if replaces {
         merged.replace_bundle(out, &header)?;
     } else {
@@ -94,7 +96,7 @@ fn merge_bundles(
     }
     output.warn_all(private.warnings(&merged.signed, merged.membership()));
     output.warn_all(closing_warning(&merged.signed, merged.membership()));
-    print_merged(&merged, out, "send it with `quipu request send`", output)
+    print_merged(&merged, summary, out, "send it with `quipu request send`", output)
 }
 
 fn merge_recoveries(
@@ -112,7 +114,8 @@ fn merge_recoveries(
     } else {
         merged.create(out, &header)?;
     }
-    print_merged(&merged, out, "pass it to `quipu-node recover --signed` on the surviving node", output)
+    let summary = RequestSummary::of_file(&merged);
+    print_merged(&merged, summary, out, "pass it to `quipu-node recover --signed` on the surviving node", output)
 }
 
 /// For each hash that administrators sign, the valid approvals in all `inputs`, sorted by organisation. Warns of the
@@ -197,11 +200,11 @@ fn different_error(left: &Path, right: &Path, differences: &[String]) -> CliErro
 /// `next_step` says what to do with a request that has enough approvals.
 fn print_merged<T: DescribeRequest>(
     merged: &RequestFile<T>,
+    mut summary: RequestSummary,
     out: &Path,
     next_step: &str,
     output: Output,
 ) -> Result<(), CliError> {
-    let mut summary = RequestSummary::of_file(merged);
     if merged.signed.expires_at() <= clock::wall() {
         summary.add_warnings(RequestStatus::Expired.warning().map(str::to_owned));
     }

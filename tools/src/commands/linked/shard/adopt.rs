@@ -1,8 +1,8 @@
 //! `shard add --adopt-lost-buckets`: a new ledger, the *heir*, starts with the buckets that no shard has.
 //!
 //! The heir enters the ring as a former shard, and so hands all those buckets on before it is added like any other ledger.
-//! If it kept one, the target of an unfinished move from the lost shard would keep hidden keys of that bucket, and they
-//! would reappear after a later move.
+//! So the target of an unfinished move from the lost shard gets its buckets now, and not after their history is pruned. The
+//! mover needs that history to tell which of the target's keys were deleted meanwhile.
 
 use std::path::Path;
 
@@ -61,7 +61,7 @@ impl Add {
         if !progress.has_listed(network) {
             output.warn(
                 "the lost buckets start again with the keys that the remaining shards last had in them, if any; writes that \
-                 only a lost shard had are gone, and keys that are deleted before this command ends may come back",
+                 only a lost shard had are gone",
             );
             let inheriting = self.inheriting(shards, heir, path, global).await?;
             let plan = inheriting.plan(ledgers, &members, &ring, global, output).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quipu_crypto::id::TimeMs;
 use quipu_genesis::text::write_time;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Api, RAW, apply, put, start};
 use crate::run::Rows as _;
@@ -110,4 +110,31 @@ fn sharded_keys_are_read_by_their_plain_names() {
     ] {
         assert_eq!(api.get(path, &[]).status, status, "{path}");
     }
+}
+
+#[test]
+fn the_history_of_a_moved_key_is_paged_and_says_what_it_lacks() {
+    let network = Network::ledgers(&["shard1", "shard2"]);
+    network.ok("network up --shards 2 --nodes 1 --detach");
+    let mut keys = (0..100).map(|number| format!("k{number}"));
+    let key = keys.find(|key| network.ok(&format!("tx put {key} v1"))["shard"] == "shard2").unwrap();
+    network.ok_all(&[&format!("tx put {key} v2"), "shard remove shard2", &format!("tx put {key} v3")]);
+    let gateway = crate::gateway::Gateway::start(network.dir(), &network.path("gw"), &["--timeout", "3s"]);
+    let read = |query: &str| gateway.get(&format!("/v1/history/default/{key}?{query}")).expect(200);
+    let values = |page: &Value| Vec::from_iter(page["entries"].rows().iter().map(|it| it["value"].clone()));
+    for (order, first, rest) in [("", ["v1", "v2"], ["v3"]), ("&reverse=true", ["v3", "v2"], ["v1"])] {
+        let page = read(&format!("limit=2{order}"));
+        assert_eq!((values(&page), &page["entries"][1]["shard"]), (first.map(Value::from).to_vec(), &"shard2".into()));
+        let last = read(&format!("limit=2{order}&after={}", text(&page["next"])));
+        assert_eq!(values(&last), rest);
+        assert!(last["next"].is_null() && last["warning"].is_null(), "{last}");
+    }
+    let at_height = read("at=1");
+    assert!(text(&at_height["warning"]).contains("shard2"));
+    assert_eq!(values(&read("shard=shard2")), ["v1".into(), "v2".into(), Value::Null]);
+
+    network.ok("network down --dir shard2");
+    let partial = read("");
+    assert_eq!(values(&partial), ["v2", "v3"]);
+    assert!(text(&partial["warning"]).contains("shard2"));
 }

@@ -350,7 +350,7 @@ impl Editor<'_> {
             already,
             unconfirmed_nodes: [unreachable, lagging.clone()].concat(),
         });
-        (Report { summary: RequestSummary { changes, warnings }, json, text }, lagging)
+        (Report { summary: RequestSummary { changes, warnings, ..RequestSummary::default() }, json, text }, lagging)
     }
 
     /// What the edits leave possible or make impossible. A failed read does not fail the command, whose work is done.

@@ -1,0 +1,97 @@
+//! The one parser of the times that users give to commands and to HTTP routes.
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
+use quipu_crypto::id::TimeMs;
+
+const EXPECTED: &str = "give a date such as 2030-01-31, a time with its offset, such as 2030-01-31T17:00:00Z, or \
+                        milliseconds since 1970";
+
+/// Parses a date, which starts at midnight UTC, or a time with its offset. No block is older than 1970, so an earlier
+/// time gives zero. The offset may follow a space, and may be `UTC` or `GMT`. A space may also stand for its plus, which
+/// is what the query of a URL makes of it.
+#[must_use]
+pub fn read_date_or_time(text: &str) -> Option<TimeMs> {
+    let joined = text.rsplit_once(' ').map(|(time, offset)| match offset {
+        "UTC" | "utc" | "GMT" | "Z" => format!("{time}Z"),
+        _ if offset.starts_with(['+', '-']) => format!("{time}{offset}"),
+        _ => format!("{}+{offset}", time.trim_end()),
+    });
+    let joined = joined.unwrap_or_default();
+    // A `Timestamp` ends before 9999-12-31, which often stands for "no end".
+    let pieces = Pieces::parse(text).or_else(|_| Pieces::parse(joined.as_str())).ok()?;
+    let offset = match pieces.time() {
+        Some(_) => pieces.to_numeric_offset()?,
+        None if pieces.time_zone_annotation().is_some() => return None,
+        None => jiff::tz::Offset::UTC,
+    };
+    let time = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let elapsed = time.duration_since(offset.to_datetime(Timestamp::UNIX_EPOCH));
+    Some(TimeMs(elapsed.as_millis().try_into().unwrap_or(0)))
+}
+
+/// Parses the start or the end of a period: a form of [`read_date_or_time`], or a number. Ten digits are Unix seconds,
+/// and eight may be a date. Any other number is milliseconds, unless it looks like a part of a calendar time.
+///
+/// # Errors
+/// A text for the user, with the accepted forms.
+pub fn read_period_bound(text: &str) -> Result<TimeMs, &'static str> {
+    let Ok(number) = text.parse::<TimeMs>() else {
+        return read_date_or_time(text).ok_or(EXPECTED);
+    };
+    let digits = text.len();
+    // The digits from the year on, completed with the start of a year.
+    let completed = format!("{text}{}", "00000101000000".get(digits..).unwrap_or_default());
+    let time = DateTime::strptime("%Y%m%d%H%M%S", completed).ok();
+    let is_calendar = time.is_some_and(|time| (1970..2200).contains(&time.year()));
+    match digits {
+        8 => Ok(read_date_or_time(text).filter(|_| is_calendar || text == "99991231").unwrap_or(number)),
+        10 => Ok(TimeMs(number.0.saturating_mul(1000))),
+        // Clients send whole seconds of any year as milliseconds.
+        4 | 6 | 12 | 14 if is_calendar && !text.ends_with("000") => Err(EXPECTED),
+        _ => Ok(number),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn every_form_of_one_moment_gives_that_moment() {
+        for text in [
+            "1799020800000",
+            "1799020800",
+            "20270104",
+            "2027-01-04",
+            "2027-01-04T00:00:00Z",
+            "2027-01-04 00:00:00.000 UTC",
+            "2027-01-04 01:00:00 +0100",
+            "2027-01-04 01:00:00  0100",
+            "2027-01-03 19:00 -05:00",
+            "2027-01-04T01:00:00 01:00",
+        ] {
+            assert_eq!(read_period_bound(text), Ok(TimeMs(1_799_020_800_000)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_number_is_milliseconds_unless_it_looks_like_a_part_of_a_calendar_time() {
+        for ms in [0, 1, 1000, 86_400_000, 31_536_000_000, 946_684_800_000, u64::MAX] {
+            assert_eq!(read_period_bound(&ms.to_string()), Ok(TimeMs(ms)));
+        }
+        for text in ["2027", "202701", "202701041918", "20270104191805", "2027-01-04 19:18:05", "2027-01-04 UTC", ""] {
+            assert!(read_period_bound(text).is_err(), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_text_causes_a_panic(text in "[0-9]{0,22}|[-+0-9 :TZUC.é]{0,40}") {
+            let _ = read_period_bound(&text);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Finds the payment that a former issuer has made under an id.
+//!
+//! Each owner has its own ids, so the ledger would let a new issuer repeat its predecessor's issue or forced transfer. A
+//! client sends the predecessor's instruction instead. The ledger refuses that, and the client finds it already made.
+
+use quipu_crypto::id::Height;
+use quipu_ledger::asset::{Account, AssetAction, Instruction, InstructionId};
+use quipu_ledger::codec;
+use quipu_ledger::operation::{Condition, Namespace, Operation};
+
+use super::id_scope::payer;
+use crate::protocol::Unavailable;
+use crate::{Assets, Found, ReadError};
+
+/// The same payment as `wanted` by an issuer other than the owner of `id`, unless that owner has used the id itself.
+/// `wanted` is an issue or a forced transfer, and `first` is the issuer in the asset's definition.
+pub(super) async fn find(
+    assets: &Assets,
+    first: &Account,
+    id: &InstructionId,
+    wanted: &Instruction,
+) -> Result<Option<(InstructionId, Instruction)>, ReadError> {
+    let later = assets.later_issuers(&wanted.asset).await?;
+    let mut owners = Vec::from_iter([first].into_iter().chain(&later).map(|issuer| issuer.owner.clone()));
+    owners.sort_unstable();
+    owners.dedup();
+    for owner in owners.into_iter().filter(|owner| *owner != id.owner) {
+        let former = InstructionId { owner, id: id.id.clone() };
+        let Some(stored) = assets.instruction(&former).await? else { continue };
+        let is_repeated = stored.value == *wanted
+            || is_same_transfer(&stored.value, wanted) && was_issue(assets, first, &stored).await?;
+        if is_repeated && assets.instruction(id).await?.is_none() {
+            return Ok(Some((former, stored.value)));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether both are transfers that differ at most in their payer.
+pub(super) fn is_same_transfer(made: &Instruction, wanted: &Instruction) -> bool {
+    let (AssetAction::Transfer(old), AssetAction::Transfer(new)) = (&made.action, &wanted.action) else {
+        return false;
+    };
+    made.asset == wanted.asset && old.to == new.to && old.amount == new.amount
+}
+
+/// Whether the payer of a stored transfer was the issuer before or after its block. If that state is pruned, the answer is
+/// yes, because a second payment cannot be taken back.
+pub(super) async fn was_issue(
+    assets: &Assets,
+    first: &Account,
+    stored: &Found<Instruction>,
+) -> Result<bool, ReadError> {
+    let height = stored.version.height;
+    for at in [height, height.previous().unwrap_or(Height::ZERO)] {
+        let later = match assets.later_issuer(&stored.value.asset, Some(at)).await {
+            Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => return Ok(true),
+            later => later?,
+        };
+        if payer(&stored.value) == Some(later.as_ref().unwrap_or(first)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Precedes the former issuer's instruction. The transaction then fails at a condition, as any repetition does, and not
+/// because its signer does not act for that issuer.
+pub(super) fn precondition(namespace: &Namespace, id: &InstructionId) -> Operation {
+    Operation::Require { namespace: namespace.clone(), key: codec::encode(id), condition: Condition::Absent }
+}
+
+/// The warning for a repetition of the payment `id`.
+pub(super) fn warning(InstructionId { owner, id }: &InstructionId) -> String {
+    format!("the former issuer {owner} has made the payment {id}, so it is not made again; a new id pays again")
+}

@@ -1,0 +1,65 @@
+//! The planner's checks for [`Writer::instruct`], whose callers build their instructions themselves.
+
+use quipu_ledger::asset::{AssetAction, Instruction, InstructionId};
+use quipu_ledger::operation::Operation;
+
+use super::review::{Review, replaces_record};
+use super::{AssetContext, PlanError, Prepared, former_issuer, id_scope};
+use crate::{Asset, ReadError, Writer};
+
+impl Writer {
+    /// The operations of an instruction without its guards, and what the caller should know once it is applied. If the
+    /// ledger would not recognise it as an earlier payment, they are those of that payment.
+    pub(crate) async fn check_instruction(
+        &self,
+        asset: &Asset,
+        id: &InstructionId,
+        instruction: &Instruction,
+    ) -> Result<(Vec<Operation>, Vec<String>), ReadError> {
+        let namespace = asset.namespace();
+        let put_under = |id| vec![instruction.to_put(namespace, id)];
+        if replaces_record(&instruction.action) {
+            // Released programs rely on these instructions being sent, so a refusal becomes a warning.
+            let review = Box::pin(self.review(asset, id, instruction)).await;
+            return Ok((put_under(id), review.unwrap_or_else(|error| vec![error.to_string()])));
+        }
+        let first = &asset.definition().issuer;
+        let payer = id_scope::payer(instruction);
+        let is_by_issuer = match &instruction.action {
+            AssetAction::Transfer(payment) => payment.from == *asset.issuer(),
+            action => matches!(action, AssetAction::Order(_)),
+        };
+        let follows_issuer = is_by_issuer && asset.issuer_guard().is_some();
+        if !follows_issuer && payer.is_none_or(|payer| payer.label.is_none()) {
+            return Ok((put_under(id), Vec::new()));
+        }
+        let Some(assets) = self.client.assets(asset.namespace(), self.timeout).await? else {
+            return Ok((put_under(id), Vec::new()));
+        };
+        if let Some(used) = id_scope::used_form(&assets, id, &id.id, instruction, &|_, _| false).await? {
+            return Ok((vec![instruction.to_put(namespace, &used)], Vec::new()));
+        }
+        if follows_issuer && let Some((former, made)) = former_issuer::find(&assets, first, id, instruction).await? {
+            let operations = vec![former_issuer::precondition(namespace, &former), made.to_put(namespace, &former)];
+            return Ok((operations, vec![former_issuer::warning(&former)]));
+        }
+        Ok((put_under(id), Vec::new()))
+    }
+
+    async fn review(
+        &self,
+        asset: &Asset,
+        id: &InstructionId,
+        instruction: &Instruction,
+    ) -> Result<Vec<String>, PlanError> {
+        let mut context = AssetContext::online(&self.client, self.key.public(), self.timeout).await?;
+        context.allows_weaker_freeze = true;
+        context.assume(asset.namespace(), asset.name(), asset.definition().clone());
+        let owner = id.owner.clone();
+        let mut prepared = Prepared::for_owner(&mut context, asset.namespace(), instruction.clone(), owner).await?;
+        prepared.id = id.clone();
+        let review = Review::of(&mut context, &prepared, &[], false).await?;
+        review.require_in_effect()?;
+        Ok(review.warnings().cloned().collect())
+    }
+}

@@ -1,0 +1,141 @@
+//! The ledgers on which the scenarios run.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use quipu_ledger::shard::{Bucket, BucketSet, Ring};
+use quipu_node::clock;
+use quipu_testkit::{http, wait_until};
+
+use super::Runner;
+use super::command_line::CommandLine;
+use super::http::Http;
+use super::program::Program;
+use super::rust::Rust;
+use crate::run::network::{Network, listed};
+use crate::run::{number, text};
+
+/// The members that scenarios may name. Each has the key `NAME.key`.
+pub(super) const MEMBERS: [&str; 4] = ["ann", "bob", "mint", "heir"];
+
+pub(super) type Runners = BTreeMap<&'static str, Box<dyn Runner>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Plain,
+    /// The step `age` prunes all blocks so far.
+    Pruned,
+    /// The namespace `default` is sharded, and the step `age` adds a shard.
+    Sharded,
+}
+
+impl Kind {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "plain",
+            Self::Pruned => "pruned",
+            Self::Sharded => "sharded",
+        }
+    }
+}
+
+pub(super) struct TestLedger {
+    pub(super) kind: Kind,
+    network: Network,
+    /// The address of the first node's HTTP API.
+    address: String,
+    /// The buckets that [`Self::age`] moves, or all.
+    moving: BucketSet,
+}
+
+impl TestLedger {
+    pub(super) fn start(kind: Kind) -> Self {
+        let mut moving = Bucket::all().collect();
+        let network = if kind == Kind::Sharded {
+            let names = ["shard1", "shard2", "south"];
+            let network = Network::ledgers(&names);
+            network.ok_all(&["network up --shards 2 --nodes 1 --detach", "network up --dir south --detach"]);
+            let ids = names.map(|name| network.genesis(name).network_id());
+            moving = Ring::new(ids.to_vec()).buckets_of(ids[2]);
+            network
+        } else {
+            Network::up(1)
+        };
+        if kind == Kind::Pruned {
+            // A node keeps the blocks of this period.
+            network.ok("parameter set max_lifetime 10s");
+        }
+        for member in MEMBERS {
+            network.ok_all(&[
+                &format!("key generate {member}.key"),
+                &format!("member add {member} {member}.key --role writer"),
+            ]);
+        }
+        network.write("rules.toml", "[rule.allowances]\non = ['allow']\ncheck = 'true'\nmessage = 'Allowed.'\n");
+        fs::create_dir(network.path("vault")).unwrap();
+        network.ok_all(&[
+            "namespace add cash --policy assets --controls --writers everyone",
+            "rules set rules.toml --namespace cash",
+            // The gateway's callers may not read this one.
+            "namespace add hidden --writers everyone",
+            "private init --namespace deals --identity our.age",
+        ]);
+        let status = network.ok("network status");
+        let node = status.pointer("/shards/0").unwrap_or(&status);
+        let address = text(&listed(node)[0]["http"]).replace("http://", "");
+        Self { kind, network, address, moving }
+    }
+
+    /// The runner of each surface whose programs are installed.
+    pub(super) fn runners(&self) -> Runners {
+        let network = &self.network;
+        let first = if self.kind == Kind::Sharded { network.path("shard1") } else { network.dir().to_owned() };
+        let mut runners = Runners::new();
+        runners.insert("cli", Box::new(CommandLine(network.dir().to_owned())));
+        runners.insert("node", Box::new(Http::node(&self.address, network.dir(), &first)));
+        runners.insert("gateway", Box::new(Http::gateway(network)));
+        runners.insert("rust", Box::new(Rust::new(network.dir(), &first)));
+        for (surface, program) in
+            [("python", Program::python(network.dir())), ("typescript", Program::typescript(network.dir()))]
+        {
+            runners.extend(program.map(|program| (surface, Box::new(program) as Box<dyn Runner>)));
+        }
+        runners
+    }
+
+    /// A `{tag}` that no other run has, and whose keys [`Self::age`] moves.
+    pub(super) fn moving_tag(&self, run: usize) -> String {
+        let mut tags = (0..u32::MAX).map(|attempt| format!("{{{run}-{attempt}}}"));
+        tags.find(|tag| self.moving.contains(Bucket::of(tag.as_bytes()))).unwrap()
+    }
+
+    /// A height and a time that come after all writes so far, and before all later ones.
+    pub(super) fn mark(&self) -> (String, String) {
+        let time = clock::wall().next();
+        wait_until("the clock has passed the mark", || clock::wall() > time);
+        let page = http::get(&self.address, &format!("/v1/state/hidden?at={time}")).expect(200);
+        (text(&page["height"]), time.to_string())
+    }
+
+    pub(super) fn age(&self) {
+        match self.kind {
+            Kind::Plain => {}
+            Kind::Sharded => drop(self.network.ok("shard add south --timeout 60s")),
+            Kind::Pruned => {
+                let last = number(&self.network.ok("tx put last block --namespace hidden")["height"]);
+                self.restart("keep_blocks = 0", "keep_blocks = 1");
+                wait_until("the node has pruned", || {
+                    http::get(&self.address, &format!("/v1/blocks/{last}")).json()["code"] == "not_known_here"
+                });
+                // The remaining steps rely on their own blocks.
+                self.restart("keep_blocks = 1", "keep_blocks = 0");
+            }
+        }
+    }
+
+    fn restart(&self, old: &str, new: &str) {
+        self.network.down();
+        self.network.configure("node1", |config| config.replace(old, new));
+        self.network.ok("network up --detach");
+    }
+}
