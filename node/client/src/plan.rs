@@ -383,9 +383,7 @@ impl Plan {
         warnings.extend(self.steps.iter().flat_map(|step| step.review.warnings()).cloned());
         warnings.extend(all.iter().filter(|it| it.is_former_issuers).map(|it| former_issuer::warning(&it.id)));
         if all.iter().any(|it| it.is_take_over()) {
-            warnings.insert("programs of earlier releases still name the first issuer, and issue from it".to_owned());
-            let ids = "programs of release 0.5 or earlier pay again if they repeat a former issuer's issue or forced transfer";
-            warnings.insert(ids.to_owned());
+            warnings.extend(former_issuer::TAKE_OVER_WARNINGS.map(str::to_owned));
         }
         warnings
     }

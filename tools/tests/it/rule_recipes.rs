@@ -77,7 +77,7 @@ fn assert_caught(network: &Network, namespace: &str, rules: &str, part: &str, op
         );
     }
     let check = |file: &str| {
-        network.run(&format!("rules check{file} --namespace {namespace} {options}")).fails(1, "unsafe_rules")
+        network.run(&format!("rules check{file} --namespace {namespace}{options}")).fails(1, "unsafe_rules")
     };
     assert_has(&check(" rules.toml"), part);
     let set = format!("rules set rules.toml --namespace {namespace}");
@@ -125,7 +125,7 @@ fn the_short_recipes_need_no_change_for_a_second_namespace() {
     refused_by(draw("1000.01"), "payment-limit");
     draw("1000").expect(0);
     let (rules, _) = with_allowances.split_once("[[test]]").unwrap();
-    assert_caught(&network, "bank", &rules.replace("!has(new.spender) && ", ""), "in a draw", "--strict");
+    assert_caught(&network, "bank", &rules.replace("!has(new.spender) && ", ""), "in a draw", " --strict");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn one_delivery_releases_one_hold() {
     let network = network_with(&["deliveries", "parcels", "cash --policy assets", "bank --policy assets"]);
     let rules = parts("cash")[..2].concat();
     install(&network, "bank", &rules);
-    assert_caught(&network, "cash", &rules, "one record counts", "--strict");
+    assert_caught(&network, "cash", &rules, "one record counts", " --strict");
     install(&network, "cash", &rules.replace("'deliveries'", "'parcels'"));
 
     network.ok("tx put member:bob/cod/1 signed --namespace deliveries");
@@ -197,7 +197,7 @@ fn one_payment_buys_one_paper_and_is_never_sent_alone() {
     let network = network_with(&["paper", "bills", "cash --policy assets"]);
     let paper = parts("paper").concat();
     install(&network, "bills", &paper);
-    assert_caught(&network, "paper", &paper, "one payment counts in both", "--strict");
+    assert_caught(&network, "paper", &paper, "one payment counts in both", " --strict");
     install(&network, "bills", &paper.replace("paper/", "bills/"));
     install(&network, "paper", &paper);
     let guard = parts("cash").remove(2);

@@ -58,7 +58,7 @@ fn a_request_that_is_sent_again_after_many_changes_is_found_applied() {
     for number in 0..12 {
         site.ok(&format!("namespace add later{number} --writers everyone {nearby}"));
     }
-    site.ok("request send first.request --timeout 4s");
+    site.run("request send first.request --timeout 4s").complains(6, "already applied");
 }
 
 #[test]

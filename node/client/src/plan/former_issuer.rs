@@ -12,6 +12,12 @@ use super::id_scope::payer;
 use crate::protocol::Unavailable;
 use crate::{Assets, Found, ReadError};
 
+/// What a new issuer should know.
+pub(super) const TAKE_OVER_WARNINGS: [&str; 2] = [
+    "programs of earlier releases still name the first issuer, and issue from it",
+    "programs of release 0.5 or earlier pay again if they repeat a former issuer's issue or forced transfer",
+];
+
 /// The same payment as `wanted` by an issuer other than the owner of `id`, unless that owner has used the id itself.
 /// `wanted` is an issue or a forced transfer, and `first` is the issuer in the asset's definition.
 pub(super) async fn find(

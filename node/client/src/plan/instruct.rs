@@ -2,9 +2,10 @@
 
 use quipu_ledger::asset::{AssetAction, Instruction, InstructionId};
 use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::Name;
 
 use super::review::{Review, replaces_record};
-use super::{AssetContext, PlanError, Prepared, former_issuer, id_scope};
+use super::{AssetContext, IdScope, PlanError, Prepared, former_issuer, id_scope};
 use crate::{Asset, ReadError, Writer};
 
 impl Writer {
@@ -23,6 +24,9 @@ impl Writer {
             let review = Box::pin(self.review(asset, id, instruction)).await;
             return Ok((put_under(id), review.unwrap_or_else(|error| vec![error.to_string()])));
         }
+        if matches!(instruction.action, AssetAction::TakeOver { .. }) {
+            return Ok((put_under(id), former_issuer::TAKE_OVER_WARNINGS.map(str::to_owned).into()));
+        }
         let first = &asset.definition().issuer;
         let payer = id_scope::payer(instruction);
         let is_by_issuer = match &instruction.action {
@@ -36,7 +40,11 @@ impl Writer {
         let Some(assets) = self.client.assets(asset.namespace(), self.timeout).await? else {
             return Ok((put_under(id), Vec::new()));
         };
-        if let Some(used) = id_scope::used_form(&assets, id, &id.id, instruction, &|_, _| false).await? {
+        // A caller scopes an id by writing the label before it.
+        let unscoped =
+            id.id.as_str().strip_prefix(&IdScope::Account.prefix(instruction)).and_then(|it| Name::new(it).ok());
+        let written = unscoped.as_ref().unwrap_or(&id.id);
+        if let Some(used) = id_scope::used_form(&assets, id, written, instruction, &|_, _| false).await? {
             return Ok((vec![instruction.to_put(namespace, &used)], Vec::new()));
         }
         if follows_issuer && let Some((former, made)) = former_issuer::find(&assets, first, id, instruction).await? {

@@ -34,6 +34,13 @@ impl ClientService {
             }
             return Ok(entries_response(page, executed));
         };
+        // Before it was sharded, the namespace may have had plain keys.
+        if !shards::can_be_stored(&range.prefix)
+            && view.shard_record(&range.namespace, None)?.is_some()
+            && view.shard_record(&range.namespace, Some(at))?.is_some()
+        {
+            return Ok(ResponseBody::Unavailable(shards::not_routed()));
+        }
         let missing = match store.scan_range_history(range, after, at, limit, MAX_PAGE_BYTES) {
             Ok(Some(page)) => return Ok(entries_response(page, at)),
             Ok(None) => return Ok(ResponseBody::NotFound { height: executed }),

@@ -45,7 +45,7 @@ fn two_texts_that_released_clients_match_have_codes_and_stay_as_they_are() {
     let check = "new.all(a, new.all(b, new.all(c, a + b + c >= 0)))";
     network.write("rules.toml", format!("[rule.slow]\non = ['create']\ncheck = '{check}'\nmessage = 'No.'\n"));
     network.ok("rules set rules.toml --namespace default");
-    let put = json!({"op": "put", "namespace": "default", "key": "k", "value": json!(vec![1; 200]).to_string()});
+    let put = json!({"kind": "put", "namespace": "default", "key": "k", "value": json!(vec![1; 200]).to_string()});
     let body = json!({"sender": network.secret_key("client.key").public().to_string(), "operations": [put]});
     let headers = [("Content-Type", "application/json")];
     let tried = quipu_testkit::http::request(&node, "POST /v1/rules/try", &headers, body.to_string().as_bytes());

@@ -8,14 +8,18 @@ use serde_json::{Value, json};
 use super::{Runner, bytes, read_result, stream_result};
 use crate::run::{Rows as _, quipu_json, text, words};
 
-/// It has the folder of the network and the keys.
-pub(super) struct CommandLine(pub(super) PathBuf);
+pub(super) struct CommandLine {
+    /// The folder of the network and the keys.
+    pub(super) dir: PathBuf,
+    /// The folder of its first ledger, because a watch is of one ledger.
+    pub(super) first: PathBuf,
+}
 
 impl CommandLine {
     fn arguments(&self, step: &Value) -> Vec<String> {
         let hex = |name: &str| hex::encode(bytes(&step[name]));
         let file = |content: Vec<u8>| {
-            fs::write(self.0.join("input"), content).unwrap();
+            fs::write(self.dir.join("input"), content).unwrap();
             "input"
         };
         let vault = "--vault vault --identity our.age";
@@ -36,7 +40,8 @@ impl CommandLine {
             "private_erase" => format!("private erase {vault}"),
             _ => panic!("unknown step {step}"),
         };
-        let line = format!("{line} --network . --key {}.key", text(&step["as"]));
+        let network = if step["count"].is_null() { &self.dir } else { &self.first };
+        let line = format!("{line} --network {} --key {}.key", network.display(), text(&step["as"]));
         let mut arguments = Vec::from_iter(words(&line).into_iter().map(str::to_owned));
         let options = ["namespace", "at", "since", "until", "memo"].into_iter().filter(|_| !line.starts_with("watch"));
         arguments.extend(options.filter_map(|name| Some(format!("--{name}={}", step[name].as_str()?))));
@@ -48,7 +53,7 @@ impl CommandLine {
 impl Runner for CommandLine {
     fn run(&mut self, step: &Value) -> Value {
         let arguments = self.arguments(step);
-        let output = quipu_json(&self.0, &Vec::from_iter(arguments.iter().map(String::as_str)));
+        let output = quipu_json(&self.dir, &Vec::from_iter(arguments.iter().map(String::as_str)));
         let parse =
             |text: &str| Vec::from_iter(text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
         let printed = parse(&output.out);

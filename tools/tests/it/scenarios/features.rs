@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quipu_ledger::shard::Bucket;
 use serde_json::Value;
 
-use super::SURFACES;
+use super::{SURFACES, bytes};
 
 const MANUAL: &str = include_str!("../../../../docs/features.md");
 const HEADING: &str = "## What each surface can do";
@@ -30,10 +31,13 @@ impl Features {
     pub(super) fn supports(&self, surface: &'static str, step: &Value) -> bool {
         let kind = step["do"].as_str().unwrap();
         let is_sharded = step["sharded"] == true;
+        let is_past_scan_of_all =
+            kind == "scan" && !step["at"].is_null() && Bucket::of_prefix(&bytes(&step["prefix"])).is_none();
         let needs = [
             ("Asset instructions with accounts and amounts as text", kind == "instruct"),
             ("Private values", kind.starts_with("private_")),
             ("A sharded namespace by its plain keys", is_sharded),
+            ("A scan of all shards at a past time, without a `{tag}`", is_sharded && is_past_scan_of_all),
             ("One history of a key across shards", is_sharded && kind == "history"),
         ];
         needs.into_iter().all(|(feature, is_needed)| !is_needed || !self.0.contains(&(feature, surface)))

@@ -64,7 +64,8 @@ impl Http {
         let options = ["at", "since", "until", "prefix"].into_iter().filter(|name| !step[name].is_null());
         let mut query = Vec::from_iter(options.map(|name| format!("{name}={}", encoded(&step[name]))));
         query.extend((step["reverse"] == true).then(|| "reverse=true".to_owned()));
-        query.extend(step.get("key").map(|key| format!("exact_key={}", encoded(key))));
+        query
+            .extend(step.get("key").filter(|_| step["do"] != "apply").map(|key| format!("exact_key={}", encoded(key))));
         let account = || format!("assets/{namespace}/{}/accounts/{}", text(&step["asset"]), encoded(&step["account"]));
         let apply = |operations| json!({"namespace": namespace, "operations": operations, "memo": step["memo"].as_str().unwrap_or("")});
         let (method, route, body) = match (step["do"].as_str().unwrap(), &self.server) {

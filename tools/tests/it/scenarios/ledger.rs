@@ -12,8 +12,9 @@ use super::command_line::CommandLine;
 use super::http::Http;
 use super::program::Program;
 use super::rust::Rust;
+use crate::run::founding::Founding;
 use crate::run::network::{Network, listed};
-use crate::run::{number, text};
+use crate::run::{daemon, text};
 
 /// The members that scenarios may name. Each has the key `NAME.key`.
 pub(super) const MEMBERS: [&str; 4] = ["ann", "bob", "mint", "heir"];
@@ -59,12 +60,16 @@ impl TestLedger {
             moving = Ring::new(ids.to_vec()).buckets_of(ids[2]);
             network
         } else {
-            Network::up(1)
+            let network = Network::none();
+            daemon::init(network.dir(), "node1");
+            let mut founding = Founding::new(network.dir());
+            founding.organisation("development", "administrator.key", "client=client.key", &["node1".to_owned()]);
+            // A node prunes no block that is younger than twice this lifetime.
+            founding.sign("--name scenarios --max-lifetime 10s");
+            network.copy("genesis.toml", "node1/genesis.toml");
+            network.ok("network up --detach");
+            network
         };
-        if kind == Kind::Pruned {
-            // A node keeps the blocks of this period.
-            network.ok("parameter set max_lifetime 10s");
-        }
         for member in MEMBERS {
             network.ok_all(&[
                 &format!("key generate {member}.key"),
@@ -91,7 +96,7 @@ impl TestLedger {
         let network = &self.network;
         let first = if self.kind == Kind::Sharded { network.path("shard1") } else { network.dir().to_owned() };
         let mut runners = Runners::new();
-        runners.insert("cli", Box::new(CommandLine(network.dir().to_owned())));
+        runners.insert("cli", Box::new(CommandLine { dir: network.dir().to_owned(), first: first.clone() }));
         runners.insert("node", Box::new(Http::node(&self.address, network.dir(), &first)));
         runners.insert("gateway", Box::new(Http::gateway(network)));
         runners.insert("rust", Box::new(Rust::new(network.dir(), &first)));
@@ -122,10 +127,10 @@ impl TestLedger {
             Kind::Plain => {}
             Kind::Sharded => drop(self.network.ok("shard add south --timeout 60s")),
             Kind::Pruned => {
-                let last = number(&self.network.ok("tx put last block --namespace hidden")["height"]);
+                self.network.ok("tx put last block --namespace hidden");
                 self.restart("keep_blocks = 0", "keep_blocks = 1");
                 wait_until("the node has pruned", || {
-                    http::get(&self.address, &format!("/v1/blocks/{last}")).json()["code"] == "not_known_here"
+                    http::get(&self.address, "/v1/history/hidden/last").json()["code"] == "not_known_here"
                 });
                 // The remaining steps rely on their own blocks.
                 self.restart("keep_blocks = 1", "keep_blocks = 0");

@@ -14,7 +14,7 @@ use quipu_client::protocol::{Entry, Unavailable};
 use quipu_client::{Asset, At, ReadError, ReadOptions, WriteError};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_genesis::text::read_period_bound;
-use quipu_ledger::asset::{AccountStatus, AssetAction, instructions_in};
+use quipu_ledger::asset::{AccountStatus, AssetAction, StatementFilter, instructions_in};
 use quipu_ledger::operation::{Namespace, Operation, Version};
 use quipu_ledger::policy::Name;
 use quipu_ledger::range::KeyRange;
@@ -208,10 +208,10 @@ impl Call<'_> {
     async fn on_shards(&self, shards: &Shards) -> Result<Value, Failure> {
         let kind = self.step["do"].as_str().unwrap();
         let key = self.step.get("key").or(self.step.get("prefix")).map(bytes).unwrap_or_default();
+        let only = if kind == "scan" { Bucket::of_prefix(&key) } else { Some(Bucket::of(&key)) };
+        let buckets = BucketSet::from_iter(Bucket::all().filter(|bucket| only.is_none_or(|only| only == *bucket)));
         let past = match self.at()? {
-            Some(At::Before(end)) => {
-                shards.serving_before(&BucketSet::from_iter([Bucket::of(&key)]), end, Linearizable).await?
-            }
+            Some(At::Before(end)) => shards.serving_before(&buckets, end, Linearizable).await?,
             _ => None,
         };
         let entries =
@@ -306,11 +306,11 @@ impl Call<'_> {
         let decimals = context.definition(&self.namespace, &name).await?.decimals;
         let assets = context.assets(&self.namespace).await?;
         if self.step["do"] == "statement" {
-            let postings =
-                assets.statement(&account, &name, &self.period().await?).await?.into_iter().flat_map(|it| it.items);
-            return Ok(
-                json!({"postings": Vec::from_iter(postings.map(|it| json!([it.kind.name(), decimals.format(it.amount)])))}),
-            );
+            let filter = StatementFilter { since: self.bound("since")?, until: self.bound("until")?, reverse: false };
+            let lines = assets.statement_lines(&account, &name, filter, &ReadOptions::default()).await?;
+            let postings = lines.into_iter().flat_map(|it| it.items).map(|line| line.posting);
+            let postings = postings.map(|it| json!([it.kind.name(), decimals.format(it.amount)]));
+            return Ok(json!({"postings": Vec::from_iter(postings)}));
         }
         let at = self.height().await?;
         let Some(balance) = assets.balance(&account, &name, at).await? else { return Ok(json!({})) };

@@ -142,9 +142,8 @@ impl<'a> Run<'a> {
         }
         let answer = runners.get_mut(surface).unwrap().run(&request);
         // An exception replaces all that the step expects.
-        let applies = |exception: &&Value| {
-            exception["on"].rows().iter().any(|name| name == surface || name == self.ledger.kind.name())
-        };
+        let is_here = |names: &Value| text(names).split('+').all(|it| it == surface || it == self.ledger.kind.name());
+        let applies = |exception: &&Value| exception["on"].rows().iter().any(is_here);
         let expected = step["except"].as_array().into_iter().flatten().find(applies).unwrap_or(step);
         if !meets(&answer, expected) {
             self.report(surface, step, &format!("it gives {answer}"));

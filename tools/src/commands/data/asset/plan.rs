@@ -115,6 +115,7 @@ impl UserPlan {
                 repeat.verify(session, status, &mut executed.certification).await;
                 let (json, first_line, rest) = repeat.report(Some(&self.plan.context().membership));
                 let text = executed.certification.text(first_line) + &rest;
+                output.warn_all(self.plan.warnings());
                 print(&executed, json, &text, output)
             }
             None if executed.certification.check().is_err() => executed.report(output),
@@ -137,6 +138,7 @@ impl UserPlan {
         }
         let (json, first_line, rest) = repeat.report(Some(&self.plan.context().membership));
         let text = certification.text(first_line) + &rest;
+        output.warn_all(self.plan.warnings());
         output.done(&certification.add_to(json), text, "the instructions were made")?;
         certification.check()
     }
