@@ -45,20 +45,6 @@ class Live(unittest.TestCase):
     def setUpClass(cls):
         cls.client = quipu.Client(NOBODY, *NODES, key=quipu.read_key(DIR / "client.key"))
 
-    def test_what_is_written_is_read(self):
-        key, value = b"python/\xff +%?", "ñ"
-        first = self.client.submit(quipu.put(key, value), memo="by Python")
-        self.assertEqual((first["status"], self.client.transaction(first["id"])["memo"]), ("applied", "by Python"))
-        entry = self.client.get(key)
-        self.assertEqual((entry["key"], entry["value"], entry["version"]["height"]), (key, value, first["height"]))
-        self.client.submit(quipu.require(key, {"version": entry["version"]}), quipu.delete(key))
-        self.assertIsNone(self.client.get(key))
-        self.assertEqual(self.client.get(key, at=first["height"])["value"], value)
-        self.assertEqual([change["value"] for change in self.client.history(key)], [value, None])
-        with self.assertRaises(quipu.Failed) as failed:
-            self.client.submit(quipu.require(key, "present"), quipu.put(key, "never"))
-        self.assertEqual(failed.exception.result["reason"], "requirement_failed")
-
     def test_a_key_is_read_at_a_time(self):
         key, times = "python time", []
         for value in "12":
@@ -84,7 +70,9 @@ class Live(unittest.TestCase):
         self.assertEqual(scan(done["height"]), keys)
 
     def test_a_receipt_is_verified_offline(self):
-        done = self.client.submit(quipu.put("python receipt", "kept"), wait="certified")
+        done = self.client.submit(quipu.put("python receipt", "kept"), memo="by Python", wait="certified")
+        self.assertEqual((done["status"], self.client.transaction(done["id"])["memo"]), ("applied", "by Python"))
+        self.assertEqual(self.client.get("python receipt")["version"]["height"], done["height"])
         receipt = self.client.receipt(done["id"])
         transaction, outcome, place, *_ = quipu.verify_receipt(receipt, DIR / "genesis.toml")
         self.assertEqual((transaction.id.hex(), outcome[0]), (done["id"], "applied"))

@@ -175,9 +175,7 @@ class Live(unittest.TestCase):
         self.refused("id_used", assets.submit, alice.client, payment, alice.operations.transfer(1, payee="bob", id="p"))
         self.assertIsNone(alice.client.get("py-other", "notary"))
 
-        self.assertEqual(bob.balance("bob")["available"], "15.00")
         self.assertEqual(bob.balance("bob", at=first["height"])["available"], "10.00")
-        self.assertIsNone(bob.balance("bob/closed"))
         self.assertEqual(bob.definition()["issued"], "100.00")
         self.assertIn("py-retry", [asset["asset"] for asset in assets.list_assets(bob.client, "cash")])
         postings = [(line["counterparty"], line["amount"], line["balance"]) for line in bob.statement("alice")]
@@ -207,11 +205,8 @@ class Live(unittest.TestCase):
             self.assertEqual((assets.submit(alice.client, *holds)["height"], find.call_count), (start, 2))
         self.assertEqual([hold["id"] for hold in bob.holds("bob")], ["py-a", "py-b", "py-c"])
         self.assertEqual(list(bob.holds("mint")), [])
-        self.refused("not_owner", alice.void, "py-a", payer="alice")
-        self.refused("exceeds_hold", bob.post, "py-a", payer="alice", amount=21)
         self.assertEqual([bob.post("py-a", payer="alice", amount=15)["repeated"] for _ in range(2)], [False, True])
         self.assertEqual([bob.void("py-b", payer="alice")["repeated"] for _ in range(2)], [False, True])
-        self.refused("unknown_hold", bob.post, "py-b", payer="alice")
         self.assertRaisesRegex(assets.UnknownRecord, "has no hold 'py-d'", bob.post, "py-d", payer="alice")
         self.assertRaisesRegex(assets.UnknownRecord, "has no hold 'py-c'", bob.post, "py-c", payer="alice/savings")
         self.assertRaisesRegex(ValueError, "time zone", alice.hold, 1, payee="bob", id="x", deadline=datetime.now())

@@ -72,7 +72,7 @@ export interface DrawOptions {
   payee: string;
   /** It belongs to the spender. */
   id: string;
-  /** By default, the signing member. */
+  /** By default, the signing member, or its organisation if only that has an allowance. */
   spender?: string;
 }
 
@@ -183,7 +183,10 @@ export class AssetOperations {
 
   async transfer(amount: Amount, { payer, payee, id, idScope }: TransferOptions): Promise<Operation[]> {
     const account = await this.#account(payer);
-    return this.#pay("transfer", account.owner, await this.#scopedId(id, account, idScope), amount, account, payee);
+    const storedId = await this.#scopedId(id, account, idScope);
+    const operations = await this.#pay("transfer", account.owner, storedId, amount, account, payee);
+    await this.#checkNamesake(payer, account.owner, storedId);
+    return operations;
   }
 
   async allow(limit: Amount, { spender, deadline, id, account, replaces }: AllowOptions): Promise<Operation[]> {
@@ -227,7 +230,9 @@ export class AssetOperations {
     const [time, asset] = [toMilliseconds(deadline, "a deadline"), await this.#asset("cached")];
     const payment = await this.#payment(amount, await this.#account(payer), payee, asset);
     const action: Action = ["hold", { payment, deadline: BigInt(time) }];
-    return this.#instruct(payment.payer.owner, await this.#scopedId(id, payment.payer, idScope), action, asset);
+    const storedId = await this.#scopedId(id, payment.payer, idScope);
+    await this.#checkNamesake(payer, payment.payer.owner, storedId);
+    return this.#instruct(payment.payer.owner, storedId, action, asset);
   }
 
   async post(hold: string, { payer, amount, id }: SettleOptions & { amount?: Amount }): Promise<Operation[]> {
@@ -413,12 +418,34 @@ export class AssetOperations {
     return ["transfer", "hold"].includes(action[0]) && isSameAccount(paymentOf(action).payer!, payer);
   }
 
-  /** The spender of an earlier draw with this id and payer, so that the id pays once, or else the signer. */
+  /**
+   * Throws if `payer` is a bare name, and only the other owner of that name has used the id. A member and an
+   * organisation have separate ids, so the ledger would pay again after the name has passed from one to the other. The
+   * current membership cannot rule that out, because it may no longer list the namesake.
+   */
+  async #checkNamesake(payer: string | undefined, owner: Owner, id: string): Promise<void> {
+    if (payer === undefined || payer.split("/")[0]!.includes(":")) return;
+    const [kind, name] = owner;
+    const namesake: Owner = kind === "member" ? ["organisation", name] : ["member", name];
+    if (!(await readInstruction(this.#client, this.#namespace, { owner: namesake, id }))) return;
+    if (await readInstruction(this.#client, this.#namespace, { owner, id })) return;
+    const cause = `the payer ${name} is ambiguous: ${namesake.join(":")} has already used the id ${id}`;
+    throw new RangeError(`${cause}; write member:${name} or organisation:${name}`);
+  }
+
+  /**
+   * The spender of an earlier draw with this id and payer, so that the id pays once. Otherwise the signer, or its
+   * organisation if only that has an allowance.
+   */
   async #defaultSpender(id: string, payer: Account): Promise<Owner> {
     const { member, organisation } = await this.#directory.signer();
     for (const owner of [member, organisation]) {
       const action = (await this.#stored({ owner, id: checkedName(id, "an id") }))?.action;
       if (action?.[0] === "draw" && isSameAccount(action[1].payer, payer)) return owner;
+    }
+    for (const spender of [member, organisation]) {
+      const key = allowanceKey(this.#name, { account: payer, spender });
+      if (await this.#client.get(key, { namespace: `${this.#namespace}.balance` })) return spender;
     }
     return member;
   }

@@ -3,22 +3,26 @@
  *
  * The ledger applies a freeze, a revocation or a nomination whatever the record was. Without a review, a revocation
  * that leaves another allowance in force would look like any other success, and a freeze could silently weaken another.
- * A review never stops a transaction, and adds no condition to it.
+ * A review never stops a transaction, and adds no condition to it. Another transaction can therefore change a record
+ * after the review has read it, so the review asks the record's history afterwards what was really replaced.
  */
 
 import { AssetReader, assetPath, pages } from "./asset-state.js";
-import type { Client } from "./client.js";
+import { type Client, Refused, isPassing } from "./client.js";
 import { decode, toHex } from "./encoding.js";
 import { type InstructionPut, decodePuts, guardedIssuer, issuerOf, paymentOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
 import { toBytes } from "./operations.js";
-import { Directory, accountText, explicitText, isSameAccount, ownerText } from "./owners.js";
+import { Directory, accountText, explicitText, isSameAccount, ownerText, segment } from "./owners.js";
 import { type Account, AccountStatus, type Action, type Owner } from "./records.js";
-import type { Allowance, Applied, Hold } from "./responses.js";
+import type { Allowance, Applied, Change, Hold } from "./responses.js";
 import { escaped } from "./rules.js";
 import { replacedRecord } from "./undone.js";
 
 type Freeze = Extract<Action, ["freeze", unknown]>[1];
+
+/** A put that replaces a stored status or nominee, with the record's key and its value before sending. */
+type Replacement = { put: InstructionPut; key: Uint8Array; seen: Uint8Array | null };
 
 const MOST_LISTED = 3;
 const PAYMENTS = ["transfer", "hold", "post", "draw", "order", "refund"];
@@ -37,6 +41,7 @@ export class Review {
   readonly #operations: Operation[];
   readonly #directory: Directory;
   readonly #puts: InstructionPut[];
+  readonly #replacements: Replacement[] = [];
   readonly #warnings = new Set<string>();
 
   constructor(client: Client, operations: Operation[]) {
@@ -58,14 +63,20 @@ export class Review {
       const earlier = planned.get(record);
       planned.set(record, put.action);
       const [kind, content] = put.action;
-      if (kind === "freeze") await this.#checkStatus(put, content, key, earlier);
-      else if (kind === "nominate" && content === null && !earlier) await this.#checkNominee(put, key);
+      if (kind === "freeze" && earlier) {
+        this.#checkStatus(put, content, earlier[0] === "freeze" ? earlier[1].status : "closed");
+      } else if (kind === "freeze" || (kind === "nominate" && content === null && !earlier)) {
+        await this.#check(replacementSubject(put), async () => {
+          this.#replacements.push({ put, key, seen: await this.#read(put, key) });
+        });
+      }
     }
   }
 
   /** Reads what the transaction has left in force, logs all warnings, and adds them to its result. */
   async report(applied: Applied): Promise<Applied> {
     if (applied.repeated) this.#warnings.clear(); // a repetition has replaced nothing
+    else for (const replacement of this.#replacements) await this.#checkReplaced(replacement, applied);
     for (const put of this.#puts) {
       const [kind, content] = put.action;
       if (kind === "allow" && content.grant === null) {
@@ -95,29 +106,48 @@ export class Review {
     return entry && toBytes(entry.value);
   }
 
-  #checkStatus(put: InstructionPut, freeze: Freeze, key: Uint8Array, earlier: Action | undefined): Promise<void> {
-    const account = accountText(freeze.account);
-    return this.#check(`whether ${account} was frozen`, async () => {
-      const stored = earlier ? null : await this.#read(put, key);
-      let old = stored && decode(AccountStatus, stored);
-      if (earlier) old = earlier[0] === "freeze" ? earlier[1].status : "closed";
-      const mayWeaken = replacingFreezes.has(this.#operations[put.operation]!);
-      if (old === "frozen" && freeze.status === "debits_frozen" && !mayWeaken) {
-        this.#warnings.add(
-          `${account} was frozen in full, and this weaker freeze of only its debits lets it receive ${put.asset} again`,
-        );
-      } else if (old === freeze.status && old !== null) {
-        this.#warnings.add(`${account} was already frozen; one unfreeze ends both freezes`);
-      } else if (old === freeze.status) {
-        this.#warnings.add(`the ${put.asset} account of ${account} was not frozen, so no freeze has ended`);
-      }
+  #checkReplaced(replacement: Replacement, applied: Applied): Promise<void> {
+    const { put } = replacement;
+    return this.#check(replacementSubject(put), async () => {
+      const stored = await this.#recordBefore(replacement, applied);
+      const [kind, content] = put.action;
+      if (kind === "freeze") this.#checkStatus(put, content, stored && decode(AccountStatus, stored));
+      else if (!stored) this.#warnings.add(`${put.asset} had no nominee, so nothing was withdrawn`);
     });
   }
 
-  #checkNominee(put: InstructionPut, key: Uint8Array): Promise<void> {
-    return this.#check(`whether ${put.asset} had a nominee`, async () => {
-      if (!(await this.#read(put, key))) this.#warnings.add(`${put.asset} had no nominee, so nothing was withdrawn`);
-    });
+  /**
+   * The record just before the transaction, or `seen` if its history cannot be read. A read at a height would miss a
+   * change in the transaction's own block.
+   */
+  async #recordBefore({ put, key, seen }: Replacement, { height, position }: Applied): Promise<Uint8Array | null> {
+    const path = `/v1/history/${segment(`${put.namespace}.balance`)}/${segment(key)}`;
+    try {
+      const query = { reverse: "true", after: `${height}.${position}`, limit: "1" };
+      const { entries } = await this.#client.ask<{ entries: Change[] }>(path, query);
+      const value = entries[0]?.value ?? null;
+      return value === null ? null : toBytes(value);
+    } catch (error) {
+      // A pruned version is older than the review, and a node before release 0.5 has no reverse history.
+      if (!(error instanceof Refused) || isPassing(error)) {
+        this.#warnings.add(`cannot check ${replacementSubject(put)}: ${(error as Error).message}`);
+      }
+      return seen;
+    }
+  }
+
+  #checkStatus(put: InstructionPut, freeze: Freeze, old: string | null): void {
+    const account = accountText(freeze.account);
+    const mayWeaken = replacingFreezes.has(this.#operations[put.operation]!);
+    if (old === "frozen" && freeze.status === "debits_frozen" && !mayWeaken) {
+      this.#warnings.add(
+        `${account} was frozen in full, and this weaker freeze of only its debits lets it receive ${put.asset} again`,
+      );
+    } else if (old === freeze.status && old !== null) {
+      this.#warnings.add(`${account} was already frozen; one unfreeze ends both freezes`);
+    } else if (old === freeze.status) {
+      this.#warnings.add(`the ${put.asset} account of ${account} was not frozen, so no freeze has ended`);
+    }
   }
 
   /** Warns of the allowance of a member's organisation, or of an organisation's members. */
@@ -189,6 +219,11 @@ export async function isOfFormerIssuer(client: Client, operations: Operation[], 
   if (await directory.actsFor(put.id.owner)) return false;
   const asset = await new AssetReader(client, put.namespace, put.asset).current();
   return asset !== null && directory.actsFor(issuerOf(asset).owner);
+}
+
+/** What the review of a freeze or of a withdrawn nomination checks. */
+function replacementSubject({ asset, action: [kind, content] }: InstructionPut): string {
+  return kind === "freeze" ? `whether ${accountText(content.account)} was frozen` : `whether ${asset} had a nominee`;
 }
 
 /** RFC 3339, or the number if it is beyond the year 9999. */

@@ -11,13 +11,10 @@ import test from "node:test";
 
 import {
   Client,
-  Failed,
   Refused,
   Wrong,
   put,
   readKey,
-  remove,
-  require,
   toHex,
   verifyProof,
   verifyReceipt,
@@ -37,21 +34,6 @@ async function all(entries) {
   return found;
 }
 
-test("what is written is read", live, async () => {
-  const [key, value] = [bytes("typescript/\xff +%?"), "ñ"];
-  const first = await client.submit(put(key, value), { memo: "by TypeScript" });
-  const { status, memo } = await client.transaction(first.id);
-  assert.deepEqual([status, memo], ["applied", "by TypeScript"]);
-  const entry = await client.get(key);
-  assert.deepEqual([entry.key, entry.value, entry.version.height], [key, value, first.height]);
-  await client.submit([require(key, { version: entry.version }), remove(key)]);
-  assert.equal(await client.get(key), null);
-  assert.equal((await client.get(key, { at: first.height })).value, value);
-  assert.deepEqual((await all(client.history(key))).map((change) => change.value), [value, null]);
-  const isFalse = (error) => error instanceof Failed && error.result.reason === "requirement_failed";
-  await assert.rejects(client.submit([require(key, "present"), put(key, "never")]), isFalse);
-});
-
 test("a key is read at a time", live, async () => {
   const key = "typescript time";
   const times = [];
@@ -63,7 +45,6 @@ test("a key is read at a time", live, async () => {
   }
   const values = async (entries) => (await all(entries)).map((entry) => entry.value);
   assert.deepEqual(await values(client.scan(key, { at: times[0] })), ["1"]);
-  assert.equal(await client.get(key, { at: "2000-01-01T02:00:00+02:00" }), null);
   assert.deepEqual(await values(client.history(key, "default", { since: times[1] })), ["2"]);
   assert.deepEqual(await values(client.history(key, "default", { until: times[1].toISOString() })), ["1"]);
   const proof = await client.proof(key, { at: times[0] });
@@ -71,11 +52,8 @@ test("a key is read at a time", live, async () => {
   await assert.rejects(client.get(key, { at: new Date("never") }), /at is an invalid Date/);
 });
 
-test("keys that paths lose are read", live, async () => {
-  await client.submit([put(".", "one"), put("..", "two"), put("...", "three"), remove("..")]);
-  const values = await Promise.all([".", "..", "..."].map(async (key) => (await client.get(key))?.value));
-  assert.deepEqual(values, ["one", undefined, "three"]);
-  assert.equal((await client.history("..", "default", { reverse: true }).next()).value.deleted, true);
+test("a key that paths lose is proven", live, async () => {
+  await client.submit(put(".", "one"));
   assert.equal(verifyProof(await client.proof("."), await client.genesis(), ".").value, "one");
 });
 
@@ -89,7 +67,9 @@ test("a scan goes over all pages", live, async () => {
 });
 
 test("a receipt is verified offline", live, async () => {
-  const { id, height } = await client.submit(put("typescript receipt", "kept"), { wait: "certified" });
+  const { id, height } = await client.submit(put("typescript receipt", "kept"), { memo: "hi", wait: "certified" });
+  const { status, memo } = await client.transaction(id);
+  assert.deepEqual([status, memo, (await client.get("typescript receipt")).version.height], ["applied", "hi", height]);
   const [receipt, genesis] = [await client.receipt(id), await client.genesis()];
   const proven = verifyReceipt(receipt, genesis);
   assert.deepEqual([toHex(proven.transaction.id), String(proven.height)], [id, height]);

@@ -76,7 +76,10 @@ class AssetOperations:
         id_scope: Literal["owner", "account"] = "owner",
     ) -> list[Operation]:
         account = self._account(payer)
-        return self._pay("transfer", account[0], self._scoped_id(id, id_scope, account), amount, account, payee)
+        id = self._scoped_id(id, id_scope, account)
+        operations = self._pay("transfer", account[0], id, amount, account, payee)
+        self._check_namesake(payer, account[0], id)
+        return operations
 
     def allow(
         self,
@@ -128,7 +131,10 @@ class AssetOperations:
         asset = self._asset()
         payment = self._payment(amount, self._account(payer), payee, asset)
         action = "hold", (payment, milliseconds(deadline, "a deadline"))
-        return self._instruct(payment[0][0], self._scoped_id(id, id_scope, payment[0]), action, asset)
+        owner = payment[0][0]
+        id = self._scoped_id(id, id_scope, payment[0])
+        self._check_namesake(payer, owner, id)
+        return self._instruct(owner, id, action, asset)
 
     def post(self, hold: str, *, payer: str, amount: Amount | None = None, id: str | None = None) -> list[Operation]:
         asset, held = self._asset(), self._held(hold, payer)
@@ -275,11 +281,29 @@ class AssetOperations:
         _, (kind, content) = verify.decode(verify.Instruction, bytes.fromhex(record["value"]))
         return kind in ("transfer", "hold") and (content.payment if kind == "hold" else content).payer == payer
 
+    def _check_namesake(self, payer: str | None, owner: Owner, id: str) -> None:
+        """Raises if `payer` is a bare name, and only the other owner of that name has used the id. A member and an
+        organisation have separate ids, so the ledger would pay again after the name has passed from one to the other.
+        The current membership cannot rule that out, because it may no longer list the namesake."""
+        if payer is None or ":" in payer.partition("/")[0]:
+            return
+        kind, name = owner
+        namesake = "organisation" if kind == "member" else "member", name
+        if not read_instruction(self._client, self._namespace, namesake, id):
+            return
+        if not read_instruction(self._client, self._namespace, owner, id):
+            cause = f"the payer {name} is ambiguous: {namesake[0]}:{name} has already used the id {id}"
+            raise InvalidValue(f"{cause}; write member:{name} or organisation:{name}")
+
     def _default_spender(self, id: str, payer: Account) -> Owner:
-        """The spender of an earlier draw with this id and payer, so that the id pays once, or else the signer."""
+        """The spender of an earlier draw with this id and payer, so that the id pays once. Otherwise the signer, or its
+        organisation if only that has an allowance."""
         owners = self._directory.signer()
         for owner in owners:
             if (stored := self._stored(owner, checked_name(id, "an id"), "draw")) and stored.content.payer == payer:
+                return owner
+        for owner in owners:
+            if self._client.get(allowance_key(self._name, payer, owner), f"{self._namespace}.balance"):
                 return owner
         return owners[0]
 

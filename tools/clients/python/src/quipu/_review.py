@@ -2,7 +2,8 @@
 
 The ledger applies a freeze, a revocation or a nomination whatever the record was. Without a review, a revocation that
 leaves another allowance in force would look like any other success, and a freeze could silently weaken another.
-A review never stops a transaction, and adds no condition to it.
+A review never stops a transaction, and adds no condition to it. Another transaction can therefore change a record
+after the review has read it, so the review asks the record's history afterwards what was really replaced.
 """
 
 import logging
@@ -16,7 +17,7 @@ import quipu
 from quipu import verify
 from quipu._asset_state import AssetReader, asset_path, pages
 from quipu._instructions import InstructionPut, decode_puts, guarded_issuer
-from quipu._owners import Directory, account_text, explicit_text, owner_text
+from quipu._owners import Directory, account_text, explicit_text, owner_text, segment
 from quipu._undone import read_record, replaced_record
 from quipu.responses import Applied, Operation
 
@@ -44,21 +45,27 @@ class Review:
         namespaces = {fields[0] for _, fields in operations}
         self._puts = [put for put in decode_puts(operations) if f"{put.namespace}.balance" in namespaces]
         self._warnings: set[str] = set()
+        # The puts that replace a stored status or nominee, each with the record's key and its value before sending.
+        self._replaced: list[tuple[InstructionPut, bytes, bytes | None]] = []
         planned: dict[tuple[str, bytes], InstructionPut] = {}
         for put in self._puts:
             if not (key := replaced_record(put)):
                 continue
             earlier = planned.get((put.namespace, key))
             planned[put.namespace, key] = put
-            if put.kind == "freeze":
-                self._check_status(put, key, earlier)
-            elif put.kind == "nominate" and put.content is None and earlier is None:
-                self._check_nominee(put, key)
+            if put.kind == "freeze" and earlier:
+                self._check_status(put, earlier.content.status if earlier.kind == "freeze" else "closed")
+            elif put.kind == "freeze" or put.kind == "nominate" and put.content is None and earlier is None:
+                with self._checking(_replacement_subject(put)):
+                    self._replaced.append((put, key, read_record(client, put, key)))
 
     def report(self, applied: Applied) -> Applied:
         """Reads what the transaction has left in force, logs all warnings, and adds them to its result."""
         if applied["repeated"]:
             self._warnings.clear()  # a repetition has replaced nothing
+        else:
+            for put, key, seen in self._replaced:
+                self._check_replaced(put, key, seen, applied)
         for put in self._puts:
             if put.kind == "allow" and put.content.grant is None:
                 self._check_other_allowances(put)
@@ -84,30 +91,41 @@ class Review:
         except Exception as error:  # also from a malformed response, which must not hide an applied transaction
             self._warnings.add(f"cannot check {subject}: {error}")
 
-    def _check_status(self, put: InstructionPut, key: bytes, earlier: InstructionPut | None) -> None:
+    def _check_replaced(self, put: InstructionPut, key: bytes, seen: bytes | None, applied: Applied) -> None:
+        with self._checking(_replacement_subject(put)):
+            stored = self._record_before(put, key, seen, applied)
+            if put.kind == "freeze":
+                self._check_status(put, None if stored is None else verify.decode(verify.AccountStatus, stored))
+            elif stored is None:
+                self._warnings.add(f"{put.asset} had no nominee, so nothing was withdrawn")
+
+    def _record_before(self, put: InstructionPut, key: bytes, seen: bytes | None, applied: Applied) -> bytes | None:
+        """The record just before the transaction, or `seen` if its history cannot be read. A read at a height would
+        miss a change in the transaction's own block."""
+        path = f"/v1/history/{segment(f'{put.namespace}.balance')}/{segment(key)}"
+        try:
+            page = self._client.ask(path, reverse="true", after=f"{applied['height']}.{applied['position']}", limit=1)
+        except quipu.Error as error:
+            # A pruned version is older than the review, and a node before release 0.5 has no reverse history.
+            if not isinstance(error, quipu.Refused) or isinstance(error, quipu.Busy):
+                self._warnings.add(f"cannot check {_replacement_subject(put)}: {error}")
+            return seen
+        value = page["entries"][0]["value"] if page["entries"] else None
+        return None if value is None else bytes(quipu.as_bytes(value))
+
+    def _check_status(self, put: InstructionPut, old: str | None) -> None:
         account = account_text(put.content.account)
         new = put.content.status
-        with self._checking(f"whether {account} was frozen"):
-            if earlier:
-                old = earlier.content.status if earlier.kind == "freeze" else "closed"
-            else:
-                stored = read_record(self._client, put, key)
-                old = None if stored is None else verify.decode(verify.AccountStatus, stored)
-            may_weaken = isinstance(self._operations[put.operation], ReplacingFreeze)
-            if old == "frozen" and new == "debits_frozen" and not may_weaken:
-                self._warnings.add(
-                    f"{account} was frozen in full, and this weaker freeze of only its debits lets it receive "
-                    f"{put.asset} again"
-                )
-            elif old == new and new is not None:
-                self._warnings.add(f"{account} was already frozen; one unfreeze ends both freezes")
-            elif old == new:
-                self._warnings.add(f"the {put.asset} account of {account} was not frozen, so no freeze has ended")
-
-    def _check_nominee(self, put: InstructionPut, key: bytes) -> None:
-        with self._checking(f"whether {put.asset} had a nominee"):
-            if read_record(self._client, put, key) is None:
-                self._warnings.add(f"{put.asset} had no nominee, so nothing was withdrawn")
+        may_weaken = isinstance(self._operations[put.operation], ReplacingFreeze)
+        if old == "frozen" and new == "debits_frozen" and not may_weaken:
+            self._warnings.add(
+                f"{account} was frozen in full, and this weaker freeze of only its debits lets it receive "
+                f"{put.asset} again"
+            )
+        elif old == new and new is not None:
+            self._warnings.add(f"{account} was already frozen; one unfreeze ends both freezes")
+        elif old == new:
+            self._warnings.add(f"the {put.asset} account of {account} was not frozen, so no freeze has ended")
 
     def _check_other_allowances(self, put: InstructionPut) -> None:
         """Warns of the allowance of a member's organisation, or of an organisation's members."""
@@ -170,6 +188,13 @@ def is_of_former_issuer(client: quipu.Client, operations: list[Operation], put: 
         return False
     asset = AssetReader(client, put.namespace, put.asset).current()
     return asset is not None and asset.issuer[0] in signers
+
+
+def _replacement_subject(put: InstructionPut) -> str:
+    """What the review of a freeze or of a withdrawn nomination checks."""
+    if put.kind == "freeze":
+        return f"whether {account_text(put.content.account)} was frozen"
+    return f"whether {put.asset} had a nominee"
 
 
 def _time_text(milliseconds: int) -> str:

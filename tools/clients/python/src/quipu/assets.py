@@ -166,7 +166,8 @@ class Asset:
     def draw(
         self, amount: Amount, *, payer: str, payee: str, id: str, spender: str | None = None, **options: Unpack[Options]
     ) -> Applied:
-        """Pays out of an allowance on the account `payer`. `id` belongs to `spender`, by default the signing member."""
+        """Pays out of an allowance on the account `payer`. `id` belongs to `spender`. That is by default the signing
+        member, or its organisation if only that has an allowance."""
         operations = self.operations.draw(amount, payer=payer, payee=payee, id=id, spender=spender)
         return submit(self.client, operations, **options)
 

@@ -1,0 +1,88 @@
+"""Checks of instructions while names and statuses change. QUIPU_PROGRAMS is the folder of `quipu` and `quipu-node`."""
+
+import os
+import unittest
+from unittest import mock
+
+import quipu
+from quipu.assets import Asset
+from quipu.testing import Ledger
+
+PROGRAMS = os.environ.get("QUIPU_PROGRAMS")
+
+
+@unittest.skipUnless(PROGRAMS, "QUIPU_PROGRAMS names no folder")
+class Checks(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        namespaces = {"cash": {"policy": "assets", "controls": True}}
+        cls.ledger = cls.enterClassContext(Ledger(namespaces=namespaces, programs=PROGRAMS))
+
+    def test_an_id_does_not_pay_again_after_the_name_of_its_payer_has_passed_on(self):
+        def pay(asset, id, payer="development/till"):
+            return asset.transfer(1, payer=payer, payee="client", id=id)
+
+        def open_till(client):
+            asset = Asset(client, "cash", "EUR")
+            asset.open("development/till")
+            mint = Asset(self.ledger.client(), "cash", "EUR")
+            mint.issue(9, payee="development/till", id=quipu.public_key(client.key))
+            return asset
+
+        Asset(self.ledger.client(), "cash", "EUR").define(decimals=0)
+        organisation = open_till(self.ledger.client())
+        pay(organisation, "first")
+
+        key = quipu.generate_key()
+        self.ledger.run("member", "add", "development", quipu.public_key(key), "--role", "writer")
+        member = open_till(quipu.Client.from_folder(self.ledger.folder, key=key))
+        refusal = "ambiguous: organisation:development has already used the id first; write member:development or"
+        self.assertRaisesRegex(quipu.InvalidValue, refusal, pay, member, "first")
+        with self.assertRaisesRegex(quipu.InvalidValue, refusal):
+            member.hold(1, payer="development", payee="client", id="first", deadline=2**52)
+        self.assertTrue(pay(member, "first", "organisation:development/till")["repeated"])
+        self.assertFalse(pay(member, "first", "member:development/till")["repeated"])
+        self.assertTrue(pay(member, "first")["repeated"])
+        pay(member, "second")
+        for payer, reads in [(None, 0), ("member:development", 0), ("development", 1)]:
+            with mock.patch.object(member.client, "find", wraps=member.client.find) as find:
+                member.operations.transfer(1, payer=payer, payee="client", id="third")
+            self.assertEqual(sum("/instructions/" in call.args[0] for call in find.call_args_list), reads)
+
+        self.ledger.run("member", "revoke", "development")
+        with self.assertRaisesRegex(quipu.InvalidValue, "member:development has already used the id second"):
+            pay(Asset(self.ledger.client(), "cash", "EUR"), "second")
+
+    def test_warnings_are_about_the_record_that_an_instruction_has_really_replaced(self):
+        mint, rival = (Asset(self.ledger.client(), "cash", "CHF") for _ in range(2))
+        mint.define(decimals=0)
+        mint.open("client/till")
+        submit = mint.client.submit
+
+        def overtaken(first, call, account="client/till", **options):
+            """The warnings of `call`, if `first` is applied after its review."""
+
+            def late(*arguments, **settings):
+                first("client/till")
+                return submit(*arguments, **settings)
+
+            with mock.patch.object(mint.client, "submit", late), mock.patch("logging.Logger.warning"):
+                return "\n".join(call(account, **options).get("warnings", []))
+
+        self.assertIn("frozen in full", overtaken(rival.freeze, mint.freeze, debits_only=True))
+        self.assertIn("was not frozen", overtaken(rival.unfreeze, mint.unfreeze))
+        self.assertEqual(overtaken(rival.freeze, mint.unfreeze), "")
+        self.assertIn("already frozen", overtaken(rival.freeze, mint.freeze))
+        self.assertEqual(overtaken(rival.set_issuer, mint.set_issuer, None), "")
+
+        # Without the history, the read before sending decides.
+        ask = mint.client.ask
+
+        def without_history(path, *arguments, **query):
+            if path.startswith("/v1/history/"):
+                raise quipu.Refused(403, {})
+            return ask(path, *arguments, **query)
+
+        with mock.patch.object(mint.client, "ask", without_history), self.assertLogs("quipu"):
+            [warning] = mint.freeze("client/till")["warnings"]
+        self.assertIn("already frozen", warning)
