@@ -7,6 +7,7 @@ use quipu_crypto::id::TimeMs;
 
 const EXPECTED: &str = "give a date such as 2030-01-31, a time with its offset, such as 2030-01-31T17:00:00Z, or \
                         milliseconds since 1970";
+const NOT_A_HEIGHT: &str = "this takes a time, not a height; give a date such as 2030-01-31, or a time with its offset";
 
 /// Parses a date, which starts at midnight UTC, or a time with its offset. No block is older than 1970, so an earlier
 /// time gives zero. The offset may follow a space, and may be `UTC` or `GMT`. A space may also stand for its plus, which
@@ -31,26 +32,30 @@ pub fn read_date_or_time(text: &str) -> Option<TimeMs> {
     Some(TimeMs(elapsed.as_millis().try_into().unwrap_or(0)))
 }
 
-/// Parses the start or the end of a period: a form of [`read_date_or_time`], or a number. Ten digits are Unix seconds,
-/// and eight may be a date. Any other number is milliseconds, unless it looks like a part of a calendar time.
+/// Parses the start or the end of a period: a form of [`read_date_or_time`], or a number. Its length tells Unix seconds,
+/// milliseconds, microseconds and nanoseconds apart, and eight digits may be a date.
 ///
 /// # Errors
-/// A text for the user, with the accepted forms.
+/// A text for the user, also for a number that looks like a height or like a time without its offset.
 pub fn read_period_bound(text: &str) -> Result<TimeMs, &'static str> {
-    let Ok(number) = text.parse::<TimeMs>() else {
+    let Ok(TimeMs(number)) = text.parse() else {
         return read_date_or_time(text).ok_or(EXPECTED);
     };
-    let digits = text.len();
-    // The digits from the year on, completed with the start of a year.
-    let completed = format!("{text}{}", "00000101000000".get(digits..).unwrap_or_default());
-    let time = DateTime::strptime("%Y%m%d%H%M%S", completed).ok();
-    let is_calendar = time.is_some_and(|time| (1970..2200).contains(&time.year()));
-    match digits {
-        8 => Ok(read_date_or_time(text).filter(|_| is_calendar || text == "99991231").unwrap_or(number)),
-        10 => Ok(TimeMs(number.0.saturating_mul(1000))),
-        // Clients send whole seconds of any year as milliseconds.
-        4 | 6 | 12 | 14 if is_calendar && !text.ends_with("000") => Err(EXPECTED),
-        _ => Ok(number),
+    let is_calendar = || {
+        let time = DateTime::strptime("%Y%m%d%H%M%S", format!("{text:0<14}"));
+        time.is_ok_and(|time| (1970..2200).contains(&time.year()) || text == "99991231")
+    };
+    // Programs write "no end" as a power of ten or as the largest integer, which are not in this range.
+    let is_in_this_century = |ms: u64| (1_000_000_000_001..4_200_000_000_000).contains(&ms);
+    match text.len() {
+        8 if is_calendar() => read_date_or_time(text).ok_or(EXPECTED),
+        // Programs write "from the start" as 0, as 1, or as a whole minute in January 1970.
+        ..10 if number > 1 && number % 60_000 != 0 => Err(NOT_A_HEIGHT),
+        10 => Ok(TimeMs(number.saturating_mul(1000))),
+        12 | 14 if is_calendar() => Err(EXPECTED),
+        16 if is_in_this_century(number / 1000) => Ok(TimeMs(number / 1000)),
+        19 if is_in_this_century(number / 1_000_000) => Ok(TimeMs(number / 1_000_000)),
+        _ => Ok(TimeMs(number)),
     }
 }
 
@@ -65,6 +70,8 @@ mod tests {
         for text in [
             "1799020800000",
             "1799020800",
+            "1799020800000000",
+            "1799020800000000000",
             "20270104",
             "2027-01-04",
             "2027-01-04T00:00:00Z",
@@ -79,11 +86,13 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_milliseconds_unless_it_looks_like_a_part_of_a_calendar_time() {
-        for ms in [0, 1, 1000, 86_400_000, 31_536_000_000, 946_684_800_000, u64::MAX] {
+    fn a_number_is_milliseconds_unless_it_looks_like_a_height_or_a_calendar_time() {
+        for ms in [0, 1, 86_400_000, 10_u64.pow(15), 31_536_000_000, 946_684_800_000, u64::MAX] {
             assert_eq!(read_period_bound(&ms.to_string()), Ok(TimeMs(ms)));
         }
-        for text in ["2027", "202701", "202701041918", "20270104191805", "2027-01-04 19:18:05", "2027-01-04 UTC", ""] {
+        for text in
+            ["48", "2027", "20400230", "202701041000", "20270104000000", "2027-01-04 19:18:05", "2027-01-04 UTC", ""]
+        {
             assert!(read_period_bound(text).is_err(), "{text}");
         }
     }

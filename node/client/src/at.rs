@@ -40,6 +40,16 @@ impl FromStr for At {
 }
 
 impl At {
+    /// Fails if the first height of a watch looks like Unix seconds or milliseconds, because that watch would stay silent.
+    ///
+    /// # Errors
+    /// A text for the user.
+    #[doc(hidden)] // For the node and the command line.
+    pub fn check_start(from: Height, executed: Height) -> Result<(), &'static str> {
+        let is_time = matches!(from.to_string().len(), 10 | 13) && from.0 / 2 > executed.0;
+        if is_time { Err("a watch starts at a height, and this number looks like a time") } else { Ok(()) }
+    }
+
     /// Whether this is a time rather than a height.
     #[must_use]
     pub const fn is_time(self) -> bool {

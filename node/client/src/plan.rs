@@ -57,6 +57,7 @@ pub use self::error::PlanError;
 pub use self::explain::Refusal;
 #[cfg(feature = "plan")]
 pub use self::file::{ParseError, parse_field, parse_file, parse_operation};
+pub use self::former_issuer::made_by_former_issuers;
 pub use self::id_scope::{IdScope, adopt_used_form, payer};
 pub use self::owners::{Kinds, namesakes, owners_in};
 pub use self::prepared::Prepared;
@@ -170,6 +171,13 @@ impl Plan {
                 if let Some(id) = draft.id.as_ref().filter(|_| !context.is_offline()) {
                     let assets = context.assets(&draft.namespace).await?;
                     adopt_used_form(&assets, &mut prepared, id, &BTreeMap::new()).await?;
+                    // The ledger refuses any other signer, and that is the error to show.
+                    if context.acts_for(&prepared.id.owner)
+                        && let Some(Some(made)) = Box::pin(made_by_former_issuers(&assets, &[&prepared])).await?.pop()
+                    {
+                        (prepared.id, prepared.instruction) = made;
+                        prepared.is_former_issuers = true;
+                    }
                 }
                 context.check_namesake(draft, &prepared).await?;
                 review = Box::pin(Review::of(context, &prepared, &earlier, draft.replaces_freeze)).await?;
@@ -260,12 +268,24 @@ impl Plan {
     /// The operations of the steps, and the guards. Fails if they repeat an instruction whose effect has been undone.
     pub fn operations(&self) -> Result<Vec<Operation>, PlanError> {
         let all = instructions_of(&self.steps);
+        if all.iter().filter(|it| it.is_former_issuers).count() < self.steps.len() {
+            self.refuse_former_issuers()?;
+        }
         self.guarded_operations(&|prepared| prepared.issuer_guard(&all))
     }
 
     /// The same for a leg of an intent, where the issuer's guard would lock a record that all payments read.
     pub fn leg_operations(&self) -> Result<Vec<Operation>, PlanError> {
+        self.refuse_former_issuers()?;
         self.guarded_operations(&|_| None)
+    }
+
+    /// Fails if a step repeats a former issuer's payment, which would make the other steps fail with it.
+    fn refuse_former_issuers(&self) -> Result<(), PlanError> {
+        let Some(repeated) = instructions_of(&self.steps).into_iter().find(|it| it.is_former_issuers) else {
+            return Ok(());
+        };
+        Err(PlanError::refused(Detail::IdUsed, former_issuer::warning(&repeated.id), "nothing was sent"))
     }
 
     fn guarded_operations(

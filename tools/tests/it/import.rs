@@ -71,3 +71,25 @@ fn a_missing_key_file_is_asked_for_by_the_option_that_import_has() {
     quipu(dir.path(), &["tx", "import", "rows.csv", "--key", "id", "--network", genesis])
         .complains(2, "with --identity or QUIPU_KEY");
 }
+
+#[test]
+fn a_new_issuer_does_not_import_the_rows_of_the_former_one_again() {
+    let network = Network::up(1);
+    let euro = "--asset EUR --namespace cash";
+    let import = |issuer: &str| {
+        network.write("rows.csv", format!("id,from,to,amount\nrow-1,{issuer},client/a,1\n"));
+        network.ok(&format!("asset import rows.csv {euro} --key {issuer}.key"))
+    };
+    network.ok_all(&[
+        "key generate heir.key",
+        "member add heir heir.key",
+        "namespace add cash --policy assets --writers everyone",
+        "asset define EUR --decimals 0 --namespace cash",
+        &format!("asset open client/a {euro}"),
+        &format!("asset open {euro} --key heir.key"),
+    ]);
+    import("client");
+    network.ok_all(&[&format!("asset set-issuer heir {euro}"), &format!("asset accept-issuer {euro} --key heir.key")]);
+    assert!(import("heir").to_string().contains("by a former issuer"));
+    assert_eq!(network.ok(&format!("asset balance client/a {euro}"))["available"], "1");
+}

@@ -16,6 +16,7 @@ use quipu_ledger::system::{controls_key, system_namespace};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::protocol::Unavailable;
 use crate::{Client, Listing, ReadError, ReadOptions};
 
 /// Reads of one namespace with [`Policy::Assets`]. Reads of one record are linearizable.
@@ -260,12 +261,24 @@ impl Assets {
         self.value(&RecordKey::Issuer(asset.clone()), at).await
     }
 
-    /// The accounts that have taken the asset over in blocks that are not pruned.
+    /// The accounts that have taken the asset over, newest first, as far back as a node has the state. Unlike a history,
+    /// these reads need no pruned block.
     pub(crate) async fn later_issuers(&self, asset: &Name) -> Result<Vec<Account>, ReadError> {
-        let key = codec::encode(&RecordKey::Issuer(asset.clone()));
-        let history = self.client.kept_history(&self.balances, &key, self.timeout).await?;
-        let values = history.versions.iter().filter(|it| it.version.height > self.since).flat_map(|it| &it.value);
-        values.map(|value| codec::decode(value, value.len()).map_err(|_| ReadError::Mismatch)).collect()
+        let key = RecordKey::Issuer(asset.clone());
+        let mut issuers = Vec::new();
+        let mut at = None;
+        loop {
+            let found = match self.read::<Account>(&self.balances, &key, at).await {
+                Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => None,
+                found => found?,
+            };
+            // Heights must decrease, so that a faulty node cannot cause an endless loop.
+            let Some(found) = found.filter(|it| at.is_none_or(|at| it.version.height <= at)) else {
+                return Ok(issuers);
+            };
+            issuers.push(found.value);
+            at = Some(found.version.height.previous().unwrap_or(Height::ZERO));
+        }
     }
 
     /// Reads the account that may take the asset over.

@@ -209,8 +209,8 @@ impl Draft {
         Ok(prepared)
     }
 
-    /// If the owner of the id depends on the state, keeps that of an earlier attempt. Otherwise a command that is
-    /// repeated after a take-over would pay twice.
+    /// If the owner of the id depends on the state, keeps that of an earlier attempt. Otherwise a signer who acts for both
+    /// the old and the new issuer would pay twice by repeating a command after a take-over.
     async fn follow_earlier_attempt(
         &self,
         context: &mut AssetContext,
@@ -239,16 +239,8 @@ impl Draft {
             if is_repeated {
                 prepared.id = id;
                 prepared.instruction = made;
-                return Ok(());
+                break;
             }
-        }
-        let is_later_order = matches!(self.action, DraftAction::Order(_)) && prepared.later_issuer.is_some();
-        if (is_later_issue || is_later_order)
-            && context.acts_for(&prepared.id.owner)
-            && let Some(made) = former_issuer::find(&assets, first, &prepared.id, &prepared.instruction).await?
-        {
-            (prepared.id, prepared.instruction) = made;
-            prepared.is_former_issuers = true;
         }
         Ok(())
     }

@@ -3,12 +3,17 @@
 //! Each owner has its own ids, so the ledger would let a new issuer repeat its predecessor's issue or forced transfer. A
 //! client sends the predecessor's instruction instead. The ledger refuses that, and the client finds it already made.
 
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{Account, AssetAction, Instruction, InstructionId};
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
 
+use super::Prepared;
 use super::id_scope::payer;
+use crate::client::concurrent_reads::read_all;
 use crate::protocol::Unavailable;
 use crate::{Assets, Found, ReadError};
 
@@ -18,20 +23,55 @@ pub(super) const TAKE_OVER_WARNINGS: [&str; 2] = [
     "programs of release 0.5 or earlier pay again if they repeat a former issuer's issue or forced transfer",
 ];
 
-/// The same payment as `wanted` by an issuer other than the owner of `id`, unless that owner has used the id itself.
-/// `wanted` is an issue or a forced transfer, and `first` is the issuer in the asset's definition.
+/// For each of `wanted`, the same payment by a former issuer. It is `None` unless that is an issue or a forced transfer in an
+/// asset that has been taken over, and its owner has not used the id itself. All must be in the namespace of `assets`.
+///
+/// # Errors
+/// [`ReadError`].
+#[doc(hidden)] // For the command line.
+pub async fn made_by_former_issuers(
+    assets: &Assets,
+    wanted: &[&Prepared],
+) -> Result<Vec<Option<(InstructionId, Instruction)>>, ReadError> {
+    let follows_issuer = |it: &Prepared| it.later_issuer.is_some() && is_by_issuer(&it.instruction, it.issuer());
+    let mut issuers = BTreeMap::new();
+    for prepared in wanted.iter().filter(|it| follows_issuer(it)) {
+        if let Entry::Vacant(entry) = issuers.entry(&prepared.instruction.asset) {
+            entry.insert(assets.later_issuers(&prepared.instruction.asset).await?);
+        }
+    }
+    let lookups = wanted.iter().map(|it| {
+        let later = issuers.get(&it.instruction.asset).filter(|_| follows_issuer(it));
+        async move {
+            let Some(later) = later else { return Ok(None) };
+            find(assets, &it.definition.issuer, later, &it.id, &it.instruction).await
+        }
+    });
+    read_all(Vec::from_iter(lookups)).await
+}
+
+/// Whether `instruction` is an issue of `issuer`, or a forced transfer.
+pub(super) fn is_by_issuer(instruction: &Instruction, issuer: &Account) -> bool {
+    match &instruction.action {
+        AssetAction::Transfer(payment) => payment.from == *issuer,
+        action => matches!(action, AssetAction::Order(_)),
+    }
+}
+
+/// The same payment as `wanted` by the `first` issuer or a `later` one, unless the owner of `id` has used that id itself.
 pub(super) async fn find(
     assets: &Assets,
     first: &Account,
+    later: &[Account],
     id: &InstructionId,
     wanted: &Instruction,
 ) -> Result<Option<(InstructionId, Instruction)>, ReadError> {
-    let later = assets.later_issuers(&wanted.asset).await?;
-    let mut owners = Vec::from_iter([first].into_iter().chain(&later).map(|issuer| issuer.owner.clone()));
-    owners.sort_unstable();
-    owners.dedup();
-    for owner in owners.into_iter().filter(|owner| *owner != id.owner) {
+    let owners = BTreeSet::from_iter(later.iter().chain([first]).map(|issuer| issuer.owner.clone()));
+    for owner in owners {
         let former = InstructionId { owner, id: id.id.clone() };
+        if former == *id {
+            continue;
+        }
         let Some(stored) = assets.instruction(&former).await? else { continue };
         let is_repeated = stored.value == *wanted
             || is_same_transfer(&stored.value, wanted) && was_issue(assets, first, &stored).await?;

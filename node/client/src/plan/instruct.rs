@@ -29,11 +29,7 @@ impl Writer {
         }
         let first = &asset.definition().issuer;
         let payer = id_scope::payer(instruction);
-        let is_by_issuer = match &instruction.action {
-            AssetAction::Transfer(payment) => payment.from == *asset.issuer(),
-            action => matches!(action, AssetAction::Order(_)),
-        };
-        let follows_issuer = is_by_issuer && asset.issuer_guard().is_some();
+        let follows_issuer = asset.issuer_guard().is_some() && former_issuer::is_by_issuer(instruction, asset.issuer());
         if !follows_issuer && payer.is_none_or(|payer| payer.label.is_none()) {
             return Ok((put_under(id), Vec::new()));
         }
@@ -47,7 +43,10 @@ impl Writer {
         if let Some(used) = id_scope::used_form(&assets, id, written, instruction, &|_, _| false).await? {
             return Ok((vec![instruction.to_put(namespace, &used)], Vec::new()));
         }
-        if follows_issuer && let Some((former, made)) = former_issuer::find(&assets, first, id, instruction).await? {
+        if follows_issuer
+            && let later = assets.later_issuers(asset.name()).await?
+            && let Some((former, made)) = former_issuer::find(&assets, first, &later, id, instruction).await?
+        {
             let operations = vec![former_issuer::precondition(namespace, &former), made.to_put(namespace, &former)];
             return Ok((operations, vec![former_issuer::warning(&former)]));
         }

@@ -3,14 +3,16 @@
 //! A bare name is a member or an organisation, depending on the current membership. The two have separate ids, so the
 //! ledger does not recognise a payment that is repeated after the name has passed from one to the other.
 
+use std::collections::BTreeSet;
+
 use quipu_ledger::asset::InstructionId;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Name, Owner};
 
-use super::PlanError;
 use super::context::AssetContext;
 use super::draft::{Draft, DraftAction};
 use super::prepared::Prepared;
+use super::{IdScope, PlanError};
 use crate::protocol::Listed;
 
 /// The kinds of owner that the text of an account can mean.
@@ -93,11 +95,16 @@ impl AssetContext {
         }
         let assets = self.assets(&draft.namespace).await?;
         let own = &prepared.id;
+        let scoped = |scope: IdScope| scope.apply(draft.id.as_ref()?, &prepared.instruction).ok();
+        let forms = BTreeSet::from_iter([IdScope::Owner, IdScope::Account].into_iter().filter_map(scoped));
         for owner in namesakes(&own.owner).into_iter().filter(|owner| *owner != own.owner) {
             let shown = self.show_owner(&owner);
             let name = own.owner.name();
-            let id = own.id.clone();
-            let is_used = assets.instruction(&InstructionId { owner, id }).await?.is_some();
+            let mut is_used = false;
+            for id in &forms {
+                let theirs = InstructionId { owner: owner.clone(), id: id.clone() };
+                is_used |= assets.instruction(&theirs).await?.is_some();
+            }
             if is_used && assets.instruction(own).await?.is_none() {
                 let text = format!("the payer {name} is ambiguous: {shown} has already used the id {}", own.id);
                 return Err(PlanError::invalid(text, format!("write member:{name} or organisation:{name}")));

@@ -4,6 +4,7 @@ mod post_quantum;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::{StreamExt as _, stream};
 use quipu_archive::TEMPORARY_PREFIX;
@@ -38,8 +39,8 @@ pub struct SyncReport {
     pub damaged_earlier: Vec<String>,
     /// Likewise, the keys with no file of an earlier version that was put while this organisation was a reader.
     pub missing_earlier: Vec<String>,
-    /// Whether the nodes have pruned blocks, so that the versions in those could not be looked for.
-    pub is_history_pruned: bool,
+    /// Whether the nodes did not give the whole history of some key, so that not all its versions were looked for.
+    pub is_history_incomplete: bool,
     /// Whether this organisation has published a post-quantum recipient.
     pub post_quantum: bool,
     /// The number of this organisation's X25519 files that were replaced with post-quantum ones.
@@ -117,6 +118,7 @@ struct SyncRun<'a> {
     /// The same for `from`.
     offered_with_old_versions: BTreeSet<String>,
     classic_readers: BTreeSet<String>,
+    has_history_failed: AtomicBool,
 }
 
 impl PrivateNamespace {
@@ -197,6 +199,7 @@ impl PrivateNamespace {
             with_old_versions,
             offered_with_old_versions,
             classic_readers,
+            has_history_failed: AtomicBool::new(false),
         };
         let checks = stream::iter(readable).map(|it| run.sync_key(own.take(&it.key), offered.take(&it.key), it));
         let mut checks = checks.buffered(CONCURRENCY);
@@ -209,7 +212,7 @@ impl PrivateNamespace {
             report.damaged.extend(part.damaged);
             report.damaged_earlier.extend(part.damaged_earlier);
             report.missing_earlier.extend(part.missing_earlier);
-            report.is_history_pruned |= part.is_history_pruned;
+            report.is_history_incomplete |= part.is_history_incomplete;
             report.reencrypted = report.reencrypted.saturating_add(part.reencrypted);
             report.exposed.extend(part.exposed);
             report.exposed_by.extend(part.exposed_by);
@@ -311,7 +314,7 @@ impl SyncRun<'_> {
                 }
             }
         }
-        let (lacks_earlier, is_history_pruned) = self.lacks_earlier_version(&value, &(&own | &valid)).await?;
+        let (lacks_earlier, is_history_incomplete) = self.check_earlier_versions(&value, &(&own | &valid)).await;
         report.missing_earlier.extend(lacks_earlier.then(|| key.key.clone()));
         if report != SyncReport::default() && self.seems_erased(&key.key).await? {
             (report.missing, report.damaged, report.missing_earlier, report.damaged_earlier) = Default::default();
@@ -319,7 +322,18 @@ impl SyncRun<'_> {
         } else {
             self.report_exposure(&value, own.difference(&valid).cloned().collect(), offered, &mut report).await?;
         }
-        Ok(SyncReport { checked: 1, is_history_pruned, ..report })
+        Ok(SyncReport { checked: 1, is_history_incomplete, ..report })
+    }
+
+    /// [`Self::lacks_earlier_version`], until a read fails. The nodes' archive may be offline, which must not stop a sync.
+    async fn check_earlier_versions(&self, value: &Readable, files: &BTreeSet<String>) -> (bool, bool) {
+        if !self.has_history_failed.load(Ordering::Relaxed)
+            && let Ok(found) = self.lacks_earlier_version(value, files).await
+        {
+            return found;
+        }
+        self.has_history_failed.store(true, Ordering::Relaxed);
+        (false, true)
     }
 
     /// Whether `files` lack an earlier version that this organisation could read, and whether that history is pruned. It is

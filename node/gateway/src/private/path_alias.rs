@@ -5,6 +5,7 @@
 
 use quipu_client::linked::Ledger;
 use quipu_client::{ReadError, ReadOptions};
+use serde_json::Value;
 
 use super::KeyPath;
 
@@ -13,9 +14,15 @@ const ACCESS_PREFIX: &str = ".access/";
 /// The most records that one scan reads.
 const MAX_RECORDS: usize = 10_000;
 
+/// Only the keys of `owner` count, because it can erase no others, and another organisation must not block its erasures.
+///
 /// An alias with a segment like `x/..` can be anywhere, so it is found only among the first [`MAX_RECORDS`] keys. Any other
 /// begins like the key up to one of its slashes, and goes on with a slash or a dot.
-pub(crate) async fn find(ledger: &Ledger, KeyPath { namespace, key }: &KeyPath) -> Result<Option<String>, ReadError> {
+pub(crate) async fn find(
+    ledger: &Ledger,
+    KeyPath { namespace, key }: &KeyPath,
+    owner: &str,
+) -> Result<Option<String>, ReadError> {
     let folders = key.match_indices('/').filter_map(|(index, _)| key.get(..=index));
     let beginnings = [""].into_iter().chain(folders).flat_map(|folder| [format!("{folder}/"), format!("{folder}.")]);
     let mut options = ReadOptions::default();
@@ -23,8 +30,13 @@ pub(crate) async fn find(ledger: &Ledger, KeyPath { namespace, key }: &KeyPath) 
     for beginning in [String::new()].into_iter().chain(beginnings) {
         let prefix = format!("{ACCESS_PREFIX}{beginning}");
         let listing = ledger.client.scan(namespace, prefix.as_bytes(), &options, ledger.timeout).await?;
-        let mut keys = listing.items.iter().filter_map(|it| str::from_utf8(&it.key).ok()?.strip_prefix(ACCESS_PREFIX));
-        if let Some(alias) = keys.find(|other| other != key && is_changed_into(other, key)) {
+        let alias = listing.items.iter().find_map(|entry| {
+            let other = str::from_utf8(&entry.key).ok()?.strip_prefix(ACCESS_PREFIX)?;
+            let is_owned =
+                || serde_json::from_slice::<Value>(&entry.value).is_ok_and(|it| it.get("owner") == Some(&owner.into()));
+            (other != key && is_changed_into(other, key) && is_owned()).then_some(other)
+        });
+        if let Some(alias) = alias {
             return Ok(Some(alias.to_owned()));
         }
         if beginning.is_empty() && listing.next.is_none() {

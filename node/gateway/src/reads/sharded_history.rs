@@ -39,6 +39,15 @@ struct History<'a> {
     is_unconfirmed: bool,
 }
 
+/// A version of the key on one shard.
+struct Listed {
+    /// What the caller may see of it.
+    json: Value,
+    is_move: bool,
+    /// Whether a restored shard has deleted the key as stale.
+    is_discard: bool,
+}
+
 /// The part of a merged history that the caller has asked for.
 struct Paging {
     after: Option<String>,
@@ -71,8 +80,8 @@ pub(super) async fn serve(
     if !has_shard {
         let (serving, others) = history.holders(consistency).await?;
         if !others.is_empty() {
-            if !has_height && let Some(page) = Box::pin(history.merge(serving, &others, &paging)).await? {
-                return history.respond(page, serving).await;
+            if !has_height && let Some(page) = Box::pin(history.merge(serving, &others, &paging)).await {
+                return history.respond(page, serving);
             }
             let names = Vec::from_iter(others.iter().map(|other| shards.ledgers().name(*other))).join(", ");
             history.warnings.push(format!(
@@ -86,7 +95,8 @@ pub(super) async fn serve(
         return answer.into_response(history.reader.memory);
     }
     let network = history.reader.nodes.network;
-    history.respond(parse(&answer.body)?, network).await
+    let page = parse(&history.reader.visibility.listing(&answer.body).await?)?;
+    history.respond(page, network)
 }
 
 impl History<'_> {
@@ -122,12 +132,7 @@ impl History<'_> {
 
     /// A page of the versions of all shards. `None` if they are too large, if `serving` does not list its own, or if the
     /// cursor is not one of theirs.
-    async fn merge(
-        &mut self,
-        serving: NetworkId,
-        others: &[NetworkId],
-        paging: &Paging,
-    ) -> Result<Option<Value>, Problem> {
+    async fn merge(&mut self, serving: NetworkId, others: &[NetworkId], paging: &Paging) -> Option<Value> {
         let target = self.reader.target.clone();
         let mut room = MAX_MERGED_BYTES;
         let mut versions = Vec::new();
@@ -138,39 +143,36 @@ impl History<'_> {
             self.reader.target = target.clone();
             let name = self.shards.ledgers().name(shard);
             match read {
-                Some((entries, last)) => {
-                    versions.extend(entries.into_iter().map(|entry| with_field(entry, "shard", name.as_str().into())));
+                Some((listed, last)) => {
+                    versions.extend(listed);
                     height = height.max(last);
                 }
-                None if shard == serving || room == 0 => return Ok(None),
+                None if shard == serving || room == 0 => return None,
                 None => warnings.push(format!(
                     "shard '{name}' does not respond or has pruned blocks, so any versions that the key has there are missing"
                 )),
             }
         }
-        let namespace = self.shards.namespace();
-        let is_move = |entry: &Value| writes_record(entry, &ShardRecord::key(namespace));
-        let is_discard = |entry: &Value| writes_record(entry, &DiscardStep::key(namespace));
-        if versions.iter().any(is_discard) {
+        if versions.iter().any(|it| it.is_discard) {
             warnings.push("a restored shard has discarded the key, and has forgotten its later versions".to_owned());
         }
         // The sort is stable, and the times on one shard never decrease.
-        versions.sort_by_key(|entry| entry.get("time").and_then(Value::as_str).and_then(|ms| ms.parse::<u64>().ok()));
+        versions.sort_by_key(|it| it.json.get("time").and_then(Value::as_str).and_then(|ms| ms.parse::<u64>().ok()));
         if paging.reverse {
             versions.reverse();
         }
         // If versions are missing, the put with which the key arrived may be all that is known of a value.
-        let is_put = |entry: &Value| entry.get("deleted") == Some(&Value::Bool(false));
-        versions.retain(|entry| !is_discard(entry) && (!is_move(entry) || is_put(entry) && !warnings.is_empty()));
-        let Some((entries, next)) = page_of(versions, paging) else { return Ok(None) };
+        let is_put = |it: &Listed| it.json.get("deleted") == Some(&Value::Bool(false));
+        versions.retain(|it| !it.is_discard && (!it.is_move || is_put(it) && !warnings.is_empty()));
+        let versions = Vec::from_iter(versions.into_iter().map(|it| it.json));
+        let (entries, next) = page_of(versions, paging)?;
         self.warnings = warnings;
-        self.enter(serving).await?;
         // Clients stop at an entry above the page's height, so it is that of the longest chain.
-        Ok(Some(json!({"entries": entries, "next": next, "height": height.to_string()})))
+        Some(json!({"entries": entries, "next": next, "height": height.to_string()}))
     }
 
     /// The versions that one shard has in the caller's period, oldest first, and its height. They use up `room`.
-    async fn read_all(&mut self, shard: NetworkId, room: &mut usize) -> Option<(Vec<Value>, u64)> {
+    async fn read_all(&mut self, shard: NetworkId, room: &mut usize) -> Option<(Vec<Listed>, u64)> {
         self.enter(shard).await.ok()?;
         self.reader.target.remove_parameter("after");
         self.reader.target.remove_parameter("reverse");
@@ -179,8 +181,16 @@ impl History<'_> {
         loop {
             let answer = self.fetch().await.ok().filter(|answer| answer.status == StatusCode::OK)?;
             *room = room.saturating_sub(answer.body.len());
-            let mut page = parse(&answer.body).ok().filter(|_| *room > 0)?;
-            versions.append(page.get_mut("entries")?.as_array_mut()?);
+            let page = parse(&answer.body).ok().filter(|_| *room > 0)?;
+            // What the caller may see depends on the shard, and does not include the records that show a move.
+            let mut visible = parse(&self.reader.visibility.listing(&answer.body).await.ok()?).ok()?;
+            let visible = std::mem::take(visible.get_mut("entries")?.as_array_mut()?);
+            let namespace = self.shards.namespace();
+            versions.extend(page.get("entries")?.as_array()?.iter().zip(visible).map(|(whole, json)| Listed {
+                json: with_field(json, "shard", self.shards.ledgers().name(shard).into()),
+                is_move: writes_record(whole, &ShardRecord::key(namespace)),
+                is_discard: writes_record(whole, &DiscardStep::key(namespace)),
+            }));
             let Some(next) = page.get("next")?.as_str() else {
                 return Some((versions, page.get("height")?.as_str()?.parse().ok()?));
             };
@@ -188,9 +198,8 @@ impl History<'_> {
         }
     }
 
-    /// Sends `page` with the plain key, and without what the caller may not see.
-    async fn respond(self, page: Value, shard: NetworkId) -> Result<Response, Problem> {
-        let mut page = parse(&self.reader.visibility.listing(page.to_string().as_bytes()).await?)?;
+    /// Sends `page`, which has only what the caller may see, with the plain key.
+    fn respond(self, mut page: Value, shard: NetworkId) -> Result<Response, Problem> {
         let entries = page.get_mut("entries").and_then(Value::as_array_mut).into_iter().flatten();
         for stored in entries.filter_map(|entry| entry.get_mut("key")) {
             *stored = json!(Text::from(self.key));

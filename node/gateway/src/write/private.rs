@@ -93,7 +93,8 @@ impl WriteRequest {
         let plan = || {
             request.call(async {
                 if !self.params.has_exact_key()
-                    && let Some(other) = path_alias::find(request.member.ledgers.first(), path).await?
+                    && let Some(other) =
+                        path_alias::find(request.member.ledgers.first(), path, values.organisation()).await?
                 {
                     return Err(PrivateError::Invalid(format!(
                         "a proxy may have changed the key {} into this path, and an erasure is final; write '-' in the \

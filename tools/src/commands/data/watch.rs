@@ -101,6 +101,10 @@ impl Watch {
         let last_at_start = last_height(&session.client, left_of_start()).await?;
         let mut has_warned = false;
         let mut has_printed = false;
+        if let Some(from) = self.from {
+            let refusal = |text| CliError::usage(text).hint("give a time with --since");
+            quipu_client::At::check_start(from, last_at_start).map_err(refusal)?;
+        }
         let mut next = match self.since {
             Some(time) => first_height_since(&reader, time).await?,
             None if signer.is_some() && self.once => self.from.unwrap_or(Height::ZERO.next()),

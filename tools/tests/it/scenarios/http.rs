@@ -93,7 +93,11 @@ impl Runner for Http {
     fn run(&mut self, step: &Value) -> Value {
         if !step["count"].is_null() {
             let path = format!("/v1/events?namespace={}&from={}", text(&step["namespace"]), text(&step["from"]));
-            let mut stream = Connection::open(&self.address).unwrap().subscribe(&path, &self.headers(step));
+            let mut stream = Connection::open(&self.address).unwrap();
+            stream.send(&format!("GET {path}"), &self.headers(step), b"");
+            if stream.head().unwrap().status == 400 {
+                return json!({"error": "invalid_request"});
+            }
             // A timeout ends the events, so that a missing one shows as a difference.
             let events = std::iter::from_fn(|| stream.event().ok()).filter(|event| event.name == "transaction");
             return json!({"result": stream_result(step, events.map(|event| event.data))});

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use quipu_genesis::text::write_time;
 use quipu_ledger::shard::{Bucket, BucketSet, Ring};
 use quipu_node::clock;
 use quipu_testkit::{http, wait_until};
@@ -118,7 +119,7 @@ impl TestLedger {
     pub(super) fn mark(&self) -> (String, String) {
         let time = clock::wall().next();
         wait_until("the clock has passed the mark", || clock::wall() > time);
-        let page = http::get(&self.address, &format!("/v1/state/hidden?at={time}")).expect(200);
+        let page = http::get(&self.address, &format!("/v1/state/hidden?at={}", write_time(time))).expect(200);
         (text(&page["height"]), time.to_string())
     }
 

@@ -256,7 +256,10 @@ impl Call<'_> {
     async fn follow(&self) -> Result<Value, Failure> {
         let step = self.step;
         let reader = self.ledger.reader();
-        let mut blocks = reader.blocks(text(&step["from"]).parse().unwrap()..=reader.height(Linearizable).await?);
+        let from = text(&step["from"]).parse().unwrap();
+        let last = reader.height(Linearizable).await?;
+        At::check_start(from, last).map_err(invalid)?;
+        let mut blocks = reader.blocks(from..=last);
         let mut operations = Vec::new();
         while let Some(recorded) = blocks.next().await.transpose()? {
             let transactions = recorded.block().transactions().iter().zip(recorded.outcomes());

@@ -93,7 +93,12 @@ pub(in crate::api::http) async fn follow(
     mut params: Params,
     headers: HeaderMap,
 ) -> ApiResult {
-    let from = params.take_parsed::<Height>("from")?.map(EventCursor::from);
+    let from = params.take_parsed::<Height>("from")?;
+    if let Some(from) = from {
+        let executed = *api.service.status.watch_executed().borrow();
+        quipu_client::At::check_start(from, executed).map_err(Problem::invalid)?;
+    }
+    let from = from.map(EventCursor::from);
     let filter = EventFilter::from_params(&api, &mut params).await?;
     let choices = [("blocks", EventKinds::Blocks), ("transactions", EventKinds::Transactions)];
     let kinds = params.take_choice("only", &choices)?.unwrap_or(EventKinds::Both);

@@ -76,8 +76,10 @@ impl SyncVault {
                 output.warn(format_args!("an earlier version of {keys} is {problem}; {REPAIR}, with --at"));
             }
         }
-        if report.is_history_pruned {
-            output.warn("the nodes have pruned blocks, so a lost file of a version in those blocks goes unnoticed");
+        if report.is_history_incomplete {
+            output.warn(
+                "the nodes have pruned blocks or cannot read them, so a lost file of a version in those goes unnoticed",
+            );
         }
         if !report.post_quantum && matches!(&identity, Ok(Ok(identity)) if identity.is_post_quantum()) {
             output.warn(UNPUBLISHED_WARNING);

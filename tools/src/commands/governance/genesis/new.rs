@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use jiff::Timestamp;
 use quipu_crypto::id::TimeMs;
 use quipu_genesis::{OrganisationFile, ceremony, text};
 use quipu_ledger::block::BFT_HEADER_VERSION;
@@ -58,8 +57,8 @@ pub(crate) struct New {
     #[arg(long)]
     without_state_proofs: bool,
     /// Timestamp of block 0, in RFC 3339 format (default: now).
-    #[arg(long, value_name = "TIME")]
-    time: Option<Timestamp>,
+    #[arg(long, value_name = "TIME", value_parser = read_genesis_time)]
+    time: Option<TimeMs>,
     /// The file to create.
     #[arg(long, value_name = "FILE", default_value = "genesis.toml")]
     out: PathBuf,
@@ -78,9 +77,8 @@ impl New {
         parameters.approvals = self.approvals.unwrap_or(parameters.approvals);
         parameters.certificates &= !self.without_certificates;
         parameters.state_proofs &= !self.without_state_proofs;
-        let time = self.time.unwrap_or_else(Timestamp::now).as_millisecond();
-        let time = u64::try_from(time).map_err(|_| CliError::usage("--time is before 1970"))?;
-        let mut document = ceremony::assemble(&self.name, TimeMs(time), &files, namespaces, parameters);
+        let time = self.time.unwrap_or_else(quipu_node::clock::wall);
+        let mut document = ceremony::assemble(&self.name, time, &files, namespaces, parameters);
         if self.engine == GenesisEngine::Bft {
             self.check_bft(document.membership.voters().count())?;
             document.format = BFT_HEADER_VERSION;
@@ -132,4 +130,10 @@ fn parse_namespace_option(option: &str) -> Result<NamespaceRights, CliError> {
         name: read_namespace(name).map_err(|problem| usage_error(&problem))?,
         writers: grants.map(text::read_grant).collect::<Result<_, _>>().map_err(|problem| usage_error(&problem))?,
     })
+}
+
+fn read_genesis_time(given: &str) -> Result<TimeMs, &'static str> {
+    // The parser gives zero for any earlier time.
+    let time = text::read_period_bound(given)?;
+    if time == TimeMs::ZERO && !given.starts_with("1970") { Err("--time is before 1970") } else { Ok(time) }
 }

@@ -118,8 +118,15 @@ fn the_history_of_a_moved_key_is_paged_and_says_what_it_lacks() {
     network.ok("network up --shards 2 --nodes 1 --detach");
     let mut keys = (0..100).map(|number| format!("k{number}"));
     let key = keys.find(|key| network.ok(&format!("tx put {key} v1"))["shard"] == "shard2").unwrap();
-    network.ok_all(&[&format!("tx put {key} v2"), "shard remove shard2", &format!("tx put {key} v3")]);
-    let gateway = crate::gateway::Gateway::start(network.dir(), &network.path("gw"), &["--timeout", "3s"]);
+    // Each shard has a namespace `own`, and the token covers only that of the gateway's ledger.
+    network.ok("namespace add own --writers everyone");
+    let writes = json!([{"op": "put", "key": key, "value": "v2"}, {"op": "put", "namespace": "own", "key": "secret", "value": ""}]);
+    network.write("tx.json", writes.to_string());
+    network.ok("tx apply tx.json --network shard2");
+    network.ok_all(&["shard remove shard2", &format!("tx put {key} v3")]);
+    let mut gateway = crate::gateway::Gateway::start(network.dir(), &network.path("gw"), &["--timeout", "3s"]);
+    let grant = "--key client.key --namespace default --namespace own --access read";
+    gateway.token = text(&network.ok(&format!("gateway token add limited --dir gw {grant}"))["token"]);
     let read = |query: &str| gateway.get(&format!("/v1/history/default/{key}?{query}")).expect(200);
     let values = |page: &Value| Vec::from_iter(page["entries"].rows().iter().map(|it| it["value"].clone()));
     for (order, first, rest) in [("", ["v1", "v2"], ["v3"]), ("&reverse=true", ["v3", "v2"], ["v1"])] {
@@ -129,6 +136,8 @@ fn the_history_of_a_moved_key_is_paged_and_says_what_it_lacks() {
         assert_eq!(values(&last), rest);
         assert!(last["next"].is_null() && last["warning"].is_null(), "{last}");
     }
+    assert_eq!(read("")["entries"][1]["operation_count"], "2");
+    assert!(!read("").to_string().contains("secret"));
     let at_height = read("at=1");
     assert!(text(&at_height["warning"]).contains("shard2"));
     assert_eq!(values(&read("shard=shard2")), ["v1".into(), "v2".into(), Value::Null]);

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use clap::Args;
 use quipu_client::plan::text::read_name;
 use quipu_client::plan::{
-    AssetContext, Draft, DraftAction, DraftPayment, IdScope, Kinds, PlanError, Prepared, adopt_used_form, namesakes,
+    AssetContext, Draft, DraftAction, DraftPayment, IdScope, Kinds, PlanError, Prepared, adopt_used_form,
+    made_by_former_issuers, namesakes,
 };
 use quipu_ledger::asset::Payment;
 use quipu_ledger::display::quoted;
@@ -203,6 +204,10 @@ impl<'a> PaymentFile<'a> {
         } else {
             earlier::find(&mut rows, batch.is_some(), scope, &assets, &context.members).await?;
         }
+        let made = made_by_former_issuers(&assets, &Vec::from_iter(rows.iter().map(|row| &row.prepared))).await?;
+        for (row, made) in rows.iter_mut().zip(made).filter(|(row, _)| row.earlier.is_none()) {
+            row.earlier = made.map(|(id, instruction)| Box::new(Earlier::Paid(id, Box::new(instruction))));
+        }
         self.warn_about(&rows, context).await;
         Ok((rows, self.findings))
     }
@@ -266,7 +271,7 @@ impl<'a> PaymentFile<'a> {
             let line = row.line;
             let Payment { from, to, .. } = &row.payment;
             if matches!(row.earlier.as_deref(), Some(Earlier::Paid(id, _)) if *id != row.prepared.id) {
-                let text = "was already paid with another spelling of its id, or when a name meant another owner";
+                let text = "was already paid with another spelling of its id, by a former issuer, or when a name meant another owner";
                 self.findings.warn_at(line, text);
             }
             let mut warnings = BTreeSet::new();
