@@ -748,10 +748,11 @@ def in_url(part):
 
 
 def _fragile_key(path: str) -> bytes | None:
-    """The key in a path, if a proxy that merges slashes and resolves dot segments would change it."""
+    """The key in a path, if a proxy that merges slashes and resolves dot segments would change it, or if it has a
+    zero byte, which nginx refuses."""
     route = re.fullmatch("/v1/(?:state|history|proof|owners)/[^/?]+/([^/?]+)", path)
     key = urllib.parse.unquote_to_bytes(route[1]) if route else b""
-    return key if re.search(rb"//|/\.\.?(/|\Z)", b"/" + key) else None
+    return key if re.search(rb"\x00|//|/\.\.?(/|\Z)", b"/" + key) else None
 
 
 def _lacks_parameter(refused: Refused, name: str) -> bool:
@@ -1474,7 +1475,7 @@ class Client:
 
     def history(self, key, namespace="default", *, reverse=False, since=None, until=None):
         """Each value that the key has had, the oldest first unless `reverse` is set. `since` (inclusive) and `until`
-        (exclusive) are times as in `get`. The node reads a number of ten digits as Unix seconds."""
+        (exclusive) are times as in `get`. The node reads ten digits as Unix seconds, and refuses a height."""
         # Older nodes refuse these parameters, so they are sent only if they are set.
         period = {"since": since, "until": until}
         query = {name: _checked_bound(when, name) for name, when in period.items() if when is not None}

@@ -32,6 +32,7 @@ class Checks(unittest.TestCase):
         Asset(self.ledger.client(), "cash", "EUR").define(decimals=0)
         organisation = open_till(self.ledger.client())
         pay(organisation, "first")
+        organisation.transfer(1, payer="development/till", payee="client", id="scoped", id_scope="account")
 
         key = quipu.generate_key()
         self.ledger.run("member", "add", "development", quipu.public_key(key), "--role", "writer")
@@ -40,6 +41,10 @@ class Checks(unittest.TestCase):
         self.assertRaisesRegex(quipu.InvalidValue, refusal, pay, member, "first")
         with self.assertRaisesRegex(quipu.InvalidValue, refusal):
             member.hold(1, payer="development", payee="client", id="first", deadline=2**52)
+        with self.assertRaisesRegex(quipu.InvalidValue, "has already used the id till:scoped"):
+            pay(member, "scoped")
+        with self.assertRaisesRegex(quipu.InvalidValue, refusal):
+            member.hold(1, payer="development/till", payee="client", id="first", deadline=2**52, id_scope="account")
         self.assertTrue(pay(member, "first", "organisation:development/till")["repeated"])
         self.assertFalse(pay(member, "first", "member:development/till")["repeated"])
         self.assertTrue(pay(member, "first")["repeated"])
@@ -52,6 +57,30 @@ class Checks(unittest.TestCase):
         self.ledger.run("member", "revoke", "development")
         with self.assertRaisesRegex(quipu.InvalidValue, "member:development has already used the id second"):
             pay(Asset(self.ledger.client(), "cash", "EUR"), "second")
+
+    def test_a_deadline_in_microseconds_or_nanoseconds_is_refused(self):
+        asset = Asset(self.ledger.client(), "cash", "GBP")
+        asset.define(decimals=0)
+        for build, party in [(asset.operations.hold, "payee"), (asset.operations.allow, "spender")]:
+            options = {party: "development", "id": "unit"}
+            for deadline, unit in [(1_799_020_800 * 10**6, "microseconds"), (1_799_020_800 * 10**9, "nanoseconds")]:
+                self.assertRaisesRegex(quipu.InvalidValue, f"looks like {unit}", build, 1, deadline=deadline, **options)
+            for deadline in [1_799_020_800_000, 10**15, 10**18, 2**50, 2**53 - 1, 2**64 - 1]:
+                build(1, deadline=deadline, **options)
+
+    def test_a_transfer_right_after_a_take_over_does_not_repeat_an_issue(self):
+        mint = Asset(self.ledger.client(), "cash", "JPY")
+        mint.define(decimals=0)
+        mint.open("client/till")
+        issued = mint.issue(1, payee="client/till", id="deposit")
+        key = quipu.generate_key()
+        self.ledger.run("member", "add", "heir", quipu.public_key(key), "--role", "writer")
+        heir = Asset(quipu.Client.from_folder(self.ledger.folder, key=key), "cash", "JPY")
+        heir.open()
+        mint.set_issuer("member:heir")
+        with self.assertLogs("quipu"):
+            heir.accept_issuer()
+            self.assertEqual(heir.transfer(1, payee="client/till", id="deposit")["id"], issued["id"])
 
     def test_warnings_are_about_the_record_that_an_instruction_has_really_replaced(self):
         mint, rival = (Asset(self.ledger.client(), "cash", "CHF") for _ in range(2))

@@ -101,6 +101,12 @@ class Releases(unittest.TestCase):
             with mock.patch.object(self.client, "open", side_effect=refusals):
                 self.assertIsNone(self.client.get("a//b"))
 
+    def test_a_key_with_a_zero_byte_is_sent_in_the_query(self) -> None:
+        with mock.patch.object(self.client, "open", side_effect=quipu.Refused(404, {"code": "not_found"})) as opened:
+            self.client.get(b"a\0b")
+        path, query, *_ = opened.call_args.args
+        self.assertEqual((path, query.get("exact_key")), ("/v1/state/default/-", b"a\0b"))
+
 
 @unittest.skipUnless(NODE, "QUIPU_NODES names no network")
 class Lies(unittest.TestCase):

@@ -4,14 +4,14 @@ import { blake3 } from "@noble/hashes/blake3.js";
 
 import { type Amount, MAX_UNITS, parseAmount, parseTotal } from "./amounts.js";
 import { checkMethods, resemblesAccount } from "./arguments.js";
-import { AssetReader, type AssetState } from "./asset-state.js";
+import { AssetReader, type AssetState, mayHaveTakenOver } from "./asset-state.js";
 import type { Client } from "./client.js";
 import { decode, fromHex, toHex } from "./encoding.js";
 import { type Guarded, allowanceKey, decodePuts, guards, issuerOf, paymentOf, subjectOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
 import { put, require, toBytes } from "./operations.js";
 import { type Directory, accountText, checkedName, isSameAccount, ownerText } from "./owners.js";
-import { checkedFlag, toMilliseconds } from "./parameters.js";
+import { checkedDeadline, checkedFlag } from "./parameters.js";
 import type { Account, Action, Owner, Payment } from "./records.js";
 import { AllowanceRecord, Instruction, InstructionId } from "./records.js";
 import type { Allowance } from "./responses.js";
@@ -173,27 +173,28 @@ export class AssetOperations {
     const asset = await this.#asset("current");
     const payment = await this.#payment(amount, issuerOf(asset), payee, asset);
     const earlier = await this.#earlierPayment(checkedName(id, "an id"), "transfer", payment, asset);
-    if (earlier) {
-      // The guard also names the former issuer, so a node cannot invent one and have it debited.
-      const guarded = { ...asset, laterIssuer: earlier.payment.payer };
-      return this.#instruct(earlier.owner, id, ["transfer", earlier.payment], guarded);
-    }
+    if (earlier) return this.#repeatIssue(earlier.owner, id, earlier.payment, asset);
     return this.#instruct(payment.payer.owner, await this.#scopedId(id, payment.payer), ["transfer", payment], asset);
   }
 
   async transfer(amount: Amount, { payer, payee, id, idScope }: TransferOptions): Promise<Operation[]> {
     const account = await this.#account(payer);
     const storedId = await this.#scopedId(id, account, idScope);
-    const operations = await this.#pay("transfer", account.owner, storedId, amount, account, payee);
-    await this.#checkNamesake(payer, account.owner, storedId);
-    return operations;
+    const asset = await this.#assetFor(account);
+    const payment = await this.#payment(amount, account, payee, asset);
+    if (isSameAccount(account, issuerOf(asset))) {
+      const earlier = await this.#earlierPayment(storedId, "transfer", payment, asset);
+      if (earlier) return this.#repeatIssue(earlier.owner, storedId, earlier.payment, asset);
+    }
+    await this.#checkNamesake(payer, account, id, storedId);
+    return this.#instruct(account.owner, storedId, ["transfer", payment], asset);
   }
 
   async allow(limit: Amount, { spender, deadline, id, account, replaces }: AllowOptions): Promise<Operation[]> {
     const asset = await this.#asset("cached");
     const { decimals } = asset.definition;
     const parties = { account: await this.#account(account), spender: await this.#directory.listedOwner(spender) };
-    const grant = { limit: parseAmount(limit, decimals), deadline: BigInt(toMilliseconds(deadline, "a deadline")) };
+    const grant = { limit: parseAmount(limit, decimals), deadline: checkedDeadline(deadline) };
     const [key, namespace] = [allowanceKey(this.#name, parties), `${this.#namespace}.balance`];
     const value =
       replaces === undefined ? (await this.#client.get(key, { namespace }))?.value : recordOf(replaces, decimals);
@@ -223,15 +224,17 @@ export class AssetOperations {
   async draw(amount: Amount, { payer, payee, id, spender }: DrawOptions): Promise<Operation[]> {
     const account = await this.#directory.account(payer);
     const owner = await (spender === undefined ? this.#defaultSpender(id, account) : this.#directory.owner(spender));
-    return this.#pay("draw", owner, id, amount, account, payee);
+    const asset = await this.#assetFor(account);
+    const payment = await this.#payment(amount, account, payee, asset);
+    return this.#instruct(owner, checkedName(id, "an id"), ["draw", payment], asset);
   }
 
   async hold(amount: Amount, { payer, payee, id, deadline, idScope }: HoldOptions): Promise<Operation[]> {
-    const [time, asset] = [toMilliseconds(deadline, "a deadline"), await this.#asset("cached")];
+    const [time, asset] = [checkedDeadline(deadline), await this.#asset("cached")];
     const payment = await this.#payment(amount, await this.#account(payer), payee, asset);
-    const action: Action = ["hold", { payment, deadline: BigInt(time) }];
+    const action: Action = ["hold", { payment, deadline: time }];
     const storedId = await this.#scopedId(id, payment.payer, idScope);
-    await this.#checkNamesake(payer, payment.payer.owner, storedId);
+    await this.#checkNamesake(payer, payment.payer, id, storedId);
     return this.#instruct(payment.payer.owner, storedId, action, asset);
   }
 
@@ -319,12 +322,18 @@ export class AssetOperations {
     }
   }
 
-  async #pay(kind: "transfer" | "draw", owner: Owner, id: string, amount: Amount, payer: Account, payee: string) {
-    let asset = await this.#asset("cached");
-    // `submitInstructions` does not renew the guard of an issue.
-    if (asset.laterIssuer && isSameAccount(asset.laterIssuer, payer)) asset = await this.#asset("current");
-    const payment = await this.#payment(amount, payer, payee, asset);
-    return this.#instruct(owner, checkedName(id, "an id"), [kind, payment], asset);
+  /**
+   * The state for a payment, which must be current if the payment may be an issue. `submitInstructions` neither renews
+   * the guard of an issue nor looks for a former issuer's payment.
+   */
+  async #assetFor(payer: Account): Promise<AssetState> {
+    const asset = await this.#asset("cached");
+    return mayHaveTakenOver(asset, payer) ? this.#asset("current") : asset;
+  }
+
+  #repeatIssue(owner: Owner, id: string, payment: Payment, asset: Guarded): Operation[] {
+    // The guard also names the former issuer, so a node cannot invent one and have it debited.
+    return this.#instruct(owner, id, ["transfer", payment], { ...asset, laterIssuer: payment.payer });
   }
 
   #instruct(owner: Owner, id: string | undefined, action: Action, asset: Guarded): Operation[] {
@@ -423,14 +432,18 @@ export class AssetOperations {
    * organisation have separate ids, so the ledger would pay again after the name has passed from one to the other. The
    * current membership cannot rule that out, because it may no longer list the namesake.
    */
-  async #checkNamesake(payer: string | undefined, owner: Owner, id: string): Promise<void> {
+  async #checkNamesake(payer: string | undefined, account: Account, writtenId: string, storedId: string) {
     if (payer === undefined || payer.split("/")[0]!.includes(":")) return;
+    const { owner, label } = account;
     const [kind, name] = owner;
     const namesake: Owner = kind === "member" ? ["organisation", name] : ["member", name];
-    if (!(await readInstruction(this.#client, this.#namespace, { owner: namesake, id }))) return;
-    if (await readInstruction(this.#client, this.#namespace, { owner, id })) return;
-    const cause = `the payer ${name} is ambiguous: ${namesake.join(":")} has already used the id ${id}`;
-    throw new RangeError(`${cause}; write member:${name} or organisation:${name}`);
+    const forms = label === null ? [writtenId] : [writtenId, `${label}:${writtenId}`];
+    for (const id of forms.filter((form) => toBytes(form).length <= LONGEST_ID_BYTES)) {
+      if (!(await readInstruction(this.#client, this.#namespace, { owner: namesake, id }))) continue;
+      if (await readInstruction(this.#client, this.#namespace, { owner, id: storedId })) return;
+      const cause = `the payer ${name} is ambiguous: ${namesake.join(":")} has already used the id ${id}`;
+      throw new RangeError(`${cause}; write member:${name} or organisation:${name}`);
+    }
   }
 
   /**

@@ -1,20 +1,27 @@
 /** Reads and caches what instructions must know about their asset. */
 
-import { type Client, Refused, isPassing } from "./client.js";
+import { type Client, Refused } from "./client.js";
 import { decode, fromHex } from "./encoding.js";
 import { type Guarded, issuerKey, issuerOf } from "./instructions.js";
 import { toBytes } from "./operations.js";
-import { isSameAccount, segment } from "./owners.js";
+import { explicitText, isSameAccount, segment } from "./owners.js";
 import { Account, Definition, type Owner } from "./records.js";
 import type { AssetRecord } from "./responses.js";
 
 /** The first take-over makes no guard fail, so only another read reveals it. */
 const MAX_AGE_MS = 5_000;
 
-export type AssetState = Guarded & Pick<AssetRecord, "issued" | "controls">;
+export type AssetState = Guarded & Pick<AssetRecord, "issued" | "controls" | "nominee">;
 type Query = Record<string, string | undefined>;
 
 export const assetPath = (namespace: string, name: string) => `/v1/assets/${segment(namespace)}/${segment(name)}`;
+
+/** Whether `account` has taken the asset over, or may have done so since this state was read. */
+export function mayHaveTakenOver({ laterIssuer, nominee }: AssetState, account: Account): boolean {
+  if (laterIssuer && isSameAccount(laterIssuer, account)) return true;
+  const text = explicitText(account);
+  return nominee === text || nominee === text.slice(text.indexOf(":") + 1);
+}
 
 export class AssetReader {
   readonly #client: Client;
@@ -37,16 +44,27 @@ export class AssetReader {
   }
 
   /**
-   * The owners of the former issuers, except the current issuer's. Any but the first is missing if the node has pruned
-   * its take-over, or does not serve the history.
+   * The owners of the former issuers, except the current issuer's, as far back as a node has the state. The first is
+   * always known. Unlike a history, these reads need no pruned block.
    */
   async formerOwners(asset: Guarded): Promise<Owner[]> {
     const found = [asset.definition.issuer];
-    const changes = this.#client.history(issuerKey(this.#name), `${this.#namespace}.balance`, { reverse: true });
+    const namespace = `${this.#namespace}.balance`;
     try {
-      for await (const { value } of changes) if (value !== null) found.push(decode(Account, toBytes(value)));
+      for (let at: bigint | undefined; ;) {
+        const options = at === undefined ? { namespace } : { namespace, at: String(at) };
+        const record = await this.#client.get(issuerKey(this.#name), options);
+        if (record === null) break;
+        const height = BigInt(record.version.height);
+        // Heights must decrease, so that a faulty node cannot cause an endless loop.
+        if (height < 1n || (at !== undefined && height > at)) break;
+        found.push(decode(Account, toBytes(record.value)));
+        at = height - 1n;
+      }
     } catch (error) {
-      if (!(error instanceof Refused) || isPassing(error)) throw error;
+      if (!(error instanceof Refused)) throw error;
+      // A proxy may pass on only the routes of assets.
+      if (error.code !== "not_known_here" && ![403, 404].includes(error.status)) throw error;
     }
     const owners = new Map(found.map(({ owner }) => [owner.join(":"), owner]));
     owners.delete(issuerOf(asset).owner.join(":"));
@@ -85,6 +103,7 @@ export class AssetReader {
       laterIssuer: found.issuer_record ? decode(Account, fromHex(found.issuer_record)) : null,
       issued: found.issued,
       controls: found.controls ?? false,
+      nominee: found.nominee ?? null,
     };
   }
 }

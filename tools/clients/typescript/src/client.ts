@@ -221,10 +221,13 @@ const namespaceIn = (path: string): string => decodeURIComponent(path.split(/[/?
 const DROPPED = /^(%2e){1,2}$/;
 const isDropped = (key: Data): boolean => DROPPED.test(inUrl(key));
 
-/** The key in a path, as `inUrl` writes it, if a proxy that merges slashes or resolves dots would change it. */
+/**
+ * The key in a path, as `inUrl` writes it, if a proxy that merges slashes or resolves dots would change it, or if it
+ * has a zero byte, which nginx refuses.
+ */
 function fragileKey(path: string): string | undefined {
   const key = /^\/v1\/(?:state|history|proof|owners)\/[^/?]+\/((?:%[0-9a-f]{2})+)$/.exec(path)?.[1];
-  return key !== undefined && /%2f%2f|%2f(%2e){1,2}(%2f|$)/.test(`%2f${key}`) ? key : undefined;
+  return key !== undefined && /%00|%2f%2f|%2f(%2e){1,2}(%2f|$)/.test(`%2f${key}`) ? key : undefined;
 }
 
 /** Opens `path`, with a fragile key in the query unless the node is too old for that. */

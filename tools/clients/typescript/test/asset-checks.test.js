@@ -23,6 +23,7 @@ test("an id does not pay again after the name of its payer has passed on", live,
   await mint.open("development/till");
   await mint.issue(9n, { payee: "development/till", id: "organisation" });
   await pay(mint, "first");
+  await mint.transfer(1n, { payer: "development/till", payee: "client", id: "scoped", idScope: "account" });
 
   const key = generateKey();
   await ledger.run("member", "add", "development", publicKey(key), "--role", "writer");
@@ -33,6 +34,8 @@ test("an id does not pay again after the name of its payer has passed on", live,
   await assert.rejects(pay(member, "first"), { name: "RangeError", message });
   const hold = { payer: "development", payee: "client", id: "first", deadline: 2 ** 52 };
   await assert.rejects(member.hold(1n, hold), { name: "RangeError", message });
+  await assert.rejects(pay(member, "scoped"), /has already used the id till:scoped/);
+  await assert.rejects(member.hold(1n, { ...hold, payer: "development/till", idScope: "account" }), { message });
   assert.equal((await pay(member, "first", "organisation:development/till")).repeated, true);
   assert.equal((await pay(member, "first", "member:development/till")).repeated, false);
   assert.equal((await pay(member, "first")).repeated, true);
@@ -49,6 +52,32 @@ test("an id does not pay again after the name of its payer has passed on", live,
   await ledger.run("member", "revoke", "development");
   const organisation = new Asset(ledger.client(), "cash", "EUR");
   await assert.rejects(pay(organisation, "second"), /member:development has already used the id second/);
+});
+
+test("a deadline in microseconds or nanoseconds is refused", live, async (t) => {
+  const { operations } = (await start(t)).mint;
+  const hold = (deadline) => operations.hold(1n, { payee: "development", id: "unit", deadline });
+  const allow = (deadline) => operations.allow(1n, { spender: "development", id: "unit", deadline });
+  for (const build of [hold, allow]) {
+    await assert.rejects(build(1_799_020_800e6), { name: "RangeError", message: /looks like microseconds/ });
+    await assert.rejects(build(1_799_020_800e9), { name: "RangeError", message: /looks like nanoseconds/ });
+    for (const deadline of [1_799_020_800_000, 10 ** 15, 2 ** 50, Number.MAX_SAFE_INTEGER]) await build(deadline);
+  }
+});
+
+test("a transfer right after a take-over does not repeat an issue", live, async (t) => {
+  t.mock.method(console, "warn", () => {});
+  const { ledger, mint } = await start(t);
+  const deposit = { payee: "client/till", id: "deposit" };
+  await mint.open("client/till");
+  const issued = await mint.issue(1n, deposit);
+  const key = generateKey();
+  await ledger.run("member", "add", "heir", publicKey(key), "--role", "writer");
+  const heir = new Asset(new Client(ledger.urls, { key }), "cash", "EUR");
+  await heir.open();
+  await mint.setIssuer("member:heir");
+  await heir.acceptIssuer();
+  assert.equal((await heir.transfer(1n, deposit)).id, issued.id);
 });
 
 test("warnings are about the record that an instruction has really replaced", live, async (t) => {

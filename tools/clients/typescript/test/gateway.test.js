@@ -74,6 +74,13 @@ test("an unknown parameter is recognised by its field or else by its text", asyn
   }
 });
 
+test("a key with a zero byte is sent in the query", async (t) => {
+  const absent = async () => Response.json({ code: "not_found" }, { status: 404 });
+  const { mock } = t.mock.method(globalThis, "fetch", absent);
+  await new Client("http://127.0.0.1:1").get("a\0b");
+  assert.match(String(mock.calls[0].arguments[0]), /\/default\/-\?exact_key=%61%00%62/);
+});
+
 test("a rejected expiry is not signed again, and a false time is not followed", live, async (t) => {
   function postdate(data) {
     const { header } = readHeader(Attested.read(new Source(data.subarray(1))).footing.header);

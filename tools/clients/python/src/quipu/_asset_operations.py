@@ -20,6 +20,7 @@ _Action: TypeAlias = tuple[str, Any]
 _Payment: TypeAlias = tuple[Account, Account, int]  # the payer, the payee and the amount
 
 _LONGEST_ID = 64  # bytes
+_THIS_CENTURY = range(10**12 + 1, 4_200_000_000_000)  # in milliseconds, as in the node's parser of times
 
 
 class _Stored(NamedTuple):
@@ -61,9 +62,7 @@ class AssetOperations:
         asset = self._asset(is_fresh=True)
         payment = self._payment(amount, asset.issuer, payee, asset)
         if earlier := self._earlier_payment(checked_name(id, "an id"), "transfer", payment, asset):
-            # The guard also names the former issuer, so a node cannot invent one and have it debited.
-            asset = asset._replace(later_issuer=earlier.content.payer)
-            return self._instruct(earlier.owner, id, ("transfer", earlier.content), asset)
+            return self._repeat_issue(earlier, id, asset)
         return self._instruct(asset.issuer[0], self._scoped_id(id, "owner", asset.issuer), ("transfer", payment), asset)
 
     def transfer(
@@ -76,10 +75,13 @@ class AssetOperations:
         id_scope: Literal["owner", "account"] = "owner",
     ) -> list[Operation]:
         account = self._account(payer)
-        id = self._scoped_id(id, id_scope, account)
-        operations = self._pay("transfer", account[0], id, amount, account, payee)
-        self._check_namesake(payer, account[0], id)
-        return operations
+        stored_id = self._scoped_id(id, id_scope, account)
+        asset = self._asset_for(account)
+        payment = self._payment(amount, account, payee, asset)
+        if account == asset.issuer and (earlier := self._earlier_payment(stored_id, "transfer", payment, asset)):
+            return self._repeat_issue(earlier, stored_id, asset)
+        self._check_namesake(payer, account, id, stored_id)
+        return self._instruct(account[0], stored_id, ("transfer", payment), asset)
 
     def allow(
         self,
@@ -93,7 +95,7 @@ class AssetOperations:
     ) -> list[Operation]:
         asset, payer, party = self._asset(), self._account(account), self._directory.listed_owner(spender)
         decimals, key = asset.definition.decimals, allowance_key(self._name, payer, party)
-        action = "allow", (payer, party, (parse_amount(limit, decimals), milliseconds(deadline, "a deadline")))
+        action = "allow", (payer, party, (parse_amount(limit, decimals), _checked_deadline(deadline)))
         unchanged: Condition = "absent"
         if replaces is not None:
             unchanged = {"value": _allowance_record(replaces, decimals)}
@@ -116,7 +118,9 @@ class AssetOperations:
     def draw(self, amount: Amount, *, payer: str, payee: str, id: str, spender: str | None = None) -> list[Operation]:
         account = self._directory.account(payer)
         owner = self._default_spender(id, account) if spender is None else self._directory.owner(spender)
-        return self._pay("draw", owner, id, amount, account, payee)
+        asset = self._asset_for(account)
+        payment = self._payment(amount, account, payee, asset)
+        return self._instruct(owner, checked_name(id, "an id"), ("draw", payment), asset)
 
     def hold(
         self,
@@ -130,11 +134,10 @@ class AssetOperations:
     ) -> list[Operation]:
         asset = self._asset()
         payment = self._payment(amount, self._account(payer), payee, asset)
-        action = "hold", (payment, milliseconds(deadline, "a deadline"))
-        owner = payment[0][0]
-        id = self._scoped_id(id, id_scope, payment[0])
-        self._check_namesake(payer, owner, id)
-        return self._instruct(owner, id, action, asset)
+        action = "hold", (payment, _checked_deadline(deadline))
+        stored_id = self._scoped_id(id, id_scope, payment[0])
+        self._check_namesake(payer, payment[0], id, stored_id)
+        return self._instruct(payment[0][0], stored_id, action, asset)
 
     def post(self, hold: str, *, payer: str, amount: Amount | None = None, id: str | None = None) -> list[Operation]:
         asset, held = self._asset(), self._held(hold, payer)
@@ -196,12 +199,16 @@ class AssetOperations:
             fields = earlier.content._replace(to=nominee)
         return self._instruct(nominee[0], id, ("take_over", fields), asset._replace(later_issuer=None))
 
-    def _pay(self, kind: str, owner: Owner, id: str, amount: Amount, payer: Account, payee: str) -> list[Operation]:
+    def _asset_for(self, payer: Account) -> AssetState:
+        """The state for a payment, which must be current if the payment may be an issue. `submit` neither renews the
+        guard of an issue nor looks for a former issuer's payment."""
         asset = self._asset()
-        if payer == asset.later_issuer:
-            asset = self._asset(is_fresh=True)  # `submit` does not renew the guard of an issue
-        payment = self._payment(amount, payer, payee, asset)
-        return self._instruct(owner, checked_name(id, "an id"), (kind, payment), asset)
+        return self._asset(is_fresh=True) if asset.may_have_taken_over(payer) else asset
+
+    def _repeat_issue(self, earlier: _Stored, id: str, asset: AssetState) -> list[Operation]:
+        # The guard also names the former issuer, so a node cannot invent one and have it debited.
+        asset = asset._replace(later_issuer=earlier.content.payer)
+        return self._instruct(earlier.owner, id, ("transfer", earlier.content), asset)
 
     def _instruct(self, owner: Owner, id: str | None, action: _Action, asset: AssetState) -> list[Operation]:
         key = verify.encode(verify.InstructionId, (owner, self._id(id, action)))
@@ -281,18 +288,21 @@ class AssetOperations:
         _, (kind, content) = verify.decode(verify.Instruction, bytes.fromhex(record["value"]))
         return kind in ("transfer", "hold") and (content.payment if kind == "hold" else content).payer == payer
 
-    def _check_namesake(self, payer: str | None, owner: Owner, id: str) -> None:
+    def _check_namesake(self, payer: str | None, account: Account, written_id: str, stored_id: str) -> None:
         """Raises if `payer` is a bare name, and only the other owner of that name has used the id. A member and an
         organisation have separate ids, so the ledger would pay again after the name has passed from one to the other.
         The current membership cannot rule that out, because it may no longer list the namesake."""
         if payer is None or ":" in payer.partition("/")[0]:
             return
+        owner, label = account
         kind, name = owner
         namesake = "organisation" if kind == "member" else "member", name
-        if not read_instruction(self._client, self._namespace, namesake, id):
-            return
-        if not read_instruction(self._client, self._namespace, owner, id):
-            cause = f"the payer {name} is ambiguous: {namesake[0]}:{name} has already used the id {id}"
+        forms = [written_id]
+        if label is not None and len((labelled := f"{label}:{written_id}").encode()) <= _LONGEST_ID:
+            forms.append(labelled)
+        used = next((id for id in forms if read_instruction(self._client, self._namespace, namesake, id)), None)
+        if used and not read_instruction(self._client, self._namespace, owner, stored_id):
+            cause = f"the payer {name} is ambiguous: {namesake[0]}:{name} has already used the id {used}"
             raise InvalidValue(f"{cause}; write member:{name} or organisation:{name}")
 
     def _default_spender(self, id: str, payer: Account) -> Owner:
@@ -363,6 +373,18 @@ def _allowance_record(allowance: Allowance, decimals: int) -> bytes:
         case {"left": str(left), "deadline": str(deadline)} if deadline.isdecimal():
             return bytes(verify.encode(verify.Allowance, (parse_total(left, decimals), int(deadline))))
     raise InvalidType("replaces must be an item of Asset.allowances()")
+
+
+def _checked_deadline(deadline: datetime | int) -> int:
+    """Refuses a number in too small a unit, which would lock a hold for millennia."""
+    number = milliseconds(deadline, "a deadline")
+    # Programs write "never" as a power of two, or as a power of ten, which is outside the range.
+    if number.bit_count() > 1:
+        for unit, per_millisecond in [("microseconds", 10**3), ("nanoseconds", 10**6)]:
+            if number // per_millisecond in _THIS_CENTURY:
+                cause = f"the deadline {number} looks like {unit}"
+                raise InvalidValue(f"{cause}; give a datetime, or milliseconds since 1970")
+    return number
 
 
 def milliseconds(time: datetime | int, what: str) -> int:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import quipu
 from quipu import verify
 from quipu._instructions import issuer_key
-from quipu._owners import Account, Owner, segment
+from quipu._owners import Account, Owner, explicit_text, segment
 
 # In seconds. The first take-over makes no guard fail, so only another read reveals it.
 _MAX_AGE = 5
@@ -19,10 +19,16 @@ class AssetState(NamedTuple):
     later_issuer: Account | None = None  # the account that has taken the asset over
     issued: str = "0"
     controls: bool = False
+    nominee: str | None = None
 
     @property
     def issuer(self) -> Account:
         return self.later_issuer or self.definition.issuer
+
+    def may_have_taken_over(self, account: Account) -> bool:
+        """Whether `account` has taken the asset over, or may have done so since this state was read."""
+        text = explicit_text(account)
+        return account == self.later_issuer or self.nominee in (text, text.partition(":")[2])
 
 
 class AssetReader:
@@ -39,17 +45,22 @@ class AssetReader:
         return state
 
     def former_owners(self, asset: AssetState) -> list[Owner]:
-        """The owners of the former issuers, except the current issuer's. Any but the first is missing if the node has
-        pruned its take-over, or does not serve the history."""
+        """The owners of the former issuers, except the current issuer's, as far back as a node has the state. The first
+        is always known. Unlike a history, these reads need no pruned block."""
         owners = {asset.definition.issuer.owner}
+        at = None
         try:
-            for change in self._client.history(*self._issuer_record, reverse=True):
-                if change["value"] is not None:
-                    owners.add(verify.decode(verify.Account, quipu.as_bytes(change["value"])).owner)
-        except quipu.Busy:
-            raise
-        except quipu.Refused:
-            pass
+            while record := self._client.get(*self._issuer_record, at=at):
+                height = int(record["version"]["height"])
+                # Heights must decrease, so that a faulty node cannot cause an endless loop.
+                if height < 1 or (at is not None and height > at):
+                    break
+                owners.add(verify.decode(verify.Account, quipu.as_bytes(record["value"])).owner)
+                at = height - 1
+        except quipu.Refused as refused:
+            # A proxy may pass on only the routes of assets.
+            if refused.code != "not_known_here" and refused.status not in (403, 404):
+                raise
         return sorted(owners - {asset.issuer[0]})
 
     def was_issuer(self, account: Account, height: int) -> bool:
@@ -74,7 +85,8 @@ class AssetReader:
         definition = verify.decode(verify.Definition, bytes.fromhex(found["definition"]))
         record = found.get("issuer_record")
         issuer = verify.decode(verify.Account, bytes.fromhex(record)) if record else None
-        return AssetState(definition, issuer, found.get("issued", "0"), found.get("controls", False))
+        controls = found.get("controls", False)
+        return AssetState(definition, issuer, found.get("issued", "0"), controls, found.get("nominee"))
 
 
 def asset_path(namespace: str, name: str) -> str:
