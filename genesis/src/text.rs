@@ -15,7 +15,7 @@ use quipu_crypto::signature::{SIGNATURE_LENGTH, Signature};
 use quipu_ledger::membership::{Grant, NodeRole};
 use quipu_ledger::operation::Namespace;
 
-pub use self::time::{read_date_or_time, read_period_bound};
+pub use self::time::{period_bound_warning, read_date_or_time, read_period_bound};
 use crate::diagnostic::GenesisProblem;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_NAME_BYTES};
 

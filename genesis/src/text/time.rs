@@ -7,7 +7,6 @@ use quipu_crypto::id::TimeMs;
 
 const EXPECTED: &str = "give a date such as 2030-01-31, a time with its offset, such as 2030-01-31T17:00:00Z, or \
                         milliseconds since 1970";
-const NOT_A_HEIGHT: &str = "this takes a time, not a height; give a date such as 2030-01-31, or a time with its offset";
 
 /// Parses a date, which starts at midnight UTC, or a time with its offset. No block is older than 1970, so an earlier
 /// time gives zero. The offset may follow a space, and may be `UTC` or `GMT`. A space may also stand for its plus, which
@@ -36,7 +35,7 @@ pub fn read_date_or_time(text: &str) -> Option<TimeMs> {
 /// milliseconds, microseconds and nanoseconds apart, and eight digits may be a date.
 ///
 /// # Errors
-/// A text for the user, also for a number that looks like a height or like a time without its offset.
+/// A text for the user, also for a number that looks like a year or like a time without its offset.
 pub fn read_period_bound(text: &str) -> Result<TimeMs, &'static str> {
     let Ok(TimeMs(number)) = text.parse() else {
         return read_date_or_time(text).ok_or(EXPECTED);
@@ -49,14 +48,22 @@ pub fn read_period_bound(text: &str) -> Result<TimeMs, &'static str> {
     let is_in_this_century = |ms: u64| (1_000_000_000_001..4_200_000_000_000).contains(&ms);
     match text.len() {
         8 if is_calendar() => read_date_or_time(text).ok_or(EXPECTED),
-        // Programs write "from the start" as 0, as 1, or as a whole minute in January 1970.
-        ..10 if number > 1 && number % 60_000 != 0 => Err(NOT_A_HEIGHT),
+        4 if (2001..2200).contains(&number) => Err(EXPECTED),
         10 => Ok(TimeMs(number.saturating_mul(1000))),
         12 | 14 if is_calendar() => Err(EXPECTED),
         16 if is_in_this_century(number / 1000) => Ok(TimeMs(number / 1000)),
         19 if is_in_this_century(number / 1_000_000) => Ok(TimeMs(number / 1_000_000)),
         _ => Ok(TimeMs(number)),
     }
+}
+
+/// The warning for a bound in the first 12 days of 1970. It is valid, but was probably meant as a height or a date. Programs
+/// write "from the start" as 0 or 1.
+#[must_use]
+pub fn period_bound_warning(time: TimeMs) -> Option<String> {
+    (2..1_000_000_000)
+        .contains(&time.0)
+        .then(|| format!("{time} is read as a time in January 1970, and not as a height or a date"))
 }
 
 #[cfg(test)]
@@ -86,13 +93,11 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_milliseconds_unless_it_looks_like_a_height_or_a_calendar_time() {
+    fn a_number_is_milliseconds_unless_it_looks_like_a_calendar_time() {
         for ms in [0, 1, 86_400_000, 10_u64.pow(15), 31_536_000_000, 946_684_800_000, u64::MAX] {
             assert_eq!(read_period_bound(&ms.to_string()), Ok(TimeMs(ms)));
         }
-        for text in
-            ["48", "2027", "20400230", "202701041000", "20270104000000", "2027-01-04 19:18:05", "2027-01-04 UTC", ""]
-        {
+        for text in ["2027", "202701041000", "20270104000000", "2027-01-04 19:18:05", "2027-01-04 UTC", ""] {
             assert!(read_period_bound(text).is_err(), "{text}");
         }
     }

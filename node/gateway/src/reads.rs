@@ -101,11 +101,10 @@ pub(crate) const RESPONSE_HEADERS: [(&str, &str); 2] =
     [("cache-control", "no-store"), ("x-content-type-options", "nosniff")];
 
 /// The schema, name, type and description of each field that the gateway adds to a node's answers.
-const ADDED_FIELDS: [(&str, &str, Type, &str); 5] = [
+const ADDED_FIELDS: [(&str, &str, Type, &str); 4] = [
     ("Transaction", "redacted", Type::Boolean, "True if the operations in other namespaces are omitted."),
     ("ValueView", "shard", Type::String, "The shard to which the heights refer."),
     ("HistoryPage", "shard", Type::String, "The shard to which the heights refer, unless an entry names its own."),
-    ("HistoryPage", "warning", Type::String, "Why versions of a key that has moved between shards may be missing."),
     ("VersionView", "shard", Type::String, "The shard that has this version, if the key has moved between shards."),
 ];
 

@@ -1761,6 +1761,8 @@ class Client:
                 if not raw:
                     _check_shape(content, "GET" if body is None else "POST", node, path)
                     _check_key(content, path)
+                    if isinstance(content, dict) and "warning" in content and query.get("after") is None:
+                        _log.warning("%r", content["warning"])
                 return content
             except (Refused, OSError, http.client.HTTPException, TooLong, _Malformed) as error:
                 failures[node] = _explain(error)

@@ -7,9 +7,9 @@ use std::path::Path;
 use quipu_client::SeedNode;
 pub(crate) use quipu_client::plan::text::{read_duration, read_version};
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key_file;
-pub(crate) use quipu_genesis::text::read_period_bound as read_time;
+use quipu_genesis::text::{period_bound_warning, read_period_bound};
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::Namespace;
 use quipu_node::api::http::view::Text;
@@ -67,6 +67,15 @@ pub(crate) fn read_bytes(text: &str, hex: bool) -> Result<Vec<u8>, CliError> {
 /// Reads the name of a namespace.
 pub(crate) fn read_namespace(text: &str) -> Result<Namespace, DecodeError> {
     Namespace::new(text)
+}
+
+/// Reads a date or a time. It refuses a number of which the HTTP API, which was released with those, only warns.
+pub(crate) fn read_time(text: &str) -> Result<TimeMs, &'static str> {
+    let time = read_period_bound(text)?;
+    if text.parse() == Ok(time) && period_bound_warning(time).is_some() {
+        return Err("this takes a time, not a height; give a date such as 2030-01-31, or a time with its offset");
+    }
+    Ok(time)
 }
 
 /// The seed nodes in one `--contact` value.

@@ -83,7 +83,7 @@ fn a_new_issuer_does_not_import_the_rows_of_the_former_one_again() {
     network.ok_all(&[
         "key generate heir.key",
         "member add heir heir.key",
-        "namespace add cash --policy assets --writers everyone",
+        "namespace add cash --policy assets --controls --writers everyone",
         "asset define EUR --decimals 0 --namespace cash",
         &format!("asset open client/a {euro}"),
         &format!("asset open {euro} --key heir.key"),

@@ -20,7 +20,7 @@ use crate::{Assets, Found, ReadError};
 /// What a new issuer should know.
 pub(super) const TAKE_OVER_WARNINGS: [&str; 2] = [
     "programs of earlier releases still name the first issuer, and issue from it",
-    "programs of release 0.5 or earlier pay again if they repeat a former issuer's issue or forced transfer",
+    "a program of release 0.5 or earlier pays again if it repeats a former issuer's issue or forced transfer",
 ];
 
 /// For each of `wanted`, the same payment by a former issuer. It is `None` unless that is an issue or a forced transfer in an

@@ -96,6 +96,7 @@ pub(super) async fn serve(
     }
     let network = history.reader.nodes.network;
     let page = parse(&history.reader.visibility.listing(&answer.body).await?)?;
+    history.note_warning(&page);
     history.respond(page, network)
 }
 
@@ -166,7 +167,7 @@ impl History<'_> {
         versions.retain(|it| !it.is_discard && (!it.is_move || is_put(it) && !warnings.is_empty()));
         let versions = Vec::from_iter(versions.into_iter().map(|it| it.json));
         let (entries, next) = page_of(versions, paging)?;
-        self.warnings = warnings;
+        self.warnings.extend(warnings);
         // Clients stop at an entry above the page's height, so it is that of the longest chain.
         Some(json!({"entries": entries, "next": next, "height": height.to_string()}))
     }
@@ -185,6 +186,7 @@ impl History<'_> {
             // What the caller may see depends on the shard, and does not include the records that show a move.
             let mut visible = parse(&self.reader.visibility.listing(&answer.body).await.ok()?).ok()?;
             let visible = std::mem::take(visible.get_mut("entries")?.as_array_mut()?);
+            self.note_warning(&page);
             let namespace = self.shards.namespace();
             versions.extend(page.get("entries")?.as_array()?.iter().zip(visible).map(|(whole, json)| Listed {
                 json: with_field(json, "shard", self.shards.ledgers().name(shard).into()),
@@ -196,6 +198,12 @@ impl History<'_> {
             };
             self.reader.target.set_parameter("after", &percent_encode(next.as_bytes(), NON_ALPHANUMERIC).to_string());
         }
+    }
+
+    /// Keeps the warning of a node's page.
+    fn note_warning(&mut self, page: &Value) {
+        let warning = page.get("warning").and_then(Value::as_str).map(str::to_owned);
+        self.warnings.extend(warning.filter(|warning| !self.warnings.contains(warning)));
     }
 
     /// Sends `page`, which has only what the caller may see, with the plain key.

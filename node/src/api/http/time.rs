@@ -10,7 +10,7 @@ use std::time::Instant;
 use quipu_client::At;
 use quipu_client::protocol::{Consistency, Unavailable};
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_genesis::text::read_period_bound;
+use quipu_genesis::text::{period_bound_warning, read_period_bound};
 
 use super::Api;
 use super::freshness::{FRESH_BLOCK_TIMEOUT, POLL_INTERVAL};
@@ -42,6 +42,11 @@ impl Period {
             since: params.take_parsed("since")?.map(|Bound(time)| time),
             until: params.take_parsed("until")?.map(|Bound(time)| time),
         })
+    }
+
+    /// Why a bound may not mean what the caller thinks.
+    pub(super) fn warning(self) -> Option<String> {
+        self.since.into_iter().chain(self.until).find_map(period_bound_warning)
     }
 }
 

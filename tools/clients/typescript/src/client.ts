@@ -979,6 +979,7 @@ export class Client {
     const answer: any = await this.#ask(attempt, { body: path === TRY_RULES ? undefined : body, hasArrived });
     const key = fragileKey(path);
     if (key !== undefined) checkKey(answer, key);
+    if (typeof answer.warning === "string" && query.after == null) console.warn(JSON.stringify(answer.warning));
     return answer;
   }
 

@@ -28,7 +28,7 @@ const MOST_LISTED = 3;
 const PAYMENTS = ["transfer", "hold", "post", "draw", "order", "refund"];
 const AFTER_TAKEOVER = [
   "programs of earlier releases still name the first issuer, and issue from it",
-  "programs of release 0.5 or earlier pay again if they repeat a former issuer's issue or forced transfer",
+  "a program of release 0.5 or earlier pays again if it repeats a former issuer's issue or forced transfer",
 ];
 const YEAR_10000 = Date.UTC(10_000, 0);
 

@@ -39,6 +39,9 @@ pub(in crate::api::http) struct ActivityPage {
     transactions: Vec<ActivityItem>,
     /// Pass this as `before` to get the next page; null on the last page.
     next: Option<String>,
+    /// Why the page may not be what the caller has meant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// A transaction as its block lists it, with its place in the chain.
@@ -87,7 +90,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
             Ok(()) | Err(_) => break,
         }
     }
-    memory.json(&ActivityPage { next: scan.page.next(), transactions: scan.found })
+    memory.json(&ActivityPage { next: scan.page.next(), transactions: scan.found, warning: period.warning() })
 }
 
 /// A page under construction.

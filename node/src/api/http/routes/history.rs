@@ -73,6 +73,9 @@ pub(in crate::api::http) struct HistoryPage {
     next: Option<String>,
     /// The history covers the blocks up to this height.
     height: Number,
+    /// Why the page may not be what the caller has meant, or may lack versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// Get the history of a key
@@ -154,6 +157,7 @@ pub(in crate::api::http) async fn history(api: Api, memory: MemoryReservation, m
         entries: page.entries,
         next: next.map(|next| cursor.next(next, height)),
         height: height.into(),
+        warning: period.warning(),
     })
 }
 

@@ -66,6 +66,9 @@ pub(in crate::api::http) struct PostingPage {
     opening_balance: Option<Decimal>,
     /// Its `balance` just before `until`, or else at `height`. Null if this node lacks that history.
     closing_balance: Option<Decimal>,
+    /// Why the page may not be what the caller has meant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// Get the statement of an account
@@ -94,7 +97,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let asset = params.name(3, "asset")?;
     let limit = params.take_limit()?;
     let consistency = params.take_consistency()?;
-    let Period { since, until } = Period::from_params(&mut params)?;
+    let period @ Period { since, until } = Period::from_params(&mut params)?;
     let filter = StatementFilter { since, until, reverse: params.take_parsed("reverse")?.unwrap_or(false) };
     let cursor = PageCursor::from_params(&api, &mut params, consistency, parse_version).await?;
     params.reject_unknown()?;
@@ -122,6 +125,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
         height: height.into(),
         opening_balance: opening.map(decimal),
         closing_balance: total(filter.until)?.map(decimal),
+        warning: period.warning(),
     })
 }
 

@@ -24,7 +24,7 @@ from quipu.responses import Applied, Operation
 _MOST_LISTED = 3
 _AFTER_TAKEOVER = (
     "programs of earlier releases still name the first issuer, and issue from it",
-    "programs of release 0.5 or earlier pay again if they repeat a former issuer's issue or forced transfer",
+    "a program of release 0.5 or earlier pays again if it repeats a former issuer's issue or forced transfer",
 )
 
 
