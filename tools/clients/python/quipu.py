@@ -1475,7 +1475,7 @@ class Client:
 
     def history(self, key, namespace="default", *, reverse=False, since=None, until=None):
         """Each value that the key has had, the oldest first unless `reverse` is set. `since` (inclusive) and `until`
-        (exclusive) are times as in `get`. The node reads ten digits as Unix seconds, and refuses a height."""
+        (exclusive) are times as in `get`. The node reads ten digits as Unix seconds, and warns of a height."""
         # Older nodes refuse these parameters, so they are sent only if they are set.
         period = {"since": since, "until": until}
         query = {name: _checked_bound(when, name) for name, when in period.items() if when is not None}
