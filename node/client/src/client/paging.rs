@@ -50,7 +50,6 @@ impl<C> ReadOptions<C> {
 pub(crate) struct KeptHistory {
     pub(crate) versions: Vec<VersionEntry>,
     /// Whether the nodes lack blocks that may have earlier versions.
-    #[cfg_attr(not(feature = "private"), expect(dead_code, reason = "only a vault's sync reports it"))]
     pub(crate) is_pruned: bool,
 }
 

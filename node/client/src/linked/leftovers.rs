@@ -42,6 +42,7 @@ impl Shards {
         // Nearly every move has none, and should pay only one round trip to learn that.
         let firsts = try_join_all(outgoing.buckets.iter().map(|bucket| scan(bucket, 1))).await?;
         let mut leftovers = Vec::new();
+        let mut doubtful = Vec::new();
         for (bucket, _) in outgoing.buckets.iter().zip(firsts).filter(|(_, first)| !first.is_empty()) {
             for entry in scan(bucket, usize::MAX).await? {
                 if !self.is_unchanged(target, &entry).await? {
@@ -49,10 +50,22 @@ impl Shards {
                 }
                 // A restored source has never had a key that was created after its backup. That key is kept.
                 let history = source.client.kept_history(&self.namespace, &entry.key, source.timeout).await;
-                if !history.map_err(|error| source.error(error))?.versions.is_empty() {
+                let history = history.map_err(|error| source.error(error))?;
+                if !history.versions.is_empty() {
                     leftovers.push(entry);
+                } else if history.is_pruned {
+                    doubtful.push(entry);
                 }
             }
+        }
+        if !doubtful.is_empty() {
+            tracing::warn!(
+                "an unfinished move had left keys on '{}', and '{}' has pruned the blocks that would show whether they were \
+                 deleted since; they are kept, so delete those that should be gone: {}",
+                target.name,
+                source.name,
+                key_list(&doubtful)
+            );
         }
         Ok(leftovers)
     }
@@ -78,6 +91,13 @@ impl Shards {
         };
         for chunk in leftovers.chunks(READ_AT_ONCE.0) {
             try_join_all(chunk.iter().map(delete)).await?;
+        }
+        if !leftovers.is_empty() {
+            tracing::warn!(
+                "an unfinished move had left deleted keys on '{}', and clients could read them until now: {}",
+                target.name,
+                key_list(leftovers)
+            );
         }
         Ok(())
     }
@@ -106,4 +126,9 @@ impl Shards {
         let confirmed = received.iter().find(|(theirs, _)| theirs.received_from(source.network()) == freeze.sent);
         Ok(confirmed.map(|(_, height)| *height))
     }
+}
+
+/// Names every key, because no command can find them later.
+fn key_list(entries: &[Entry]) -> String {
+    Vec::from_iter(entries.iter().map(|entry| format!("'{}'", escape_inline(plain_key(&entry.key))))).join(", ")
 }

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use quipu_client::linked::{Ledger, Shards};
-use quipu_crypto::id::NetworkId;
+use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::shard::{Batch, Bucket, BucketSet, MoveKind, Ring, stored_key};
+use quipu_ledger::store::Store;
 
 use super::one_network::{SHORT, id, send, start, step, stop};
 use crate::run::network::Network;
-use crate::run::{Rows as _, assert_has, text};
+use crate::run::{Rows as _, assert_has, said, text, words};
+use crate::site::{replace_file, surroundings};
 
 /// The lost shard costs each survey a fifteenth of this timeout.
 const WAIT: &str = "--timeout 30s";
@@ -139,8 +141,8 @@ fn keys_that_a_lost_source_has_handed_over_are_kept_and_stay_deleted() {
     assert_eq!(scan(&net), BTreeMap::new());
 }
 
-#[test]
-fn a_key_that_is_deleted_during_an_adoption_stays_deleted() {
+/// An adoption that has yet to move the buckets on. It has deleted a key of which the next target has a hidden copy.
+fn delete_during_adoption() -> (Network, String) {
     let net = Network::ledgers(&["shard1", "shard2", "new"]);
     net.ok("network up --shards 2 --nodes 1 --detach");
     start(&net, "new");
@@ -165,10 +167,36 @@ fn a_key_that_is_deleted_during_an_adoption_stays_deleted() {
         requests["requests"].rows().iter().for_each(|request| send(&net, request));
     }
 
-    // The new shard serves the bucket, and the target of the unfinished move still has the key.
     net.ok(&format!("tx delete {} {WAIT}", keys[0]));
-    net.run_text(&format!("shard move --key viewer.key {WAIT}")).complains(1, &keys[0]);
+    let [deleted, _] = keys;
+    (net, deleted)
+}
+
+#[test]
+fn a_key_that_is_deleted_during_an_adoption_stays_deleted() {
+    let (net, key) = delete_during_adoption();
+    net.run_text(&format!("shard move --key viewer.key {WAIT}")).complains(1, &key);
     // This mover has not seen the move begin.
-    net.ok(&format!("shard add new --adopt-lost-buckets {WAIT}"));
+    assert_has(&net.ok(&format!("shard add new --adopt-lost-buckets {WAIT}"))["warnings"].to_string(), &key);
     assert_eq!(scan(&net), BTreeMap::new());
+}
+
+#[test]
+fn a_key_whose_delete_was_pruned_during_an_adoption_is_named() {
+    let (net, key) = delete_during_adoption();
+    net.ok_all(&["network down --dir shard1", "network down --dir new"]);
+    // Only blocks that are 20 minutes older than a transaction can be pruned.
+    let variables = surroundings(net.dir());
+    replace_file(&net.path("clock"), "1300");
+    let later = |line: &str| said(net.command(&words(line)).envs(variables.clone())).expect(0).json();
+    later("network up --dir shard1 --detach");
+    later("network up --dir new --detach");
+    for _ in 0..2 {
+        later(&format!("tx put {key}-other 1 --wait certified {WAIT}"));
+    }
+    later("network down --dir new");
+    Store::open(&net.path("new/node1/data")).unwrap().prune(Height::MAX).unwrap();
+    later("network up --dir new --detach");
+    let warnings = later(&format!("shard move {WAIT}"))["warnings"].to_string();
+    assert_has(&warnings, &format!("delete those that should be gone: '{key}'"));
 }
