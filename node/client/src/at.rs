@@ -24,8 +24,9 @@ pub enum At {
 impl FromStr for At {
     type Err = String;
 
-    /// A number is a height or, from 13 digits on, Unix milliseconds. A time includes the blocks of that millisecond, so that the time of a version selects it.
-    /// A date is the state with which that day begins, so it includes no block of the day.
+    /// A number is a height or, from 13 digits on, Unix milliseconds. A time includes the blocks of that millisecond,
+    /// so that the time of a version selects it. A date is the state with which that day begins, so it includes no
+    /// block of the day.
     fn from_str(text: &str) -> Result<Self, String> {
         const EXPECTED: &str =
             "give a height, a date such as 2030-01-31, or a time with its offset, such as 2030-01-31T17:00:00Z";

@@ -2,10 +2,11 @@
 //! `quipu asset` and the gateway.
 //!
 //! A [`Step`] names accounts, amounts and holds in text. Build one from a [`Draft`], or parse the JSON of `tx apply`
-//! with `parse_file` or `parse_operation`, which need the feature `plan`. A [`Plan`] looks up what the steps leave out, and appends each guard once.
-//! A *guard* is a condition that fails the transaction if an asset is not as the plan assumed. Planning sends no write,
-//! and checks neither ownership nor funds: the ledger refuses, and a [`Refusal`] explains why. The ledger also
-//! applies some instructions that achieve nothing, so show the user the plan's [warnings](Plan::warnings).
+//! with `parse_file` or `parse_operation`, which need the feature `plan`. A [`Plan`] looks up what the steps leave out,
+//! and appends each guard once. A *guard* is a condition that fails the transaction if an asset is not as the plan
+//! assumed. Planning sends no write, and checks neither ownership nor funds: the ledger refuses, and a [`Refusal`]
+//! explains why. The ledger also applies some instructions that achieve nothing, so show the user the plan's
+//! [warnings](Plan::warnings).
 //!
 //! ```no_run
 //! use quipu_client::ledger::operation::Namespace;

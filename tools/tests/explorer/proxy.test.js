@@ -50,6 +50,13 @@ test("every request and link stays under the sub-path", async (t) => {
   await page.waitForSelector('main[data-shown="#/assets"]');
   assert.equal(await page.textContent("h1"), "Assets");
 
+  // A proxy could merge the slashes of this key in a path.
+  await new Client(node, { key }).submit(put("behind//a proxy", "two slashes"), { wait: "certified" });
+  const exact = page.waitForRequest(/\/v1\/history\/default\/-\?exact_key=behind%2F%2Fa/);
+  await page.goto(`${base}#/key/default/${encodeURIComponent("behind//a proxy")}`);
+  await exact;
+  await page.getByText("two slashes").first().waitFor();
+
   // A pruned node cannot search its older blocks, but the page of a member still follows the new ones.
   const pruned = { status: 404, json: { code: "not_known_here", known_from: height } };
   await page.route(/\/v1\/activity/, (route) => route.fulfill(pruned));

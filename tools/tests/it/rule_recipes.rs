@@ -66,7 +66,8 @@ fn install(network: &Network, namespace: &str, rules: &str) {
     network.ok(&format!("rules set rules.toml --namespace {namespace}"));
 }
 
-/// Asserts that `rules check` fails with `options` and only warns without them, and that the commands that install the rules warn, each with `part`.
+/// Asserts that `rules check` fails with `options` and only warns without them, and that the commands that install the
+/// rules warn, each with `part`.
 #[track_caller]
 fn assert_caught(network: &Network, namespace: &str, rules: &str, part: &str, options: &str) {
     network.write("rules.toml", rules);

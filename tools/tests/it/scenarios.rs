@@ -1,4 +1,5 @@
-//! Runs the scenarios in `tests/scenarios` on every surface, and on three kinds of ledger. `docs/contributing.md` has their format.
+//! Runs the scenarios in `tests/scenarios` on every surface, and on three kinds of ledger. `docs/contributing.md` has
+//! their format.
 //!
 //! A runner only translates a step for its surface. All comparisons are here, and all expected values are in the scenarios.
 

@@ -123,8 +123,8 @@ struct SyncRun<'a> {
 
 impl PrivateNamespace {
     /// Deletes the files of erased keys, copies this organisation's valid files of other keys from the vault `from`, and
-    /// checks its files against each key's history. It deletes no other file, because a put may still be on its way. `progress` gets the
-    /// number of keys that are done, and their total. Keys and file names are held in memory.
+    /// checks its files against each key's history. It deletes no other file, because a put may still be on its way.
+    /// `progress` gets the number of keys that are done, and their total. Keys and file names are held in memory.
     ///
     /// If the organisation's recipient is post-quantum, this also encrypts its X25519 files for that recipient, and deletes
     /// its temporary X25519 files and the old versions that the storage keeps of its files.

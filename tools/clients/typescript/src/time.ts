@@ -22,7 +22,7 @@ export function isTime(at: unknown): boolean {
   return typeOf(at) === "Date" || Number(at) >= SMALLEST_MILLISECONDS;
 }
 
-/** Each time is as in `When`. The node reads ten digits as Unix seconds, and refuses a height. */
+/** Each time is as in `When`. The node reads ten digits as Unix seconds, and warns of a height. */
 export interface Period {
   /** Inclusive. */
   since?: When | number;

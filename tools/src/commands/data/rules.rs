@@ -40,8 +40,8 @@ pub(crate) enum RulesCommand {
     Test(test::Test),
     /// Find ways around the rules, and stored values that they cannot handle, and send nothing.
     ///
-    /// Exits with code 1 (`unsafe_rules`) if the rules surely leave the namespace open, as a copy does that still names its first
-    /// namespace.
+    /// Exits with code 1 (`unsafe_rules`) if the rules surely leave the namespace open, as a copy does that still names
+    /// its first namespace.
     ///
     /// For each key on every shard, tries an unchanged put and a delete with you as the sender. A key fails if the rules
     /// refuse both, at least one with an error such as a missing field. Lists up to 10,000 such keys, and exits with code 1
