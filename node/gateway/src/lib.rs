@@ -41,6 +41,7 @@ mod reply;
 mod rotation;
 mod scope;
 mod server;
+mod shares;
 mod state;
 mod write;
 

@@ -9,6 +9,7 @@ mod events;
 mod nodes;
 mod past;
 mod reader;
+mod sender_filter;
 mod settings;
 mod sharded;
 mod sharded_history;
@@ -34,6 +35,7 @@ use utoipa::openapi::{AllOfBuilder, HttpMethod, ObjectBuilder, OpenApi, Required
 
 pub(crate) use self::past::height_at;
 use self::reader::Reader;
+use self::sender_filter::SenderFilter;
 pub(crate) use self::settings::{ReadSettings, Upstreams};
 use self::target::Target;
 use self::visibility::Visibility;
@@ -185,6 +187,7 @@ async fn serve(
         Kind::Transaction | Kind::Network | Kind::Ledger => None,
         _ => Some(params.dotted_namespace(2)?),
     };
+    let places = gateway.shares.for_read(&caller, kind == Kind::Events)?;
     let received_at = Instant::now();
     let member = gateway.member(&caller, received_at).await?;
     let target = Target::new(&uri, &headers, params.raw);
@@ -200,6 +203,7 @@ async fn serve(
         is_strict: matches!(kind, Kind::Value | Kind::Transaction),
         gateway,
         memory,
+        _places: places,
     };
     // The check runs beside the read. A failed read waits for it too, because "not found" is an answer.
     let reading = Box::pin(read(kind, reader, namespace, params, uri)).map(Ok::<_, Problem>);
@@ -240,12 +244,18 @@ async fn read(
     if kind == Kind::Transaction && !has_shard && reader.target.has_parameter("wait") {
         reader.locate_transaction().await?;
     }
+    let senders = if kind == Kind::Events { SenderFilter::take(&mut reader, &mut params)? } else { None };
+    if let Some(senders) = &senders
+        && let Some(refusal) = senders.refusal(&mut reader).await?
+    {
+        return refusal.into_response(reader.memory);
+    }
     let mut answer = reader.fetch().await?;
     if kind == Kind::Transaction && !has_shard && answer.status == StatusCode::NOT_FOUND {
         answer = reader.search_shards().await?.unwrap_or(answer);
     }
     if let Some(stream) = answer.stream.take() {
-        let mut response = events::relay(reader, stream);
+        let mut response = events::relay(reader, stream, senders);
         if answer.is_unconfirmed {
             nodes::warn_of_unconfirmed(&mut response);
         }

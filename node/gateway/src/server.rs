@@ -33,6 +33,7 @@ use crate::delivery::{Deliveries, marker};
 use crate::metrics::{self, Metrics};
 use crate::planner::Connect;
 use crate::private::{self, PrivateValues};
+use crate::shares::Shares;
 use crate::state::{Gateway, GatewayState};
 use crate::write::routes;
 use crate::{health, openapi, reads};
@@ -156,6 +157,7 @@ impl Server {
         let (stop, stopping) = watch::channel(false);
         let gateway = Gateway(Arc::new(GatewayState {
             writes: Arc::new(Semaphore::new(settings.max_connections.into())),
+            shares: Shares::new(settings.max_connections),
             settings,
             listener,
             auth,

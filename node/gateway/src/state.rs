@@ -22,6 +22,7 @@ use crate::reads::Upstreams;
 use crate::reply::{self, SIGNER_UNAVAILABLE};
 use crate::rotation::{self, NEXT_KEY_SUFFIX};
 use crate::server::Settings;
+use crate::shares::Shares;
 
 #[derive(Clone)]
 pub(crate) struct Gateway(pub(crate) Arc<GatewayState>);
@@ -36,6 +37,7 @@ pub(crate) struct GatewayState {
     pub(crate) readiness: Readiness,
     /// One permit for each write or private read. These can outlive their connections, so that limit does not bound them.
     pub(crate) writes: Arc<Semaphore>,
+    pub(crate) shares: Shares,
     pub(crate) stopping: watch::Receiver<bool>,
     /// By the name of the key in the configuration.
     pub(crate) members: Mutex<BTreeMap<String, KeySlot>>,
@@ -62,12 +64,14 @@ impl Gateway {
     /// Runs `request` in a task of its own, so that a disconnect does not leave an intent's keys locked.
     pub(crate) async fn detach<T: Send + 'static>(
         &self,
+        caller: &Caller,
         request: impl Future<Output = Result<T, Problem>> + Send + 'static,
     ) -> Result<T, Problem> {
+        let place = self.shares.for_write(caller)?;
         let permit = Arc::clone(&self.writes).try_acquire_owned();
         let permit = permit.map_err(|_| reply::unavailable("the gateway has too many writes in progress"))?;
         let request = CurrentAccess::get().scope(request);
-        let task = tokio::spawn(RequestIds::current().scope(request).inspect(move |_| drop(permit)));
+        let task = tokio::spawn(RequestIds::current().scope(request).inspect(move |_| drop((permit, place))));
         task.await.map_err(|_| reply::unknown("the request was interrupted"))?
     }
 

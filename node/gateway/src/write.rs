@@ -131,7 +131,7 @@ impl WriteRequest {
     async fn run(self, decode: Decode) -> Result<Response, Problem> {
         let gateway = self.gateway.clone();
         // Boxed here, because Tokio copies a task's future several times.
-        gateway.detach(async move { Box::pin(self.execute(decode)).await }).await
+        gateway.detach(&self.caller.clone(), async move { Box::pin(self.execute(decode)).await }).await
     }
 
     async fn execute(&self, decode: Decode) -> Result<Response, Problem> {

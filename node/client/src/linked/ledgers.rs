@@ -1,6 +1,7 @@
 //! The ledgers that a client works with, and how it finds further ones.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_crypto::id::NetworkId;
-use quipu_crypto::key::SecretKey;
+use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::signer::KeySigner;
 use quipu_genesis::GenesisDocument;
 use quipu_ledger::link::Contact;
@@ -26,13 +27,21 @@ pub struct Ledgers {
     /// By the name of a link, the key to use for its ledger.
     keys: BTreeMap<String, Arc<dyn KeySigner>>,
     cache: Option<PathBuf>,
+    /// The clients of the ledgers that were found through links, with the key that each connects with.
+    clients: Arc<Mutex<BTreeMap<(NetworkId, PublicKey), Client>>>,
 }
 
 impl Ledgers {
     /// Starts with one ledger.
     #[must_use]
     pub fn new(first: Ledger) -> Self {
-        Self { known: Arc::new(Mutex::new(vec![first.clone()])), first, keys: BTreeMap::new(), cache: None }
+        Self {
+            known: Arc::new(Mutex::new(vec![first.clone()])),
+            first,
+            keys: BTreeMap::new(),
+            cache: None,
+            clients: Arc::default(),
+        }
     }
 
     /// Uses `key` for the ledger that is found through a link with this name.
@@ -53,6 +62,13 @@ impl Ledgers {
     pub fn cached_in(mut self, dir: &Path) -> Self {
         self.cache = Some(dir.to_owned());
         self
+    }
+
+    /// Reaches linked ledgers over the same connections as `other`, if both connect with the same key. Use it for many
+    /// signers, because a node limits the connections of one key.
+    #[must_use]
+    pub fn sharing_connections_with(self, other: &Self) -> Self {
+        Self { clients: Arc::clone(&other.clients), ..self }
     }
 
     /// Adds a ledger, unless its network is known already. Returns the one that is in the set.
@@ -144,10 +160,16 @@ impl Ledgers {
             None => (via.signer(), via.connection_key()),
         };
         let is_one_key = signer.public() == connection_key.public();
-        let client = Client::for_network_with(nodes, connection_key, ClientSettings::default()).ok()?;
-        if let Some(budget) = via.client.read_budget() {
-            client.set_read_budget(budget.separate());
-        }
+        let client = match self.clients.lock().entry((network, connection_key.public())) {
+            Entry::Occupied(shared) => shared.get().clone(),
+            Entry::Vacant(place) => {
+                let client = Client::for_network_with(nodes, connection_key, ClientSettings::default()).ok()?;
+                if let Some(budget) = via.client.read_budget() {
+                    client.set_read_budget(budget.separate());
+                }
+                place.insert(client).clone()
+            }
+        };
         let mut ledger = match signer.as_secret_key() {
             // A caller that has given a secret key may read it back from `Ledger::key`.
             Some(key) if is_one_key => Ledger::new(genesis, client, key.clone(), via.timeout),

@@ -60,6 +60,7 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     // A disconnect cannot stop a read of the vault, so it must not release that read's permit either.
     let tasks = gateway.clone();
+    let owner = caller.clone();
     let respond = async move {
         let is_raw = params.raw;
         let path = params.path().to_owned();
@@ -80,7 +81,7 @@ pub(crate) async fn get(
             height: height.map(Number::from),
         })
     };
-    tasks.detach(respond).await
+    tasks.detach(&owner, respond).await
 }
 
 /// Returns the key, its value, and the height that `at` has selected.

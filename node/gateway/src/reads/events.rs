@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::nodes::{OpenStream, RETRY_PAUSE, UNCONFIRMED};
 use super::reader::Reader;
+use super::sender_filter::SenderFilter;
 use crate::lockout::locked_out;
 
 /// A node sends a keep-alive every 15 seconds.
@@ -26,7 +27,7 @@ const MAX_EVENT_BYTES: usize = 8 * 1024 * 1024;
 
 /// The response ends when the caller's token expires or is revoked, when its member key is revoked, and when the
 /// gateway stops.
-pub(super) fn relay(reader: Reader, source: OpenStream) -> Response {
+pub(super) fn relay(reader: Reader, source: OpenStream, senders: Option<SenderFilter>) -> Response {
     let caller = reader.visibility.caller.clone();
     let lockout = locked_out(reader.gateway.clone(), caller.clone(), Arc::clone(&reader.visibility.member));
     let mut stopping = reader.gateway.stopping.clone();
@@ -38,7 +39,7 @@ pub(super) fn relay(reader: Reader, source: OpenStream) -> Response {
         }
     };
     let partial = Vec::new();
-    let chunks = stream::unfold(Relay { reader, source, partial }, |mut relay| async move {
+    let chunks = stream::unfold(Relay { reader, source, senders, partial }, |mut relay| async move {
         Some((Ok::<_, Infallible>(relay.next().await?), relay))
     });
     let headers = [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
@@ -48,6 +49,7 @@ pub(super) fn relay(reader: Reader, source: OpenStream) -> Response {
 struct Relay {
     reader: Reader,
     source: OpenStream,
+    senders: Option<SenderFilter>,
     /// The beginning of an event whose end has not arrived.
     partial: Vec<u8>,
 }
@@ -98,16 +100,25 @@ impl Relay {
             let block_hash = block_hash_in(data);
             let data = match name {
                 "transaction" => self.reader.visibility.transaction(data.as_bytes()).await.ok()?,
-                "block" => Some(data.into()),
+                "block" => self.senders.as_mut().is_none_or(SenderFilter::selects_block).then(|| data.into()),
                 _ => None,
             };
+            let is_skipped = match (&mut self.senders, &data) {
+                (Some(senders), Some(json)) if name == "transaction" => {
+                    !Box::pin(senders.selects_transaction(&mut self.reader, id, json)).await?
+                }
+                (senders, _) => senders.is_some() && name == "transaction",
+            };
+            self.reader.target.advance_to(id, block_hash)?;
+            if is_skipped {
+                continue;
+            }
             match data {
                 Some(data) => output.extend(format!("event: {name}\nid: {id}\ndata: ").bytes().chain(data)),
                 // An id without data only advances the subscriber's position.
                 None => output.extend(format!("id: {id}").bytes()),
             }
             output.extend_from_slice(b"\n\n");
-            self.reader.target.advance_to(id, block_hash)?;
         }
         Some(output)
     }

@@ -17,6 +17,7 @@ use super::nodes::{Answer, Nodes, unavailable};
 use super::target::Target;
 use super::visibility::Visibility;
 use crate::reply::problem;
+use crate::shares::Place;
 use crate::state::Gateway;
 
 const LOCAL_LOOKUP_WAIT: Duration = Duration::from_millis(100);
@@ -30,6 +31,8 @@ pub(super) struct Reader {
     pub(super) nodes: Arc<Nodes>,
     /// Whether the read fails if nodes contradict each other. Other answers may differ because the chain has grown.
     pub(super) is_strict: bool,
+    /// Released when the read or its stream ends.
+    pub(super) _places: Vec<Place>,
 }
 
 /// Another ledger that is or was a shard of `namespaces`, all of which the caller may read.
@@ -45,7 +48,7 @@ impl Reader {
     }
 
     /// On a BFT chain, an answer that is not from the gateway's own node is checked against the other nodes.
-    async fn fetch_checked(&mut self, target: &Target, is_strict: bool) -> Result<Answer, Problem> {
+    pub(super) async fn fetch_checked(&mut self, target: &Target, is_strict: bool) -> Result<Answer, Problem> {
         let answer = self.nodes.fetch(target, &mut self.memory).await?;
         let ledgers = &self.visibility.member.ledgers;
         let Ok(ledger) = Box::pin(ledgers.get(self.nodes.network)).await else {

@@ -113,6 +113,11 @@ impl Target {
         header.split_once('@').map(|(id, _)| id)
     }
 
+    /// Whether a stream resumes after a transaction, and not after a whole block.
+    pub(super) fn resumes_within_block(&self) -> bool {
+        self.headers.get(LAST_EVENT_ID).is_some_and(|id| id.as_bytes().contains(&b'.'))
+    }
+
     /// Whether a stream starts at the same event on every node.
     pub(super) fn has_position(&self) -> bool {
         self.headers.contains_key(LAST_EVENT_ID) || self.has_parameter("from")

@@ -102,7 +102,7 @@ pub(crate) async fn pay(request: WriteRequest) -> Result<Response, Problem> {
     ),
 )]
 pub(crate) async fn put_private(request: WriteRequest) -> Result<Response, Problem> {
-    request.gateway.clone().detach(Box::pin(request.put_private())).await
+    request.gateway.clone().detach(&request.caller.clone(), Box::pin(request.put_private())).await
 }
 
 /// Erase all versions of a private value
@@ -118,7 +118,7 @@ pub(crate) async fn put_private(request: WriteRequest) -> Result<Response, Probl
 )]
 pub(crate) async fn erase_private(request: WriteRequest) -> Result<Response, Problem> {
     check_write_headers(&request.parts.headers)?;
-    request.gateway.clone().detach(Box::pin(request.erase_private())).await
+    request.gateway.clone().detach(&request.caller.clone(), Box::pin(request.erase_private())).await
 }
 
 fn json_body(request: &WriteRequest, format: BodyFormat) -> Result<&[u8], Problem> {

@@ -252,10 +252,12 @@ impl Add {
                 return Err(CliError::general("invalid_change", text)
                     .hint("bring it back with `quipu member rotate`, or choose another name"));
             }
+            let organisation = self.organisation(membership, context.approvers)?;
+            output.warn_all(self.default_warning(membership, &organisation));
             let member = Listed {
                 key,
                 name: name.to_owned(),
-                organisation: self.organisation(membership, context.approvers)?,
+                organisation,
                 roles: Vec::from_iter(BTreeSet::from_iter(self.roles.clone())),
             };
             if !(context.is_shard() && membership.members.contains(&member)) {
@@ -270,7 +272,19 @@ impl Add {
         let file = file::MembersFile::read(path, &self.format)?;
         self.asking.with_reuse(self.reuse).request(global, output, None, async |membership, context| {
             let organisation = self.organisation(membership, context.approvers)?;
+            output.warn_all(self.default_warning(membership, &organisation).filter(|_| file.lacks_organisation()));
             file.add_to(membership, &organisation, &roles)
+        })
+    }
+
+    /// The warning for a member that gets `organisation` only by default, although there is a choice.
+    fn default_warning(&self, membership: &Membership, organisation: &str) -> Option<String> {
+        (self.organisation.is_none() && membership.organisations.len() > 1).then(|| {
+            format!(
+                "no organisation is named, so a new member joins '{}', and can act with its grants and accounts; choose \
+                 one with --organisation",
+                printable(organisation)
+            )
         })
     }
 

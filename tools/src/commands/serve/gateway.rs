@@ -200,16 +200,23 @@ impl Gateway {
     }
 }
 
-/// Opens keys as `--key` does.
+/// Opens keys as `--key` does. With `--connect-key`, all share its connections, of which a node admits only 64.
 fn connector(global: &GlobalArgs, genesis: Genesis) -> Result<Connect, CliError> {
     outlive_refusals();
-    let connection_key = connect_key(global)?;
     let global = global.clone();
+    let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+    let connect =
+        move |global: &GlobalArgs, key| Session::connect(genesis.clone(), key, global.contacts(), global.timeout);
+    let shared = connect_key(&global)?.map(|key| connect(&global, key)).transpose()?;
+    let shared = shared.map(|session| (session.ledgers(&global, timeout), session));
     let open = move |key: &str| -> Result<Box<dyn Planner>, CliError> {
         let key = load_signer(&global, key.as_ref())?;
-        let connection_key = Arc::clone(connection_key.as_ref().unwrap_or(&key));
-        let session = Session::connect(genesis.clone(), connection_key, global.contacts(), global.timeout)?;
-        let ledgers = session.signing_with(key).ledgers(&global, global.timeout.unwrap_or(SUBMIT_TIMEOUT));
+        let ledgers = match &shared {
+            Some((linked, session)) => {
+                session.clone().signing_with(key).ledgers(&global, timeout).sharing_connections_with(linked)
+            }
+            None => connect(&global, key)?.ledgers(&global, timeout),
+        };
         let read_timeout = global.read_timeout();
         Ok(Box::new(
             MemberPlanner::new(ledgers, read_timeout).with_weaker_freezes(crate::session::allows_weaker_freeze()),

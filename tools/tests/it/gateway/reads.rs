@@ -4,6 +4,7 @@ mod credentials;
 mod failover;
 mod full_tier;
 mod isolation;
+mod rivals;
 mod sharded;
 
 use std::collections::BTreeSet;

@@ -152,3 +152,22 @@ fn a_revocation_lists_what_outlasts_the_key_and_its_commands_end_that() {
     let rest = warnings("member revoke thief --alone");
     assert!(!rest.contains("an allowance") && !rest.contains("may take over"), "{rest}");
 }
+
+#[test]
+fn a_member_without_a_named_organisation_draws_a_warning_if_there_are_several() {
+    let network = Network::found(&["acme", "bank"]);
+    network.ok("key generate farm.key");
+    let key = network.secret_key("farm.key").public();
+    network.write("named.csv", format!("name,key,organisation\nfarm,{key},bank\n"));
+    network.write("bare.csv", format!("name,key\nfarm,{key}\n"));
+    let cases = [
+        ("farm farm.key", true),
+        ("--file bare.csv", true),
+        ("farm farm.key --organisation acme", false),
+        ("--file named.csv", false),
+    ];
+    for (number, (member, warns)) in cases.into_iter().enumerate() {
+        let written = network.ok(&format!("member add {member} {ADMIN} --sign {number}.request"));
+        assert_eq!(written["warnings"].to_string().contains("joins 'acme'"), warns, "{member}");
+    }
+}

@@ -54,6 +54,11 @@ impl MembersFile {
         Ok(Self { input, rows, findings })
     }
 
+    /// Whether a row names no organisation.
+    pub(super) fn lacks_organisation(&self) -> bool {
+        self.rows.iter().any(|(_, member)| member.organisation.is_empty())
+    }
+
     /// Adds the members, with `organisation` and `roles` as defaults. Returns warnings.
     #[allow(deprecated, reason = "this builds a membership block")]
     pub(super) fn add_to(
