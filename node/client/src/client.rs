@@ -60,6 +60,7 @@ mod retry;
 mod router;
 pub mod rules;
 mod seed_node;
+mod sender_proof;
 mod settle;
 mod shortcuts;
 mod submit;

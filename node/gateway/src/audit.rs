@@ -23,6 +23,22 @@ pub(crate) fn transaction(caller: &str, ids: &RequestIds, transaction: &SignedTr
     );
 }
 
+pub(crate) fn relayed(caller: &str, member: &str, transaction: &SignedTransaction) {
+    let ids = RequestIds::current();
+    let body = transaction.body();
+    tracing::info!(
+        caller,
+        member,
+        key = %body.sender,
+        id = %transaction.id(),
+        namespaces = namespaces(&body.operations),
+        operations = body.operations.len(),
+        request_id = ids.request_id(),
+        trace_id = ids.trace_id(),
+        "relayed"
+    );
+}
+
 /// Logs one line for each leg.
 pub(crate) fn intent(caller: &str, ids: &RequestIds, signed: &SignedIntent) {
     let id = signed.intent.id();

@@ -186,6 +186,23 @@ impl Caller {
         &self.identity.grant.key
     }
 
+    /// The name of the caller's member if that is hosted. [`Self::key`] then only connects.
+    pub(crate) fn hosted_member(&self) -> Option<&str> {
+        self.identity.grant.member.as_deref()
+    }
+
+    /// Fails with 403 for a hosted member.
+    pub(crate) fn refuse_hosted(&self, reason: &str) -> Result<(), Problem> {
+        let refusal = |_| Err(Problem::new(FORBIDDEN, format!("{} is a hosted member, {reason}", self.id())));
+        self.hosted_member().map_or(Ok(()), refusal)
+    }
+
+    /// Counts a write request against the caller's `bytes_per_day`, or fails with 429.
+    pub(crate) fn count_write(&self, bytes: usize) -> Result<(), Problem> {
+        let Some(limit) = self.identity.grant.bytes_per_day else { return Ok(()) };
+        self.authenticator.0.rate_limiter.lock().check_bytes(self.id(), limit, bytes, Instant::now())
+    }
+
     /// The caller's namespaces, or `None` if it has all.
     pub(crate) fn namespaces(&self) -> Option<&[String]> {
         Some(self.identity.grant.namespaces.as_slice()).filter(|names| *names != [ALL_NAMESPACES])

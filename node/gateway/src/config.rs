@@ -9,6 +9,7 @@ mod oidc;
 use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
+use std::num::NonZeroU64;
 
 use quipu_crypto::key_file::redact;
 use quipu_genesis::syntax::TextPosition;
@@ -57,8 +58,12 @@ impl fmt::Display for Access {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Grant {
-    /// The member key that signs for the caller: `agent:KEY`, or a path relative to the configuration file.
+    /// The member key that signs for the caller: `agent:KEY`, or a path relative to the configuration file. With
+    /// `member`, it only connects.
     pub key: String,
+    /// The name of the caller's member, if that is *hosted*: it signs with a key of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
     /// The namespaces that the caller may use, or `*` for all.
     pub namespaces: Vec<String>,
     /// What the caller may do in them.
@@ -68,6 +73,9 @@ pub struct Grant {
     pub private: Option<Access>,
     /// The caller's rate limit, if it is not the default. 0 disables the limit.
     pub requests_per_second: Option<u32>,
+    /// The limit on the size of all the caller's write requests in one day.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes_per_day: Option<NonZeroU64>,
 }
 
 /// An entry of `[[tokens]]`.
@@ -126,12 +134,18 @@ impl Grant {
     /// A grant with the default rate limit, and without private values.
     #[must_use]
     pub const fn new(key: String, namespaces: Vec<String>, access: Access) -> Self {
-        Self { key, namespaces, access, private: None, requests_per_second: None }
+        Self { key, member: None, namespaces, access, private: None, requests_per_second: None, bytes_per_day: None }
     }
 
     fn validate(&self) -> Result<(), String> {
         let is_name = !self.key.is_empty() && !redact::has_key(&self.key);
         ensure(is_name, "`key` must name a key file, or agent:KEY")?;
+        if let Some(member) = &self.member {
+            let is_name = (1..=MAX_NAME_BYTES).contains(&member.len()) && !redact::has_key(member);
+            ensure(is_name, "`member` must be a member's name, not its key")?;
+            ensure(self.namespaces != [ALL_NAMESPACES], "with `member`, `namespaces` must list names, not \"*\"")?;
+            ensure(self.private.is_none(), "a caller with `member` cannot have `private`")?;
+        }
         let are_names = !self.namespaces.is_empty() && self.namespaces.iter().all(|name| Namespace::new(name).is_ok());
         ensure(
             are_names || self.namespaces == [ALL_NAMESPACES],

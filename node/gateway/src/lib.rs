@@ -12,12 +12,13 @@
 //!
 //! `reads` serves the reads and events of the node's API, `private` the private values, `health` the probes, `metrics`
 //! the metrics, and `openapi` the description. `lockout` refuses the callers of a key that the ledger has revoked.
+//! `shares` divides the capacity among callers, and `hosted` checks those that sign for themselves.
 //!
 //! # Invariants
 //!
 //! - Only the configuration names keys and files. Nothing in a request does.
 //! - Nothing is signed or replayed before every operation of the request has passed the scope check.
-//! - A write is answered with 200 only if it was applied.
+//! - A write that the gateway signs is answered with 200 only if it was applied. A relayed one gets a node's answer.
 //! - A write that has begun continues if its caller disconnects.
 //! - No private value, and no unsalted hash of one, is logged, stored outside the vault, or quoted in an error.
 #![cfg_attr(test, allow(deprecated, reason = "tests build and inspect membership blocks"))]
@@ -29,6 +30,7 @@ mod auth_log;
 mod config;
 mod delivery;
 mod health;
+mod hosted;
 mod lockout;
 mod log;
 mod member;

@@ -18,6 +18,7 @@ use quipu_node::server::Problem;
 use tokio::sync::oneshot;
 
 use crate::auth::Caller;
+use crate::hosted::key_in_force;
 use crate::member::Member;
 use crate::state::Gateway;
 
@@ -56,8 +57,14 @@ pub(crate) async fn require_member(
     received_at: Instant,
 ) -> Result<(), Problem> {
     let standing = standing(&member, consistency, received_at).await;
-    let usable = Box::pin(usable_member(&gateway, &caller, member, standing)).await;
-    usable.map(drop).ok_or_else(|| Rejection::UnknownMember.into())
+    let usable = Box::pin(usable_member(&gateway, &caller, member, standing)).await.ok_or(Rejection::UnknownMember)?;
+    Box::pin(require_hosted(&usable, &caller, received_at)).await
+}
+
+/// Fails if the caller is a hosted member that is no longer in force.
+async fn require_hosted(connection: &Member, caller: &Caller, since: Instant) -> Result<(), Problem> {
+    let Some(name) = caller.hosted_member() else { return Ok(()) };
+    key_in_force(connection, name, since).await?.map(drop).ok_or_else(|| Rejection::UnknownMember.into())
 }
 
 /// Resolves once the nodes refuse the caller's key, which is at first that of `member`. Dropping it ends the checks.
@@ -81,8 +88,8 @@ async fn check_until_refused(gateway: &Gateway, caller: &Caller, mut member: Arc
         tokio::time::sleep(STREAM_CHECK_PERIOD).await;
         let standing = standing(&member, Consistency::Linearizable, since).await;
         match usable_member(gateway, caller, member, standing).await {
-            Some(usable) => member = usable,
-            None => return,
+            Some(usable) if require_hosted(&usable, caller, since).await.is_ok() => member = usable,
+            _ => return,
         }
     }
 }

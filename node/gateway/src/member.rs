@@ -15,6 +15,7 @@ use quipu_node::server::{CurrentAccess, Problem};
 
 use crate::config::Access;
 use crate::delivery::marker::Markers;
+use crate::hosted::MemberList;
 use crate::lockout::KeyChecks;
 use crate::planner::Planner;
 use crate::reply;
@@ -33,6 +34,7 @@ pub(crate) struct Member {
     pub(crate) planner: Box<dyn Planner>,
     pub(crate) rotation: Rotation,
     pub(crate) checks: KeyChecks,
+    pub(crate) member_list: MemberList,
     markers: Arc<OnceLock<Markers>>,
     layouts: Mutex<BTreeMap<Namespace, Layout>>,
     /// The name that the ledger has for the key. It is looked up only for the access log.
@@ -72,6 +74,7 @@ impl Member {
             planner,
             rotation: Rotation::default(),
             checks: KeyChecks::default(),
+            member_list: MemberList::default(),
             markers,
             layouts: Mutex::default(),
             name: OnceLock::new(),

@@ -77,6 +77,7 @@ fn document() -> Document {
             if path.ends_with("{key}") && (is_write || path.starts_with("/v1/private/")) {
                 operation.parameters.get_or_insert_default().push(exact_key_parameter().into());
             }
+            let is_signed = is_write && !reads::RELAYED.contains(&path.as_str());
             let common = COMMON_ERRORS.iter().filter(|_| path.starts_with("/v1/"));
             let of_writes = WRITE_ERRORS.iter().filter(|_| is_write);
             let responses = &mut operation.responses.responses;
@@ -84,14 +85,14 @@ fn document() -> Document {
                 responses.entry((*status).to_owned()).or_insert_with(|| Response::new(*description).into());
             }
             for (name, status, description) in RESPONSE_HEADERS.into_iter().filter(|_| path.starts_with("/v1/")) {
-                if let Some(RefOr::T(response)) = responses.get_mut(status).filter(|_| is_write || name == RETRY_AFTER)
+                if let Some(RefOr::T(response)) = responses.get_mut(status).filter(|_| is_signed || name == RETRY_AFTER)
                 {
                     let header = HeaderBuilder::new().description(Some(description)).build();
                     response.headers.insert(name.to_owned(), RefOr::T(header));
                 }
             }
             for (status, response) in responses.range_mut("400".to_owned()..) {
-                let schema = Ref::from_schema_name(if status == "422" { "Refusal" } else { "Problem" });
+                let schema = Ref::from_schema_name(if status == "422" && is_signed { "Refusal" } else { "Problem" });
                 if let RefOr::T(response) = response {
                     let content = RefOr::T(Content::new(Some(schema)));
                     response.content.insert("application/problem+json".to_owned(), content);

@@ -6,9 +6,11 @@
 mod agreement;
 mod claim;
 mod events;
+mod evidence;
 mod nodes;
 mod past;
 mod reader;
+mod relay;
 mod sender_filter;
 mod settings;
 mod sharded;
@@ -23,26 +25,28 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
-use axum::routing::get;
+use axum::routing::{get, post};
 use futures_util::FutureExt as _;
 use quipu_client::protocol::Consistency;
+use quipu_crypto::id::TransactionId;
 use quipu_ledger::operation::Namespace;
 use quipu_node::api::http::{Params, node_document};
 use quipu_node::server::{MemoryReservation, Problem};
 use utoipa::PartialSchema as _;
 use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
-use utoipa::openapi::{AllOfBuilder, HttpMethod, ObjectBuilder, OpenApi, Required, Type};
+use utoipa::openapi::{AllOfBuilder, HttpMethod, ObjectBuilder, OpenApi, RefOr, Required, Type};
 
 pub(crate) use self::past::height_at;
 use self::reader::Reader;
+use self::relay::Relayed;
 use self::sender_filter::SenderFilter;
 pub(crate) use self::settings::{ReadSettings, Upstreams};
 use self::target::Target;
 use self::visibility::Visibility;
 use crate::auth::Caller;
 use crate::config::Access;
-use crate::lockout;
 use crate::state::Gateway;
+use crate::{hosted, lockout};
 
 /// What a route returns, which decides who may call it and where it is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +58,7 @@ enum Kind {
     Proof,
     /// Other data of the namespace in the path.
     Records,
-    /// A transaction or its receipt.
+    /// A transaction, its receipt or its sender proof.
     Transaction,
     Events,
     /// Facts about the network, without keys or values.
@@ -63,7 +67,14 @@ enum Kind {
     Ledger,
 }
 
-const ROUTES: [(&str, Kind); 32] = [
+const SUBMISSIONS: &str = "/v1/transactions";
+/// A GET of this path reads the rules of the namespace `try`.
+const TRIALS: &str = "/v1/rules/try";
+const SENDER_PROOFS: &str = "/v1/transactions/{id}/sender";
+/// The paths that take a POST from a hosted member.
+pub(crate) const RELAYED: [&str; 2] = [SUBMISSIONS, TRIALS];
+
+const ROUTES: [(&str, Kind); 34] = [
     ("/v1/state/{namespace}", Kind::Scan),
     ("/v1/state/{namespace}/{*key}", Kind::Value),
     ("/v1/history/{namespace}/{*key}", Kind::History),
@@ -78,10 +89,12 @@ const ROUTES: [(&str, Kind); 32] = [
     ("/v1/assets/{namespace}/{asset}/allowances", Kind::Records),
     ("/v1/instructions/{namespace}/{owner}/{id}", Kind::Records),
     ("/v1/rules/{namespace}", Kind::Records),
+    (TRIALS, Kind::Records),
     ("/v1/shards/{namespace}", Kind::Records),
     ("/v1/shards/{namespace}/keys", Kind::Records),
     ("/v1/transactions/{id}", Kind::Transaction),
     ("/v1/transactions/{id}/receipt", Kind::Transaction),
+    (SENDER_PROOFS, Kind::Transaction),
     ("/v1/events", Kind::Events),
     ("/v1/network", Kind::Network),
     ("/v1/governance", Kind::Network),
@@ -127,7 +140,10 @@ impl Kind {
 }
 
 pub(crate) fn routes() -> Router<Gateway> {
-    ROUTES.into_iter().fold(Router::new(), |router, (path, kind)| {
+    let relayed = Router::new()
+        .route(SUBMISSIONS, post(async |request: Relayed| (RESPONSE_HEADERS, Box::pin(request.submit()).await)))
+        .route(TRIALS, post(async |request: Relayed| (RESPONSE_HEADERS, Box::pin(request.try_rules()).await)));
+    ROUTES.into_iter().fold(relayed, |router, (path, kind)| {
         let handler = move |State(gateway), caller, memory, params, uri, headers| async move {
             (RESPONSE_HEADERS, serve(kind, gateway, caller, memory, params, uri, headers).await)
         };
@@ -139,6 +155,25 @@ pub(crate) fn routes() -> Router<Gateway> {
 pub(crate) fn document() -> OpenApi {
     let mut document = node_document();
     let mut described = std::mem::take(&mut document.paths.paths);
+    for path in RELAYED {
+        if let Some(mut operation) = described.get_mut(path).and_then(|item| item.post.take()) {
+            operation.description.get_or_insert_default().insert_str(0, "Only for a hosted member.\n\n");
+            document.paths.add_path_operation(path, vec![HttpMethod::Post], operation);
+        }
+    }
+    if let Some(mut item) = described.get("/v1/transactions/{id}/receipt").cloned()
+        && let Some(operation) = &mut item.get
+    {
+        operation.operation_id = Some("get_sender_proof".to_owned());
+        operation.summary = Some("Get the sender proof for a receipt".to_owned());
+        operation.description =
+            Some("It names a sender that has joined or changed its key since the genesis.".to_owned());
+        operation.parameters.get_or_insert_default().truncate(1);
+        if let Some(RefOr::T(response)) = operation.responses.responses.get_mut("200") {
+            "The sender proof".clone_into(&mut response.description);
+        }
+        described.insert(SENDER_PROOFS.to_owned(), item);
+    }
     for (path, kind) in ROUTES {
         let path = path.replace('*', "");
         let Some(mut operation) = described.remove(&path).and_then(|item| item.get) else {
@@ -179,7 +214,9 @@ async fn serve(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    if kind.needs_all_namespaces() {
+    // A hosted member's client verifies receipts from the genesis block on.
+    let is_genesis = caller.hosted_member().is_some() && uri.path() == "/v1/blocks/0";
+    if kind.needs_all_namespaces() && !is_genesis {
         caller.require_all(Access::Read)?;
     }
     let namespace = match kind {
@@ -227,7 +264,10 @@ async fn read(
         has_shard = true;
     }
     if let Some(namespace) = &namespace {
-        reader.visibility.require(namespace).await?;
+        let is_hosted_value = kind == Kind::Value && reader.visibility.caller.hosted_member().is_some();
+        let policy_of =
+            params.segment(3, "key").ok().filter(|_| is_hosted_value).and_then(|key| hosted::policy_of(namespace, key));
+        reader.visibility.require(policy_of.as_ref().unwrap_or(namespace)).await?;
         if kind != Kind::Records
             && let Some(shards) = reader.shards(namespace).await?
         {
@@ -241,6 +281,12 @@ async fn read(
             }
         }
     }
+    let sender_of = uri.path().strip_suffix("/sender").filter(|_| kind == Kind::Transaction);
+    if let Some(transaction) = sender_of {
+        params.reject_unknown()?;
+        reader.target.path = format!("{transaction}/receipt");
+    }
+    let is_receipt = reader.target.path.ends_with("/receipt");
     if kind == Kind::Transaction && !has_shard && reader.target.has_parameter("wait") {
         reader.locate_transaction().await?;
     }
@@ -263,10 +309,14 @@ async fn read(
     }
     if answer.status == StatusCode::OK {
         match kind {
-            Kind::Transaction if uri.path().ends_with("/receipt") => {
-                reader.visibility.require_receipt(&answer.body).await?;
+            Kind::Transaction if is_receipt || params.raw => {
+                let id = str::from_utf8(params.segment(2, "id")?).ok().and_then(|id| id.parse().ok());
+                let id = TransactionId(id.ok_or_else(|| Problem::invalid("'id' must have 64 hex digits"))?);
+                Box::pin(evidence::require(&mut reader, id, &answer.body, is_receipt)).await?;
+                if sender_of.is_some() {
+                    return Box::pin(evidence::sender_proof(reader, id)).await;
+                }
             }
-            Kind::Transaction if params.raw => reader.visibility.require_signed(&answer.body).await?,
             Kind::Transaction => {
                 let visible = reader.visibility.transaction(&answer.body).await?;
                 answer.body = visible.ok_or_else(visibility::foreign_transaction)?;

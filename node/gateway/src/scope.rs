@@ -27,6 +27,9 @@ pub(crate) async fn require(
     if namespace.as_str() == SYSTEM_NAMESPACE {
         return caller.require_all(access);
     }
+    if member.markers().is_some_and(|markers| markers.namespace() == namespace) {
+        caller.refuse_hosted("and cannot use the namespace of the idempotency keys")?;
+    }
     let direct = caller.require(access, namespace.as_str());
     if direct.is_err()
         && let Some((parent, policy)) = parent_of(namespace)

@@ -4,7 +4,7 @@
 //! newcomer finds room.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use quipu_node::server::Problem;
@@ -17,6 +17,8 @@ pub(crate) struct Shares {
     reads: Arc<Pool>,
     streams: Arc<Pool>,
     writes: Arc<Pool>,
+    /// The lock of each caller that has a trial of rules in progress.
+    trials: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl Shares {
@@ -27,6 +29,7 @@ impl Shares {
             reads: Pool::new("reads and streams", reads),
             streams: Pool::new("open streams", reads.saturating_sub(reads / 4)),
             writes: Pool::new("writes in progress", max_connections.into()),
+            trials: Mutex::default(),
         }
     }
 
@@ -36,6 +39,18 @@ impl Shares {
 
     pub(crate) fn for_write(&self, caller: &Caller) -> Result<Place, Problem> {
         self.writes.take(caller.id())
+    }
+
+    /// Waits for the caller's earlier trials, because a node runs only two at once.
+    pub(crate) async fn for_trial(&self, caller: &Caller) -> tokio::sync::OwnedMutexGuard<()> {
+        let lock = {
+            let mut trials = self.trials.lock();
+            trials.retain(|_, lock| lock.strong_count() > 0);
+            let lock = trials.get(caller.id()).and_then(Weak::upgrade).unwrap_or_default();
+            trials.insert(caller.id().to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
     }
 }
 

@@ -82,7 +82,9 @@ impl Gateway {
             tracing::error!(key, error, "cannot open a member key");
             Problem::new(SIGNER_UNAVAILABLE, "the gateway cannot open the caller's key").with_retry_after(1000)
         })?;
-        if self.listener.access_log().is_some() {
+        if let Some(name) = caller.hosted_member() {
+            CurrentAccess::note(|line| line.set("member", name));
+        } else if self.listener.access_log().is_some() {
             Box::pin(member.note_in_access_log()).await;
         }
         Ok(member)

@@ -85,12 +85,9 @@ impl FromRequest<Gateway> for WriteRequest {
 
     async fn from_request(request: Request, gateway: &Gateway) -> Result<Self, Problem> {
         let (mut parts, body) = request.into_parts();
-        let caller = match Caller::from_request_parts(&mut parts, gateway).await {
-            Ok(caller) => caller,
-            Err(problem) => return Err(refuse_unread(&parts, body, problem).await),
-        };
-        let mut memory = gateway.listener.reserve(&parts);
-        let body = receive(&parts, body, gateway.settings.max_body_bytes, &mut memory).await?;
+        let (caller, body, memory) = authenticate_and_read(gateway, &mut parts, body).await?;
+        caller.refuse_hosted("so it signs for itself, and sends the bytes to POST /v1/transactions")?;
+        caller.count_write(body.len().saturating_add(parts.uri.path_and_query().map_or(0, |it| it.as_str().len())))?;
         let mut params = Params::from_request_parts(&mut parts, gateway).await?;
         let wait = params.take_choice("wait", &[("committed", false), ("certified", true)])?;
         let prechecks = params.take_parsed("precheck")?.unwrap_or(false);
@@ -106,6 +103,21 @@ impl FromRequest<Gateway> for WriteRequest {
             _memory: memory,
         })
     }
+}
+
+/// The sender and the body of a request, and the memory that is reserved for that.
+pub(crate) async fn authenticate_and_read(
+    gateway: &Gateway,
+    parts: &mut Parts,
+    body: Body,
+) -> Result<(Caller, Vec<u8>, MemoryReservation), Problem> {
+    let caller = match Caller::from_request_parts(parts, gateway).await {
+        Ok(caller) => caller,
+        Err(problem) => return Err(refuse_unread(parts, body, problem).await),
+    };
+    let mut memory = gateway.listener.reserve(parts);
+    let body = receive(parts, body, gateway.settings.max_body_bytes, &mut memory).await?;
+    Ok((caller, body, memory))
 }
 
 async fn receive(parts: &Parts, body: Body, limit: usize, memory: &mut MemoryReservation) -> Result<Vec<u8>, Problem> {

@@ -3,6 +3,7 @@
 mod access_log;
 mod auth;
 mod examples;
+mod hosted;
 pub(crate) mod once;
 mod openapi;
 mod private;

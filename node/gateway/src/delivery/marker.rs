@@ -84,6 +84,10 @@ impl Markers {
         namespace == self.namespace.as_str() && key.starts_with(PREFIX.as_bytes())
     }
 
+    pub(crate) const fn namespace(&self) -> &Namespace {
+        &self.namespace
+    }
+
     /// Fails with 403 if a caller's operation names a marker, with which it could block or forge another's request.
     pub(crate) fn protect(&self, operations: &[Operation]) -> Result<(), Problem> {
         let is_reserved = |operation: &Operation| self.reserves(operation.namespace().as_str(), operation.key());

@@ -164,6 +164,36 @@ impl Nodes {
         }
     }
 
+    /// Sends a transaction to the nodes in turn. `None` if one may have taken it, and none has given its outcome.
+    pub(super) async fn submit(
+        &self,
+        target: &Target,
+        memory: &mut MemoryReservation,
+    ) -> Result<Option<Answer>, Problem> {
+        let mut last = None;
+        let mut causes = Vec::new();
+        let mut may_have_arrived = false;
+        let order = self.nodes.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
+        for (index, node) in order.take(self.nodes.len()) {
+            match self.attempt(index, node, target, memory).await {
+                Ok(answer) if answer.status.is_success() || answer.is_final() && !may_have_arrived => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    return Ok(Some(answer));
+                }
+                Ok(answer) => last = Some(answer),
+                Err(error) => {
+                    may_have_arrived |= !error.downcast_ref().is_some_and(reqwest::Error::is_connect);
+                    causes.push(format!("{}: {}", node.url, root_cause(&*error)));
+                }
+            }
+        }
+        if may_have_arrived {
+            tracing::warn!(causes = causes.join("; "), "the outcome of a relayed transaction is unknown");
+            return Ok(None);
+        }
+        last.map(Some).ok_or_else(|| self.unreachable(&causes))
+    }
+
     fn unreachable(&self, causes: &[String]) -> Problem {
         let cause = if causes.is_empty() { "no `urls` are set".to_owned() } else { causes.join("; ") };
         unavailable(format!("{cause}; see [{}] in the gateway's configuration, which is read at start", self.section))
@@ -177,7 +207,8 @@ impl Nodes {
         target: &Target,
         memory: &mut MemoryReservation,
     ) -> Result<Answer, Failure> {
-        let patience = if target.has_parameter("wait") { WAITING_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
+        let waits = target.has_parameter("wait") || target.body.is_some();
+        let patience = if waits { WAITING_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
         let answer = timeout(patience, self.ask(index, node, target, memory)).await;
         let answer = answer.unwrap_or_else(|_| Err("no answer in time".into()));
         node.has_failed.store(answer.is_err(), Ordering::Relaxed);
@@ -225,8 +256,12 @@ impl Nodes {
     ) -> Result<Answer, Failure> {
         let mut headers = target.headers.clone();
         RequestIds::current().add_to(&mut headers);
-        let request = self.client.get(target.url(&node.url)).headers(headers);
-        let mut response = request.send().await?;
+        let url = target.url(&node.url);
+        let request = match target.body.clone() {
+            Some(body) => self.client.post(url).body(body),
+            None => self.client.get(url),
+        };
+        let mut response = request.headers(headers).send().await?;
         let mut answer = Answer {
             status: response.status(),
             headers: std::mem::take(response.headers_mut()),
@@ -237,6 +272,10 @@ impl Nodes {
         };
         let content_type = answer.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         match (answer.status.as_u16(), content_type.and_then(|value| value.split(';').next())) {
+            // Without a challenge, it refuses the transaction's sender.
+            (403, Some("application/problem+json"))
+                if target.body.is_some() && !answer.headers.contains_key(header::WWW_AUTHENTICATE) => {}
+            (202, Some("application/json")) if target.body.is_some() => {}
             // These are about the gateway, so the caller must not get them as its own.
             (401 | 403, _) => return Err("it refuses the gateway's `token_file`, or needs one".into()),
             (421, _) => return Err("its `http.hosts` does not list this host name".into()),

@@ -47,6 +47,13 @@ impl Reader {
         self.fetch_checked(&self.target.clone(), self.is_strict).await
     }
 
+    /// The JSON of a transaction, from the same nodes as the read.
+    pub(super) async fn fetch_transaction(&mut self, id: &str) -> Result<Answer, Problem> {
+        let mut target = Target::fixed("/");
+        target.path = format!("/v1/transactions/{id}");
+        self.fetch_checked(&target, true).await
+    }
+
     /// On a BFT chain, an answer that is not from the gateway's own node is checked against the other nodes.
     pub(super) async fn fetch_checked(&mut self, target: &Target, is_strict: bool) -> Result<Answer, Problem> {
         let answer = self.nodes.fetch(target, &mut self.memory).await?;

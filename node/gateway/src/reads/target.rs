@@ -1,5 +1,6 @@
 //! The request that is sent to a node. Of the caller's headers it has only `Accept` and `Last-Event-ID`.
 
+use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use percent_encoding::percent_decode_str;
 use quipu_crypto::id::Height;
@@ -13,6 +14,8 @@ pub(super) struct Target {
     pub(super) path: String,
     query: Vec<String>,
     pub(super) headers: HeaderMap,
+    /// With a body, the request is a POST.
+    pub(super) body: Option<Bytes>,
 }
 
 impl Target {
@@ -23,6 +26,7 @@ impl Target {
             path: uri.path().replace('\\', "%5C"),
             query: fields.map(str::to_owned).collect(),
             headers: HeaderMap::new(),
+            body: None,
         };
         if is_raw {
             let bytes = HeaderValue::from_static("application/octet-stream");
@@ -37,6 +41,11 @@ impl Target {
     /// A request of the gateway itself.
     pub(super) fn fixed(uri: &'static str) -> Self {
         Self::new(&Uri::from_static(uri), &HeaderMap::new(), false)
+    }
+
+    pub(super) fn set_body(&mut self, media_type: &'static str, body: Vec<u8>) {
+        self.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+        self.body = Some(body.into());
     }
 
     /// Refuses a path that could name another route or namespace by the time a node sees it. URL parsers resolve `..`

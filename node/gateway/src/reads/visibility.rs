@@ -85,7 +85,21 @@ impl Visibility {
     }
 
     /// The JSON of a transaction as the caller may see it. `None` if it uses none of the caller's namespaces.
+    ///
+    /// A hosted member sees another's only if it has written there. Otherwise a rule that reads a shared catalogue would
+    /// show who has delivered which product.
     pub(super) async fn transaction(&self, json: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        let redacted = self.redacted(json).await?;
+        let Some((name, json)) = self.caller.hosted_member().zip(redacted.as_deref()) else { return Ok(redacted) };
+        let transaction = parse(json)?;
+        let is = |field, value: &str| transaction.get(field).is_some_and(|it| it == value);
+        let mut operations = transaction.get("operations").and_then(Value::as_array).into_iter().flatten();
+        let has_written =
+            is("status", "applied") && operations.any(|it| it.get("kind").is_some_and(|it| it != "require"));
+        Ok(redacted.filter(|_| has_written || is("member", name)))
+    }
+
+    async fn redacted(&self, json: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
         let unmarked = self.without_marker(json)?;
         let json = unmarked.as_deref().unwrap_or(json);
         let Some(mut transaction) = self.without_hidden(json).await? else {

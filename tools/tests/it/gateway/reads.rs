@@ -160,6 +160,7 @@ fn every_read_has_the_nodes_answer() {
     let api = Api::of(&gateway);
     let node = Api::node(&network.status()[0]);
     let mut described = routes(&api);
+    assert!(described.remove("/v1/transactions/{id}/sender"));
     assert_eq!(described, routes(&node));
     described.remove("/v1/events");
     // These two show the free disk space, which keeps changing.

@@ -4,17 +4,13 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quipu_client::protocol::Consistency;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_genesis::Genesis;
 use quipu_ledger::display::quote_word;
 use quipu_ledger::limits::MAX_SENDER_PROOF_BYTES;
-use quipu_ledger::members::Signer;
-use quipu_ledger::operation::Version;
 use quipu_ledger::receipt::VerifiedReceipt;
-use quipu_ledger::sender::{NameSource, SenderName, SenderProof, SenderProofError};
-use quipu_ledger::system::system_namespace;
+use quipu_ledger::sender::{NameSource, SenderName, SenderProof};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -22,7 +18,6 @@ use crate::error::CliError;
 use crate::input;
 use crate::output::atomic_file;
 use crate::output::format::to_json;
-use crate::rpc::certification::request_receipt;
 use crate::session::Session;
 
 /// The default path of a receipt's sender proof.
@@ -89,24 +84,7 @@ impl Origin {
     ) -> Result<(), CliError> {
         let reader = session.client.reader(timeout);
         let genesis = self.genesis.block();
-        let in_force = proven.certified.in_force.height;
-        let key = proven.transaction.body().sender;
-        let mut proof = None;
-        if in_force > Height::ZERO {
-            let membership = Box::pin(reader.block_unless_pruned(in_force)).await?;
-            let listed = SenderProof::listed(membership.block());
-            let is_unlisted = listed.verify(proven, &genesis, self.trust) == Err(SenderProofError::NotListed);
-            proof = (!is_unlisted).then_some(listed);
-        }
-        // No edit is needed for a key that the genesis lists while it is in force.
-        if proof.is_none() && !self.is_named_at_transaction() {
-            let namespace = system_namespace();
-            let record_key = Signer::key(&key);
-            let (record, _) = Box::pin(reader.get_at(&namespace, &record_key, None, Consistency::Local)).await?;
-            if let Some(version) = record.map(|record| record.version).filter(|at| at.height < proven.version.height) {
-                proof = Some(Box::pin(self.fetch_edit(session, version, timeout)).await?);
-            }
-        }
+        let proof = Box::pin(reader.sender_proof(proven, &genesis, self.trust)).await?;
         let Some(proof) = proof else { return Ok(()) };
         let name = proof.verify(proven, &genesis, self.trust).map_err(|error| CliError::general("protocol", error))?;
         let is_same = |known: &SenderName| known.name == name.name && known.organisation == name.organisation;
@@ -120,22 +98,6 @@ impl Origin {
     /// Whether the sender is proven to have had its name at the transaction.
     pub(super) fn is_named_at_transaction(&self) -> bool {
         self.name.as_ref().is_some_and(|name| name.at_transaction)
-    }
-
-    /// The unverified proof from the edit at `version`.
-    async fn fetch_edit(
-        &self,
-        session: &Session,
-        version: Version,
-        timeout: Duration,
-    ) -> Result<SenderProof, CliError> {
-        let block = session.client.reader(timeout).block_unless_pruned(version.height).await?;
-        let position = usize::try_from(version.position).ok();
-        let Some(edit) = position.and_then(|position| block.block().transactions().get(position)) else {
-            return Err(CliError::general("protocol", "the node named an edit that is not in its block"));
-        };
-        let since = self.trust.map(|(height, _)| height);
-        Ok(SenderProof::edit(request_receipt(session, edit.id(), false, since, timeout, "the edit", None).await?))
     }
 
     /// Writes the fetched sender proof beside the receipt, and returns its path. If there is none, removes a sender

@@ -1,5 +1,6 @@
 //! `quipu gateway token`: creates, lists and revokes the static tokens in a gateway's configuration file.
 
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
@@ -24,9 +25,12 @@ pub(crate) enum TokenCommand {
         name: String,
         #[command(flatten)]
         location: Location,
-        /// The member's key file, or agent:KEY, that signs for the caller.
+        /// The member's key file, or agent:KEY, that signs for the caller. With --member, it only connects.
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
+        /// The caller is this member, and signs with its own key. The gateway relays its transactions.
+        #[arg(long, value_name = "NAME", conflicts_with = "private")]
+        member: Option<String>,
         /// The namespaces that the caller may use, separated by commas, or '*' for all.
         #[arg(long, value_name = "NAME", required = true, value_delimiter = ',')]
         namespace: Vec<String>,
@@ -40,6 +44,9 @@ pub(crate) enum TokenCommand {
         /// The caller's rate limit, or 0 for none [default: 100000].
         #[arg(long, value_name = "N")]
         requests_per_second: Option<u32>,
+        /// The most bytes of write requests that the caller may send in a day [default: no limit].
+        #[arg(long, value_name = "N")]
+        bytes_per_day: Option<NonZeroU64>,
     },
     /// List the tokens' names and permissions.
     List(Location),
@@ -92,12 +99,30 @@ impl Location {
 impl TokenCommand {
     pub(crate) fn run(self, output: Output) -> Result<(), CliError> {
         match self {
-            Self::Add { name, location, key, namespace, access, private, requests_per_second } => {
+            Self::Add {
+                name,
+                location,
+                key,
+                member,
+                namespace,
+                access,
+                private,
+                requests_per_second,
+                bytes_per_day,
+            } => {
                 let file = location.file();
                 let mut grant = Grant::new(key_setting(&key, &file)?, namespace, access);
                 grant.private = private;
                 grant.requests_per_second = requests_per_second;
+                grant.member = member;
+                grant.bytes_per_day = bytes_per_day;
                 let token = file.add_token(&name, grant.clone())?;
+                if grant.member.is_some() || grant.bytes_per_day.is_some() {
+                    output.warn(
+                        "a gateway of release 0.5 or earlier cannot read this file any more, and so ignores later \
+                         revocations; upgrade it first",
+                    );
+                }
                 let effect = format!("added {name} to {}", file.path().display());
                 output.note(format_args!("{effect}; save the token, which cannot be shown again"));
                 output.done(
@@ -121,6 +146,7 @@ fn list(entries: &[(String, Grant)], output: Output) -> Result<(), CliError> {
     let mut tokens = Vec::new();
     for (name, grant) in entries {
         let key = grant.key.escape_debug().to_string();
+        let key = grant.member.as_ref().map_or(key.clone(), |name| format!("{key}, hosting {}", name.escape_debug()));
         let private = grant.private.map(|access| format!(",private:{access}"));
         let access = format!("{}{}", grant.access, private.unwrap_or_default());
         text.add_row([name, &access, &grant.namespaces.join(","), &key]);

@@ -1,0 +1,89 @@
+//! What the gateway checks for a *hosted member*: one that signs with its own key, and reaches the ledger only here.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
+use quipu_ledger::members::{Members, is_placeholder};
+use quipu_ledger::operation::Namespace;
+use quipu_node::server::Problem;
+
+use crate::auth::{Caller, FORBIDDEN};
+use crate::config::Access;
+use crate::member::Member;
+use crate::reply::unavailable;
+use crate::scope;
+
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a write relies on the list of members if that has its sender. The ledger refuses a key that has ended since.
+const MAX_WRITE_AGE: Duration = Duration::from_secs(1);
+
+/// The members in force, as last read through one connection.
+#[derive(Default)]
+pub(crate) struct MemberList {
+    /// When the last read began or, if no node answered, ended. It is locked during a read.
+    read_at: tokio::sync::Mutex<Option<Instant>>,
+    last: parking_lot::Mutex<Option<(Instant, Arc<Members>)>>,
+}
+
+/// The key in force of the member `name`, according to a read that began after `since`. If no node answers, the last
+/// answer holds.
+pub(crate) async fn key_in_force(
+    connection: &Member,
+    name: &str,
+    since: Instant,
+) -> Result<Option<PublicKey>, Problem> {
+    let MemberList { read_at, last } = &connection.member_list;
+    let mut read_at = read_at.lock().await;
+    if *read_at <= Some(since) {
+        let began = Instant::now();
+        *read_at = Some(match Box::pin(connection.ledgers.first().client.members(READ_TIMEOUT)).await {
+            Ok(members) => last.lock().insert((began, Arc::new(members))).0,
+            Err(_) => Instant::now(),
+        });
+    }
+    let (_, members) = last.lock().clone().ok_or_else(|| unavailable("no node gives the list of members"))?;
+    Ok(members.named(name).map(|member| member.key).filter(|key| !is_placeholder(key)))
+}
+
+/// Whether `sender` is the key in force of the member `name`.
+pub(crate) async fn is_sender(
+    connection: &Member,
+    name: &str,
+    sender: &PublicKey,
+    received_at: Instant,
+) -> Result<bool, Problem> {
+    let recent = connection.member_list.last.lock().clone().filter(|(read_at, _)| read_at.elapsed() < MAX_WRITE_AGE);
+    let is_listed = recent.is_some_and(|(_, members)| members.get(sender).is_some_and(|member| member.name == name));
+    Ok(is_listed || key_in_force(connection, name, received_at).await? == Some(*sender))
+}
+
+/// The namespace whose policy a key of the system namespace records. A hosted member may read that of its own.
+pub(crate) fn policy_of(namespace: &Namespace, key: &[u8]) -> Option<Namespace> {
+    let name = key.strip_prefix(b"policy/").filter(|_| namespace.as_str() == SYSTEM_NAMESPACE)?;
+    Namespace::new(str::from_utf8(name).ok()?).ok()
+}
+
+/// Fails with 403 unless the caller may send operations with these namespaces and keys, each of which writes or not.
+/// Conditions count too, because an outcome shows whether a guessed value is right.
+pub(crate) async fn require_scope<'a>(
+    connection: &Member,
+    caller: &Caller,
+    operations: impl IntoIterator<Item = (&'a Namespace, &'a [u8], bool)>,
+) -> Result<(), Problem> {
+    let namespaces = BTreeSet::from_iter(operations.into_iter().map(|(namespace, key, writes)| {
+        policy_of(namespace, key).filter(|_| !writes).unwrap_or_else(|| namespace.clone())
+    }));
+    for namespace in namespaces {
+        scope::require(connection, caller, Access::Write, &namespace).await?;
+        if connection.shards(&namespace).await?.is_some() {
+            return Err(Problem::new(
+                FORBIDDEN,
+                format!("a hosted member cannot write the sharded namespace {namespace}"),
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,222 @@
+//! Relays the transactions of hosted members, and their trials of rules, to a node's HTTP API.
+//!
+//! The gateway sends the signed bytes unchanged, and stores nothing: a transaction takes effect at most once anyway.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::extract::{FromRequest, Request};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use base64ct::{Base64, Encoding as _};
+use quipu_client::protocol::{Consistency, Rejection};
+use quipu_client::rules::RulesError;
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
+use quipu_node::server::{BodyFormat, CurrentAccess, Problem, ProblemType, RequestIds, WRONG_MEDIA_TYPE, body_format};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::reader::Reader;
+use super::target::Target;
+use super::visibility::{Visibility, parse};
+use crate::auth::{Caller, FORBIDDEN};
+use crate::member::Member;
+use crate::reply::{PLAIN_VALUE, refused, unavailable};
+use crate::state::Gateway;
+use crate::write::authenticate_and_read;
+use crate::{audit, hosted, lockout, scope};
+
+const WRONG_SENDER: ProblemType =
+    ("unknown_member", StatusCode::FORBIDDEN, "The sender is not the caller's member", "sign with that member's key");
+
+/// An authenticated request of a hosted member, with its body.
+pub(super) struct Relayed {
+    reader: Reader,
+    caller: Caller,
+    /// The name of the caller's member.
+    name: String,
+    connection: Arc<Member>,
+    format: BodyFormat,
+    body: Vec<u8>,
+    received_at: Instant,
+}
+
+impl FromRequest<Gateway> for Relayed {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, gateway: &Gateway) -> Result<Self, Problem> {
+        let (mut parts, body) = request.into_parts();
+        let (caller, body, memory) = authenticate_and_read(gateway, &mut parts, body).await?;
+        let format = body_format(&parts.headers)?;
+        let Some(name) = caller.hosted_member().map(str::to_owned) else {
+            let text = format!("only a caller with `member` signs for itself; {} can use POST /v1/apply", caller.id());
+            return Err(Problem::new(FORBIDDEN, text));
+        };
+        let received_at = Instant::now();
+        let connection = gateway.member(&caller, received_at).await?;
+        let reader = Reader {
+            nodes: Arc::clone(&gateway.upstreams.own),
+            target: Target::new(&parts.uri, &HeaderMap::new(), false),
+            visibility: Visibility::new(caller.clone(), Arc::clone(&connection)),
+            is_strict: true,
+            gateway: gateway.clone(),
+            memory,
+            _places: gateway.shares.for_read(&caller, false)?,
+        };
+        Ok(Self { reader, caller, name, connection, format, body, received_at })
+    }
+}
+
+/// The JSON form of a signed transaction.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Submission {
+    transaction: String,
+}
+
+impl Relayed {
+    /// `POST /v1/transactions`.
+    pub(super) async fn submit(mut self) -> Result<Response, Problem> {
+        self.caller.count_write(self.body.len())?;
+        let transaction = self.transaction()?;
+        let id = transaction.id();
+        let body = transaction.body();
+        let operations = &body.operations;
+        RequestIds::current().set_transaction(|| Some(id.to_string()));
+        CurrentAccess::note(|line| {
+            line.set_target("id", id.to_string());
+            operations.iter().for_each(|operation| line.add_key(operation.namespace().as_str(), operation.key()));
+        });
+        let keys = Vec::from_iter(operations.iter().map(|it| (it.namespace(), it.key(), it.writes())));
+        hosted::require_scope(&self.connection, &self.caller, keys).await?;
+        if !self.is_sender(&body.sender).await? {
+            // A rotation must not turn an applied write into a refusal.
+            let answer = self.reader.fetch_transaction(&id.to_string()).await?;
+            return match answer.status {
+                StatusCode::OK if answer.field("member") == *self.name => answer.into_response(self.reader.memory),
+                StatusCode::OK | StatusCode::NOT_FOUND => Err(self.wrong_sender()),
+                _ => answer.into_response(self.reader.memory),
+            };
+        }
+        scope::protect_private_records(&self.connection, &self.caller, self.received_at, operations).await?;
+        let ledger = self.connection.ledgers.first();
+        ledger.client.refuse_plain_values(operations, ledger.timeout).await.map_err(|error| match error {
+            RulesError::PlainValue(_) => refused(PLAIN_VALUE, error.to_string()),
+            _ => unavailable(error.to_string()),
+        })?;
+        audit::relayed(self.caller.id(), &self.name, &transaction);
+        let Reader { nodes, mut target, mut memory, .. } = self.reader;
+        target.set_body("application/octet-stream", transaction.bytes().to_vec());
+        match nodes.submit(&target, &mut memory).await? {
+            Some(answer) if ledger.client.nodes_needed(nodes.own_slot(answer.node)) > 1 => {
+                answer.unconfirmed().into_response(memory)
+            }
+            Some(answer) => answer.into_response(memory),
+            None => {
+                let pending = memory.json(&json!({"id": id.to_string(), "status": "pending"}))?;
+                Ok((StatusCode::ACCEPTED, pending).into_response())
+            }
+        }
+    }
+
+    /// The transaction in the body. A node limits the bad signatures from one address, so none may reach it.
+    fn transaction(&mut self) -> Result<VerifiedTransaction, Problem> {
+        let mut bytes = std::mem::take(&mut self.body);
+        if self.format == BodyFormat::Json {
+            let submission = serde_json::from_slice::<Submission>(&bytes).ok();
+            let decoded = submission.and_then(|it| Base64::decode_vec(&it.transaction).ok());
+            bytes = decoded.ok_or_else(|| Problem::invalid("the body must be {\"transaction\": BASE64}"))?;
+        }
+        let transaction = SignedTransaction::decode(bytes).map_err(|error| Rejection::Malformed(error.to_string()))?;
+        transaction.verify().map_err(|_| Rejection::BadSignature.into())
+    }
+
+    /// `POST /v1/rules/try`.
+    pub(super) async fn try_rules(mut self) -> Result<Response, Problem> {
+        if self.format != BodyFormat::Json {
+            return Err(Problem::new(WRONG_MEDIA_TYPE, "the body must be application/json"));
+        }
+        let request: Value =
+            serde_json::from_slice(&self.body).map_err(|error| Problem::invalid(format!("invalid JSON: {error}")))?;
+        if request.get("legs").is_some() {
+            self.caller.refuse_hosted("and cannot try an intent")?;
+        }
+        let invalid = || Problem::invalid("give 'sender', and 'operations' that each have a 'namespace' and a 'key'");
+        let sender =
+            request.get("sender").and_then(Value::as_str).and_then(|key| key.parse().ok()).ok_or_else(invalid)?;
+        self.require_scope(&keys_in(&request, "operations").ok_or_else(invalid)?).await?;
+        let gateway = self.reader.gateway.clone();
+        let connection = Arc::clone(&self.connection);
+        // A trial reads the state, so it is refused as soon as a read would be.
+        lockout::require_member(
+            gateway.clone(),
+            self.caller.clone(),
+            connection,
+            Consistency::Linearizable,
+            self.received_at,
+        )
+        .await?;
+        if !self.is_sender(&sender).await? {
+            return Err(self.wrong_sender());
+        }
+        // The node gets what was checked, even if the body repeats a field.
+        self.reader.target.set_body("application/json", request.to_string().into_bytes());
+        let _turn = gateway.shares.for_trial(&self.caller).await;
+        let mut answer = self.reader.nodes.fetch(&self.reader.target, &mut self.reader.memory).await?;
+        let mut view = parse(&answer.body)?;
+        if answer.status == StatusCode::OK {
+            let reads = keys_in(&view, "reads").ok_or_else(|| unavailable("a node's answer lists no reads"))?;
+            // The answer has no name, because a second read can depend on the value of the first.
+            for read in reads.chunks(1) {
+                match self.require_scope(read).await {
+                    Err(problem) if problem.status() == StatusCode::FORBIDDEN => return Err(self.foreign_read(read)),
+                    checked => checked?,
+                }
+            }
+        } else if answer.field("code") == "read_on_other_shard" {
+            return Err(self.foreign_read(&[]));
+        } else if let Some(detail) = view.get_mut("detail") {
+            *detail = "a node has refused the trial".into();
+            answer.body = view.to_string().into_bytes();
+        }
+        answer.into_response(self.reader.memory)
+    }
+
+    async fn require_scope(&self, keys: &[NamedKey]) -> Result<(), Problem> {
+        let keys = Vec::from_iter(keys.iter().map(|(namespace, key, writes)| (namespace, key.as_slice(), *writes)));
+        hosted::require_scope(&self.connection, &self.caller, keys).await
+    }
+
+    async fn is_sender(&self, sender: &PublicKey) -> Result<bool, Problem> {
+        hosted::is_sender(&self.connection, &self.name, sender, self.received_at).await
+    }
+
+    fn wrong_sender(&self) -> Problem {
+        Problem::new(WRONG_SENDER, format!("the sender is not the key in force of the member '{}'", self.name))
+    }
+
+    fn foreign_read(&self, keys: &[NamedKey]) -> Problem {
+        let key =
+            String::from_iter(keys.iter().map(|(namespace, key, _)| format!("{namespace}/{}", key.escape_ascii())));
+        tracing::info!(caller = self.caller.id(), key, "a rule reads a key that a hosted member may not");
+        Problem::new(FORBIDDEN, "a rule reads a key that this token may not; the gateway's log names it")
+    }
+}
+
+/// A namespace, a key in it, and whether it is written.
+type NamedKey = (Namespace, Vec<u8>, bool);
+
+/// The keys of the operations or the reads in the list `field`.
+fn keys_in(object: &Value, field: &str) -> Option<Vec<NamedKey>> {
+    let key = |item: &Value| {
+        let key = match item.get("key")? {
+            Value::String(text) => text.clone().into_bytes(),
+            other => hex::decode(other.get("hex")?.as_str()?).ok()?,
+        };
+        let writes = item.get("kind").is_some_and(|kind| kind != "require");
+        Some((Namespace::new(item.get("namespace")?.as_str()?).ok()?, key, writes))
+    };
+    object.get(field)?.as_array()?.iter().map(key).collect()
+}
