@@ -8,6 +8,7 @@ use std::ops::Range;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::lines::{Lines, is_padding, too_long};
+use super::nested::{Enclosing, RecordsPath};
 use super::options::RecordFormat;
 use super::{InputError, MAX_RECORD_BYTES, Row, quoted};
 
@@ -57,6 +58,8 @@ pub(super) struct JsonRecords {
     lines: Lines,
     /// `None` for NDJSON.
     position: Option<JsonPosition>,
+    /// The objects around the array, with `--records`.
+    enclosing: Option<Enclosing>,
 }
 
 /// The parser's position between the records of a JSON document: the last token read. The numbers are the line of the
@@ -74,9 +77,9 @@ enum JsonPosition {
 }
 
 impl JsonRecords {
-    pub(super) fn new(lines: Lines, format: RecordFormat) -> Self {
+    pub(super) fn new(lines: Lines, format: RecordFormat, path: Option<RecordsPath>) -> Self {
         let position = (format == RecordFormat::Json).then_some(JsonPosition::Top);
-        Self { lines, position }
+        Self { lines, position, enclosing: path.map(Enclosing::new) }
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Row>, InputError> {
@@ -97,7 +100,12 @@ impl JsonRecords {
     }
 
     fn next_in_document(&mut self, mut position: JsonPosition) -> Result<Option<Row>, InputError> {
-        while let Some((line, character)) = self.lines.next_char()? {
+        loop {
+            if let Some(enclosing) = self.enclosing.as_mut().filter(|_| position == JsonPosition::Top) {
+                let Some(line) = enclosing.next_array(&mut self.lines)? else { break };
+                position = JsonPosition::Bracket(line);
+            }
+            let Some((line, character)) = self.lines.next_char()? else { break };
             position = match (position, character) {
                 _ if is_padding(character) => position,
                 (JsonPosition::Top, '[') => JsonPosition::Bracket(line),

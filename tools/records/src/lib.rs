@@ -19,6 +19,7 @@ mod header;
 mod input;
 mod json;
 mod lines;
+mod nested;
 mod options;
 mod row;
 mod survey;
@@ -70,7 +71,7 @@ pub struct Rows {
 
 enum RowSource {
     Table(Box<CsvRecords>),
-    Objects(JsonRecords),
+    Objects(Box<JsonRecords>),
 }
 
 /// How an input is read, whether guessed or given as an option.
@@ -93,6 +94,7 @@ impl Rows {
         let open = || Lines::open(input, options);
         let lines = open()?;
         let format = match options.format {
+            _ if options.records.is_some() => RecordFormat::Json,
             Some(format) => format,
             None => json::detect(open()?, input.is_named_csv())?,
         };
@@ -105,7 +107,9 @@ impl Rows {
         }
         let source = match format {
             RecordFormat::Csv => RowSource::Table(Box::new(CsvRecords::open(&open, options, key, &mut findings)?)),
-            RecordFormat::Ndjson | RecordFormat::Json => RowSource::Objects(JsonRecords::new(lines, format)),
+            RecordFormat::Ndjson | RecordFormat::Json => {
+                RowSource::Objects(Box::new(JsonRecords::new(lines, format, options.records.clone())))
+            }
         };
         Ok(Self { input: input.clone(), source, detected, findings, failed: false })
     }

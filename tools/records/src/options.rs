@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use clap::{Args, ValueEnum};
 
 use super::decode::Encoding;
+use super::nested::RecordsPath;
 
 /// How to read a file of records. The default detects everything from the content.
 #[derive(Args, Clone, Debug, Default)]
@@ -22,6 +23,9 @@ pub struct RecordFileArgs {
     /// Ignore these lines, such as a footer: a list of N, N-M or N- (to the end), separated by commas.
     #[arg(long, value_name = "LINES", value_delimiter = ',', value_parser = parse_lines)]
     pub(super) skip_lines: Vec<RangeInclusive<u64>>,
+    /// JSON: the records are in this array inside an object, such as `epcisBody.eventList`. Write `/a/b.c` if a name has a dot.
+    #[arg(long, value_name = "PATH", conflicts_with = "format")]
+    pub(super) records: Option<RecordsPath>,
     /// CSV: the character between fields, or `tab` (default: detected among comma, semicolon, tab and `|`).
     #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
     pub(super) delimiter: Option<u8>,

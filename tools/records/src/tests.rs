@@ -2,6 +2,7 @@
 
 mod keys;
 mod lookalikes;
+mod nested;
 
 use std::io::{Cursor, Read, Write, repeat};
 use std::path::Path;
