@@ -166,8 +166,10 @@ pub(crate) fn document() -> OpenApi {
     {
         operation.operation_id = Some("get_sender_proof".to_owned());
         operation.summary = Some("Get the sender proof for a receipt".to_owned());
-        operation.description =
-            Some("It names a sender that has joined or changed its key since the genesis.".to_owned());
+        operation.description = Some(
+            "It names a sender that is not in the genesis. Only for hosted members and tokens for all namespaces."
+                .to_owned(),
+        );
         operation.parameters.get_or_insert_default().truncate(1);
         if let Some(RefOr::T(response)) = operation.responses.responses.get_mut("200") {
             "The sender proof".clone_into(&mut response.description);
@@ -284,6 +286,10 @@ async fn read(
     let sender_of = uri.path().strip_suffix("/sender").filter(|_| kind == Kind::Transaction);
     if let Some(transaction) = sender_of {
         params.reject_unknown()?;
+        // The proof can be a whole membership block, which names every namespace.
+        if reader.visibility.caller.hosted_member().is_none() {
+            reader.visibility.caller.require_all(Access::Read)?;
+        }
         reader.target.path = format!("{transaction}/receipt");
     }
     let is_receipt = reader.target.path.ends_with("/receipt");

@@ -34,7 +34,11 @@ impl Shares {
     }
 
     pub(crate) fn for_read(&self, caller: &Caller, is_stream: bool) -> Result<Vec<Place>, Problem> {
-        is_stream.then_some(&self.streams).into_iter().chain([&self.reads]).map(|pool| pool.take(caller.id())).collect()
+        if !is_stream {
+            return Ok(vec![self.reads.take(caller.id())?]);
+        }
+        // They count apart from the caller's other reads, which they would otherwise stop.
+        Ok(vec![self.streams.take(caller.id())?, self.reads.take(&format!("{} in streams", caller.id()))?])
     }
 
     pub(crate) fn for_write(&self, caller: &Caller) -> Result<Place, Problem> {

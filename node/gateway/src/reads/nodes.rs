@@ -32,6 +32,11 @@ pub(super) const UNCONFIRMED: &str =
 
 type Failure = Box<dyn Error + Send + Sync>;
 
+/// A node has refused the gateway itself, and has not looked at the request.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct GatewayRefused(&'static str);
+
 /// The nodes of one ledger.
 pub(super) struct Nodes {
     pub(super) network: NetworkId,
@@ -171,27 +176,40 @@ impl Nodes {
         memory: &mut MemoryReservation,
     ) -> Result<Option<Answer>, Problem> {
         let mut last = None;
+        // An error after which its node may still execute the transaction.
+        let mut uncertain = None;
         let mut causes = Vec::new();
-        let mut may_have_arrived = false;
+        let mut is_unanswered = false;
         let order = self.nodes.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
         for (index, node) in order.take(self.nodes.len()) {
+            // This comes first, so that its failure does not count as one of the submission.
+            if node.slot.lock().is_none()
+                && let Err(error) = self.attempt(index, node, &Target::fixed("/v1/status"), memory).await
+            {
+                causes.push(format!("{}: {}", node.url, root_cause(&*error)));
+                continue;
+            }
             match self.attempt(index, node, target, memory).await {
-                Ok(answer) if answer.status.is_success() || answer.is_final() && !may_have_arrived => {
+                Ok(answer)
+                    if answer.status.is_success() || answer.is_final() && !is_unanswered && uncertain.is_none() =>
+                {
                     self.preferred.store(index, Ordering::Relaxed);
                     return Ok(Some(answer));
                 }
+                Ok(answer) if answer.leaves_outcome_open() => uncertain = Some(answer),
                 Ok(answer) => last = Some(answer),
                 Err(error) => {
-                    may_have_arrived |= !error.downcast_ref().is_some_and(reqwest::Error::is_connect);
+                    let is_unsent = error.downcast_ref().is_some_and(reqwest::Error::is_connect);
+                    is_unanswered |= !is_unsent && !error.is::<GatewayRefused>();
                     causes.push(format!("{}: {}", node.url, root_cause(&*error)));
                 }
             }
         }
-        if may_have_arrived {
+        if is_unanswered {
             tracing::warn!(causes = causes.join("; "), "the outcome of a relayed transaction is unknown");
             return Ok(None);
         }
-        last.map(Some).ok_or_else(|| self.unreachable(&causes))
+        uncertain.or(last).map(Some).ok_or_else(|| self.unreachable(&causes))
     }
 
     fn unreachable(&self, causes: &[String]) -> Problem {
@@ -277,8 +295,8 @@ impl Nodes {
                 if target.body.is_some() && !answer.headers.contains_key(header::WWW_AUTHENTICATE) => {}
             (202, Some("application/json")) if target.body.is_some() => {}
             // These are about the gateway, so the caller must not get them as its own.
-            (401 | 403, _) => return Err("it refuses the gateway's `token_file`, or needs one".into()),
-            (421, _) => return Err("its `http.hosts` does not list this host name".into()),
+            (401 | 403, _) => return Err(GatewayRefused("it refuses the gateway's `token_file`, or needs one").into()),
+            (421, _) => return Err(GatewayRefused("its `http.hosts` does not list this host name").into()),
             (200, Some("text/event-stream")) if target.is_stream() => {
                 answer.stream = Some(OpenStream { response, node: index });
                 return Ok(answer);
@@ -328,6 +346,11 @@ impl Answer {
 
     pub(super) fn is_json(&self) -> bool {
         self.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"))
+    }
+
+    /// Whether it is an error that a node can give for a transaction that it has taken.
+    fn leaves_outcome_open(&self) -> bool {
+        self.status.is_server_error() && !matches!(self.field("code").as_str(), Some("busy" | "disk_full"))
     }
 
     pub(super) fn is_final(&self) -> bool {

@@ -96,7 +96,7 @@ impl Relayed {
             let answer = self.reader.fetch_transaction(&id.to_string()).await?;
             return match answer.status {
                 StatusCode::OK if answer.field("member") == *self.name => answer.into_response(self.reader.memory),
-                StatusCode::OK | StatusCode::NOT_FOUND => Err(self.wrong_sender()),
+                status if status == StatusCode::OK || answer.field("code") == "not_found" => Err(self.wrong_sender()),
                 _ => answer.into_response(self.reader.memory),
             };
         }

@@ -1,6 +1,7 @@
 //! Hosted members, which sign for themselves and reach the ledger only through a gateway.
 
-use std::io::ErrorKind;
+use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::net::TcpListener;
 use std::time::Duration;
 
 use quipu_client::plan::parse_operation;
@@ -200,7 +201,10 @@ fn a_write_has_one_outcome_across_a_restart_and_a_rotation_and_a_revocation_lock
     for (route, file) in [("receipt", "lot.receipt"), ("sender", "lot.receipt.sender")] {
         market.network.write(file, market.gateway.get(&format!("/v1/transactions/{id}/{route}")).body);
     }
-    assert_has(&market.network.run_text("receipt verify lot.receipt --genesis genesis.toml").expect(0).out, "farm-a (");
+    assert_has(
+        &market.network.run_text("receipt verify lot.receipt --genesis genesis.toml").expect(0).out,
+        "farm-a of development, who was given",
+    );
 
     let mut stream = market.watch("namespace=farm-a");
     market.network.ok("member revoke farm-a --alone");
@@ -225,6 +229,48 @@ fn bytes_per_day_limit_relayed_and_signed_writes() {
     };
     assert_eq!(statuses("relayed --key host.key --member farm-a"), [200, 429]);
     assert_eq!(statuses("signed --key client.key"), [200, 429]);
+}
+
+/// The URL of a server that passes for a node, and answers each submission with a problem, or with nothing if `status` is 0.
+fn failing_node(network: String, status: u16, code: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten().map(BufReader::new) {
+            let head =
+                Vec::from_iter(stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            stream.read_exact(&mut vec![0; length.unwrap_or(0)]).unwrap();
+            let (status, kind, body) = match length {
+                None => (200, "json", json!({"network": network})),
+                Some(_) if status == 0 => continue,
+                Some(_) => (status, "problem+json", json!({"code": code})),
+            };
+            let head = format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Type: application/{kind}");
+            write!(stream.get_mut(), "{head}\r\n\r\n{body}").unwrap();
+        }
+    });
+    url
+}
+
+#[test]
+fn a_refusal_is_final_only_if_no_node_may_have_taken_the_transaction() {
+    let mut market = Market::start(Network::up(1));
+    let bytes = market.sign("farm-a.key", &lot("farm-a", "lot"));
+    let id = text(&market.gateway.get("/v1/status").expect(200)["network"]);
+    let node = |status, code| failing_node(id.clone(), status, code);
+    let callers = std::fs::read_to_string(market.network.path("gw/gateway.toml")).unwrap();
+    for (urls, status) in [
+        (vec![node(503, "busy"), node(403, "unknown_member")], 403),
+        (vec![node(503, "stopping"), node(403, "unknown_member")], 503),
+        (vec![node(0, ""), node(403, "unknown_member")], 202),
+        (vec![node(401, "unauthorized"), failing_node("another".to_owned(), 0, "")], 503),
+    ] {
+        market.gateway.kill();
+        market.network.write("gw/gateway.toml", format!("{callers}\n[reads]\nurls = {}\n", json!(urls)));
+        market.gateway.restart();
+        market.send(&bytes).expect(status);
+    }
 }
 
 const PYTHON: &str = r#"

@@ -47,6 +47,7 @@ fn the_filter_member_shows_nothing_of_other_namespaces() {
     assert_eq!(read(&format!("member={key}&only=transactions"), "")[0], events[..1]);
     assert_eq!(read("member=rival&only=blocks", "")[0], events[1..]);
     assert_eq!(read("member=rival", &events[0])[0], events[1..]);
+    api.get(&format!("/v1/transactions/{}/sender", text(&shared["id"])), &[]).refused(403, "forbidden");
     api.get("/v1/events?member=nobody", &[]).refused(404, "not_found");
 }
 
@@ -63,7 +64,10 @@ fn one_callers_streams_leave_room_for_the_others() {
     let streams = Vec::from_iter(std::iter::from_fn(|| open(&leaking)));
     assert_eq!(streams.len(), 6);
     let other = Api::of(&gateway);
-    let _stream = open(&other).unwrap();
+    let third = network.ok("gateway token add third --dir gateway --key client.key --access read --namespace default");
+    let third = Api::new(gateway.address, &text(&third["token"]));
+    let more = [&other, &third].map(|api| Vec::from_iter(std::iter::from_fn(|| open(api))));
+    assert_eq!(more.each_ref().map(Vec::len), [3, 2]);
     for api in [&other, &leaking] {
         api.ok("/v1/state/default");
     }
