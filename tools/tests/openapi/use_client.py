@@ -71,7 +71,11 @@ def use_state():
     assert refusal(lambda: state.get_state("local", "missing")) == "not_found"
     apply("deeds", {"op": "put", "key": "plot", "value": "1"})
     assert state.get_owner("deeds", "plot").owner
-    assert generated.RulesApi(client).get_rules("deals").rules
+    rules = generated.RulesApi(client)
+    assert rules.get_rules("deals").rules
+    assert not rules.get_rules_of_namespace_try().rules
+    # Only a hosted member may use this route.
+    assert refusal(lambda: rules.try_rules(generated.TrialRequest())) == "forbidden"
     return written
 
 
@@ -85,6 +89,8 @@ def use_chain(written):
     assert transactions.get_transaction(written.id).operations[0].actual_instance.kind == "put"
     assert written.id in transactions.find_transactions(written.id[:16]).to_json()
     Path("receipt").write_bytes(transactions.get_receipt(written.id))
+    assert b"client" in transactions.get_sender_proof(written.id)
+    assert refusal(lambda: transactions.submit_transaction(generated.Submission(transaction=""))) == "forbidden"
     assert written.id in [item.id for item in blocks.get_block(written.height).transactions]
     assert blocks.list_blocks().blocks
     assert written.id in [item.id for item in transactions.list_transactions(namespace="local").transactions]
