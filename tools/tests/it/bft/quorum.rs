@@ -42,8 +42,10 @@ fn voters_with_full_disks_do_not_count_towards_the_quorum() {
             assert!(!is_named || (doctor.code != Some(0) && quorum["verdict"] == "wrong"), "{quorum}");
             is_named
         });
+        // A voter that has just restarted gives the same count while the node still takes it to be down.
+        let names_both = |reason: &str| reason.contains(count) && reason.matches("has a full disk").count() == 2;
         wait_until("the node's readiness fails for that reason", || {
-            get("/readyz").json()["reason"].as_str().is_some_and(|reason| reason.contains(count))
+            get("/readyz").json()["reason"].as_str().is_some_and(names_both)
         });
         let able = count.split(' ').next().unwrap();
         assert_has(&String::from_utf8_lossy(&get("/metrics").body), &format!("\nquipu_signing_voters {able}\n"));
