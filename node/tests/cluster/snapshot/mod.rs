@@ -181,7 +181,11 @@ async fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_en
     network.launch(3);
     let newcomer = client_of(&network, slot, &file);
     network.in_role(&newcomer, 3, "learner").await;
-    assert!(network.logged(3).contains("state sync complete"));
+    // A kill may come between the installation and its line in the log. But only a snapshot gives a node blocks
+    // before it first starts.
+    let log = network.logged(3);
+    let first_start = log.lines().find(|line| line.contains("node started")).unwrap();
+    assert!(first_start.contains(" tip=") && !first_start.contains(" tip=0@"), "{log}");
     // What it does not know it does not deny.
     let early = RequestBody::Block { height: Some(Height(3)) };
     let answer = call_with_leader(&newcomer, slot, &early).await;
