@@ -286,7 +286,14 @@ fn a_new_vault_in_s3_is_logged_and_keeps_nothing_of_an_unsigned_put_or_an_erased
 
 #[test]
 fn an_erasure_by_a_path_that_a_proxy_may_have_changed_is_refused() {
-    let (_network, gateway) = start();
+    let (network, gateway) = start();
+    // The second alias comes after all these.
+    let record = json!({"owner": "development", "readers": ["development"], "erased": false}).to_string();
+    for batch in 0..20 {
+        let put = |number| json!({"op": "put", "key": format!(".access/a{batch}-{number}"), "value": record});
+        network.write("keys.json", json!(Vec::from_iter((0..500).map(put))).to_string());
+        network.ok("tx apply keys.json --namespace deals");
+    }
     let send = |method, key: &str| {
         let body: &[u8] = if method == "PUT" { br#"{"value": "x"}"# } else { b"" };
         gateway.send(method, &format!("/v1/private/deals/{key}"), &[], body)
