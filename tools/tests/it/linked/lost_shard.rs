@@ -126,19 +126,25 @@ fn keys_that_a_lost_source_has_handed_over_are_kept_and_stay_deleted() {
     net.ok(&format!("shard add south {WAIT}"));
     net.ok_all(&[&format!("tx put {} first", keys[0]), &format!("shard remove south {WAIT}")]);
     keys.iter().for_each(|key| drop(net.ok(&format!("tx put {key} second"))));
-    for request in net.ok("shard remove shard2 --sign removal")["requests"].rows() {
-        send(&net, request);
-    }
-    let runtime = quipu_client::transport::runtime().unwrap();
-    runtime.block_on(async { begin_move(super::shards::connect(&net).await, shard2, shard1, &keys).await });
-    stop(&net, "shard2");
-    net.ok("shard remove shard2 --lost --timeout 10s");
+    lose_shard2_while_it_moves(&net, &keys);
 
     net.run_text(&format!("shard add south --adopt-lost-buckets {WAIT}")).complains(2, "has never been a shard");
     net.ok(&format!("shard add new --adopt-lost-buckets {WAIT}"));
     assert_eq!(scan(&net), [(keys[0].clone(), "second".to_owned())].into());
     net.ok_all(&[&format!("tx delete {}", keys[0]), &format!("shard remove new {WAIT}")]);
     assert_eq!(scan(&net), BTreeMap::new());
+}
+
+/// Begins to move `keys` to shard1, and then declares their source lost.
+fn lose_shard2_while_it_moves(net: &Network, keys: &[String; 2]) {
+    for request in net.ok("shard remove shard2 --sign removal")["requests"].rows() {
+        send(net, request);
+    }
+    let [target, source] = ["shard1", "shard2"].map(|name| id(net, name));
+    let runtime = quipu_client::transport::runtime().unwrap();
+    runtime.block_on(async { begin_move(super::shards::connect(net).await, source, target, keys).await });
+    stop(net, "shard2");
+    net.ok("shard remove shard2 --lost --timeout 10s");
 }
 
 /// An adoption that has yet to move the buckets on. It has deleted a key of which the next target has a hidden copy.
@@ -155,13 +161,7 @@ fn delete_during_adoption() -> (Network, String) {
     net.ok_all(&["key generate viewer.key", "member add viewer viewer.key"]);
     net.write("rules.toml", "[rule.own]\non = ['delete']\ncheck = \"sender.member != 'viewer'\"\nmessage = 'No.'\n");
     net.ok(&format!("rules set rules.toml --namespace default {WAIT}"));
-    for request in net.ok("shard remove shard2 --sign removal")["requests"].rows() {
-        send(&net, request);
-    }
-    let runtime = quipu_client::transport::runtime().unwrap();
-    runtime.block_on(async { begin_move(super::shards::connect(&net).await, shard2, shard1, &keys).await });
-    stop(&net, "shard2");
-    net.ok("shard remove shard2 --lost --timeout 10s");
+    lose_shard2_while_it_moves(&net, &keys);
     for round in ["first", "second"] {
         let requests = net.ok(&format!("shard add new --adopt-lost-buckets --sign {round} {WAIT}"));
         requests["requests"].rows().iter().for_each(|request| send(&net, request));
