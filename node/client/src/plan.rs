@@ -58,7 +58,7 @@ pub use self::error::PlanError;
 pub use self::explain::Refusal;
 #[cfg(feature = "plan")]
 pub use self::file::{ParseError, parse_field, parse_file, parse_operation};
-pub use self::former_issuer::made_by_former_issuers;
+pub use self::former_issuer::{FormerPayments, made_by_former_issuers};
 pub use self::id_scope::{IdScope, adopt_used_form, payer};
 pub use self::owners::{Kinds, namesakes, owners_in};
 pub use self::prepared::Prepared;
@@ -168,20 +168,28 @@ impl Plan {
             Step::Instruction(draft) => {
                 context.require_level(&draft.action).await?;
                 let earlier = instructions_of(&self.steps);
+                if let (Some(_), DraftAction::Transfer(payment)) = (&draft.id, &draft.action) {
+                    // A written id may be that of a former issuer's issue.
+                    context.reread_issuer(&draft.namespace, &payment.asset).await?;
+                }
                 let mut prepared = draft.prepare(context, &earlier).await?;
+                let mut unchecked = BTreeSet::new();
                 if let Some(id) = draft.id.as_ref().filter(|_| !context.is_offline()) {
                     let assets = context.assets(&draft.namespace).await?;
                     adopt_used_form(&assets, &mut prepared, id, &BTreeMap::new()).await?;
                     // The ledger refuses any other signer, and that is the error to show.
-                    if context.acts_for(&prepared.id.owner)
-                        && let Some(Some(made)) = Box::pin(made_by_former_issuers(&assets, &[&prepared])).await?.pop()
-                    {
-                        (prepared.id, prepared.instruction) = made;
-                        prepared.is_former_issuers = true;
+                    if context.acts_for(&prepared.id.owner) {
+                        let mut former = Box::pin(made_by_former_issuers(&assets, &[&prepared])).await?;
+                        if let Some(Some(made)) = former.made.pop() {
+                            (prepared.id, prepared.instruction) = made;
+                            prepared.is_former_issuers = true;
+                        }
+                        unchecked = former.warnings;
                     }
                 }
                 context.check_namesake(draft, &prepared).await?;
                 review = Box::pin(Review::of(context, &prepared, &earlier, draft.replaces_freeze)).await?;
+                review.warnings.extend(unchecked);
                 if prepared.is_former_issuers {
                     review.precondition = Some(former_issuer::precondition(&prepared.namespace, &prepared.id));
                 }

@@ -82,6 +82,18 @@ class Checks(unittest.TestCase):
             heir.accept_issuer()
             self.assertEqual(heir.transfer(1, payee="client/till", id="deposit")["id"], issued["id"])
 
+        # A node that joined from a snapshot refuses to read the past.
+        self.assertNotIn("warnings", heir.issue(1, payee="client/till", id="checked"))
+        get = heir.client.get
+
+        def get_present(*arguments, at=None, **options):
+            if at is not None:
+                raise quipu.Refused(404, {"code": "not_known_here"})
+            return get(*arguments, **options)
+
+        with mock.patch.object(heir.client, "get", get_present), self.assertLogs("quipu"):
+            self.assertIn("is not recognised", heir.issue(1, payee="client/till", id="unchecked")["warnings"][0])
+
     def test_warnings_are_about_the_record_that_an_instruction_has_really_replaced(self):
         mint, rival = (Asset(self.ledger.client(), "cash", "CHF") for _ in range(2))
         mint.define(decimals=0)

@@ -3,6 +3,7 @@
 mod allowances;
 mod back_office;
 mod controls;
+mod former_issuers;
 mod repeated_imports;
 
 use std::fs;

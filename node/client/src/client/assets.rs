@@ -142,6 +142,13 @@ impl Client {
     }
 }
 
+/// The accounts that have taken an asset over, newest first.
+pub(crate) struct LaterIssuers {
+    pub(crate) accounts: Vec<Account>,
+    /// Whether a node has the state from before the last of them. One that joined from a snapshot may not.
+    pub(crate) is_complete: bool,
+}
+
 impl Assets {
     /// The namespace that holds the instructions.
     #[must_use]
@@ -261,22 +268,23 @@ impl Assets {
         self.value(&RecordKey::Issuer(asset.clone()), at).await
     }
 
-    /// The accounts that have taken the asset over, newest first, as far back as a node has the state. Unlike a history,
-    /// these reads need no pruned block.
-    pub(crate) async fn later_issuers(&self, asset: &Name) -> Result<Vec<Account>, ReadError> {
+    /// Reads who has taken the asset over. Unlike a history, these reads need no pruned block.
+    pub(crate) async fn later_issuers(&self, asset: &Name) -> Result<LaterIssuers, ReadError> {
         let key = RecordKey::Issuer(asset.clone());
-        let mut issuers = Vec::new();
+        let mut accounts = Vec::new();
         let mut at = None;
         loop {
             let found = match self.read::<Account>(&self.balances, &key, at).await {
-                Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => None,
+                Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => {
+                    return Ok(LaterIssuers { accounts, is_complete: false });
+                }
                 found => found?,
             };
             // Heights must decrease, so that a faulty node cannot cause an endless loop.
             let Some(found) = found.filter(|it| at.is_none_or(|at| it.version.height <= at)) else {
-                return Ok(issuers);
+                return Ok(LaterIssuers { accounts, is_complete: true });
             };
-            issuers.push(found.value);
+            accounts.push(found.value);
             at = Some(found.version.height.previous().unwrap_or(Height::ZERO));
         }
     }

@@ -30,6 +30,8 @@ enum NodeAttemptState {
     Unavailable(String),
     /// The node lacks the block that a read needs.
     Pruned(String),
+    /// The node's own chain does not list it.
+    Removed(String),
     /// The client's key is not in the node's membership.
     UnknownClientKey,
     /// The node and the client disagree about the protocol.
@@ -188,10 +190,16 @@ impl<'a> RetryState<'a> {
                 if matches!(reason, Unavailable::Invalid(_) | Unavailable::NotAllowed) && self.transaction.is_none() {
                     return RetryAction::Return(response);
                 }
-                let is_pruned = matches!(reason, Unavailable::NotKnownHere { .. }) && self.transaction.is_none();
-                let state = if is_pruned { NodeAttemptState::Pruned } else { NodeAttemptState::Unavailable };
+                let state = match reason {
+                    Unavailable::NotKnownHere { .. } if self.transaction.is_none() => NodeAttemptState::Pruned,
+                    Unavailable::NotAMember => NodeAttemptState::Removed,
+                    _ => NodeAttemptState::Unavailable,
+                };
                 self.set_node_state(node, state(reason.to_string()));
-                self.last_response = Some(response);
+                // The answer of a node that has left says less than any other.
+                if *reason != Unavailable::NotAMember || self.last_response.is_none() {
+                    self.last_response = Some(response);
+                }
                 RetryAction::TryNextNode
             }
             ResponseBody::Rejected(Rejection::Busy { retry_after_ms }) => {
@@ -236,11 +244,12 @@ impl<'a> RetryState<'a> {
         };
         let states = || self.nodes.iter().take(count).map(|(_, state)| state);
         let has_pruned = |state: &NodeAttemptState| matches!(state, NodeAttemptState::Pruned(_));
+        let is_outside = |state: &NodeAttemptState| is_foreign(state) || matches!(state, NodeAttemptState::Removed(_));
         let is_pruned = states().any(has_pruned)
             && self
                 .nodes
                 .iter()
-                .all(|(_, state)| has_pruned(state) || is_foreign(state) || (self.returns_pruned && has_failed(state)));
+                .all(|(_, state)| has_pruned(state) || is_outside(state) || (self.returns_pruned && has_failed(state)));
         is_pruned || states().all(is_foreign) || (states().all(has_failed) && states().any(has_refused))
     }
 
@@ -287,6 +296,7 @@ impl<'a> RetryState<'a> {
                 | NodeAttemptState::KeyMismatch(detail)
                 | NodeAttemptState::OtherNetwork(detail)
                 | NodeAttemptState::Unavailable(detail)
+                | NodeAttemptState::Removed(detail)
                 | NodeAttemptState::Pruned(detail) => detail.clone(),
                 NodeAttemptState::UnknownClientKey => CloseCode::Stranger.meaning().to_owned(),
                 NodeAttemptState::Protocol(detail) => format!("protocol error: {detail}"),

@@ -1,6 +1,6 @@
 //! What a plan needs to know about a network: its membership, and the definitions of its assets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ pub struct AssetContext {
     definitions: BTreeMap<(Namespace, Name), AssetDefinition>,
     /// The issuers who have taken over any of those assets.
     later_issuers: BTreeMap<(Namespace, Name), Account>,
+    /// The assets that were read for an earlier transaction, and may have been taken over since.
+    read_earlier: BTreeSet<(Namespace, Name)>,
 }
 
 impl AssetContext {
@@ -77,6 +79,7 @@ impl AssetContext {
             namespaces: BTreeMap::new(),
             definitions: BTreeMap::new(),
             later_issuers: BTreeMap::new(),
+            read_earlier: BTreeSet::new(),
         }
     }
 
@@ -85,6 +88,18 @@ impl AssetContext {
     pub(super) fn forget_later_issuers(&mut self) {
         let taken_over = std::mem::take(&mut self.later_issuers);
         self.definitions.retain(|asset, _| !taken_over.contains_key(asset));
+        self.read_earlier = self.definitions.keys().cloned().collect();
+    }
+
+    /// Reads whether an asset has been taken over since an earlier transaction. The first take-over fails no guard.
+    pub(super) async fn reread_issuer(&mut self, namespace: &Namespace, asset: &Name) -> Result<(), PlanError> {
+        if self.read_earlier.remove(&(namespace.clone(), asset.clone()))
+            && !self.is_offline()
+            && let Some(issuer) = self.assets(namespace).await?.later_issuer(asset, None).await?
+        {
+            self.assume_issuer(namespace, asset, issuer);
+        }
+        Ok(())
     }
 
     pub(super) const fn is_offline(&self) -> bool {

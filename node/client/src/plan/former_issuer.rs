@@ -10,6 +10,7 @@ use quipu_crypto::id::Height;
 use quipu_ledger::asset::{Account, AssetAction, Instruction, InstructionId};
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::policy::Name;
 
 use super::Prepared;
 use super::id_scope::payer;
@@ -23,16 +24,23 @@ pub(super) const TAKE_OVER_WARNINGS: [&str; 2] = [
     "a program of release 0.5 or earlier pays again if it repeats a former issuer's issue or forced transfer",
 ];
 
-/// For each of `wanted`, the same payment by a former issuer. It is `None` unless that is an issue or a forced transfer in an
-/// asset that has been taken over, and its owner has not used the id itself. All must be in the namespace of `assets`.
+/// The result of [`made_by_former_issuers`].
+#[doc(hidden)] // For the command line.
+#[non_exhaustive]
+pub struct FormerPayments {
+    /// For each payment, the same one by a former issuer. It is `None` unless that is an issue or a forced transfer in an
+    /// asset that has been taken over, and its owner has not used the id itself.
+    pub made: Vec<Option<(InstructionId, Instruction)>>,
+    /// One for each asset in which an issuer that no node knows may have made another of the payments.
+    pub warnings: BTreeSet<String>,
+}
+
+/// Looks for the payments `wanted` among those of former issuers. All must be in the namespace of `assets`.
 ///
 /// # Errors
 /// [`ReadError`].
 #[doc(hidden)] // For the command line.
-pub async fn made_by_former_issuers(
-    assets: &Assets,
-    wanted: &[&Prepared],
-) -> Result<Vec<Option<(InstructionId, Instruction)>>, ReadError> {
+pub async fn made_by_former_issuers(assets: &Assets, wanted: &[&Prepared]) -> Result<FormerPayments, ReadError> {
     let follows_issuer = |it: &Prepared| it.later_issuer.is_some() && is_by_issuer(&it.instruction, it.issuer());
     let mut issuers = BTreeMap::new();
     for prepared in wanted.iter().filter(|it| follows_issuer(it)) {
@@ -40,14 +48,19 @@ pub async fn made_by_former_issuers(
             entry.insert(assets.later_issuers(&prepared.instruction.asset).await?);
         }
     }
+    let issuers_of = |it: &Prepared| issuers.get(&it.instruction.asset).filter(|_| follows_issuer(it));
     let lookups = wanted.iter().map(|it| {
-        let later = issuers.get(&it.instruction.asset).filter(|_| follows_issuer(it));
+        let later = issuers_of(it);
         async move {
             let Some(later) = later else { return Ok(None) };
-            find(assets, &it.definition.issuer, later, &it.id, &it.instruction).await
+            find(assets, &it.definition.issuer, &later.accounts, &it.id, &it.instruction).await
         }
     });
-    read_all(Vec::from_iter(lookups)).await
+    let made = read_all(Vec::from_iter(lookups)).await?;
+    let unmade = wanted.iter().zip(&made).filter(|(_, made)| made.is_none()).map(|(it, _)| it);
+    let unchecked = unmade.filter(|it| issuers_of(it).is_some_and(|later| !later.is_complete));
+    let warnings = unchecked.map(|it| unknown_issuers_warning(&it.instruction.asset)).collect();
+    Ok(FormerPayments { made, warnings })
 }
 
 /// Whether `instruction` is an issue of `issuer`, or a forced transfer.
@@ -119,4 +132,12 @@ pub(super) fn precondition(namespace: &Namespace, id: &InstructionId) -> Operati
 /// The warning for a repetition of the payment `id`.
 pub(super) fn warning(InstructionId { owner, id }: &InstructionId) -> String {
     format!("the former issuer {owner} has made the payment {id}, so it is not made again; a new id pays again")
+}
+
+/// The warning for a payment that could not be looked for among those of all former issuers of `asset`.
+pub(super) fn unknown_issuers_warning(asset: &Name) -> String {
+    format!(
+        "the nodes lack the state from before a take-over of {asset}, so a payment that repeats one of an issuer \
+         between the first and the current one is not recognised; ask a node with the whole history"
+    )
 }

@@ -43,14 +43,16 @@ impl Writer {
         if let Some(used) = id_scope::used_form(&assets, id, written, instruction, &|_, _| false).await? {
             return Ok((vec![instruction.to_put(namespace, &used)], Vec::new()));
         }
-        if follows_issuer
-            && let later = assets.later_issuers(asset.name()).await?
-            && let Some((former, made)) = former_issuer::find(&assets, first, &later, id, instruction).await?
-        {
+        if !follows_issuer {
+            return Ok((put_under(id), Vec::new()));
+        }
+        let later = assets.later_issuers(asset.name()).await?;
+        if let Some((former, made)) = former_issuer::find(&assets, first, &later.accounts, id, instruction).await? {
             let operations = vec![former_issuer::precondition(namespace, &former), made.to_put(namespace, &former)];
             return Ok((operations, vec![former_issuer::warning(&former)]));
         }
-        Ok((put_under(id), Vec::new()))
+        let unchecked = (!later.is_complete).then(|| former_issuer::unknown_issuers_warning(asset.name()));
+        Ok((put_under(id), Vec::from_iter(unchecked)))
     }
 
     async fn review(

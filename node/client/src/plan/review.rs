@@ -33,7 +33,7 @@ pub(super) struct Review {
     /// Requires the record that was read to be unchanged.
     pub(super) precondition: Option<Operation>,
     pub(super) replaced: Option<Replaced>,
-    warnings: Vec<String>,
+    pub(super) warnings: Vec<String>,
     /// Warnings of other allowances with which the spender can still draw, each with its record.
     remaining: Vec<(RecordKey, String)>,
     /// The record and the message, if the instruction repeats one whose effect has since been undone.

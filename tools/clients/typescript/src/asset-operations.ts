@@ -147,6 +147,11 @@ export class AssetOperations {
     checkMethods("AssetOperations", this.prototype, INSTRUCTIONS);
   }
 
+  /** @internal Reads the asset again, so that the next operations are built from its present state. */
+  static async refresh(operations: AssetOperations): Promise<void> {
+    await operations.#reader.current();
+  }
+
   constructor(client: Client, directory: Directory, namespace: string, name: string) {
     [this.#client, this.#directory, this.#namespace, this.#name] = [client, directory, namespace, name];
     this.#reader = new AssetReader(client, namespace, name);

@@ -29,6 +29,7 @@ export class AssetReader {
   readonly #name: string;
   #state: AssetState | null = null;
   #readAt = 0;
+  #stateFrom = 0;
 
   constructor(client: Client, namespace: string, name: string) {
     this.#client = client;
@@ -38,17 +39,31 @@ export class AssetReader {
 
   /** Null if the asset is not defined. */
   async current(): Promise<AssetState | null> {
-    this.#readAt = performance.now(); // set first, so that concurrent calls of `cached` do not all read
-    this.#state = await this.#read();
-    return this.#state;
+    const began = performance.now();
+    this.#readAt = began; // set first, so that concurrent calls of `cached` do not all read
+    const state = await this.#read();
+    // A slow read must not replace the result of a later one.
+    if (began >= this.#stateFrom) {
+      this.#state = state;
+      this.#stateFrom = began;
+    }
+    return state;
+  }
+
+  /** The owners of the former issuers that a node knows, except the current issuer's. The first is always known. */
+  async formerOwners(asset: Guarded): Promise<Owner[]> {
+    const issuers = [asset.definition.issuer, ...(await this.laterIssuers()).accounts];
+    const owners = new Map(issuers.map(({ owner }) => [owner.join(":"), owner]));
+    owners.delete(issuerOf(asset).owner.join(":"));
+    return [...owners.keys()].sort().map((name) => owners.get(name)!);
   }
 
   /**
-   * The owners of the former issuers, except the current issuer's, as far back as a node has the state. The first is
-   * always known. Unlike a history, these reads need no pruned block.
+   * The accounts that have taken the asset over, and whether a node has the state to know them all. Unlike a history,
+   * these reads need no pruned block.
    */
-  async formerOwners(asset: Guarded): Promise<Owner[]> {
-    const found = [asset.definition.issuer];
+  async laterIssuers(): Promise<{ accounts: Account[]; isComplete: boolean }> {
+    const accounts: Account[] = [];
     const namespace = `${this.#namespace}.balance`;
     try {
       for (let at: bigint | undefined; ;) {
@@ -58,17 +73,16 @@ export class AssetReader {
         const height = BigInt(record.version.height);
         // Heights must decrease, so that a faulty node cannot cause an endless loop.
         if (height < 1n || (at !== undefined && height > at)) break;
-        found.push(decode(Account, toBytes(record.value)));
+        accounts.push(decode(Account, toBytes(record.value)));
         at = height - 1n;
       }
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       // A proxy may pass on only the routes of assets.
       if (error.code !== "not_known_here" && ![403, 404].includes(error.status)) throw error;
+      return { accounts, isComplete: error.code !== "not_known_here" };
     }
-    const owners = new Map(found.map(({ owner }) => [owner.join(":"), owner]));
-    owners.delete(issuerOf(asset).owner.join(":"));
-    return [...owners.keys()].sort().map((name) => owners.get(name)!);
+    return { accounts, isComplete: true };
   }
 
   /**

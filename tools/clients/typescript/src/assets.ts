@@ -155,7 +155,9 @@ export class Asset {
   }
 
   /** Pays at once. */
-  transfer(amount: Amount, options: TransferOptions & SubmitOptions): Promise<Applied> {
+  async transfer(amount: Amount, options: TransferOptions & SubmitOptions): Promise<Applied> {
+    // The payer may have just become the issuer, and this may repeat its predecessor's issue.
+    await AssetOperations.refresh(this.operations);
     return this.#submit(this.operations.transfer(amount, options), options);
   }
 

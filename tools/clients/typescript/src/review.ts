@@ -89,7 +89,8 @@ export class Review {
         // The payment is made, and a proxy that hides the membership must not cause a warning for each one.
         await this.#checkPayee(paymentOf(put.action).payee!).catch(() => {});
       }
-      if (applied.repeated && (kind === "transfer" || kind === "order")) await this.#checkFormerIssuer(put);
+      if (!isByLaterIssuer(this.#operations, put)) continue;
+      await (applied.repeated ? this.#checkFormerIssuer(put) : this.#checkUnknownIssuers(put));
     }
     // Names are chosen by other members, and must not imitate further lines of a log.
     const warnings = [...this.#warnings].map(escaped).sort();
@@ -208,13 +209,28 @@ export class Review {
       );
     });
   }
+
+  #checkUnknownIssuers({ namespace, asset }: InstructionPut): Promise<void> {
+    return this.#check("whether a former issuer has made this payment", async () => {
+      if ((await new AssetReader(this.#client, namespace, asset).laterIssuers()).isComplete) return;
+      this.#warnings.add(
+        `the nodes lack the state from before a take-over of ${asset}, so a payment that repeats one of an issuer ` +
+          "between the first and the current one is not recognised; ask a node with the whole history",
+      );
+    });
+  }
+}
+
+/** Whether `put` is an issue or a forced transfer in an asset that has been taken over. */
+function isByLaterIssuer(operations: Operation[], put: InstructionPut): boolean {
+  const [issuer] = operations.flatMap((operation) => guardedIssuer(operation, put) ?? []);
+  const [kind, content] = put.action;
+  return issuer !== undefined && (kind === "order" || (kind === "transfer" && isSameAccount(content.payer, issuer)));
 }
 
 /** Whether `put` is an issue or a forced transfer that the current issuer signs under the id of another owner. */
 export async function isOfFormerIssuer(client: Client, operations: Operation[], put: InstructionPut): Promise<boolean> {
-  const [issuer] = operations.flatMap((operation) => guardedIssuer(operation, put) ?? []);
-  const [kind, content] = put.action;
-  if (!issuer || !(kind === "order" || (kind === "transfer" && isSameAccount(content.payer, issuer)))) return false;
+  if (!isByLaterIssuer(operations, put)) return false;
   const directory = Directory.continued(client);
   if (await directory.actsFor(put.id.owner)) return false;
   const asset = await new AssetReader(client, put.namespace, put.asset).current();

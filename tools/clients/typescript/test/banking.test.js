@@ -153,6 +153,14 @@ test("a cached asset survives take-overs", live, async (t) => {
   await mint.setIssuer("bob/mint");
   await bob.acceptIssuer("bob/mint");
   await refused("id_used", bob.issue(1n, { payee: "alice", id: "ts-4" }));
+
+  // A node that joined from a snapshot refuses to read the past.
+  assert.equal((await bob.issue(1n, { payee: "alice", id: "ts-5" })).warnings, undefined);
+  const get = bob.client.get.bind(bob.client);
+  t.mock.method(bob.client, "get", (key, options) =>
+    options?.at ? Promise.reject(new quipu.Refused(404, { code: "not_known_here" })) : get(key, options),
+  );
+  assert.match((await bob.issue(1n, { payee: "alice", id: "ts-6" })).warnings[0], /is not recognised/);
 });
 
 test("statements and histories are filtered and reversed across pages", live, async (t) => {

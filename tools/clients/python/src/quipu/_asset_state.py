@@ -37,17 +37,26 @@ class AssetReader:
         self._issuer_record = issuer_key(name), f"{namespace}.balance"
         self._state: AssetState | None = None
         self._read_at = 0.0
+        self._state_from = 0.0
 
     def current(self) -> AssetState | None:
         """None if the asset is not defined."""
-        self._read_at = time.monotonic()  # set first, so that concurrent calls of `cached` do not all read
-        self._state = state = self._read()
+        self._read_at = began = time.monotonic()  # set first, so that concurrent calls of `cached` do not all read
+        state = self._read()
+        if began >= self._state_from:  # a slow read must not replace the result of a later one
+            self._state = state
+            self._state_from = began
         return state
 
     def former_owners(self, asset: AssetState) -> list[Owner]:
-        """The owners of the former issuers, except the current issuer's, as far back as a node has the state. The first
-        is always known. Unlike a history, these reads need no pruned block."""
-        owners = {asset.definition.issuer.owner}
+        """The owners of the former issuers that a node knows, except the current issuer's. The first is always known."""
+        owners, _ = self.later_owners()
+        return sorted((owners | {asset.definition.issuer.owner}) - {asset.issuer[0]})
+
+    def later_owners(self) -> tuple[set[Owner], bool]:
+        """The owners that have taken the asset over, and whether a node has the state to know them all. Unlike a
+        history, these reads need no pruned block."""
+        owners: set[Owner] = set()
         at = None
         try:
             while record := self._client.get(*self._issuer_record, at=at):
@@ -61,7 +70,8 @@ class AssetReader:
             # A proxy may pass on only the routes of assets.
             if refused.code != "not_known_here" and refused.status not in (403, 404):
                 raise
-        return sorted(owners - {asset.issuer[0]})
+            return owners, refused.code != "not_known_here"
+        return owners, True
 
     def was_issuer(self, account: Account, height: int) -> bool:
         """Whether `account` was the issuer before or after this block. If that state is pruned, the answer is yes,

@@ -26,6 +26,10 @@ _AFTER_TAKEOVER = (
     "programs of earlier releases still name the first issuer, and issue from it",
     "a program of release 0.5 or earlier pays again if it repeats a former issuer's issue or forced transfer",
 )
+_UNKNOWN_ISSUERS = (
+    "the nodes lack the state from before a take-over of {}, so a payment that repeats one of an issuer between the "
+    "first and the current one is not recognised; ask a node with the whole history"
+)
 
 
 class ReplacingFreeze(tuple[Any, ...]):
@@ -77,8 +81,8 @@ class Review:
                 # The payment is made, and a proxy that hides the membership must not cause a warning for each one.
                 with suppress(Exception):
                     self._check_payee(put)
-            if applied["repeated"] and put.kind in ("transfer", "order"):
-                self._check_former_issuer(put)
+            if put.kind in ("transfer", "order"):
+                self._check_former_issuer(put, applied["repeated"])
         warnings = sorted(map(_escaped, self._warnings))
         for warning in warnings:
             logging.getLogger("quipu").warning("%s", warning)
@@ -169,19 +173,30 @@ class Review:
         cause = f"{name} has been {'revoked' if owner[0] == 'member' else 'removed'}"
         self._warnings.add(f"the owner of {account} is no longer in the network, so nobody can spend from it: {cause}")
 
-    def _check_former_issuer(self, put: InstructionPut) -> None:
+    def _check_former_issuer(self, put: InstructionPut, is_repeated: bool) -> None:
+        if not _is_by_later_issuer(self._operations, put):
+            return
         with self._checking("whether a former issuer has made this payment"):
-            if is_of_former_issuer(self._client, self._operations, put):
+            if not is_repeated:
+                _, knows_all = AssetReader(self._client, put.namespace, put.asset).later_owners()
+                if not knows_all:
+                    self._warnings.add(_UNKNOWN_ISSUERS.format(put.asset))
+            elif is_of_former_issuer(self._client, self._operations, put):
                 self._warnings.add(
                     f"the former issuer {owner_text(put.id.owner)} has made the payment {put.id.id}, so it is not made "
                     "again; a new id pays again"
                 )
 
 
+def _is_by_later_issuer(operations: list[Operation], put: InstructionPut) -> bool:
+    """Whether `put` is an issue or a forced transfer in an asset that has been taken over."""
+    issuer = guarded_issuer(operations, put)
+    return issuer is not None and (put.kind == "order" or put.kind == "transfer" and put.content.payer == issuer)
+
+
 def is_of_former_issuer(client: quipu.Client, operations: list[Operation], put: InstructionPut) -> bool:
     """Whether `put` is an issue or a forced transfer that the current issuer signs under the id of another owner."""
-    issuer = guarded_issuer(operations, put)
-    if issuer is None or not (put.kind == "order" or put.kind == "transfer" and put.content.payer == issuer):
+    if not _is_by_later_issuer(operations, put):
         return False
     signers = Directory(client, client._membership).signer()
     if put.id.owner in signers:

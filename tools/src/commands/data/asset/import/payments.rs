@@ -204,8 +204,11 @@ impl<'a> PaymentFile<'a> {
         } else {
             earlier::find(&mut rows, batch.is_some(), scope, &assets, &context.members).await?;
         }
-        let made = made_by_former_issuers(&assets, &Vec::from_iter(rows.iter().map(|row| &row.prepared))).await?;
-        for (row, made) in rows.iter_mut().zip(made).filter(|(row, _)| row.earlier.is_none()) {
+        let former = made_by_former_issuers(&assets, &Vec::from_iter(rows.iter().map(|row| &row.prepared))).await?;
+        for warning in former.warnings {
+            self.findings.warn(warning);
+        }
+        for (row, made) in rows.iter_mut().zip(former.made).filter(|(row, _)| row.earlier.is_none()) {
             row.earlier = made.map(|(id, instruction)| Box::new(Earlier::Paid(id, Box::new(instruction))));
         }
         self.warn_about(&rows, context).await;
