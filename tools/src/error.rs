@@ -308,7 +308,8 @@ impl From<ClientError> for CliError {
             ClientError::Refused { code, key, .. } => match code {
                 CloseCode::Stranger => {
                     let text = format!(
-                        "{message}; the key used was {key}, which has been revoked or replaced, or was never a member's"
+                        "{message}; the key used was {key}, which has been revoked or replaced, or was never a member's. \
+                         A hosted member's key is refused too"
                     );
                     Self::new(ExitKind::Rejected, "stranger", text).hint(UNKNOWN_KEY_HINT)
                 }

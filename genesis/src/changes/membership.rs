@@ -197,7 +197,8 @@ fn roles_text(member: &Member) -> String {
     if member.roles.is_empty() {
         return "none".to_owned();
     }
-    member.roles.join(",")
+    let meaning = if member.is_hosted() { " (cannot read the chain)" } else { "" };
+    member.roles.join(",") + meaning
 }
 
 #[cfg(test)]

@@ -81,6 +81,21 @@ impl Members {
         self.in_force().get(key)
     }
 
+    /// Whether `key` may sign but not connect, because it is that of a [hosted member](Member::HOSTED_ROLE). An
+    /// administrator's or a node's key always connects, or the role could lock out those who can remove it.
+    #[must_use]
+    pub fn is_hosted(&self, key: &PublicKey) -> bool {
+        let administrators = self.membership.organisations.iter().map(|organisation| organisation.key);
+        let nodes = self.membership.nodes.iter().chain(&self.membership.outgoing).map(|node| node.key);
+        self.get(key).is_some_and(Member::is_hosted) && administrators.chain(nodes).all(|other| other != *key)
+    }
+
+    /// The member of this key, unless that [is hosted](Self::is_hosted).
+    #[must_use]
+    pub fn reader(&self, key: &PublicKey) -> Option<&Member> {
+        self.get(key).filter(|_| !self.is_hosted(key))
+    }
+
     /// The member of this name, with its current key. `None` if it is not listed, or is revoked.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&Member> {

@@ -86,6 +86,18 @@ pub struct Member {
     pub roles: Vec<String>,
 }
 
+impl Member {
+    /// The role of a *hosted member*, whose key signs transactions but may not connect to a node or an archive peer.
+    /// Execution treats it like any other role.
+    pub const HOSTED_ROLE: &str = "quipu.hosted";
+
+    /// Whether the member has [`Self::HOSTED_ROLE`].
+    #[must_use]
+    pub fn is_hosted(&self) -> bool {
+        self.roles.iter().any(|role| role == Self::HOSTED_ROLE)
+    }
+}
+
 /// A namespace and its write permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceRights {

@@ -88,7 +88,7 @@ pub enum PeerError {
     },
     /// The key is not a member's, or no longer.
     #[error(
-        "the key {0} is not that of a current member; if the member has a new key, start the peer again with that \
+        "the key {0} is not that of a current member, or its member is hosted; if the member has a new key, start the peer again with that \
          --key and the same --dir. Otherwise an administrator adds a member with `quipu member add`"
     )]
     NotMember(PublicKey),
@@ -337,7 +337,7 @@ fn open_ledger(settings: &PeerSettings, directory: &PeerDirectory) -> Result<Rem
         }
         thread::sleep(settings.interval);
     }
-    let is_member = ledger.members().get(&key).is_some();
+    let is_member = ledger.members().reader(&key).is_some();
     is_member.then_some(ledger).ok_or(PeerError::NotMember(key))
 }
 
@@ -391,7 +391,7 @@ fn agree_on_length(
 fn follow_membership(shared: &Shared) -> Result<(), PeerError> {
     let mut refusals = 0_u32;
     let mut must_save = false;
-    while refusals < REFUSALS_TO_STOP && shared.ledger.members().get(&shared.own.key()).is_some() {
+    while refusals < REFUSALS_TO_STOP && shared.ledger.members().reader(&shared.own.key()).is_some() {
         thread::sleep(shared.interval.saturating_mul(MEMBERSHIP_INTERVALS));
         let before = shared.ledger.members();
         let refreshed = shared.ledger.refresh();

@@ -133,6 +133,9 @@ impl Ring {
     /// The organisation of the member with this key, or `None` if its peers must not be used.
     pub(crate) fn organisation(&self, key: &PublicKey) -> Option<String> {
         let members = self.ledger.members();
+        if members.is_hosted(key) {
+            return None;
+        }
         let known = members.get(key).map(|member| member.organisation.clone());
         known.or_else(|| self.ledger.is_membership_outdated().then(|| UNKNOWN_ORGANISATION.to_owned()))
     }

@@ -112,7 +112,7 @@ impl Ring {
         if needed > free {
             return Err(Refusal::Full { needed, free }.to_string());
         }
-        if self.ledger.members().get(&neighbour.peer.key()).is_none() {
+        if self.ledger.members().reader(&neighbour.peer.key()).is_none() {
             return Err("no node has confirmed that its key is a member's".to_owned());
         }
         Ok(CopyState::Missing)

@@ -79,7 +79,7 @@ impl NodeRing {
 
     /// Reads copies of the segment with the block `last` through `compare`, until `required` peers have supplied one
     /// that reaches that block. They must be of different organisations, as far as the membership has that many with
-    /// members. What a lookup or a peer merely says counts for nothing.
+    /// members that are not hosted. What a lookup or a peer merely says counts for nothing.
     pub(super) fn confirm_copies(
         &self,
         last: Height,
@@ -87,7 +87,8 @@ impl NodeRing {
         compare: impl Fn(Segment) -> Result<(), ArchivingError>,
     ) -> Result<(), ArchivingError> {
         let members = self.members.in_force();
-        let with_members = BTreeSet::from_iter(members.iter().map(|member| &member.organisation));
+        let possible_peers = members.iter().filter(|member| !members.is_hosted(&member.key));
+        let with_members = BTreeSet::from_iter(possible_peers.map(|member| &member.organisation));
         let required_organisations = with_members.len().min(required);
         let mut copies = 0_usize;
         let mut organisations = BTreeSet::new();

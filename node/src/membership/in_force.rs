@@ -75,11 +75,16 @@ impl InForcePublisher {
 
     fn publish(&self, members: Members, sources: &DirectorySources) {
         let mut clients: BTreeSet<PublicKey> = client_keys(&members).collect();
-        if let Some(from_peers) = &sources.from_peers {
-            // A later membership still lists the keys that edits have ended.
-            clients.extend(client_keys(&members.updated(from_peers, members.records())));
+        // A later membership still lists the keys that edits have ended.
+        let later = sources.from_peers.as_ref().map(|from_peers| members.updated(from_peers, members.records()));
+        clients.extend(later.iter().flat_map(client_keys));
+        // Either membership may have the role, and neither may let in a key that the other keeps out.
+        let is_hosted = |key| members.is_hosted(key) || later.as_ref().is_some_and(|later| later.is_hosted(key));
+        let hosted = BTreeSet::from_iter(clients.iter().filter(|key| is_hosted(key)).copied());
+        for key in self.directory.borrow().members.intersection(&hosted) {
+            tracing::info!(%key, "a member has got the role quipu.hosted, so its key can no longer connect");
         }
-        clients.retain(|key| !sources.denied.contains(key));
+        clients.retain(|key| !sources.denied.contains(key) && !hosted.contains(key));
         // The members come first, so that admission knows a new key by the time it can connect.
         self.members.send_replace(members);
         self.directory.send_replace(Arc::new(ConnectionDirectory { peers: sources.peers.clone(), members: clients }));

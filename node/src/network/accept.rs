@@ -171,6 +171,6 @@ async fn serve_client(
 }
 
 fn refuse_unknown_key(key: PublicKey, connection: &quinn::Connection) {
-    tracing::warn!(%key, from = %connection.remote_address(), "refused a connection from an unknown key or a denied node");
+    tracing::warn!(%key, from = %connection.remote_address(), "refused a connection from an unknown key or a denied node, or from a member with the role quipu.hosted");
     close(connection, CloseCode::Stranger);
 }

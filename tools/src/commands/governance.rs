@@ -3,6 +3,7 @@
 pub(crate) mod agreement;
 mod consent;
 pub(crate) mod genesis;
+pub(crate) mod hosted;
 pub(crate) mod key;
 pub(crate) mod linking;
 pub(crate) mod member;

@@ -32,6 +32,20 @@ impl Client {
         matches!(response, Ok(ExtendedResponseBody::NextKey(next)) if next != Some(key))
     }
 
+    /// Whether the node in `slot` refuses the keys of hosted members. It does if it speaks `quipu-client/6`, which came
+    /// with the same release. This needs no leader.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)] // For the command line.
+    pub async fn refuses_hosted_keys(&self, slot: Slot, timeout: Duration) -> Result<bool, ReadError> {
+        match self.read_extended(ExtendedRequestBody::NextKey, Some(slot), timeout).await {
+            Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(false),
+            Ok(_) | Err(ReadError::Unavailable(_)) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Reads the URL at which the node in `slot` serves the HTTP API and the explorer, if it does. This needs no leader.
     /// The host may be a loopback address, or an unspecified one such as `0.0.0.0`.
     ///

@@ -111,7 +111,7 @@ async fn serve_connection(shared: Arc<Shared>, incoming: Incoming, permit: Owned
         let key = proven_key(&connection).map(|key| key.to_string());
         let from = connection.remote_address();
         if shared.stranger_warnings.is_due() {
-            tracing::warn!(key, %from, "refused a connection from a key that is not in the membership");
+            tracing::warn!(key, %from, "refused a connection from a key that is not in the membership, or is a hosted member's");
         }
         return close(&connection, CloseCode::Stranger);
     };
@@ -142,12 +142,12 @@ pub(super) fn close_unauthorised(shared: &Shared) {
     }
 }
 
-/// Members and nodes may read and write. Only members may be peers.
+/// Members and nodes may read and write. Only members may be peers. A hosted member may do neither.
 fn is_authorised(shared: &Shared, key: &PublicKey) -> bool {
     let members = shared.ledger.members();
     let membership = members.membership();
     let mut nodes = membership.nodes.iter().chain(&membership.outgoing);
-    members.get(key).is_some() || nodes.any(|node| node.key == *key)
+    members.reader(key).is_some() || nodes.any(|node| node.key == *key)
 }
 
 /// Adds a connection, and returns the one that must make room for it.

@@ -65,6 +65,8 @@ pub(crate) use self::status::RequestStatus;
 pub(crate) use self::summary::{DescribeRequest, RequestSummary, request_file_header};
 pub(crate) use self::validation::{administered_by, key_holder, refuse_system_namespace, require_unused_key};
 use self::validation::{normalise, validate};
+pub(super) use self::warnings::name_list;
+use super::hosted::ReadingArgs;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
@@ -101,6 +103,8 @@ pub(crate) struct ChangeArgs {
     expires_in: Option<Duration>,
     #[command(flatten)]
     identity: IdentityArgs,
+    #[command(flatten)]
+    reading: ReadingArgs,
     /// Set by the commands that can introduce a name.
     #[arg(skip)]
     reuse: ReuseArgs,
@@ -116,6 +120,7 @@ impl ChangeArgs {
             discard_approvals: false,
             expires_in: None,
             identity: identity.clone(),
+            reading: ReadingArgs::default(),
             reuse: ReuseArgs::default(),
         }
     }
@@ -192,6 +197,7 @@ impl ChangeArgs {
         }
         if *after != before.membership {
             validate(&before.membership, after).map_err(|error| draft.explain(error))?;
+            self.reading.check(before.members(), after)?;
             bundle.reused_names = check_names(&session.client, before, after, timeout).await?;
             let mut unlisted = bundle.reused_names.clone();
             unlisted.retain(|owner| earlier.as_ref().is_none_or(|it| !it.bundle.reused_names.contains(owner)));

@@ -5,11 +5,13 @@
 mod merge;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_crypto::signature::Signature;
 use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::members::Members;
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::recovery::SignedRecovery;
@@ -18,6 +20,7 @@ use serde_json::{Value, json};
 
 use self::merge::Merge;
 use crate::args::{GlobalArgs, ReaderArgs};
+use crate::commands::governance::hosted::ReadingArgs;
 use crate::commands::governance::reconfigure::{
     APPROVALS_HINT, ApprovalArgs, Approvers, DescribeRequest, LOOKUP_TIMEOUT, Report, RequestStatus, RequestSummary,
     ReuseArgs, Review, check_names, closing_warning, ends_member_key, printable, read_consequences,
@@ -82,6 +85,8 @@ pub(crate) struct Sign {
     file: PathBuf,
     #[command(flatten)]
     approving: ApprovalArgs,
+    #[command(flatten)]
+    reading: ReadingArgs,
 }
 
 #[derive(Args, Debug)]
@@ -92,6 +97,8 @@ pub(crate) struct Send {
     identity: ReaderArgs,
     #[command(flatten)]
     reuse: ReuseArgs,
+    #[command(flatten)]
+    reading: ReadingArgs,
 }
 
 impl RequestCommand {
@@ -143,6 +150,9 @@ impl Sign {
         let approvers = Approvers(self.approving.keys(global)?);
         let before = request.membership().clone();
         let organisations = approvers.organisations(&before)?;
+        if let Some(change) = &request.signed.change {
+            self.reading.check(&Members::unedited(Arc::new(before.clone())), &change.request.membership)?;
+        }
         // The file keeps its own list of reused names, because earlier approvers have not seen the others.
         let mut reviewed = request.clone();
         // The signers' earlier approvals are about to be replaced, so an invalid one needs no warning.
@@ -203,6 +213,7 @@ impl Send {
             if let Some(change) = &bundle.change {
                 let after = &change.request.membership;
                 refuse_system_namespace(&before.membership, after)?;
+                self.reading.check(before.members(), after)?;
                 let client = session.client_for(&before.membership)?;
                 let reused = check_names(&client, &before, after, timeout).await;
                 client.close().await;

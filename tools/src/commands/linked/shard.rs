@@ -26,6 +26,7 @@ use crate::args::GlobalArgs;
 use crate::commands::devnet::shards::{http_urls, is_running, shard_dir, shard_dirs};
 use crate::commands::devnet::start_shard;
 use crate::commands::governance::agreement;
+use crate::commands::governance::hosted::ReadingArgs;
 use crate::commands::governance::linking::{Urls, plan_ring, plan_urls};
 use crate::commands::governance::reconfigure::{ActionArgs, ActionPlan, Inheritance};
 use crate::error::{CliError, ExitKind};
@@ -118,6 +119,8 @@ pub(crate) struct Add {
     /// them. Use it after `shard remove --lost`, or if `shard repair` cannot bring them back.
     #[arg(long, requires = "shard")]
     adopt_lost_buckets: bool,
+    #[command(flatten)]
+    reading: ReadingArgs,
     #[command(flatten)]
     ring: RingArgs,
 }
@@ -395,7 +398,7 @@ impl Add {
     ) -> Result<RingArgs, CliError> {
         let mut args = self.ring.with_ledgers(&[path.to_owned()]);
         if let Some(others) = read_shard_set(shards.ledgers(), global).await? {
-            let inheritance = Inheritance::plan(&others, joining, shards.namespace()).await?;
+            let inheritance = Inheritance::plan(&others, joining, shards.namespace(), self.reading).await?;
             let founder = self.shard.is_none().then(|| path.join(ADMINISTRATOR_KEY_FILE));
             args.approval = args.approval.inheriting(inheritance, founder);
         }

@@ -9,6 +9,7 @@ mod cgroup;
 mod change;
 mod disk;
 mod host;
+mod hosted;
 mod links;
 mod owners;
 mod peers;

@@ -14,6 +14,7 @@ use quipu_ledger::membership::NamespaceRights;
 use quipu_ledger::quorum::QuorumRule;
 use serde_json::json;
 
+use crate::commands::governance::hosted;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
@@ -92,6 +93,7 @@ impl New {
         let json = json!({"network": network, "file": self.out, "missing": missing});
         let tolerance = Tolerance::of(genesis.membership(), QuorumRule::of(genesis.format()));
         output.warn_all(tolerance.warning());
+        output.warn_all(hosted::warnings(genesis.membership()));
         output.data(&json, format!("{}: network {network}", self.out.display()))?;
         output.note(&tolerance);
         output.note(format_args!(

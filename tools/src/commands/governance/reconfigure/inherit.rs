@@ -16,6 +16,7 @@ use quipu_ledger::operation::Namespace;
 use super::await_stable_membership;
 use super::validation::{normalise, validate};
 use crate::commands::governance::agreement::{ended_keys, refuse_revoked};
+use crate::commands::governance::hosted::ReadingArgs;
 use crate::commands::governance::placeholder;
 use crate::error::CliError;
 use crate::rpc::levels::has_controls;
@@ -38,7 +39,12 @@ pub(crate) struct Inheritance {
 impl Inheritance {
     /// What `ledger` needs to become a shard of `namespace`. It follows the first current shard of `shards`.
     #[allow(deprecated, reason = "this builds a membership block")]
-    pub(crate) async fn plan(shards: &ShardSet, ledger: &Ledger, namespace: &Namespace) -> Result<Self, CliError> {
+    pub(crate) async fn plan(
+        shards: &ShardSet,
+        ledger: &Ledger,
+        namespace: &Namespace,
+        reading: ReadingArgs,
+    ) -> Result<Self, CliError> {
         let network = ledger.network();
         let ring = shards.rings.get(namespace);
         let is_current = |shard: &&Shard| {
@@ -72,6 +78,8 @@ impl Inheritance {
                 format!("'{}' cannot inherit the membership of shard {}: {}", ledger.name, model.name, error.message);
             CliError::general("invalid_change", text).hint("nothing was changed; give it the same organisations first")
         })?;
+        // The ledger may have a member of its own under the name of a hosted one.
+        reading.check(members, &after)?;
         let own = ledger.governance().await?;
         let is_gained =
             |name| before.rights(name).is_none() && after.rights(name).is_some() && own.policy(name).is_none();

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::sender::ChangeSender;
 use super::{APPROVALS_HINT, edits, key_holder};
+use crate::commands::governance::hosted;
 use crate::error::{CliError, ExitKind};
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{READ_TIMEOUT, Session};
@@ -62,6 +63,7 @@ pub(super) async fn submit_change(
     timeout: Duration,
 ) -> Result<Option<Height>, CliError> {
     let client = session.client_for(&before.membership)?;
+    hosted::require_ready_nodes(&client, &before.membership, &signed.request.membership, timeout).await?;
     let deadline = Instant::now().checked_add(timeout).unwrap_or_else(Instant::now);
     let was_sent = Cell::new(false);
     let read = async |timeout| {

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_genesis::text::{write_grant, write_lifetime};
-use quipu_ledger::membership::{Grant, Membership};
+use quipu_ledger::membership::{Grant, Member, Membership};
 use quipu_ledger::operation::Namespace;
 
 use super::printable;
 use super::validation::{key_holder, validate};
+use crate::commands::governance::hosted;
 
 /// One line for each warning, safe to print.
 pub(super) fn warnings(before: &Membership, after: &Membership) -> Vec<String> {
@@ -25,6 +26,7 @@ pub(super) fn warnings(before: &Membership, after: &Membership) -> Vec<String> {
     lines.extend(unknown_roles(before, after).into_values());
     lines.extend(namespaces(before, after));
     lines.extend(administrators(before, after));
+    lines.extend(hosted::change_warnings(before, after));
     let old = before.parameters.max_lifetime_ms;
     let new = after.parameters.max_lifetime_ms;
     if new < old {
@@ -47,7 +49,8 @@ pub(super) fn unknown_roles<'a>(before: &'a Membership, after: &'a Membership) -
         .collect();
     let held: BTreeSet<_> = role_holders(before).collect();
     let mut unknown: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (role, member) in role_holders(after).filter(|pair| !granted.contains(pair.0) && !held.contains(pair)) {
+    let is_known = |role| granted.contains(role) || role == Member::HOSTED_ROLE;
+    for (role, member) in role_holders(after).filter(|pair| !is_known(pair.0) && !held.contains(pair)) {
         unknown.entry(role).or_default().insert(member);
     }
     let granted = if granted.is_empty() { "none".to_owned() } else { first_few(&granted) };
@@ -74,7 +77,7 @@ fn first_few(names: &BTreeSet<&str>) -> String {
 }
 
 /// The first `shown` of `names`, and the number of the others.
-pub(super) fn name_list(names: &BTreeSet<&str>, shown: usize) -> String {
+pub(crate) fn name_list(names: &BTreeSet<&str>, shown: usize) -> String {
     let first = Vec::from_iter(names.iter().copied().take(shown)).join(", ");
     match names.len().saturating_sub(shown) {
         0 => first,

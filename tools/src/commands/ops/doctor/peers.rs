@@ -107,9 +107,10 @@ pub(super) fn run_checks(
             None => None,
         };
         let chain_time = if is_reachable { bootstrap_client.chain_time(timeout).await } else { None };
+        let hosted = if is_reachable { super::hosted::run_check(&client, &membership, timeout).await } else { None };
         client.close().await;
         bootstrap_client.close().await;
-        Ok((probes, chain_time, membership, [unfinished_change, abandoned]))
+        Ok((probes, chain_time, membership, [unfinished_change, abandoned, hosted]))
     })?;
     let tolerance = Tolerance::of(&membership, rule);
     let quorum = check_quorum(&probes, &membership, rule, running);
